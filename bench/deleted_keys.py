@@ -18,7 +18,7 @@ from bench.harness.clusters import scratch_folder
 from bench.harness.nodes import ROOT, free_port, require, start_nodes, stop_all
 from bench.harness.report import format_table, make_parser, publish, say
 from dynamo.features.versioning.rules.file_versions import make_delete_marker
-from dynamo.kernel.model.formats.versions import make_id, record_key
+from dynamo.kernel.model.formats.versions import make_version_id, record_key
 from dynamo.kernel.model.record import Record, make_draft
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
@@ -33,7 +33,7 @@ VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConf
 FILE = Record().put(make_draft(write=b"file", size=0, etag="0" * 32), actor="bench", stamp=1)
 MARKER = Record().put(make_delete_marker(b"marker"), actor="bench", stamp=2)
 HISTORIES = {
-    "delete markers": {make_id(2, 0): MARKER, make_id(1, 0): FILE},
+    "delete markers": {make_version_id(2, 0): MARKER, make_version_id(1, 0): FILE},
     "tombstones": {"null": FILE.put(None, actor="bench", stamp=2, latest=True)},
 }
 """The records of one deleted file, by version id."""

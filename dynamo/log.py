@@ -6,7 +6,7 @@ Each event is one line. The text format escapes control characters to prevent lo
 appends the event's `commands` and traceback as indented lines.
 
 A logging error never stops the node. Unwritable lines are dropped and counted in the next line that
-succeeds. `write_error()` returns the cause for `GET /v1/problems`.
+succeeds. `last_write_error()` returns the cause for `GET /v1/problems`.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ def is_private() -> bool:
     return _is_private
 
 
-def write_error() -> str:
+def last_write_error() -> str:
     """Return why the last line could not be written, or "" if it was written."""
     return _last_error or _relay_error
 
@@ -208,7 +208,7 @@ make_logger: Callable[..., Any] = vars(txaio)["make_logger"]
 wrapper would name all loggers after this module."""
 
 
-class FaultLog:
+class RetryFailureLogger:
     """Logs the failures of a retried operation, suppressing repeats of the same error.
 
     `log_format` has a `why` field.
@@ -278,14 +278,14 @@ def observer(out: IO[Any] | TextIOBase, format: Format, level: str) -> ILogObser
     format_event = as_json if format == "json" else as_text
     predicates: list[Any] = [predicate]
     if min_level >= LogLevel.info:
-        predicates.append(_filter_routine)
+        predicates.append(_drop_routine_events)
     return cast(
         ILogObserver,
         FilteringLogObserver(FileLogObserver(cast(IO[Any], out), format_event), predicates),
     )
 
 
-def _filter_routine(event: LogEvent) -> Any:
+def _drop_routine_events(event: LogEvent) -> Any:
     """Filter out Twisted's routine startup and shutdown messages."""
     is_from_twisted = str(event.get("log_namespace", "")).startswith(("log_legacy", "twisted."))
     if is_from_twisted and not event.get("isError") and _ROUTINE_MESSAGE.match(formatEvent(event)):

@@ -31,7 +31,7 @@ from twisted.python.components import Componentized
 from dynamo import log
 from dynamo.config import Config, ConfigError, load, restart_request
 from dynamo.config.cluster_name import adopt_name
-from dynamo.config.environment import locate_error, variable_of
+from dynamo.config.environment import add_error_location, variable_for_setting
 from dynamo.config.first_start import prepare_secrets
 from dynamo.config.machine_check import check_twistd_paths, check_usable
 from dynamo.config.yaml_file import NO_FILE
@@ -42,14 +42,14 @@ from dynamo.kernel.storage.disk.files import suggest_remedy
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.process.real_node import (
     NODE_CLOCK,
-    freeze_objects,
+    gc_freeze_startup_objects,
     make_real_node,
     reduce_gc_frequency,
-    run_in_pool,
+    thread_pool_executor,
     use_monotonic_time,
 )
 from dynamo.process.restart import RESTART_S, Restarter, install_pid1_handlers, twistd_command
-from dynamo.process.service_manager import ServiceManager
+from dynamo.process.service_manager import SystemdNotifier
 from dynamo.process.signals import install_signal_handlers
 from dynamo.runtime import stalls
 from dynamo.runtime.heap_cleaner import clean_heap_regularly
@@ -107,7 +107,7 @@ class Options(usage.Options):
     def postOptions(self) -> None:
         """Require --conf. In the foreground, disable the default pid file, which would block a
         second node in the same directory."""
-        if not self["conf"] and os.environ.get(variable_of("listen.api")):
+        if not self["conf"] and os.environ.get(variable_for_setting("listen.api")):
             self["conf"] = NO_FILE
         if not self["conf"]:
             raise SystemExit(
@@ -128,7 +128,7 @@ class NodeService(MultiService):
         observer: ILogObserver | None,
         install_handlers: Callable[[], None],
         twistd: dict[str, Any],
-        manager: ServiceManager,
+        manager: SystemdNotifier,
         restarter: Restarter,
     ) -> None:
         """`observer` writes the log, or is None if twistd does. `twistd` has twistd's own
@@ -159,7 +159,7 @@ class NodeService(MultiService):
             # The node has already logged the reason, so exit without a message.
             raise SystemExit(1) from None
         self._manager.start()
-        freeze_objects()
+        gc_freeze_startup_objects()
 
     def stopService(self) -> Any:
         self._restarter.should_restart = False
@@ -203,7 +203,7 @@ class NodeService(MultiService):
             )
 
 
-class HostService(NodeService):
+class MultiProcessNodeService(NodeService):
     """The service of a node with several processes. It contains their supervisor."""
 
     _status_pipe: int | None = None
@@ -265,13 +265,13 @@ def makeService(options: Options) -> IService:
         # --reactor.
         from twisted.internet import reactor
 
-        service = (_make_host if is_host else _make_node)(
+        service = (_make_multiprocess_service if is_host else _make_node_service)(
             config, twistd, cast(IRealReactor, reactor)
         )
         _announce_daemon(config, twistd)
         return service
     except ConfigError as error:
-        raise SystemExit(str(locate_error(error, path, os.environ))) from None
+        raise SystemExit(str(add_error_location(error, path, os.environ))) from None
     except DynamoError as error:
         message = str(error)
         raise SystemExit(message if message.startswith(path) else f"{path}: {message}") from None
@@ -314,7 +314,9 @@ def _check_ports(config: Config, path: str, timeout_s: float) -> Config:
     return check_usable(config, path, os.environ)
 
 
-def _make_node(config: Config, twistd: dict[str, Any], reactor: IRealReactor) -> NodeService:
+def _make_node_service(
+    config: Config, twistd: dict[str, Any], reactor: IRealReactor
+) -> NodeService:
     """Return the service of a node that runs in this process."""
     from dynamo.kernel.storage.directory.opening import request_integrity_check
 
@@ -364,12 +366,14 @@ def _watch_extra_members(node: Node) -> None:
     check_layout()
 
 
-def _make_host(config: Config, twistd: dict[str, Any], reactor: IRealReactor) -> HostService:
+def _make_multiprocess_service(
+    config: Config, twistd: dict[str, Any], reactor: IRealReactor
+) -> MultiProcessNodeService:
     """Return the service of a node whose members run in processes of their own."""
     from dynamo.features.disks.roster import DiskRoster
-    from dynamo.features.disks.start import find_disks
+    from dynamo.features.disks.start import prepare_startup_disks
     from dynamo.features.multicore.log_relay import LogRelay
-    from dynamo.features.multicore.roster import Roster
+    from dynamo.features.multicore.roster import WorkerRoster
     from dynamo.features.multicore.supervisor import STOP_S, HostSupervisor
 
     if sys.platform != "linux" and config.node.disks:
@@ -378,9 +382,9 @@ def _make_host(config: Config, twistd: dict[str, Any], reactor: IRealReactor) ->
         raise ConfigError("node.processes", "is above 1, which needs Linux; use 1 or auto")
     use_monotonic_time(reactor, NODE_CLOCK)
     relay = LogRelay(globalLogPublisher, time.time)
-    disks = find_disks(config)
-    in_thread = run_in_pool(reactor)
-    roster = Roster(config)
+    disks = prepare_startup_disks(config)
+    in_thread = thread_pool_executor(reactor)
+    roster = WorkerRoster(config)
     config = replace(config, doubts=(*config.doubts, *disks.warnings))
     if disks.disk_list is not None:
         roster = DiskRoster(config, disks.disk_list, disks.probes, reactor, in_thread)
@@ -397,8 +401,10 @@ def _make_host(config: Config, twistd: dict[str, Any], reactor: IRealReactor) ->
     )
     manager = _make_service_manager(supervisor.readiness_problem, reactor)
     restarter = Restarter(twistd_command(twistd), NODE_CLOCK, lambda: None)
-    service: HostService
-    service = HostService(supervisor, observer, install_handlers, twistd, manager, restarter)
+    service: MultiProcessNodeService
+    service = MultiProcessNodeService(
+        supervisor, observer, install_handlers, twistd, manager, restarter
+    )
     supervisor.on_started = service.started
     supervisor.on_refused = partial(service.refuse, reactor)
     supervisor.on_left = partial(_stop_soon, reactor)
@@ -413,8 +419,8 @@ def _stop_soon(reactor: IRealReactor) -> None:
 
 def _make_service_manager(
     find_readiness_problem: Callable[[], Problem | None], reactor: IReactorTime
-) -> ServiceManager:
-    return ServiceManager(os.environ.get("NOTIFY_SOCKET", ""), find_readiness_problem, reactor)
+) -> SystemdNotifier:
+    return SystemdNotifier(os.environ.get("NOTIFY_SOCKET", ""), find_readiness_problem, reactor)
 
 
 def _install_handlers(

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.features.console.scripts import join_scripts
+from dynamo.features.console.scripts import bundle_scripts
 
 CONSOLE = Path(__file__).parents[1] / "dynamo/features/console/static"
 MODULES = sorted(CONSOLE.glob("*.js"))
@@ -26,7 +26,7 @@ def test_a_module_keeps_to_the_content_security_policy(path: Path) -> None:
 
 
 def test_a_page_comes_without_the_modules_that_the_first_page_has_brought() -> None:
-    joined = join_scripts(
+    joined = bundle_scripts(
         {
             "app.js": 'import {a as b} from "./a.js";\nconst open = () => import("./page.js");',
             "a.js": "export const a = 'first';",
@@ -51,7 +51,7 @@ def test_a_page_comes_without_the_modules_that_the_first_page_has_brought() -> N
 )
 def test_a_module_that_would_not_work_when_joined_is_rejected(text: str, mistake: str) -> None:
     with pytest.raises(ValueError, match=mistake):
-        join_scripts({"app.js": 'import {a} from "./a.js";', "a.js": text})
+        bundle_scripts({"app.js": 'import {a} from "./a.js";', "a.js": text})
 
 
 def test_each_imported_name_is_exported() -> None:

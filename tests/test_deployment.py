@@ -18,7 +18,7 @@ import yaml
 from dynamo.cli.rollout.__main__ import command as rollout
 from dynamo.cli.rollout.__main__ import read_authorities
 from dynamo.config import Config, load
-from dynamo.config.client_certificates import client_authorities
+from dynamo.config.client_certificates import derive_client_ca_pems
 from dynamo.kernel.wire.node_info import DiskSpace
 from tests.support.s3 import S3Cluster
 
@@ -152,7 +152,7 @@ def test_the_chart_sets_zones_and_annotations() -> None:
 
 @pytest.mark.long
 def test_nodes_and_jobs_get_an_own_certificate_and_trust_its_authority(tmp_path: Path) -> None:
-    authority = client_authorities([SECRET], "own").decode()
+    authority = derive_client_ca_pems([SECRET], "own").decode()
     for name in ("ca.crt", "tls.crt", "tls.key"):
         (tmp_path / name).write_text(authority)
     pods = pods_of_chart("--set=tlsSecretName=own")

@@ -22,9 +22,9 @@ from bench.harness.direct_fill import AT_ONCE
 from bench.harness.nodes import wait_for_ring
 from dynamo.config.schema import LogConfig
 from dynamo.features.audit.rules import AuditEntry
-from dynamo.features.audit.segments import AuditSegments
+from dynamo.features.audit.segments import AuditSegmentStore
 from dynamo.kernel.model.formats import upload_names
-from dynamo.kernel.model.formats.versions import make_id, record_key
+from dynamo.kernel.model.formats.versions import make_version_id, record_key
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import WRITE_BYTES, Record, make_draft
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
@@ -116,7 +116,7 @@ def plant_audit_entries(cluster: AgingCluster, count: int) -> None:
     first_ms = int(time.time() * 1000) - DAY_MS
     for node in cluster.nodes:
         folder = DiskFolder(cluster.folder / node.name / "audit")
-        segments = AuditSegments(folder, LogConfig().audit_bytes, node.name)
+        segments = AuditSegmentStore(folder, LogConfig().audit_bytes, node.name)
         segments.append(_make_audit_entry(first_ms + number) for number in range(count))
 
 
@@ -161,7 +161,7 @@ def _list_stamps(count: int, age_ms: int) -> range:
 
 
 def _name_version(stamp: int) -> str:
-    return record_key("state", make_id(stamp, 0))
+    return record_key("state", make_version_id(stamp, 0))
 
 
 def _make_file(stamp: int) -> Record:

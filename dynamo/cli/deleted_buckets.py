@@ -7,7 +7,7 @@ from typing import Any
 
 from dynamo.client.node_client import NodeClient
 from dynamo.client.terminal import print_table, print_text
-from dynamo.text.phrases import render_number, render_size, render_time
+from dynamo.text.phrases import render_local_time, render_number, render_size
 
 PATH = "/v1/deleted-buckets"
 ROWS_MAX = 5
@@ -30,8 +30,8 @@ def print_deleted(buckets: Sequence[Any], now: float, *, everything: bool = True
             str(bucket["id"]),
             render_number(bucket["objects"]),
             render_size(bucket["bytes"]),
-            render_time(bucket["deleted"], now),
-            render_time(bucket["expires"], now),
+            render_local_time(bucket["deleted"], now),
+            render_local_time(bucket["expires"], now),
         )
         for bucket in buckets[: None if everything else ROWS_MAX]
     ]

@@ -21,7 +21,7 @@ _EFFECT_CODES = ("zone_away", "copies_missing", "fragments_missing", *_WAITING_C
 _SENTENCE_END = re.compile(r"(?<=\.) (?=\S)")
 
 
-def merge_outage(problems: Sequence[Json]) -> list[Json]:
+def merge_outage_problems(problems: Sequence[Json]) -> list[Json]:
     """Merge the nodes that are down, and their effects, into one problem. The order is kept."""
     node_problems = [problem for problem in problems if problem["code"] == "node_away"]
     if not node_problems:
@@ -31,7 +31,7 @@ def merge_outage(problems: Sequence[Json]) -> list[Json]:
     related_problems = [*outages, *node_problems, *effects]
     first_problem = next(problem for problem in problems if problem in related_problems)
     statements = [problem["says"] for problem in outages[:1]]
-    statements += _describe_nodes(
+    statements += _describe_down_nodes(
         node_problems, are_listed=any(p["code"] == "quorum_lost" for p in outages)
     )
     consequences = [problem["means"] for problem in (outages or node_problems)[:1]]
@@ -51,7 +51,7 @@ def merge_outage(problems: Sequence[Json]) -> list[Json]:
     ]
 
 
-def _describe_nodes(node_problems: Sequence[Json], *, are_listed: bool) -> Iterator[str]:
+def _describe_down_nodes(node_problems: Sequence[Json], *, are_listed: bool) -> Iterator[str]:
     """Yield the state of the nodes, and then once what their messages have in common.
 
     With `are_listed`, another message has already listed the nodes that are down.

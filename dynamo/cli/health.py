@@ -11,7 +11,7 @@ import shlex
 from collections.abc import Container, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
-from dynamo.cli.diagnosis import OUTAGE_CODES, describe_tolerance, merge_outage
+from dynamo.cli.diagnosis import OUTAGE_CODES, describe_tolerance, merge_outage_problems
 from dynamo.client.failure import EXIT_CRITICAL, EXIT_DENIED, EXIT_WARNING, Failure
 from dynamo.client.network_errors import NetworkError, Unreachable
 from dynamo.client.node_client import NodeAnswer, NodeClient
@@ -19,7 +19,13 @@ from dynamo.client.session import Session
 from dynamo.client.threads import run_in_threads
 from dynamo.features.disks.status_table import list_disks
 from dynamo.features.erasure_coding.cli_output import describe_pending_fragments, fetch_codes
-from dynamo.text.phrases import format_count, parse_epoch, printable, render_duration, render_names
+from dynamo.text.phrases import (
+    escape_control_chars,
+    format_count,
+    iso_to_epoch_seconds,
+    render_duration,
+    render_names,
+)
 
 Json = Mapping[str, Any]
 
@@ -65,7 +71,7 @@ class Diagnosis(NamedTuple):
     @property
     def messages(self) -> list[Json]:
         """The problems, with one entry for the nodes that are down and all their effects."""
-        return merge_outage(self.problems)
+        return merge_outage_problems(self.problems)
 
 
 def diagnose(session: Session, client: NodeClient, cluster: Json) -> Diagnosis:
@@ -106,14 +112,14 @@ def diagnose(session: Session, client: NodeClient, cluster: Json) -> Diagnosis:
     run_in_threads(
         peers[:QUERIED_MEMBERS_MAX], lambda: query_member, min(len(peers), CONCURRENT_QUERIES)
     )
-    reported_keys = set(map(_problem_key, problems))
+    reported_keys = set(map(_problem_dedup_key, problems))
     for name in sorted(local_problems):
         problems += [
             problem
             for problem in local_problems[name]
-            if _problem_key(problem) not in reported_keys
+            if _problem_dedup_key(problem) not in reported_keys
         ]
-        reported_keys.update(map(_problem_key, local_problems[name]))
+        reported_keys.update(map(_problem_dedup_key, local_problems[name]))
     problems.sort(
         key=lambda p: (_SEVERITY_RANKS.get(p["severity"], 2), _CAUSE_RANKS.get(p["code"], 2))
     )
@@ -121,7 +127,7 @@ def diagnose(session: Session, client: NodeClient, cluster: Json) -> Diagnosis:
     return Diagnosis(problems, describe_tolerance(tolerance) if tolerance else "")
 
 
-def _problem_key(problem: Json) -> object:
+def _problem_dedup_key(problem: Json) -> object:
     """Return what two nodes' reports of the same problem share. Countdowns differ slightly."""
     is_rebuild = problem["code"].startswith(REBUILD_PREFIX)
     return (problem["code"], problem["about"]) if is_rebuild else problem["says"]
@@ -175,13 +181,13 @@ def no_problems_route_message(node: str) -> str:
     return f"{node} runs an older release, which does not report its problems, such as a full disk."
 
 
-def format_command(session: Session, command: str) -> str:
+def format_remedy_command(session: Session, command: str) -> str:
     """Return the command of a remedy, with the address through which the user reaches the cluster.
 
     A node names its own, for which the user may have no route, trusted certificate or login.
     """
     option = f" --node {shlex.quote(session.node)}" if session.node else ""
-    return printable(re.sub(r" --node \S+$", lambda _: option, command))
+    return escape_control_chars(re.sub(r" --node \S+$", lambda _: option, command))
 
 
 def exit_status(problems: Iterable[Json]) -> int:
@@ -192,7 +198,9 @@ def exit_status(problems: Iterable[Json]) -> int:
 def down_since(problems: Iterable[Json]) -> dict[str, float]:
     """Return the Unix time at which each down member went down."""
     times_by_node = {
-        p["about"]: parse_epoch(p.get("since")) for p in problems if p["code"] == "node_away"
+        p["about"]: iso_to_epoch_seconds(p.get("since"))
+        for p in problems
+        if p["code"] == "node_away"
     }
     return {name: since for name, since in times_by_node.items() if since is not None}
 
@@ -260,14 +268,14 @@ def check_cluster(session: Session, drained_processes: set[str]) -> tuple[NodeAn
         drained_processes.clear()
     else:
         drained_processes.update(process["name"] for process in processes if not process["hints"])
-    pending_work = unfinished_work(cluster, drained_processes)
+    pending_work = list_restart_blockers(cluster, drained_processes)
     if pending_work:
-        return response, printable(" ".join(pending_work))
+        return response, escape_control_chars(" ".join(pending_work))
     for member in cluster["members"]:
         if is_in_ring(member):
             reason = not_ready_reason(session.client_of(member["api"], MEMBER_TIMEOUT_S))
             if reason:
-                return response, printable(f"{member['name']} is not ready. {reason}")
+                return response, escape_control_chars(f"{member['name']} is not ready. {reason}")
     try:
         redundancy = fetch_redundancy(session.client())
         fragment_work = describe_pending_fragments(fetch_codes(session.client()))
@@ -275,7 +283,7 @@ def check_cluster(session: Session, drained_processes: set[str]) -> tuple[NodeAn
         return response, failure.message
     if redundancy is None or redundancy["settled"]:
         return response, fragment_work
-    reasons = printable(" ".join(redundancy["reasons"]))
+    reasons = escape_control_chars(" ".join(redundancy["reasons"]))
     if redundancy["files_lost"] and not fragment_work:
         raise Failure(
             f"{reasons} Lost files are not repaired automatically. See `dynamo doctor`.",
@@ -290,7 +298,7 @@ def fetch_redundancy(client: NodeClient) -> Json | None:
     return response.json() if response.status == 200 else None
 
 
-def unfinished_work(cluster: Json, drained_processes: Container[str] = ()) -> list[str]:
+def list_restart_blockers(cluster: Json, drained_processes: Container[str] = ()) -> list[str]:
     """List the reasons why it is not yet safe to restart another node.
 
     Hints held by the processes in `drained_processes` are ignored.
@@ -337,13 +345,13 @@ def unfinished_work(cluster: Json, drained_processes: Container[str] = ()) -> li
         )
     joining = [p["name"] for m in members for p in processes_of(m) if _is_joining(p)]
     if change:
-        reasons.append(describe_change(change))
+        reasons.append(describe_ring_change(change))
     elif joining := [name for name in joining if name not in evicted_disks]:
-        reasons.append(describe_change({"joining": joining}))  # The change is about to begin.
+        reasons.append(describe_ring_change({"joining": joining}))  # The change is about to begin.
     return reasons
 
 
-def describe_change(change: Json) -> str:
+def describe_ring_change(change: Json) -> str:
     """Describe a ring change in progress."""
     joining = change.get("joining") or ()
     leaving = change.get("leaving") or ()

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from dynamo.client.session import Session
 from dynamo.runtime.paths import exists
-from dynamo.text.phrases import printable, render_duration, render_names, render_size
+from dynamo.text.phrases import escape_control_chars, render_duration, render_names, render_size
 
 if TYPE_CHECKING:
     from dynamo.config import Config
@@ -35,14 +35,15 @@ class CheckResult(NamedTuple):
     """Advice to the user, "" if there is nothing to do."""
 
 
-def check_clock(node: str, ahead_s: float) -> CheckResult:
+def check_clock_skew(node: str, ahead_s: float) -> CheckResult:
     """Assess the clock skew, given that the local clock is `ahead_s` seconds ahead of `node`."""
     if abs(ahead_s) < CLOCK_SKEW_MAX_S:
-        return CheckResult("ok", f"The clock agrees with {printable(node)}.")
+        return CheckResult("ok", f"The clock agrees with {escape_control_chars(node)}.")
     direction = "ahead of" if ahead_s > 0 else "behind"
     return CheckResult(
         "warn",
-        f"The clock is {render_duration(abs(ahead_s))} {direction} that of {printable(node)}.",
+        f"The clock is {render_duration(abs(ahead_s))} {direction} that of "
+        f"{escape_control_chars(node)}.",
         "Enable NTP: timedatectl set-ntp true",
     )
 
@@ -55,11 +56,11 @@ def check_configuration(session: Session, path: str) -> Iterator[CheckResult]:
 
     try:
         config = load(path, host_name=socket.gethostname(), environ=os.environ)
-        yield CheckResult("ok", f"{printable(path)} is valid.")
-        yield from (CheckResult("warn", printable(warning)) for warning in config.doubts)
+        yield CheckResult("ok", f"{escape_control_chars(path)} is valid.")
+        yield from (CheckResult("warn", escape_control_chars(warning)) for warning in config.doubts)
         if _is_running(session, config):
             yield CheckResult(
-                "ok", f"{printable(config.node.name)} is running on {config.listen.api}."
+                "ok", f"{escape_control_chars(config.node.name)} is running on {config.listen.api}."
             )
         else:
             check_usable(config, path, os.environ)
@@ -67,7 +68,9 @@ def check_configuration(session: Session, path: str) -> Iterator[CheckResult]:
             yield from _check_data_dirs(config)
     except ConfigError as error:
         yield CheckResult(
-            "bad", printable(str(error)), "Correct the file. The node cannot start with it."
+            "bad",
+            escape_control_chars(str(error)),
+            "Correct the file. The node cannot start with it.",
         )
         return
     yield _check_disk(str(config.node.data_dir))
@@ -96,7 +99,7 @@ def _check_data_dirs(config: Config) -> Iterator[CheckResult]:
     from dynamo.config.cluster_name import with_adopted_name
     from dynamo.config.member_settings import member_config
     from dynamo.errors import DynamoError
-    from dynamo.features.multicore.directory_marker import is_missed_by_others
+    from dynamo.features.multicore.directory_marker import may_hold_only_replica
     from dynamo.kernel.storage.directory.opening import check_directory
 
     folder = config.node.data_dir
@@ -107,12 +110,16 @@ def _check_data_dirs(config: Config) -> Iterator[CheckResult]:
     for index in range(1 if config.node.disks else config.node.processes):
         member = member_config(config, index)
         try:
-            check_directory(member, has_only_replicas=is_missed_by_others(member))
+            check_directory(member, has_only_replicas=may_hold_only_replica(member))
         except DynamoError as error:
-            yield CheckResult("bad", printable(f"{member.node.name} cannot start. {error}"))
+            yield CheckResult(
+                "bad", escape_control_chars(f"{member.node.name} cannot start. {error}")
+            )
         except OSError as error:
             message = f"{member.node.data_dir} cannot be checked: {error.strerror}."
-            yield CheckResult("warn", printable(message), "Run this command as the node's user.")
+            yield CheckResult(
+                "warn", escape_control_chars(message), "Run this command as the node's user."
+            )
 
 
 def _check_certificate(config: Config) -> Iterator[CheckResult]:
@@ -139,7 +146,7 @@ def _check_certificate(config: Config) -> Iterator[CheckResult]:
         except (CertificateError, VerificationError, ValueError):
             yield CheckResult(
                 "note",
-                f"tls.cert does not cover the advertised address {printable(host)}.",
+                f"tls.cert does not cover the advertised address {escape_control_chars(host)}.",
                 "Give clients a host name from the certificate, and list it in advertise.names.",
             )
 
@@ -150,13 +157,13 @@ def _check_disk(folder: str) -> CheckResult:
         existing_folder = os.path.dirname(existing_folder)
     usage = shutil.disk_usage(existing_folder)
     message = (
-        f"The disk of {printable(folder)} has {render_size(usage.free)} free of "
+        f"The disk of {escape_control_chars(folder)} has {render_size(usage.free)} free of "
         f"{render_size(usage.total)}."
     )
     if not os.access(existing_folder, os.W_OK | os.X_OK):
         return CheckResult(
             "bad",
-            f"{printable(existing_folder)} cannot be written by this user.",
+            f"{escape_control_chars(existing_folder)} cannot be written by this user.",
             "Change its owner.",
         )
     if usage.free < FREE_FRACTION_MIN * usage.total:

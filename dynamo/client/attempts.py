@@ -124,7 +124,7 @@ class RetryState:
     def _end_round(self) -> None:
         self.tried_urls.update(self.owners, self._nodes.rank(self.path))
 
-    def avoid_refusers(self, served_by: str = "") -> None:
+    def mark_refusing_nodes_failed(self, served_by: str = "") -> None:
         """Mark the addresses that refused the request as failed, unless the cause has passed."""
         if served_by not in self._refused_by:
             for url in self._refused_by:

@@ -10,10 +10,10 @@ from threading import Lock
 
 from dynamo.bounds import BoundedMap
 from dynamo.client.attempts import RetryState
-from dynamo.client.balanced_nodes import BalancedNodes, file_name
+from dynamo.client.balanced_nodes import BalancedNodeList, file_name
 from dynamo.client.login import Login
 from dynamo.client.network_errors import ErrorAdvice, NetworkError
-from dynamo.client.node_client import READ_TIMEOUT_S, NodeClient, Timing, read_all
+from dynamo.client.node_client import READ_TIMEOUT_S, NodeClient, TimeFunctions, read_all
 
 READY_TIMEOUT_S = 0.75
 """The timeout of the readiness check for a new or failed address, if another one is available."""
@@ -26,12 +26,12 @@ _ORDERING_HEADERS = {"x-dynamo-context", "if-match", "if-none-match"}
 class BalancedClient(NodeClient):
     """The `NodeClient` of a program. With a `timeout_s`, it does not wait for a node's queue."""
 
-    nodes: BalancedNodes
+    nodes: BalancedNodeList
 
     def __init__(
         self,
-        nodes: BalancedNodes,
-        timing: Timing,
+        nodes: BalancedNodeList,
+        timing: TimeFunctions,
         login: Login,
         *,
         timeout_s: float | None,
@@ -53,7 +53,7 @@ class BalancedClient(NodeClient):
         name = file_name(attempts.path)
         previous_writer = self._last_writer.get(name)
         # A recovered node may still lack the file's last write.
-        if previous_writer in alternatives and not self._add_context(node, attempts):
+        if previous_writer in alternatives and not self._add_causal_context(node, attempts):
             return False
         with self._lock:
             self._last_writer[name] = node
@@ -74,7 +74,7 @@ class BalancedClient(NodeClient):
         self._responded_at[node] = self.timing.now()
         return True
 
-    def _add_context(self, node: str, attempts: RetryState) -> bool:
+    def _add_causal_context(self, node: str, attempts: RetryState) -> bool:
         """Make a write replace what a quorum has. Return False if the file cannot be read."""
         if attempts.is_outcome_unknown or _ORDERING_HEADERS & set(map(str.lower, attempts.headers)):
             return True

@@ -25,7 +25,7 @@ def file_name(path: str) -> bytes:
     return unquote_to_bytes(f"{match[1]}/{match[2]}") if match else b""
 
 
-class BalancedNodes(NodeList):
+class BalancedNodeList(NodeList):
     """The addresses that a program has given, shared by all its threads."""
 
     is_fixed = True

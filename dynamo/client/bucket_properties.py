@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Annotated, Any
 
 from dynamo.client.failure import EXIT_USAGE, Failure
-from dynamo.text.values import SIZE, MalformedQuantity, describe_type, read_values
+from dynamo.text.values import SIZE, MalformedQuantity, coerce_strings, describe_type
 
 
 def find_differences(properties: Mapping[str, Any], bucket: Mapping[str, Any]) -> list[str]:
@@ -22,7 +22,7 @@ def _normalize_value(name: str, value: object) -> object:
         return "siblings"
     number_type = Annotated[int, SIZE] if name == "max_bytes" else int
     try:
-        parsed_value = read_values(value, describe_type(number_type))
+        parsed_value = coerce_strings(value, describe_type(number_type))
     except MalformedQuantity as error:
         raise Failure(f"{name}: {value!r} {error}.", EXIT_USAGE, "bad_properties") from None
     return parsed_value.strip().lower() if isinstance(parsed_value, str) else parsed_value

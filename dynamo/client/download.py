@@ -11,7 +11,7 @@ from blake3 import blake3
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import BLOCK_BYTES, NodeClient, read_all
 from dynamo.client.paths import StoredPath
-from dynamo.text.phrases import format_count, printable, render_size, render_time
+from dynamo.text.phrases import escape_control_chars, format_count, render_local_time, render_size
 
 if TYPE_CHECKING:
     from dynamo.client.transport import StreamedResponse
@@ -99,9 +99,9 @@ class Download:
             raise FileReplaced
 
     def _open(self, headers: Mapping[str, str]) -> StreamedResponse:
-        return self._client.exchange("GET", self._target, headers, self._require_content)
+        return self._client.exchange("GET", self._target, headers, self._require_content_response)
 
-    def _require_content(self, response: StreamedResponse) -> StreamedResponse:
+    def _require_content_response(self, response: StreamedResponse) -> StreamedResponse:
         if response.status in (200, 206):
             return response
         error_response = read_all(response)
@@ -116,8 +116,9 @@ class Download:
     def _describe_siblings(self, versions: list[dict[str, Any]]) -> str:
         now = self._client.timing.wall()
         lines = [
-            f"  {printable(version['id'])}  from {printable(version['node'])}, "
-            f"{render_time(version['modified'], now)}, {render_size(version['size'])}"
+            f"  {escape_control_chars(version['id'])}  from "
+            f"{escape_control_chars(version['node'])}, "
+            f"{render_local_time(version['modified'], now)}, {render_size(version['size'])}"
             for version in versions
         ]
         return (

@@ -12,14 +12,20 @@ from io import BytesIO, TextIOBase
 from typing import Any, Literal, Self, cast, overload
 
 from dynamo.client.balanced_client import BalancedClient
-from dynamo.client.balanced_nodes import BalancedNodes
+from dynamo.client.balanced_nodes import BalancedNodeList
 from dynamo.client.bucket_properties import find_differences
 from dynamo.client.derived_metadata import headers_for_update
 from dynamo.client.download import Download, FileReplaced
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_TEMPFAIL, EXIT_USAGE, Failure
 from dynamo.client.login import check_credential, effective_login, read_ca
 from dynamo.client.network_errors import ErrorAdvice
-from dynamo.client.node_client import BLOCK_BYTES, NodeAnswer, NodeClient, Timing, quote_segment
+from dynamo.client.node_client import (
+    BLOCK_BYTES,
+    NodeAnswer,
+    NodeClient,
+    TimeFunctions,
+    quote_segment,
+)
 from dynamo.client.node_list import node_url
 from dynamo.client.partition_aware import PartitionAwareClient
 from dynamo.client.paths import StoredPath, list_pages
@@ -27,7 +33,7 @@ from dynamo.client.request_headers import (
     format_range,
     metadata_headers,
     require_value,
-    write_headers,
+    write_condition_headers,
 )
 from dynamo.client.results import (
     CommonPrefix,
@@ -44,7 +50,7 @@ from dynamo.client.results import (
     parse_stat,
 )
 from dynamo.client.session import DEFAULT_NODE, REAL_TIME
-from dynamo.client.upload import BlockReader, Readable, upload_file
+from dynamo.client.upload import IterableReader, Readable, upload_file
 
 Quorum = int | Literal["quorum"] | None
 """A number of replicas, a majority of them, or None for the bucket's setting."""
@@ -80,7 +86,7 @@ class Client:
         ca: str | os.PathLike[str] = "",
         timeout: float | None = None,
         partition_aware: bool = False,
-        timing: Timing = REAL_TIME,
+        timing: TimeFunctions = REAL_TIME,
     ) -> None:
         """`nodes` are the addresses of nodes or load balancers. Files are spread over them.
 
@@ -143,7 +149,7 @@ class Client:
     def delete_bucket(self, bucket: str) -> None:
         """Delete a bucket with all its files, if it exists."""
         self._conflict_modes.pop(bucket, None)
-        with _accept_replaced(), suppress(NotFound):
+        with _suppress_replaced_error(), suppress(NotFound):
             self.request("DELETE", _bucket_path(bucket))
 
     @overload
@@ -266,7 +272,9 @@ class Client:
         With the `context` of a read, this replaces only what that read returned. `if_match` (an
         ETag) and `if_absent` are conditions, which raise `ConditionFailed`.
         """
-        headers = write_headers(context, if_match, if_absent) | metadata_headers(metadata or {})
+        headers = write_condition_headers(context, if_match, if_absent) | metadata_headers(
+            metadata or {}
+        )
         if content_type:
             headers["Content-Type"] = content_type
         return self._upload(_file_path(bucket, key).url_with(w=w), data, headers)
@@ -282,8 +290,8 @@ class Client:
     ) -> None:
         """Delete a file, if it exists. `context` and `if_match` work as in `put`."""
         url = _file_path(bucket, key).url_with(w=w)
-        with _accept_replaced():
-            self.request("DELETE", url, None, write_headers(context, if_match))
+        with _suppress_replaced_error():
+            self.request("DELETE", url, None, write_condition_headers(context, if_match))
 
     def presign(
         self, bucket: str, key: str, *, method: Literal["GET", "PUT"] = "GET", seconds: int = 3600
@@ -334,9 +342,9 @@ class Client:
                 else {}
             )
             if has_siblings:
-                headers |= write_headers(context, None)
+                headers |= write_condition_headers(context, None)
             else:
-                headers |= write_headers(None, etag, if_absent=not etag)
+                headers |= write_condition_headers(None, etag, if_absent=not etag)
             try:
                 self._replace_content(_file_path(bucket, key), data, headers, r, w)
                 return new_content
@@ -376,7 +384,7 @@ class Client:
             )
 
     def _upload(self, url: str, data: object, headers: Mapping[str, str]) -> PutResult:
-        with _accept_replaced(), self._node_client() as client:
+        with _suppress_replaced_error(), self._node_client() as client:
             receipt = upload_file(client, _as_readable(data), url, lambda _: None, headers).json()
             return PutResult(receipt["id"], receipt["etag"], receipt["size"])
         return PutResult("", "", 0, is_replaced=True)
@@ -414,7 +422,7 @@ class Client:
             raise
 
     def _new_client(self) -> NodeClient:
-        nodes = BalancedNodes(self._urls, self._timing.now)
+        nodes = BalancedNodeList(self._urls, self._timing.now)
         factory = PartitionAwareClient if self._is_partition_aware else BalancedClient
         return factory(nodes, self._timing, self._login, timeout_s=self._timeout, advice=_ADVICE)
 
@@ -470,7 +478,7 @@ def _send_get(client: NodeClient, url: str) -> NodeAnswer:
 
 
 @contextmanager
-def _accept_replaced() -> Iterator[None]:
+def _suppress_replaced_error() -> Iterator[None]:
     """Treat `replaced` as success: an earlier attempt took effect, and another write followed."""
     try:
         yield
@@ -492,7 +500,7 @@ def _as_readable(data: Any) -> Readable:
         if hasattr(data, "read"):
             return cast("Readable", data)
         if isinstance(data, Iterable):
-            return BlockReader(data)
+            return IterableReader(data)
     raise TypeError(f"The data must be bytes or a binary file, not {type(data).__name__}.")
 
 

@@ -16,7 +16,7 @@ from threading import Lock
 from typing import BinaryIO, Protocol
 
 from dynamo.client.failure import Failure
-from dynamo.text.phrases import printable
+from dynamo.text.phrases import escape_control_chars
 
 _FOLDER_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 _PATH_CONFLICT_ERRNOS = (errno.EISDIR, errno.ENOTDIR, errno.ENOTEMPTY, errno.EEXIST, errno.ELOOP)
@@ -58,7 +58,7 @@ class StreamSink:
             self._stream.flush()
 
 
-class TargetFolder:
+class DownloadDirectory:
     """A download directory. As a context manager, it removes incomplete files on exit."""
 
     def __init__(self, path: str) -> None:
@@ -71,10 +71,10 @@ class TargetFolder:
             self._folder_fd = os.open(path or ".", _FOLDER_FLAGS)
         except OSError as error:
             raise Failure(
-                f"The directory {printable(path)} cannot be used: {error.strerror}."
+                f"The directory {escape_control_chars(path)} cannot be used: {error.strerror}."
             ) from None
 
-    def __enter__(self) -> TargetFolder:
+    def __enter__(self) -> DownloadDirectory:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -144,7 +144,7 @@ class _PartialFile:
         os.lseek(self._fd, 0, os.SEEK_SET)
 
     def finish(self) -> None:
-        """Do nothing. `TargetFolder.end_file` publishes the file."""
+        """Do nothing. `DownloadDirectory.end_file` publishes the file."""
 
     def publish(self) -> None:
         """Rename the temporary file into place, replacing any existing file."""

@@ -24,7 +24,7 @@ class MetadataResponse(HTTPResponse):
         self._prefix = prefix
 
     def begin(self) -> None:
-        header_filter = _MetadataFilter(self.fp, self._prefix)
+        header_filter = _MetadataHeaderFilter(self.fp, self._prefix)
         self.fp = cast(BufferedReader, header_filter)
         try:
             super().begin()
@@ -38,7 +38,7 @@ class MetadataResponse(HTTPResponse):
                 self.headers[name] = value
 
 
-class _MetadataFilter:
+class _MetadataHeaderFilter:
     """Reads the lines of a response's head, and sets the metadata aside."""
 
     def __init__(self, stream: BufferedReader, prefix: bytes) -> None:

@@ -23,8 +23,8 @@ from dynamo.client.failure import EXIT_FAILURE, EXIT_STATUSES, EXIT_TEMPFAIL, Fa
 from dynamo.client.login import NO_LOGIN, Login
 from dynamo.client.network_errors import COMMAND_ADVICE, ErrorAdvice, NetworkError, explain_outage
 from dynamo.client.node_list import NodeList, display_url
-from dynamo.client.queue_wait import CHECK_INTERVAL_S, QueueWait
-from dynamo.text.phrases import printable
+from dynamo.client.queue_wait import CHECK_INTERVAL_S, RequestTimeoutExtender
+from dynamo.text.phrases import escape_control_chars
 
 if TYPE_CHECKING:
     from dynamo.client.transport import StreamedResponse
@@ -52,7 +52,7 @@ ResponseReader = Callable[["StreamedResponse"], T]
 BodyFactory = Callable[[], Iterable[bytes]]
 
 
-class Timing(NamedTuple):
+class TimeFunctions(NamedTuple):
     """The client's time functions, which tests replace."""
 
     now: Callable[[], float]
@@ -90,7 +90,7 @@ class NodeClient:
     def __init__(
         self,
         nodes: NodeList,
-        timing: Timing,
+        timing: TimeFunctions,
         login: Login = NO_LOGIN,
         *,
         keep_errors: bool = False,
@@ -156,7 +156,7 @@ class NodeClient:
             )
         if response.status > 300 and response.status not in (304, *accept):
             failure = self.make_failure(response)
-            raise failure if repeat else _warn_of_outcome(failure)
+            raise failure if repeat else _add_unknown_outcome_note(failure)
         return response
 
     def fetch_cluster(self) -> NodeAnswer:
@@ -233,7 +233,7 @@ class NodeClient:
                 break
             if attempts.is_outcome_unknown and not repeat:
                 break
-        attempts.avoid_refusers()
+        attempts.mark_refusing_nodes_failed()
         raise self._final_failure(attempts, repeat)
 
     def make_failure(self, response: NodeAnswer, message: str = "") -> Failure:
@@ -257,7 +257,7 @@ class NodeClient:
         attempts = getattr(self._thread_state, "attempts", None)
         is_rejected = response.status < 500 or response.headers["X-Dynamo-Outcome"] == "rejected"
         return Failure(
-            detail if message else printable(detail),
+            detail if message else escape_control_chars(detail),
             status,
             code,
             document=response.body if self._keep_errors else b"",
@@ -309,7 +309,7 @@ class NodeClient:
     ) -> StreamedResponse:
         """Send a request once. It waits for the node's queue, unless that has failed before."""
         may_wait = self._waits_for_queue and not self._thread_state.attempts.has_queue_timeout
-        wait = QueueWait(self, node, self.timing.now) if may_wait else None
+        wait = RequestTimeoutExtender(self, node, self.timing.now) if may_wait else None
         response = self._pools.send(node, method, target, headers, body, self._read_timeout_s, wait)
         self._responded_at[node] = self.timing.now()
         return response
@@ -375,7 +375,7 @@ class NodeClient:
             refusal.exit_code = EXIT_TEMPFAIL  # type: ignore[misc]
             attempts.add_refusal(response.node, refusal, response.headers.get("Retry-After", ""))
             return False
-        attempts.avoid_refusers(served_by=response.node)
+        attempts.mark_refusing_nodes_failed(served_by=response.node)
         self.nodes.mark_healthy(response.node)
         is_denied_directly = response.status == 403 and self.nodes.is_discovered(response.node)
         if is_denied_directly and self.nodes.failover_urls(attempts.tried_urls):
@@ -404,7 +404,7 @@ class NodeClient:
             attempts.errors, self._advice, self.nodes.is_first_use
         )
         failure.is_outcome_unknown = attempts.is_outcome_unknown
-        return failure if repeat else _warn_of_outcome(failure)
+        return failure if repeat else _add_unknown_outcome_note(failure)
 
 
 def quote_segment(name: str) -> str:
@@ -428,7 +428,7 @@ def read_all(response: StreamedResponse) -> NodeAnswer:
     return NodeAnswer(response.status, response.headers, body.getvalue())
 
 
-def _warn_of_outcome(failure: Failure) -> Failure:
+def _add_unknown_outcome_note(failure: Failure) -> Failure:
     """Complete the error of a request that is not idempotent."""
     if failure.is_outcome_unknown:
         failure.add_advice(_UNKNOWN_OUTCOME)
@@ -446,7 +446,7 @@ def _mark_first_attempt(headers: dict[str, str]) -> None:
 
 def _lost_connection(error: NetworkError) -> Failure:
     message = f"The connection was lost before the response arrived ({error})."
-    return _warn_of_outcome(Failure(message, is_outcome_unknown=True))
+    return _add_unknown_outcome_note(Failure(message, is_outcome_unknown=True))
 
 
 def _is_gateway_error(response: StreamedResponse) -> bool:

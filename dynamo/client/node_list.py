@@ -13,14 +13,14 @@ import click
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.known_members import CachedCluster, MemberCache
 from dynamo.runtime.local_addresses import is_local_address
-from dynamo.text.decoding import has_variable, unquote
+from dynamo.text.decoding import has_unexpanded_variable, unquote
 
 DEFAULT_PORT = 8001
 
 
 def node_url(text: str) -> str:
     """Normalize a URL, HOST:PORT or HOST to a node URL."""
-    if has_variable(text := unquote(text)):
+    if has_unexpanded_variable(text := unquote(text)):
         raise Failure(f"{text!r} has an unexpanded variable. Write its value.", EXIT_USAGE)
     has_scheme = "://" in text
     try:

@@ -15,11 +15,11 @@ import msgspec
 
 from dynamo.bounds import BoundedMap
 from dynamo.client.balanced_client import BalancedClient
-from dynamo.client.balanced_nodes import BalancedNodes
+from dynamo.client.balanced_nodes import BalancedNodeList
 from dynamo.client.failure import Failure
 from dynamo.client.login import Login
 from dynamo.client.network_errors import ErrorAdvice, NetworkError
-from dynamo.client.node_client import PROBE_TIMEOUT_S, Timing, read_all
+from dynamo.client.node_client import PROBE_TIMEOUT_S, TimeFunctions, read_all
 from dynamo.client.node_list import is_loopback, node_url
 from dynamo.kernel.ring.ring import partition_of
 
@@ -64,8 +64,8 @@ class PartitionAwareClient(BalancedClient):
 
     def __init__(
         self,
-        nodes: BalancedNodes,
-        timing: Timing,
+        nodes: BalancedNodeList,
+        timing: TimeFunctions,
         login: Login,
         *,
         timeout_s: float | None,

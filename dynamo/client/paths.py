@@ -11,7 +11,7 @@ import click
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient, quote_segment
 from dynamo.client.paging import paginate
-from dynamo.text.phrases import printable
+from dynamo.text.phrases import escape_control_chars
 
 PAGE_SIZE = 1000
 SCHEME = "s3://"
@@ -26,7 +26,7 @@ class StoredPath(NamedTuple):
     """A file's key, a folder's prefix, or "" for the whole bucket."""
 
     def __str__(self) -> str:
-        return printable(f"{self.bucket}/{self.key}")
+        return escape_control_chars(f"{self.bucket}/{self.key}")
 
     @property
     def url(self) -> str:

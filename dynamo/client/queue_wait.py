@@ -20,7 +20,7 @@ CHECK_INTERVAL_S = 5.0
 """The interval of the health checks."""
 
 
-class HealthSource(Protocol):
+class NodeHealthChecker(Protocol):
     def check_health(self, node: str, timeout_s: float) -> float:
         """Return when an address last responded, after a health check if one is due."""
 
@@ -29,10 +29,10 @@ class QueueTimeout(TimeoutError):
     """A request got no response, although its address still responds to health checks."""
 
 
-class QueueWait:
+class RequestTimeoutExtender:
     """Extends the timeouts of a request to the address `node` while that responds."""
 
-    def __init__(self, source: HealthSource, node: str, now: Callable[[], float]) -> None:
+    def __init__(self, source: NodeHealthChecker, node: str, now: Callable[[], float]) -> None:
         self._source = source
         self._node = node
         self._now = now

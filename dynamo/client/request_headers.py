@@ -37,7 +37,7 @@ def metadata_headers(metadata: Mapping[str, str]) -> dict[str, str]:
     }
 
 
-def write_headers(
+def write_condition_headers(
     context: str | None, if_match: str | None, if_absent: bool = False
 ) -> dict[str, str]:
     headers = {} if context is None else {"X-Dynamo-Context": require_value(context, "context")}

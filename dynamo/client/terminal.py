@@ -10,8 +10,8 @@ from typing import Any
 
 import click
 
-from dynamo.client.node_client import Timing
-from dynamo.text.phrases import printable
+from dynamo.client.node_client import TimeFunctions
+from dynamo.text.phrases import escape_control_chars
 
 BAR_AFTER_S = 1.0
 """The delay before a progress bar appears."""
@@ -27,9 +27,9 @@ def print_text(text: str, *, prefix: str = "", colour: str | None = None) -> Non
     indent = " " * len(prefix)
     if sys.stdout.isatty():
         width = shutil.get_terminal_size().columns
-        text = click.wrap_text(printable(text), width, indent, indent)[len(indent) :]
+        text = click.wrap_text(escape_control_chars(text), width, indent, indent)[len(indent) :]
     else:
-        text = printable(text)
+        text = escape_control_chars(text)
     click.echo(click.style(prefix, fg=colour) + text)
 
 
@@ -40,7 +40,7 @@ def print_table(
 
     On a terminal, cells are truncated to fit, or wrapped in the columns named in `wrapped`.
     """
-    cells = [[printable(cell) for cell in row] for row in rows]
+    cells = [[escape_control_chars(cell) for cell in row] for row in rows]
     if sys.stdout.isatty():
         _draw_table(header, cells, right.split(), wrapped.split())
         return
@@ -81,7 +81,9 @@ def _draw_table(
 class ProgressBar:
     """A progress bar on stderr, which appears after a second. Without a terminal there is none."""
 
-    def __init__(self, timing: Timing, *, in_bytes: bool = False, hidden: bool = False) -> None:
+    def __init__(
+        self, timing: TimeFunctions, *, in_bytes: bool = False, hidden: bool = False
+    ) -> None:
         self.total: int | None = None
         """The value of `done` at the end, None while it is not known."""
         self.done = 0
@@ -112,7 +114,7 @@ class ProgressBar:
             self._progress = _start_bar(self._in_bytes)
         self._progress.update(
             self._progress.task_ids[0],
-            description=printable(self._label),
+            description=escape_control_chars(self._label),
             completed=self.done,
             total=self.total,
         )

@@ -20,7 +20,7 @@ from dynamo.client.failure import Failure
 from dynamo.client.login import Login
 from dynamo.client.metadata_response import MetadataResponse
 from dynamo.client.network_errors import HOST_NAME_ERRORS, NetworkError
-from dynamo.client.queue_wait import QueueWait
+from dynamo.client.queue_wait import RequestTimeoutExtender
 
 CONNECT_TIMEOUT_S = 2.0
 IDLE_CONNECTIONS_MAX = 128
@@ -33,7 +33,7 @@ FORWARDED_BYTES_PER_S = 512 * 1024
 """The lowest rate at which a load balancer is expected to forward an upload that it has buffered.
 It is silent meanwhile, so the timeout for the response grows with the body."""
 
-_queue_wait: ContextVar[QueueWait | None] = ContextVar("queue_wait")
+_queue_wait: ContextVar[RequestTimeoutExtender | None] = ContextVar("queue_wait")
 """That of the thread's current request. urllib3 passes no argument of ours to a connection."""
 
 
@@ -86,7 +86,7 @@ class ConnectionPools:
         headers: Mapping[str, str],
         body: Iterable[bytes] | None,
         timeout_s: float,
-        queue_wait: QueueWait | None = None,
+        queue_wait: RequestTimeoutExtender | None = None,
     ) -> StreamedResponse:
         """Send a request once. Bodies are never decoded, and redirects are not followed."""
         pool = self._pools.get(node) or self._pools.setdefault(node, self._new_pool(node))
@@ -220,7 +220,7 @@ class _TlsPool(HTTPSConnectionPool):
 
 
 @contextmanager
-def _use_queue_wait(queue_wait: QueueWait | None) -> Iterator[None]:
+def _use_queue_wait(queue_wait: RequestTimeoutExtender | None) -> Iterator[None]:
     token = _queue_wait.set(queue_wait)
     try:
         yield

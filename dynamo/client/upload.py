@@ -32,7 +32,7 @@ class Readable(Protocol):
     def read(self, size: int, /) -> bytes: ...
 
 
-class BlockReader:
+class IterableReader:
     """Presents an iterable of bytes as a `Readable`."""
 
     def __init__(self, blocks: Iterable[bytes]) -> None:
@@ -53,7 +53,7 @@ def upload_path(
         with open(path, "rb") as file:
             if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
                 return upload_stream(client, file, target, on_progress)
-            return upload_file(client, file, target.url, on_progress, _guess_type(path))
+            return upload_file(client, file, target.url, on_progress, _guess_content_type(path))
     except OSError as error:
         raise Failure(f"The file cannot be read: {error.strerror}.") from None
 
@@ -88,7 +88,9 @@ def upload_stream(
     client: NodeClient, stream: Readable, target: StoredPath, on_progress: ProgressCallback
 ) -> NodeAnswer:
     """Upload a non-seekable stream, with the content type that its key suggests."""
-    return _upload_unseekable(client, stream, target.url, on_progress, _guess_type(target.key))
+    return _upload_unseekable(
+        client, stream, target.url, on_progress, _guess_content_type(target.key)
+    )
 
 
 def _upload_unseekable(
@@ -186,7 +188,7 @@ def _put_with_digest(
         raise
 
 
-def _guess_type(name: str) -> dict[str, str]:
+def _guess_content_type(name: str) -> dict[str, str]:
     content_type, encoding = guess_media_type(name)
     return {"Content-Type": content_type} if content_type and not encoding else {}
 

@@ -36,16 +36,16 @@ _CA_VALID_UNTIL = datetime(2120, 1, 1, tzinfo=UTC)
 _CA_NAME = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "dynamo cluster")])
 
 
-def client_authorities(secrets: Sequence[str], cluster: str) -> bytes:
+def derive_client_ca_pems(secrets: Sequence[str], cluster: str) -> bytes:
     """Return the PEM CA certificates derived from the given secrets, in reverse order.
 
     Java's keytool imports only the first certificate of a file. That must be the newest CA, which
     stays valid when the others are retired.
     """
-    return b"".join(_make_authority(secret, cluster) for secret in reversed(secrets))
+    return b"".join(_make_ca_certificate(secret, cluster) for secret in reversed(secrets))
 
 
-def other_authorities(pem: bytes) -> bytes:
+def filter_external_ca_pems(pem: bytes) -> bytes:
     """Return those PEM certificates that no cluster has generated, such as a load balancer's CA."""
     certificates = x509.load_pem_x509_certificates(pem)
     return b"".join(
@@ -94,13 +94,13 @@ def issue_chain(
     """
     leaf = issue_server_certificate(secrets[0], cluster, hosts, now)
     cross_certificates = (
-        _make_authority(old_secret, cluster, signed_with=new_secret)
+        _make_ca_certificate(old_secret, cluster, signed_with=new_secret)
         for old_secret, new_secret in pairwise(secrets)
     )
     return CertificateWithKey(leaf.certificate + b"".join(cross_certificates), leaf.key)
 
 
-def _make_authority(secret: str, cluster: str, signed_with: str = "") -> bytes:
+def _make_ca_certificate(secret: str, cluster: str, signed_with: str = "") -> bytes:
     key = _authority_key(secret, cluster)
     signer = _authority_key(signed_with or secret, cluster)
     builder = (

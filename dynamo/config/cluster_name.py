@@ -14,10 +14,10 @@ from collections.abc import Sequence
 
 import msgspec
 
-from dynamo.config.first_start import other_seeds, with_secret
+from dynamo.config.first_start import other_seeds, with_effective_secret
 from dynamo.config.schema import Config
 from dynamo.config.secret_folder import SecretFolder
-from dynamo.config.seed_inquiry import is_certified_by, open_cluster_name
+from dynamo.config.seed_inquiry import is_certified_by, probe_cluster_name
 from dynamo.kernel.settings import Address, ClusterConfig
 from dynamo.kernel.wire.member_certificates import make_ca_certificate
 from dynamo.runtime.paths import exists
@@ -52,7 +52,7 @@ def discover_name(seeds: Sequence[Address], secret: str) -> str | None:
     `secret` is "" if the cluster may have none. This blocks for a few seconds at most.
     """
     if not secret:
-        return open_cluster_name(seeds)
+        return probe_cluster_name(seeds)
     guess = derive_name(secret)
     return guess if is_certified_by(seeds, make_ca_certificate(secret, guess)) else None
 
@@ -66,7 +66,7 @@ def adopt_name(config: Config, host_name: str) -> Config:
     seeds = other_seeds(config)
     folder = config.node.data_dir
     if seeds and config.cluster.name == ClusterConfig().name and not exists(folder / "store"):
-        secret = next(iter(with_secret(config).cluster.secrets), "")
+        secret = next(iter(with_effective_secret(config).cluster.secrets), "")
         if (name := discover_name(seeds, secret)) == derive_name(secret or host_name):
             SecretFolder(folder).write(ADOPTED_NAME_FILE, f"{name}\n")
     return with_adopted_name(config)

@@ -20,7 +20,7 @@ def count_cores(root: Path = Path("/")) -> int:
     return max(1, int(cores + 0.499))
 
 
-def find_own_core(allowed_cores: Set[int], processes: int, index: int) -> int | None:
+def choose_core_to_pin(allowed_cores: Set[int], processes: int, index: int) -> int | None:
     """Return the core to pin process `index` to, or None for no pinning.
 
     The GIL serializes a process's threads, so on one core they share caches without disturbing
@@ -39,7 +39,7 @@ def find_memory_limit(root: Path = Path("/")) -> int | None:
     return min(limits, default=None)
 
 
-def find_limited_groups(root: Path = Path("/")) -> list[Path]:
+def find_cpu_limited_cgroups(root: Path = Path("/")) -> list[Path]:
     """Return the directories of the cgroups that limit this process's CPU time."""
     return [folder for folder, _ in _cpu_quotas(root)]
 

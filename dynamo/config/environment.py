@@ -16,9 +16,9 @@ from typing import Any
 
 from dynamo.config import webhooks
 from dynamo.config.schema import UNKNOWN_SOURCE, ConfigError
-from dynamo.config.validation import RULES, describe_value, is_file, is_secret, is_text
+from dynamo.config.validation import RULES, describe_value, is_file, is_secret, is_text_setting
 from dynamo.config.variables import VARIABLE, as_template, find_templates
-from dynamo.config.yaml_text import find_key, parse_yaml, read_text, read_value
+from dynamo.config.yaml_text import find_key_location, parse_yaml, parse_yaml_value, read_text
 from dynamo.runtime import paths
 from dynamo.text.decoding import unquote
 
@@ -31,13 +31,13 @@ The single-secret variable is never parsed as a list: a secret may contain comma
 """
 
 
-def variable_of(key: str) -> str:
+def variable_for_setting(key: str) -> str:
     """Return the name of the environment variable that overrides a setting."""
     return PREFIX + re.sub("[.-]", "_", key).upper()
 
 
 VARIABLES = {
-    **{variable_of(key): key for key in (*RULES, "access", webhooks.SECTION)},
+    **{variable_for_setting(key): key for key in (*RULES, "access", webhooks.SECTION)},
     "DYNAMO_NAME": "node.name",
     "DYNAMO_JOIN": "cluster.seeds",
     "DYNAMO_ADMIN_TOKEN": "cluster.admin_token",
@@ -47,7 +47,7 @@ VARIABLES = {
 """Maps each environment variable, including short aliases, to the setting that it overrides."""
 
 _WEBHOOK_VARIABLE = re.compile(
-    rf"{variable_of(webhooks.SECTION)}_([\w.-]+?)_({'|'.join(webhooks.KEYS).upper()})"
+    rf"{variable_for_setting(webhooks.SECTION)}_([\w.-]+?)_({'|'.join(webhooks.KEYS).upper()})"
 )
 _NOT_SETTINGS = re.compile(
     r"DYNAMO_(NODE|KEY|CA|(REMOTE|BACKUP)_\w+|WEBHOOK_(TOKEN|SECRET)"
@@ -57,7 +57,7 @@ _NOT_SETTINGS = re.compile(
 links."""
 
 
-def key_of(variable: str) -> str:
+def setting_for_variable(variable: str) -> str:
     """Return the setting that an environment variable overrides, or ""."""
     if match := _WEBHOOK_VARIABLE.fullmatch(variable):
         name = match[1].lower() if match[1].isupper() else match[1]
@@ -70,7 +70,7 @@ def apply_overrides(values: Mapping[Any, Any], environ: Mapping[str, str]) -> Ma
 
     An unknown, unreferenced DYNAMO_ variable is probably misspelled, and raises `ConfigError`.
     """
-    _refuse_unknown(environ, referenced_variables(values, environ))
+    _reject_unknown_variables(environ, referenced_variables(values, environ))
     merged_values = dict(values)
     overrides = find_overrides(environ)
     for variable, key in overrides.items():
@@ -97,7 +97,9 @@ def _split_key(key: str, values: Mapping[Any, Any]) -> list[Any]:
         hooks = hooks.get(section) if isinstance(hooks, Mapping) else None
     names = hooks if isinstance(hooks, Mapping) and name not in hooks else ()
     spellings = (
-        candidate for candidate in names if variable_of(str(candidate)) == variable_of(name)
+        candidate
+        for candidate in names
+        if variable_for_setting(str(candidate)) == variable_for_setting(name)
     )
     return [*webhooks.SECTION.split("."), next(spellings, name), field]
 
@@ -119,16 +121,16 @@ def _copy_section(values: dict[Any, Any], names: list[Any]) -> dict[Any, Any] | 
 def _parse_variable(variable: str, key: str, text: str) -> object:
     """Convert a variable's text to a configuration value, without validating it."""
     if variable == SECRETS:
-        if not isinstance(secrets := read_value(text), list):
+        if not isinstance(secrets := parse_yaml_value(text), list):
             raise ConfigError(key, """is not a list; write it like '["NEW", "OLD"]'""")
         return secrets
     if key == webhooks.SECTION:
-        return read_value(unquote(text))
+        return parse_yaml_value(unquote(text))
     if is_taken_literally(key):
         return None if text == "null" and is_file(key) else as_template(text)
     text = unquote(text)
     if text == "null" or (text.startswith("[") and text.endswith("]")):
-        return read_value(text)
+        return parse_yaml_value(text)
     return as_template(text)
 
 
@@ -137,33 +139,37 @@ def is_taken_literally(key: str) -> bool:
 
     Stripping them could change an existing node's name or secret. Input file paths are stripped.
     """
-    return is_text(key) and (key == "log.audit" or not is_file(key))
+    return is_text_setting(key) and (key == "log.audit" or not is_file(key))
 
 
-def locate_error(error: ConfigError, source: str, environ: Mapping[str, str]) -> ConfigError:
+def add_error_location(error: ConfigError, source: str, environ: Mapping[str, str]) -> ConfigError:
     """Add the error's origin: the variable that set the key, or its line in `source`."""
     if error.source != UNKNOWN_SOURCE:
         return error
-    keys = {variable: key_of(variable) for variable in sorted(environ) if environ[variable]}
+    keys = {
+        variable: setting_for_variable(variable)
+        for variable in sorted(environ)
+        if environ[variable]
+    }
     for variable, key in keys.items():
-        if key and variable_of(key) == variable_of(error.key):
+        if key and variable_for_setting(key) == variable_for_setting(error.key):
             return ConfigError(variable, error.problem, SOURCE)
     if error.key.startswith(webhooks.SECTION) and webhooks.SECTION in keys.values():
         return ConfigError(error.key, error.problem, SOURCE)
     if source == os.devnull:
-        name = variable_of(error.key) if error.key in RULES else error.key
+        name = variable_for_setting(error.key) if error.key in RULES else error.key
         return ConfigError(name, error.problem, SOURCE)
     location = None
     # A pipe can only be read once.
     if error.key and not error.line and paths.is_file(source, if_unknown=False):
         with suppress(ConfigError):
-            location = find_key(parse_yaml(read_text(source))[1], error.key)
+            location = find_key_location(parse_yaml(read_text(source))[1], error.key)
     if location is None:
         return ConfigError(error.key, error.problem, source, error.line)
     problem = error.problem
     line = error.line or location.line
     for value in location.values:
-        scalar = value.value if value.style else read_value(value.value)
+        scalar = value.value if value.style else parse_yaml_value(value.value)
         if (
             value.value
             and not is_secret(error.key)
@@ -184,7 +190,7 @@ def find_overrides(environ: Mapping[str, str]) -> dict[str, str]:
     """Map each configuration variable in `environ` to the setting that it overrides."""
     overrides: dict[str, str] = {}
     for variable in sorted(environ):
-        if environ[variable] and (key := key_of(variable)):
+        if environ[variable] and (key := setting_for_variable(variable)):
             if key in overrides.values():
                 other_variable = next(name for name in overrides if overrides[name] == key)
                 raise ConfigError(
@@ -200,19 +206,28 @@ def referenced_variables(values: Mapping[Any, Any], environ: Mapping[str, str]) 
     return {name: text for name, text in environ.items() if name in references}
 
 
-def _refuse_unknown(environ: Mapping[str, str], file_variables: Iterable[str]) -> None:
-    setting_texts = " ".join(str(text) for variable, text in environ.items() if key_of(variable))
+def _reject_unknown_variables(environ: Mapping[str, str], file_variables: Iterable[str]) -> None:
+    setting_texts = " ".join(
+        str(text) for variable, text in environ.items() if setting_for_variable(variable)
+    )
     references = {*file_variables, *(name for name, _ in VARIABLE.findall(setting_texts))}
     for variable in sorted(environ):
         has_prefix = variable.startswith(PREFIX) and not _NOT_SETTINGS.fullmatch(variable)
-        if has_prefix and environ[variable] and not key_of(variable) and variable not in references:
+        if (
+            has_prefix
+            and environ[variable]
+            and not setting_for_variable(variable)
+            and variable not in references
+        ):
             raise ConfigError(variable, f"is not a setting; {_suggest_variable(variable)}", SOURCE)
 
 
 def _suggest_variable(variable: str) -> str:
     if "WEBHOOK" in variable:
         keys = ", ".join(webhooks.KEYS).upper()
-        return f"write {variable_of(webhooks.SECTION)}_NAME_KEY, where KEY is one of {keys}"
+        return (
+            f"write {variable_for_setting(webhooks.SECTION)}_NAME_KEY, where KEY is one of {keys}"
+        )
     full_names = {name.removeprefix(PREFIX): name for name in VARIABLES}
     short_name = variable.removeprefix(PREFIX).upper()
     suggestions = [name for name in full_names if name.endswith(f"_{short_name}")]

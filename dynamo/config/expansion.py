@@ -23,7 +23,7 @@ PORTS = ("api", "cluster", "s3")
 """The `listen` settings that are opened to other machines. `listen.admin` is left unchanged."""
 
 
-def is_reachable(config: Config) -> bool:
+def is_reachable_remotely(config: Config) -> bool:
     """Return True if nodes on other machines can reach this one."""
     return not (config.listen.cluster.is_loopback or config.advertise.cluster.is_loopback)
 
@@ -67,7 +67,7 @@ def expanded_values(config: Config, host: str, environ: Mapping[str, str]) -> di
     return values
 
 
-def store_expansion(config: Config, values: Mapping[str, Any], secret: str) -> Path | None:
+def write_expanded_config(config: Config, values: Mapping[str, Any], secret: str) -> Path | None:
     """Write the secret, if needed, and then the configuration.
 
     Return the path of the old file's backup, or None if the file is unchanged. Raise `OSError` or

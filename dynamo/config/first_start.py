@@ -17,13 +17,13 @@ from pathlib import Path
 import attrs
 import msgspec
 
-from dynamo.config.client_certificates import client_authorities
-from dynamo.config.inherited_access import AccessMarkers
+from dynamo.config.client_certificates import derive_client_ca_pems
+from dynamo.config.inherited_access import AccessMarkerFiles
 from dynamo.config.rotated_secrets import RotatedSecrets
 from dynamo.config.schema import Config, ConfigError
 from dynamo.config.secret_folder import SecretFolder, new_secret
 from dynamo.config.secret_strength import entropy_bits, is_weak
-from dynamo.config.seed_inquiry import SeedStatus, probe_seeds
+from dynamo.config.seed_inquiry import SeedProbeResult, probe_seeds
 from dynamo.kernel.settings import Address
 from dynamo.kernel.wire.member_certificates import make_ca_certificate
 from dynamo.runtime.paths import exists
@@ -78,7 +78,7 @@ class Preparation:
         rotated = self.rotated if self.folder is None else self.folder.read_rotated()
         if rotated == self.rotated:
             return self
-        config = with_secret(self.config)
+        config = with_effective_secret(self.config)
         secrets = self.certificate_secrets and rotated.certificate_secrets(config.cluster.secrets)
         return attrs.evolve(self, config=config, rotated=rotated, certificate_secrets=secrets)
 
@@ -86,7 +86,7 @@ class Preparation:
 def prepare_secrets(
     config: Config,
     random_bytes: Callable[[int], bytes],
-    probe: Callable[[Iterable[Address], str], SeedStatus] = probe_seeds,
+    probe: Callable[[Iterable[Address], str], SeedProbeResult] = probe_seeds,
 ) -> Preparation:
     """Load or generate all secrets that the node needs.
 
@@ -94,19 +94,19 @@ def prepare_secrets(
     if the secret is missing or too weak.
     """
     folder = SecretFolder(config.node.data_dir)
-    is_new = is_unused(config.node.data_dir)
+    is_new = is_data_dir_unused(config.node.data_dir)
     starts_cluster = not other_seeds(config)
     is_first = is_new and starts_cluster
     is_reachable = config.is_exposed or not config.listen.cluster.is_loopback
     needs_admin = is_reachable or config.access == "keys"
     configured_secrets = config.cluster.secrets
     rotated = folder.read_rotated()
-    config = with_secret(config)
+    config = with_effective_secret(config)
     if not config.listen.cluster.is_loopback and is_new:
         if config.cluster.secret is None and is_first:
             folder.write("cluster", f"{new_secret(random_bytes)}\n")
-            config = with_secret(config)
-        if not _is_secret_settled(config):
+            config = with_effective_secret(config)
+        if not _is_secret_strong_or_off(config):
             seed_status = probe(other_seeds(config), config.cluster.name)
             _require_safe_secret(config, seed_status)
             if seed_status.has_no_keys and config.access is None and config.is_exposed:
@@ -139,13 +139,13 @@ def prepare_secrets(
 
 def mark_undecided_access(config: Config) -> None:
     """Mark a new node that would be open by default. Call this before its store is created."""
-    if config.access is None and not config.is_exposed and is_unused(config.node.data_dir):
-        AccessMarkers(config.node.data_dir).write_undecided()
+    if config.access is None and not config.is_exposed and is_data_dir_unused(config.node.data_dir):
+        AccessMarkerFiles(config.node.data_dir).write_undecided()
 
 
 def with_inherited_access(config: Config) -> Config:
     """Apply the `access` that the node has taken from its cluster, unless it sets its own."""
-    if config.access is None and AccessMarkers(config.node.data_dir).needs_keys():
+    if config.access is None and AccessMarkerFiles(config.node.data_dir).needs_keys():
         return msgspec.structs.replace(config, access="keys")
     if config.access is None and exists(SecretFolder(config.node.data_dir).path / OPEN_ACCESS):
         return msgspec.structs.replace(config, access="open")
@@ -157,7 +157,7 @@ def _prepare_member_tls(config: Config, folder: SecretFolder) -> None:
     cluster = config.cluster
     if cluster.secrets and not cluster.sends_open:
         store_member_authorities(folder, cluster.secrets, cluster.name)
-        folder.write_marker()
+        folder.write_has_secret_marker()
     if cluster.tls.ca is not None and cluster.accepts_open:
         problem = "needs cluster.secret on all nodes, without null. It encrypts the gossip"
         raise ConfigError("cluster.tls", problem)
@@ -171,14 +171,14 @@ def store_member_authorities(folder: SecretFolder, secrets: Iterable[str], clust
     )
 
 
-def is_unused(data_dir: Path) -> bool:
+def is_data_dir_unused(data_dir: Path) -> bool:
     """Return True if no node has used this data directory. A mounted but empty store is unused."""
     store = data_dir / "store"
     is_blank = store.is_mount() and not exists(store / "data.mdb")
     return (is_blank or not exists(store)) and not exists(data_dir / "chunks" / "tmp")
 
 
-def with_secret(config: Config) -> Config:
+def with_effective_secret(config: Config) -> Config:
     """Apply the effective cluster secret: the configured or stored one, or its rotated successor.
 
     Raise `ConfigError` if a secret file is unusable.
@@ -197,13 +197,13 @@ def other_seeds(config: Config) -> list[Address]:
     return [seed for seed in config.cluster.seeds if seed not in own_addresses]
 
 
-def _is_secret_settled(config: Config) -> bool:
+def _is_secret_strong_or_off(config: Config) -> bool:
     """Return True if the secret is strong or explicitly disabled."""
     cluster = config.cluster
     return cluster.secret == (None,) or not all(map(is_weak, cluster.secrets))
 
 
-def _require_safe_secret(config: Config, seed_status: SeedStatus) -> None:
+def _require_safe_secret(config: Config, seed_status: SeedProbeResult) -> None:
     """Raise `ConfigError` for a missing or weak secret, unless the cluster is already running."""
     secrets = config.cluster.secrets
     if seed_status.is_running if secrets else seed_status.has_no_secret:
@@ -269,5 +269,5 @@ def _certificate_secrets(
             client_secret = new_secret(random_bytes)
             folder.write("clients", f"{client_secret}\n")
         secrets = (client_secret,)
-    folder.write("ca.pem", client_authorities(secrets, config.cluster.name).decode())
+    folder.write("ca.pem", derive_client_ca_pems(secrets, config.cluster.name).decode())
     return secrets

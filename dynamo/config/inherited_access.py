@@ -17,7 +17,7 @@ KEYS_TEXT = "This node has joined a cluster that requires keys. The setting `acc
 
 
 @attrs.frozen
-class AccessMarkers:
+class AccessMarkerFiles:
     """The markers in a host's data directory. All methods block, and may raise `OSError`."""
 
     data_dir: Path
@@ -33,7 +33,7 @@ class AccessMarkers:
     def needs_keys(self) -> bool:
         return exists(self.keys_file)
 
-    def write_keys(self) -> None:
+    def write_keys_marker(self) -> None:
         replace_file(self.keys_file, KEYS_TEXT.encode(), owner_of=self.data_dir)
 
     def read_undecided(self) -> int | None:

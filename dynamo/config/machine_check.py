@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from dynamo.config.environment import locate_error
+from dynamo.config.environment import add_error_location
 from dynamo.config.schema import Config, ConfigError
 from dynamo.kernel.settings import Address
 from dynamo.runtime.paths import exists, is_dir
@@ -50,17 +50,17 @@ def check_usable(config: Config, source: str, environ: Mapping[str, str] = {}) -
         except (socket.gaierror, UnicodeError):
             problem = f"{address.host} has no IP address; correct the name or use an IP address"
             refusal = ConfigError(f"listen.{key}", f"{problem}, e.g. 127.0.0.1")
-            raise locate_error(refusal, source, environ) from None
+            raise add_error_location(refusal, source, environ) from None
         except OSError as error:
             reason = _BIND_PROBLEMS.get(
                 error.errno or 0, f"cannot be opened ({os.strerror(error.errno or 0)})"
             )
             refusal = ConfigError(f"listen.{key}", f"{address} {reason}")
-            raise locate_error(refusal, source, environ) from None
+            raise add_error_location(refusal, source, environ) from None
     return msgspec.structs.replace(config, listen=msgspec.structs.replace(config.listen, **listen))
 
 
-def is_free(address: Address) -> bool:
+def is_address_free(address: Address) -> bool:
     """Return True if this machine can listen on a cluster address, by TCP and by UDP."""
     try:
         _test_bind(address, socket.SOCK_STREAM)

@@ -24,18 +24,18 @@ from dynamo.config.validation import (
     ADDRESS_SYNTAX,
     MEMORY_BYTES_MIN,
     RULES,
-    check_relations,
     check_setting,
+    check_setting_consistency,
     describe_value,
     invalid_value_error,
-    is_text,
+    is_text_setting,
     quantity_error,
 )
 from dynamo.config.webhooks import read_webhooks
 from dynamo.kernel.hosts import PROCESSES_MAX
 from dynamo.kernel.settings import Address, LimitsConfig, MemberTlsConfig
-from dynamo.text.decoding import has_variable
-from dynamo.text.values import MalformedQuantity, describe_type, read_values
+from dynamo.text.decoding import has_unexpanded_variable
+from dynamo.text.values import MalformedQuantity, coerce_strings, describe_type
 
 PROCESS_BYTES = 100 * 1024**2
 """The memory budget per process and supervisor for `processes: auto`, excluding request bodies."""
@@ -101,7 +101,7 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
     if isinstance(node["data_dir"], str | Path):
         check_setting("node.data_dir", node["data_dir"])
         node["data_dir"] = Path(os.path.abspath(base / node["data_dir"]))
-    node["disks"] = _read_folders(node.get("disks"), base)
+    node["disks"] = _parse_disk_paths(node.get("disks"), base)
     if access is not None and access not in _ACCESS:
         raise ConfigError(
             "access", f"{describe_value(access)} is not a kind of access; use open or keys"
@@ -119,7 +119,7 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
     sections["advertise"] = {**public_addresses, **sections["advertise"]}
     _read_addresses(sections)
     sections["events"]["webhooks"] = read_webhooks(sections["events"].get("webhooks"), base)
-    _count_processes(node, sections["limits"])
+    _resolve_process_count(node, sections["limits"])
     try:
         top_sections = {
             name: section for name, section in sections.items() if name not in _NESTED_SECTIONS
@@ -130,20 +130,20 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
     for key in RULES:
         if key != "node.data_dir":
             check_setting(key, attrgetter(key)(config))
-    check_relations(config)
+    check_setting_consistency(config)
     return config
 
 
 def _convert_types(sections: dict[str, dict[str, Any]], access: object) -> object:
     """Convert strings in `sections` to their field types in place. Return `access` converted."""
     try:
-        typed_values = read_values({**sections, "access": access}, describe_type(Config))
+        typed_values = coerce_strings({**sections, "access": access}, describe_type(Config))
     except MalformedQuantity as error:
         raise quantity_error(error) from None
     for name in _SECTIONS:
         for key, value in typed_values[name].items():
             is_garbled = isinstance(value, str) and re.search("[\ud800-\udfff]", value)
-            if is_garbled and not is_text(f"{name}.{key}"):
+            if is_garbled and not is_text_setting(f"{name}.{key}"):
                 raise ConfigError(f"{name}.{key}", "is not UTF-8; type it again")
         nested_keys = {key for key in sections[name] if f"{name}.{key}" in _NESTED_SECTIONS}
         sections[name].update(
@@ -153,11 +153,11 @@ def _convert_types(sections: dict[str, dict[str, Any]], access: object) -> objec
         list_value = sections[name].get(key)
         if isinstance(list_value, str | list):
             entries = [list_value] if isinstance(list_value, str) else list_value
-            sections[name][key] = [part for entry in entries for part in _split_entry(entry)]
+            sections[name][key] = [part for entry in entries for part in _split_comma_list(entry)]
     return typed_values["access"]
 
 
-def _read_folders(value: object, base: Path) -> list[Path]:
+def _parse_disk_paths(value: object, base: Path) -> list[Path]:
     """Parse `node.disks`, given as a list or a comma-separated string."""
     paths = [part.strip() for part in value.split(",")] if isinstance(value, str) else value or []
     if not isinstance(paths, list | tuple) or not all(
@@ -168,12 +168,12 @@ def _read_folders(value: object, base: Path) -> list[Path]:
     return [Path(os.path.abspath(base / path)) for path in paths]
 
 
-def _split_entry(entry: object) -> list[object]:
+def _split_comma_list(entry: object) -> list[object]:
     """Split a list given as one string, such as "a:7001, b:7001"."""
     return [*re.findall(r"[^\s,;]+", entry)] if isinstance(entry, str) else [entry]
 
 
-def _count_processes(node: dict[str, Any], limits: dict[str, Any]) -> None:
+def _resolve_process_count(node: dict[str, Any], limits: dict[str, Any]) -> None:
     """Resolve `node.processes: auto`, and scale the default memory limit to the process count."""
     configured_bytes = limits.get("memory_bytes")
 
@@ -284,7 +284,7 @@ def _parse_address(key: str, value: object) -> Address:
     try:
         return Address.parse(value if isinstance(value, str) else "")
     except ValueError:
-        if isinstance(value, str) and has_variable(value):
+        if isinstance(value, str) and has_unexpanded_variable(value):
             raise invalid_value_error(key, value) from None
         rule = RULES["listen.cluster" if key == "cluster.seeds" else key]
         advice = _suggest_address(key, value) or f"use {rule.hint}"

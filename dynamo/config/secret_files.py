@@ -101,10 +101,10 @@ def _is_utf8(data: bytes) -> bool:
     return data.decode(errors="ignore").encode() == data
 
 
-def has_secrets(values: Any) -> bool:
+def has_literal_secrets(values: Any) -> bool:
     """Return True if a configuration mapping contains a literal secret."""
     return isinstance(values, Mapping) and any(
-        (is_secret(str(key)) and _is_literal(value)) or has_secrets(value)
+        (is_secret(str(key)) and _is_literal(value)) or has_literal_secrets(value)
         for key, value in values.items()
     )
 

@@ -33,7 +33,7 @@ from dynamo.config.rotated_secrets import RotatedSecrets
 from dynamo.config.schema import ConfigError
 from dynamo.config.secret_files import has_bom, read_secret
 from dynamo.config.validation import check_setting
-from dynamo.config.verbatim import is_verbatim
+from dynamo.config.verbatim import needs_legacy_parsing
 from dynamo.kernel.storage.disk.files import make_private_directory, suggest_remedy
 from dynamo.runtime.atomic_file import chown_like, replace_file
 
@@ -70,7 +70,7 @@ class SecretFolder:
         """
         path = self.path / name
         try:
-            keeps_bom = has_bom(path) and is_verbatim(self.data_dir, f"secrets/{name}")
+            keeps_bom = has_bom(path) and needs_legacy_parsing(self.data_dir, f"secrets/{name}")
             secret = read_secret(path, is_list=name == "cluster", keeps_bom=keeps_bom)
             if name == "admin":
                 check_setting("cluster.admin_token", secret)
@@ -110,7 +110,7 @@ class SecretFolder:
     def delete(self, name: str) -> None:
         (self.path / name).unlink(missing_ok=True)
 
-    def write_marker(self) -> None:
+    def write_has_secret_marker(self) -> None:
         """Record that the cluster has a secret. Raise `ConfigError` on failure."""
         self._write(self.marker_file, MARKER_TEXT)
 

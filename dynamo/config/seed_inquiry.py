@@ -17,7 +17,7 @@ from typing import TypeVar
 import attrs
 
 from dynamo.kernel.settings import Address
-from dynamo.kernel.wire.member_certificates import certified_name
+from dynamo.kernel.wire.member_certificates import member_common_name
 
 TIMEOUT_S = 3.0
 SEEDS_MAX = 16
@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 
 @attrs.frozen
-class SeedStatus:
+class SeedProbeResult:
     """What an unauthenticated probe reveals about a cluster."""
 
     is_running: bool = False
@@ -40,13 +40,13 @@ class SeedStatus:
     """True if the cluster also serves clients without an access key."""
 
 
-def probe_seeds(seeds: Iterable[Address], cluster_name: str) -> SeedStatus:
+def probe_seeds(seeds: Iterable[Address], cluster_name: str) -> SeedProbeResult:
     """Probe the seeds. This blocks for a few seconds at most."""
     statuses = _probe_all(seeds, lambda seed: _probe_seed(seed, cluster_name))
-    return max(statuses, key=attrs.astuple, default=SeedStatus())
+    return max(statuses, key=attrs.astuple, default=SeedProbeResult())
 
 
-def open_cluster_name(seeds: Iterable[Address]) -> str | None:
+def probe_cluster_name(seeds: Iterable[Address]) -> str | None:
     """Return the seeds' cluster name, if a seed reveals it without a secret."""
     return next(
         filter(None, _probe_all(seeds, lambda seed: _fetch_hello_field(seed, "cluster_name"))), None
@@ -58,7 +58,7 @@ def has_seed_named(seeds: Iterable[Address], name: str) -> bool:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    subject = certified_name(name).encode()
+    subject = member_common_name(name).encode()
 
     def is_named(seed: Address) -> bool:
         return (
@@ -113,16 +113,16 @@ def probe_access(api: Address) -> str:
         return ""
 
 
-def _probe_seed(seed: Address, cluster_name: str) -> SeedStatus:
+def _probe_seed(seed: Address, cluster_name: str) -> SeedProbeResult:
     status, body = _http_get(seed, "/peer/hello")
     try:
         member = json.loads(body)
         is_open = status == 200 and member["cluster_name"] == cluster_name
-        return SeedStatus(
+        return SeedProbeResult(
             True, is_open, is_open and allows_anonymous_access(Address.parse(member["api"]))
         )
     except (ValueError, KeyError, TypeError):
-        return SeedStatus(is_running=status is not None)
+        return SeedProbeResult(is_running=status is not None)
 
 
 def _http_get(address: Address, path: str) -> tuple[int | None, bytes]:

@@ -44,7 +44,7 @@ SHARED = {setting.key: setting for setting in list_settings(Config) if setting.m
 """The shared settings by key, including the critical ones."""
 
 
-def read_shared(config: Config) -> dict[str, Any]:
+def read_shared_settings(config: Config) -> dict[str, Any]:
     """Return the values of all shared settings, by key."""
     return {key: attrgetter(key)(config) for key in SHARED}
 
@@ -67,7 +67,9 @@ class NewNodeSettings:
 
 def settings_for_new_node(config: Config) -> NewNodeSettings:
     changed_values = {
-        key: value for key, value in read_shared(config).items() if value != SHARED[key].default
+        key: value
+        for key, value in read_shared_settings(config).items()
+        if value != SHARED[key].default
     }
     file_keys = tuple(key for key, value in changed_values.items() if _refers_to_file(value))
     values = {

@@ -23,11 +23,11 @@ from dynamo.config.validation import (
     describe_value,
     is_file,
     is_secret,
-    is_text,
+    is_text_setting,
 )
 from dynamo.config.variables import Template, as_template, expand_text, find_templates
 from dynamo.config.yaml_text import SettingLocation
-from dynamo.text.decoding import has_variable
+from dynamo.text.decoding import has_unexpanded_variable
 from dynamo.text.quantities import refuse_ambiguous_minutes
 
 _TEXT_TYPOS = (
@@ -79,7 +79,7 @@ def find_suspicious_values(
                     yield ConfigError(key, problem)
 
 
-def is_harmful(typo: ConfigError) -> bool:
+def is_harmful_typo(typo: ConfigError) -> bool:
     """Return True if a typo could make a secret guessable, or put data in the wrong directory."""
     return is_secret(typo.key) or typo.key in ("node.data_dir", "node.disks")
 
@@ -134,7 +134,7 @@ def _find_scalar_typo(config: Config, key: str, value: yaml.ScalarNode) -> str:
 
 def _find_string_typo(key: str, text: str, extra_rules: tuple[tuple[str, str], ...]) -> str:
     """Return why a string value looks like a typo, or ""."""
-    if not is_text(key):
+    if not is_text_setting(key):
         return ""
     rules = [*extra_rules, *_TEXT_TYPOS]
     if not is_secret(key):
@@ -144,6 +144,6 @@ def _find_string_typo(key: str, text: str, extra_rules: tuple[tuple[str, str], .
     label = "the value" if is_secret(key) else describe_value(text)
     if key.endswith(("name", "zone")) and not unicodedata.is_normalized("NFC", text):
         return f"{label} has a combining accent (it is not in Unicode NFC form); type it again"
-    if has_variable(text):
+    if has_unexpanded_variable(text):
         return f"{label} {UNEXPANDED_VARIABLE}"
     return next((f"{label} {advice}" for pattern, advice in rules if re.search(pattern, text)), "")

@@ -1,7 +1,7 @@
 """Validation rules for configuration values.
 
 `RULES` defines one rule per setting, and supplies the error "VALUE is not WHAT; use HINT".
-`check_relations` detects values that are individually valid but conflict with each other.
+`check_setting_consistency` detects values that are individually valid but conflict with each other.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from dynamo.kernel.gossip.swim.member import (
 from dynamo.kernel.hosts import PROCESSES_MAX
 from dynamo.kernel.model.names import check_bucket
 from dynamo.kernel.settings import GossipConfig, ReplicationConfig
-from dynamo.text.decoding import has_variable
+from dynamo.text.decoding import has_unexpanded_variable
 from dynamo.text.keys import ID_RULE, SECRET_RULE, is_key_id, is_key_secret
 from dynamo.text.values import MalformedQuantity
 
@@ -290,7 +290,7 @@ def is_file(key: str) -> bool:
     return key.endswith(_FILE_KEYS)
 
 
-def is_text(key: str) -> bool:
+def is_text_setting(key: str) -> bool:
     """Return True if the value of a key is a name, a path or a secret."""
     return is_secret(key) or is_file(key) or key.endswith(_NAME_KEYS)
 
@@ -299,9 +299,13 @@ def invalid_value_error(key: str, value: object) -> ConfigError:
     """Return the error for a value that is not valid for `key`."""
     rule = RULES[key]
     label = "the value" if is_secret(key) else describe_value(value)
-    if is_text(key) and value is not None and not isinstance(value, str | list | tuple | dict):
+    if (
+        is_text_setting(key)
+        and value is not None
+        and not isinstance(value, str | list | tuple | dict)
+    ):
         return ConfigError(key, f"{label} is not text; put it in quotes")
-    if isinstance(value, str) and has_variable(value):
+    if isinstance(value, str) and has_unexpanded_variable(value):
         return ConfigError(key, f"{label} {UNEXPANDED_VARIABLE}")
     if key == "advertise.names" and isinstance(value, list | tuple):
         invalid_names = (
@@ -323,7 +327,7 @@ def invalid_value_error(key: str, value: object) -> ConfigError:
 
 def quantity_error(error: MalformedQuantity) -> ConfigError:
     """Return the error for a value that looks like a quantity, but cannot be read."""
-    if has_variable(error.value):
+    if has_unexpanded_variable(error.value):
         return ConfigError(error.path, f"{describe_value(error.value)} {UNEXPANDED_VARIABLE}")
     return ConfigError(error.path, f"{describe_value(error.value)} {error}")
 
@@ -340,7 +344,7 @@ def describe_value(value: object) -> str:
     return text if len(text) <= 60 else f"{text[:57]}..."
 
 
-def check_relations(config: Config) -> None:
+def check_setting_consistency(config: Config) -> None:
     """Raise `ConfigError` if individually valid values are inconsistent with each other."""
     _check_replication(config.replication)
     _check_gossip(config.gossip)
@@ -360,7 +364,7 @@ def check_relations(config: Config) -> None:
     _check_addresses(config)
     _check_ranges(config)
     _check_processes(config)
-    _check_length(member_config(config, config.node.processes - 1))
+    _check_fits_gossip_packet(member_config(config, config.node.processes - 1))
 
 
 def _check_bootstrap(bootstrap: BootstrapConfig) -> None:
@@ -409,7 +413,7 @@ def _check_ranges(config: Config) -> None:
             raise ConfigError(key, problem)
 
 
-def _check_length(config: Config) -> None:
+def _check_fits_gossip_packet(config: Config) -> None:
     """Raise `ConfigError` if this node's names and addresses do not fit into a gossip packet."""
     node = config.node
     advertise = config.advertise

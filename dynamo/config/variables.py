@@ -74,7 +74,7 @@ def expand_variables(
     return expanded_values
 
 
-def find_unset(text: str, environ: Mapping[str, str]) -> str:
+def find_unset_variable(text: str, environ: Mapping[str, str]) -> str:
     """Return the name of the first variable in a text that has no value and no default, or ""."""
     required_names = (match[1] for match in VARIABLE.finditer(text) if match[2] is None)
     return next((name for name in required_names if not environ.get(name)), "")
@@ -82,7 +82,7 @@ def find_unset(text: str, environ: Mapping[str, str]) -> str:
 
 def expand_text(key: str, text: str, environ: Mapping[str, str]) -> str:
     """Expand the variables in one value. Raise `ConfigError` for an unset variable."""
-    if name := find_unset(text, environ):
+    if name := find_unset_variable(text, environ):
         state = "is empty" if name in environ else "is not set"
         advice = f"set it, or write ${{{name}:-DEFAULT}}. In the file, 'single quotes' keep a text"
         raise ConfigError(key, f"needs the variable {name}, which {state}; {advice} as it is")

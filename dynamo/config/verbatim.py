@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any
 
 from dynamo.config.schema import ConfigError
-from dynamo.config.validation import is_text
-from dynamo.config.variables import expand_variables, find_templates, find_unset
+from dynamo.config.validation import is_text_setting
+from dynamo.config.variables import expand_variables, find_templates, find_unset_variable
 from dynamo.runtime.atomic_file import replace_file
 from dynamo.runtime.paths import exists, is_file
 
@@ -27,7 +27,7 @@ _IDENTITY = ("node.name", "node.zone", "node.data_dir", "cluster.name", "cluster
 """The settings whose change would separate a node from its data or its cluster."""
 
 
-def is_verbatim(data_dir: Path, key: str) -> bool:
+def needs_legacy_parsing(data_dir: Path, key: str) -> bool:
     """Return True if the node in `data_dir` may depend on the pre-0.4.0 parsing of `key`."""
     try:
         return key in (data_dir / VERBATIM_FILE).read_text("utf-8", "replace").split()
@@ -39,7 +39,7 @@ def is_verbatim(data_dir: Path, key: str) -> bool:
         return any(exists(data_dir / part, if_unknown=False) for part in ("store", "chunks"))
 
 
-def find_verbatim(
+def find_unexpanded_settings(
     values: Mapping[Any, Any], environ: Mapping[str, str], base: Path, host_name: str
 ) -> set[str]:
     """Return the settings whose variables must not be expanded, for pre-0.4.0 compatibility.
@@ -50,7 +50,7 @@ def find_verbatim(
         key
         for key, text in find_templates(values)
         if key in _IDENTITY
-        or ((is_text(key) or key.endswith(".url")) and find_unset(text, environ))
+        or ((is_text_setting(key) or key.endswith(".url")) and find_unset_variable(text, environ))
     }
     if not candidate_keys:
         return candidate_keys
@@ -63,12 +63,14 @@ def find_verbatim(
         )
 
     folder = find_folder(node)
-    if f"node.{folder_key}" in candidate_keys and not is_verbatim(folder, f"node.{folder_key}"):
+    if f"node.{folder_key}" in candidate_keys and not needs_legacy_parsing(
+        folder, f"node.{folder_key}"
+    ):
         candidate_keys.remove(f"node.{folder_key}")
         folder = find_folder(
             expand_variables({folder_key: node[folder_key]}, environ, prefix="node.")
         )
-    return {key for key in candidate_keys if is_verbatim(folder, key)}
+    return {key for key in candidate_keys if needs_legacy_parsing(folder, key)}
 
 
 def record_verbatim(data_dir: Path, keys: Iterable[str]) -> None:

@@ -12,10 +12,10 @@ from dynamo.config.schema import ConfigError, Webhook
 from dynamo.config.secret_files import read_secret
 from dynamo.config.validation import UNEXPANDED_VARIABLE, describe_value, quantity_error
 from dynamo.kernel.settings import Seconds
-from dynamo.text.decoding import has_variable
+from dynamo.text.decoding import has_unexpanded_variable
 from dynamo.text.pem import read_certificates
 from dynamo.text.urls import parse_url
-from dynamo.text.values import MalformedQuantity, describe_type, read_values
+from dynamo.text.values import MalformedQuantity, coerce_strings, describe_type
 
 SECTION = "events.webhooks"
 NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")
@@ -82,7 +82,7 @@ def _read_value(key: str, value: object, base: Path) -> object:
     if key in _RANGES:
         (low, high) = _RANGES[key]
         allowed_types = (int, float) if key == "timeout" else (int,)
-        value = read_values(value, describe_type(Seconds if key == "timeout" else int))
+        value = coerce_strings(value, describe_type(Seconds if key == "timeout" else int))
         if type(value) not in allowed_types or not low <= value <= high:  # type: ignore[operator]
             raise ValueError(
                 f"{describe_value(value)} is not valid; use a number from {low} to {high}"
@@ -91,7 +91,7 @@ def _read_value(key: str, value: object, base: Path) -> object:
     if not isinstance(value, str) or not value or "\0" in value:
         raise ValueError("is not a string; put it in quotes")
     if key == "url":
-        if has_variable(value) and "://" not in value:
+        if has_unexpanded_variable(value) and "://" not in value:
             raise ValueError(UNEXPANDED_VARIABLE)
         parse_url(value)
         return value

@@ -10,19 +10,24 @@ from typing import Any
 
 import msgspec
 
-from dynamo.config.environment import apply_overrides, locate_error
+from dynamo.config.environment import add_error_location, apply_overrides
 from dynamo.config.first_start import other_seeds
 from dynamo.config.parsing import build
 from dynamo.config.schema import Config, ConfigError, Proxies
-from dynamo.config.secret_files import find_keys_with_bom, has_bom, has_secrets, read_secrets
+from dynamo.config.secret_files import (
+    find_keys_with_bom,
+    has_bom,
+    has_literal_secrets,
+    read_secrets,
+)
 from dynamo.config.seed_inquiry import probe_seeds
 from dynamo.config.suspicious_values import (
     find_ambiguous_values,
     find_suspicious_values,
-    is_harmful,
+    is_harmful_typo,
 )
 from dynamo.config.variables import expand_variables
-from dynamo.config.verbatim import VERBATIM_FILE, find_verbatim, is_verbatim
+from dynamo.config.verbatim import VERBATIM_FILE, find_unexpanded_settings, needs_legacy_parsing
 from dynamo.config.yaml_text import parse_yaml, read_text
 from dynamo.kernel.storage.disk.files import suggest_remedy
 from dynamo.runtime.paths import exists, is_dir
@@ -46,19 +51,22 @@ def load(
         if not (values := apply_overrides(file_values, environ)):
             raise ConfigError("", "is empty; give at least listen.api and listen.cluster")
         config = read_secrets(resolve_config(values, environ, base, host_name))
-        _check_folder(config.node.data_dir)
+        _require_writable_folder(config.node.data_dir)
         typos = list(find_suspicious_values(config, values, keys, environ))
         ambiguities = list(find_ambiguous_values(config, values, environ))
-        harmful_typo = next(filter(is_harmful, typos), None)
-        is_in_use = bool(typos) and _is_in_use(config)
+        harmful_typo = next(filter(is_harmful_typo, typos), None)
+        is_in_use = bool(typos) and _has_data_or_cluster(config)
         if harmful_typo and not is_in_use:
             raise harmful_typo
     except ConfigError as error:
-        raise locate_error(error, source, environ) from None
+        raise add_error_location(error, source, environ) from None
     warnings = [
-        *(_format_typo_warning(locate_error(typo, source, environ), is_in_use) for typo in typos),
         *(
-            _format_typo_warning(locate_error(ambiguity, source, environ), False)
+            _format_typo_warning(add_error_location(typo, source, environ), is_in_use)
+            for typo in typos
+        ),
+        *(
+            _format_typo_warning(add_error_location(ambiguity, source, environ), False)
             for ambiguity in ambiguities
         ),
     ]
@@ -66,7 +74,7 @@ def load(
         config,
         file=None if source == NO_FILE else file,
         proxies=Proxies.read(environ),
-        file_with_secrets=file if has_secrets(file_values) else None,
+        file_with_secrets=file if has_literal_secrets(file_values) else None,
         doubts=(*warnings, *(_verbatim_warning(config, key) for key in config.verbatim)),
     )
 
@@ -75,7 +83,7 @@ def resolve_config(
     values: Mapping[Any, Any], environ: Mapping[str, str], base: Path, host_name: str
 ) -> Config:
     """Expand the variables in `values`, and build the `Config`."""
-    verbatim = find_verbatim(values, environ, base, host_name)
+    verbatim = find_unexpanded_settings(values, environ, base, host_name)
     config = build(expand_variables(values, environ, verbatim), base=base, host_name=host_name)
     folder = config.node.data_dir
     stored_secrets = (f"secrets/{name}" for name in ("cluster", "admin"))
@@ -83,7 +91,7 @@ def resolve_config(
         *find_keys_with_bom(config),
         *(name for name in stored_secrets if has_bom(folder / name)),
     )
-    verbatim.update(key for key in keys_with_bom if is_verbatim(folder, key))
+    verbatim.update(key for key in keys_with_bom if needs_legacy_parsing(folder, key))
     return msgspec.structs.replace(config, verbatim=tuple(sorted(verbatim)))
 
 
@@ -97,7 +105,7 @@ def _verbatim_warning(config: Config, key: str) -> str:
     )
 
 
-def _is_in_use(config: Config) -> bool:
+def _has_data_or_cluster(config: Config) -> bool:
     """Return True if the node has data, or joins a running cluster. This may probe the seeds."""
     if exists(config.node.data_dir / "store", if_unknown=True):
         return True
@@ -117,7 +125,7 @@ def _format_typo_warning(typo: ConfigError, is_in_use: bool) -> str:
     )
 
 
-def _check_folder(folder: Path) -> None:
+def _require_writable_folder(folder: Path) -> None:
     """Raise `ConfigError` unless the directory is writable or can be created."""
     try:
         os.fsencode(folder)

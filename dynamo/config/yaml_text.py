@@ -137,7 +137,7 @@ def parse_yaml(text: str) -> tuple[Mapping[Any, Any], dict[str, SettingLocation]
     return values, keys
 
 
-def find_key(keys: Mapping[str, SettingLocation], key: str) -> SettingLocation | None:
+def find_key_location(keys: Mapping[str, SettingLocation], key: str) -> SettingLocation | None:
     """Return the location of a possibly mistyped key, or of its section if it is missing."""
     near_matches = (
         location
@@ -157,7 +157,7 @@ def dump_yaml(values: Mapping[Any, Any]) -> str:
 
 
 def format_value(value: object) -> str:
-    """Serialize one value as a line of YAML; the inverse of `read_value`."""
+    """Serialize one value as a line of YAML; the inverse of `parse_yaml_value`."""
     if isinstance(value, Mapping):
         pairs = (f"{format_value(key)}: {format_value(item)}" for key, item in value.items())
         return f"{{{', '.join(pairs)}}}"
@@ -168,7 +168,7 @@ def format_value(value: object) -> str:
     return json.dumps(value, ensure_ascii=False)
 
 
-def read_value(text: str) -> object:
+def parse_yaml_value(text: str) -> object:
     """Parse one YAML value. Invalid YAML is returned as a string."""
     try:
         return yaml.load(text, _Loader)

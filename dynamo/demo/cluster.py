@@ -13,8 +13,8 @@ from twisted.internet.task import deferLater
 
 from dynamo.demo import node_files
 from dynamo.demo.client import DemoClient
-from dynamo.demo.processes import Launcher, NodeProcess
-from dynamo.demo.samples import GALAXY, draw_galaxy, object_path
+from dynamo.demo.processes import LauncherConnection, NodeProcess
+from dynamo.demo.samples import GALAXY, draw_large_sample_svg, object_path
 from dynamo.errors import NoSuchMember, OperationRefused
 
 QUERY_TIMEOUT_S = 2.0
@@ -33,7 +33,7 @@ class DemoCluster:
         self._reactor = reactor
         self._client = client
         self.nodes = list(nodes)
-        self.launcher = Launcher(self._process_changed)
+        self.launcher = LauncherConnection(self._process_changed)
         self.stopping = False
         self._sticky_node: NodeProcess | None = None
         self._watchers: list[Callable[[NodeProcess, str], None]] = []
@@ -105,7 +105,7 @@ class DemoCluster:
     async def flip(self, node: NodeProcess) -> None:
         """Corrupt the sample image on a node's disk, and read it to trigger a repair."""
         self._require_process(node)
-        path = self.find_picture(node)
+        path = self.find_sample_image_chunk(node)
         if path is None:
             raise OperationRefused(
                 "no_picture", f"{node.name} has no replica of {GALAXY}. Try another node."
@@ -115,14 +115,14 @@ class DemoCluster:
         node_files.flip_byte(path)
         self._notify(node, "damaged")
         response = await self._client.request("GET", node.url + object_path(GALAXY))
-        if response.body != draw_galaxy():
+        if response.body != draw_large_sample_svg():
             raise OperationRefused(
                 "not_repaired", f"{node.name} did not return the picture: {response}"
             )
 
-    def find_picture(self, node: NodeProcess) -> Path | None:
+    def find_sample_image_chunk(self, node: NodeProcess) -> Path | None:
         """Return the file on a node's disk that `flip` damages, or None if there is none."""
-        return node_files.find_chunk(node.config, blake3(draw_galaxy()).digest())
+        return node_files.find_chunk(node.config, blake3(draw_large_sample_svg()).digest())
 
     async def add(self) -> NodeProcess:
         """Start one more node, which joins the others. Return it."""
@@ -133,7 +133,7 @@ class DemoCluster:
         return node
 
     @property
-    def nodes_needed(self) -> int:
+    def write_quorum(self) -> int:
         """The write quorum."""
         copies = min(self.nodes[0].config.replication.n, len(self.nodes))
         return copies // 2 + 1

@@ -30,7 +30,7 @@ from dynamo.rest.json_body import decode_body
 BODY_MAX = 1024
 
 
-class _NodeRequest(msgspec.Struct, forbid_unknown_fields=True):
+class _NodeRequestJson(msgspec.Struct, forbid_unknown_fields=True):
     """The body of a request that is about one node."""
 
     name: str
@@ -61,7 +61,7 @@ class DemoApi:
 
     @app.route("/demo/<any(kill, start, freeze, thaw, flip):fault>", methods=["POST"])
     async def act(self, request: Request, fault: str) -> HttpResponse:
-        node = self.cluster.find((await _read_json(request, _NodeRequest)).name)
+        node = self.cluster.find((await _read_json(request, _NodeRequestJson)).name)
         await getattr(self.cluster, fault)(node)
         return self.state(request)
 

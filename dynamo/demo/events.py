@@ -58,10 +58,10 @@ class EventPoller:
         if not response.ok or not self._loop.running:
             return
         for event in reversed(response.field("events")):
-            if self._claim_event(event["kind"], event["node"], event["text"]):
+            if self._claim_unreported_event(event["kind"], event["node"], event["text"]):
                 self._report(event["text"])
 
-    def _claim_event(self, kind: str, node: str, message: str) -> bool:
+    def _claim_unreported_event(self, kind: str, node: str, message: str) -> bool:
         """Return True for a relevant event that has not been reported yet.
 
         Ring changes are compared without their text, which differs between nodes.

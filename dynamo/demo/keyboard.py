@@ -28,7 +28,7 @@ def cbreak_settings(settings: list[Any]) -> list[Any]:
 
 
 @implementer(IReadDescriptor)
-class Keyboard:
+class KeyboardReader:
     """The keyboard of the terminal `fd`. `on_key(key)` is called for each key."""
 
     def __init__(self, reactor: IReactorFDSet, fd: int, on_key: Callable[[str], object]) -> None:

@@ -51,7 +51,7 @@ def fork_launcher(command: Sequence[str] | None) -> socket.socket:
     status = 1
     try:
         demo_socket.close()
-        _Launcher(launcher_socket, command).run()
+        _LauncherProcess(launcher_socket, command).run()
         status = 0
     except BaseException:
         traceback.print_exc()
@@ -59,7 +59,7 @@ def fork_launcher(command: Sequence[str] | None) -> socket.socket:
         os._exit(status)
 
 
-class _Launcher:
+class _LauncherProcess:
     """The launcher process. `demo` is its socket to the demo."""
 
     def __init__(self, demo: socket.socket, command: Sequence[str] | None) -> None:
@@ -113,7 +113,7 @@ class _Launcher:
     def _start(self, name: str, conf_path: str, log_path: str) -> None:
         pid = os.fork()
         if not pid:
-            self._become_node(name, conf_path, log_path)
+            self._run_node_in_fork(name, conf_path, log_path)
         self._names[pid] = name
         self._report_event(name, pid, "started")
 
@@ -156,7 +156,7 @@ class _Launcher:
                 os.kill(pid, signal.SIGKILL)
             return
 
-    def _become_node(self, name: str, conf_path: str, log_path: str) -> NoReturn:
+    def _run_node_in_fork(self, name: str, conf_path: str, log_path: str) -> NoReturn:
         """Turn this fork of the launcher into a node. Its output is appended to `log_path`."""
         status = 1
         try:

@@ -82,7 +82,7 @@ class DemoLoadBalancer(ServerFactory):
     def abandon(self, node: NodeProcess) -> None:
         """Abort the requests in flight to an unresponsive node."""
         for client in [client for client in self.clients if client.node is node]:
-            client.abandon_node()
+            client.abort_upstream()
 
 
 @implementer(IHalfCloseableProtocol)
@@ -113,7 +113,7 @@ class ClientConnection(Protocol):
     def connectionMade(self) -> None:
         self._balancer.clients.add(self)
         self.transport.setTcpNoDelay(True)
-        self._expire_in(HEAD_SECONDS)
+        self._set_abort_timeout(HEAD_SECONDS)
 
     def dataReceived(self, data: bytes) -> None:
         if self._head is None:
@@ -137,11 +137,11 @@ class ClientConnection(Protocol):
 
     def writeConnectionLost(self) -> None:
         """Linger, so that the client can read the end of the response."""
-        self._expire_in(LINGER_SECONDS)
+        self._set_abort_timeout(LINGER_SECONDS)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._balancer.clients.discard(self)
-        self._expire_in(None)
+        self._set_abort_timeout(None)
         if self._connecting is not None:
             self._connecting.cancel()
         upstream, self._upstream = self._upstream, None
@@ -162,7 +162,7 @@ class ClientConnection(Protocol):
         if _is_demo_path(head):
             self._serve_locally(request)
             return
-        self._expire_in(None)
+        self._set_abort_timeout(None)
         self._head = head
         self._retry_buffer = request
         self.transport.pauseProducing()
@@ -170,7 +170,7 @@ class ClientConnection(Protocol):
 
     def _serve_locally(self, request: bytes) -> None:
         """Hand the connection over to the demo's own site."""
-        self._expire_in(None)
+        self._set_abort_timeout(None)
         self._balancer.clients.discard(self)
         channel = self.transport.protocol = self._balancer.site.buildProtocol(None)
         channel.makeConnection(self.transport)
@@ -229,7 +229,7 @@ class ClientConnection(Protocol):
                 "carried out. Check, and retry if necessary."
             )
 
-    def abandon_node(self) -> None:
+    def abort_upstream(self) -> None:
         """Abort the connection to an unresponsive node."""
         if self._upstream is not None:
             self._upstream.transport.abortConnection()
@@ -250,11 +250,11 @@ class ClientConnection(Protocol):
 
     def _close_gracefully(self) -> None:
         """Close the connection after everything that was written has been sent."""
-        self._expire_in(STALL_SECONDS)
+        self._set_abort_timeout(STALL_SECONDS)
         self.transport.resumeProducing()
         self.transport.loseWriteConnection()
 
-    def _expire_in(self, seconds: float | None) -> None:
+    def _set_abort_timeout(self, seconds: float | None) -> None:
         """Abort the connection after `seconds`. None cancels the timeout."""
         if self._timer is not None:
             self._timer.cancel()

@@ -16,7 +16,7 @@ BAD = "red"
 DIM = "dim"
 
 
-class Screen:
+class ConsolePrinter:
     """Prints to `out`. `started_at` is the demo's start time on the given monotonic clock."""
 
     def __init__(self, out: TextIO, clock: Callable[[], float], started_at: float) -> None:

@@ -112,7 +112,7 @@ class NodeProcess:
         return text.splitlines()[-count:] or ["(the log is empty)"]
 
 
-class Launcher(LineOnlyReceiver):
+class LauncherConnection(LineOnlyReceiver):
     """The demo's connection to the launcher.
 
     `on_change(node, event)` is called after each change of a process.
@@ -167,7 +167,7 @@ class Launcher(LineOnlyReceiver):
 
 
 def connect_launcher(
-    reactor: IReactorSocket, launcher_socket: socket.socket, launcher: Launcher
+    reactor: IReactorSocket, launcher_socket: socket.socket, launcher: LauncherConnection
 ) -> None:
     """Let `launcher` use the socket that `dynamo.demo.launcher.fork_launcher` returned."""
     launcher_socket.setblocking(False)

@@ -15,7 +15,7 @@ from twisted.internet.task import react
 from dynamo.config import ConfigError
 from dynamo.demo.launcher import fork_launcher
 from dynamo.demo.node_files import find_configurations, load_node
-from dynamo.demo.output import Screen
+from dynamo.demo.output import ConsolePrinter
 from dynamo.demo.processes import NodeProcess, twistd_command
 from dynamo.demo.steps import Demo
 from dynamo.process.real_node import use_monotonic_time
@@ -53,7 +53,7 @@ async def _main(
     # Stop the nodes when the terminal closes, unless running under nohup.
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
         signal.signal(signal.SIGHUP, lambda *_: reactor.callFromThread(reactor.stop))
-    screen = Screen(sys.stdout, reactor.seconds, started_at)
+    screen = ConsolePrinter(sys.stdout, reactor.seconds, started_at)
     try:
         nodes = [NodeProcess(conf, load_node(conf)) for conf in find_configurations(conf_paths)]
     except ConfigError as error:

@@ -23,7 +23,7 @@ def make_sample(number: int, version: int) -> tuple[str, bytes]:
     """Return the key and the content of file `number`, from 0 to `FILES` - 1, in a version."""
     if number % 2:
         return f"notes/{number // 2:02}.txt", _make_note(number // 2, version)
-    return f"pictures/{number // 2:02}.svg", _draw_flower(number // 2, version)
+    return f"pictures/{number // 2:02}.svg", _draw_flower_svg(number // 2, version)
 
 
 def _make_note(number: int, version: int) -> bytes:
@@ -34,7 +34,7 @@ def _make_note(number: int, version: int) -> bytes:
     ).encode()
 
 
-def _draw_flower(number: int, version: int) -> bytes:
+def _draw_flower_svg(number: int, version: int) -> bytes:
     n, d = _SHAPES[number % len(_SHAPES)]
     colour = (number * 47 + version * 15) % 360
     turns = d if n * d % 2 else 2 * d
@@ -55,7 +55,7 @@ def object_path(key: str) -> str:
     return f"/v1/buckets/{BUCKET}/objects/{key}"
 
 
-def draw_galaxy() -> bytes:
+def draw_large_sample_svg() -> bytes:
     """Return a fixed SVG image of over 64 KiB, so that nodes store it as a chunk file."""
     stars = ['<rect x="-500" y="-500" width="1000" height="1000" fill="#0b1026"/>']
     for star in range(1800):

@@ -12,8 +12,8 @@ from twisted.internet.task import LoopingCall
 from dynamo.demo.client import DemoClient
 from dynamo.demo.cluster import DemoCluster
 from dynamo.demo.events import EventPoller
-from dynamo.demo.keyboard import Keyboard
-from dynamo.demo.output import Screen
+from dynamo.demo.keyboard import KeyboardReader
+from dynamo.demo.output import ConsolePrinter
 from dynamo.demo.processes import KILLED, NodeProcess
 from dynamo.demo.samples import GALAXY
 from dynamo.demo.status import DemoStatus, status_lines
@@ -47,7 +47,7 @@ class DemoSession:
     def __init__(
         self,
         reactor: IRealReactor,
-        screen: Screen,
+        screen: ConsolePrinter,
         cluster: DemoCluster,
         traffic: TrafficGenerator,
         client: DemoClient,
@@ -59,7 +59,7 @@ class DemoSession:
         self._client = client
         self.url = ""
         """Address of the demo's page, "" until `begin`."""
-        self._keyboard = Keyboard(reactor, 0, self._handle_key)
+        self._keyboard = KeyboardReader(reactor, 0, self._handle_key)
         self._refresh = LoopingCall(self._redraw)
         self._refresh.clock = reactor
         self._remarks: dict[str, str] = {}
@@ -188,7 +188,7 @@ class DemoSession:
         If too few nodes would be left to store a file, the user must press the key twice.
         """
         *survivors, victim = self._require_running_nodes()
-        needed = self._cluster.nodes_needed
+        needed = self._cluster.write_quorum
         if len(survivors) < needed and self._key_to_confirm != key:
             self._key_to_confirm = key
             raise OperationRefused(
@@ -202,7 +202,7 @@ class DemoSession:
     async def _corrupt_picture(self) -> None:
         """Corrupt the sample image on the last node that has a replica."""
         running_nodes = self._require_running_nodes()
-        holders = [node for node in running_nodes if self._cluster.find_picture(node)]
+        holders = [node for node in running_nodes if self._cluster.find_sample_image_chunk(node)]
         await self._cluster.flip((holders or running_nodes)[-1])
 
     async def _start_all(self) -> None:
@@ -247,7 +247,7 @@ class DemoSession:
         self._recovered_nodes.add(node.name)
         self._screen.step(f"{node.name} is back after {self._reactor.seconds() - down_since:.0f} s")
 
-    def file_failed(self, reason: str) -> None:
+    def report_file_failure(self, reason: str) -> None:
         """Print a failed read or write, with rate limiting."""
         self._failures += 1
         now = self._reactor.seconds()

@@ -72,7 +72,7 @@ def status_lines(status: DemoStatus, now: float, width: int) -> list[Text]:
     failure_label = (f"{status.failed:,} failed", "red" if status.failed else "green")
     files = format_count(round(status.per_second), "file")
     lines.append(Text.assemble(f"{files} written and read each second, ", failure_label))
-    return [*lines, *_key_lines(width)]
+    return [*lines, *_key_binding_lines(width)]
 
 
 def _node_lines(node: NodeProcess, remark: str, now: float, width: int) -> list[Text]:
@@ -98,7 +98,7 @@ def _format_age(seconds: float) -> str:
     return f"{seconds / 60:.0f} min ago"
 
 
-def _key_lines(width: int) -> list[Text]:
+def _key_binding_lines(width: int) -> list[Text]:
     """Return the key bindings, wrapped to `width`."""
     lines = [Text()]
     for key, label in KEYS:

@@ -22,10 +22,10 @@ from dynamo.demo.client import DemoClient, DemoResponse
 from dynamo.demo.cluster import POLL_SECONDS, DemoCluster
 from dynamo.demo.demo_api import DemoApi
 from dynamo.demo.load_balancer import DemoLoadBalancer
-from dynamo.demo.output import Screen
+from dynamo.demo.output import ConsolePrinter
 from dynamo.demo.port_check import find_port_problem
 from dynamo.demo.processes import NodeProcess, connect_launcher
-from dynamo.demo.samples import BUCKET, GALAXY, draw_galaxy, object_path
+from dynamo.demo.samples import BUCKET, GALAXY, draw_large_sample_svg, object_path
 from dynamo.demo.session import DemoSession
 from dynamo.demo.traffic import TrafficGenerator
 from dynamo.features.console.api import ConsoleApi
@@ -61,7 +61,7 @@ class Demo:
         reactor: IRealReactor,
         nodes: Sequence[NodeProcess],
         launcher: Any,
-        screen: Screen,
+        screen: ConsolePrinter,
         port: int,
     ) -> None:
         self._reactor = reactor
@@ -100,15 +100,15 @@ class Demo:
             self._reactor.removeSystemEventTrigger(trigger)
             await self._fail(error)
             return 1
-        self._announce(url)
-        self._traffic.start(self.session.file_failed)
+        self._print_ready_message(url)
+        self._traffic.start(self.session.report_file_failure)
         await self._client.request(
-            "PUT", self._cluster.nodes[0].url + object_path(GALAXY), draw_galaxy()
+            "PUT", self._cluster.nodes[0].url + object_path(GALAXY), draw_large_sample_svg()
         )
         await Deferred()  # Until the reactor stops.
         return 0
 
-    def _announce(self, url: str) -> None:
+    def _print_ready_message(self, url: str) -> None:
         """Say that the demo is ready, and how to use it."""
         nodes = self._cluster.nodes
         screen = self._screen
@@ -148,7 +148,7 @@ class Demo:
             raise DemoFailed(problem)
         for node in self._cluster.nodes:
             await self._cluster.start(node)
-        await self._wait_until(self._check_joined)
+        await self._wait_until(self._not_joined_reason)
 
     async def _wait_until(self, check: Callable[[], Awaitable[str]]) -> None:
         """Call `check` repeatedly until it returns "" instead of a reason to wait."""
@@ -169,7 +169,7 @@ class Demo:
                 self._screen.note(wait_reason)
             await deferLater(self._reactor, POLL_SECONDS)
 
-    async def _check_joined(self) -> str:
+    async def _not_joined_reason(self) -> str:
         """Return why the nodes have not formed a cluster yet, or ""."""
         for node in self._cluster.nodes:
             if node.state != "running":

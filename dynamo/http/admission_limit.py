@@ -55,14 +55,14 @@ class AdmissionLimit:
         self.lagged_at = -inf
         """When the reactor was last too busy to run the queue on time."""
 
-    def check_starved(self) -> bool:
+    def detect_process_pause(self) -> bool:
         """Check for a process pause, and return True if there was one recently."""
         return self._since_pause_s() < STARVED_S
 
     def add(self, request: Request, now: float) -> None:
         self._in_flight.append((ref(request), now))
 
-    def count_free(self, now: float) -> int:
+    def count_free_slots(self, now: float) -> int:
         """Return how many more requests may start."""
         while self._completions and self._completions[0] < now - TARGET_S:
             self._completions.popleft()
@@ -75,7 +75,9 @@ class AdmissionLimit:
 
     def compute(self) -> int:
         """Check for a process pause, and return the current limit."""
-        return max(STARVED_LIMIT_MIN if self.check_starved() else LIMIT_MIN, len(self._completions))
+        return max(
+            STARVED_LIMIT_MIN if self.detect_process_pause() else LIMIT_MIN, len(self._completions)
+        )
 
     def _remove_completed(self, now: float, is_lagging: bool) -> None:
         stuck_s = REQUEST_S if is_lagging else STUCK_S

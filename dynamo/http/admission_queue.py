@@ -72,14 +72,14 @@ class AdmissionQueue:
         """Return the number of queued requests that may run at once on a busy cluster."""
         return self._limit.compute()
 
-    def check_needed(self) -> bool:
+    def check_must_queue(self) -> bool:
         """Return True if a new request has to queue. This may detect a process pause."""
         return self._is_scheduled or self._check_busy()
 
     def _check_busy(self) -> bool:
         running = len(self._running)
         return running >= DIRECT_MAX or (
-            running >= STARVED_LIMIT_MIN and self._limit.check_starved()
+            running >= STARVED_LIMIT_MIN and self._limit.detect_process_pause()
         )
 
     def add(self, request: Request, start: StartRequest) -> None:
@@ -107,7 +107,7 @@ class AdmissionQueue:
         now = self._clock.seconds()
         if now - due_at > RECHECK_INTERVAL_S:
             self._limit.lagged_at = now
-        free_slots = self._limit.count_free(now)
+        free_slots = self._limit.count_free_slots(now)
         try:
             self._drop_expired(now)
             self._return_delayed(now)

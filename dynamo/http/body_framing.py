@@ -176,7 +176,7 @@ class BodyDecoder:
 NEVER = float("inf")
 
 
-class Deadline:
+class ConnectionTimer:
     """A connection's timeout, which calls `on_expiry` on expiry.
 
     Every request extends the deadline, so extending is lazy: the reactor's timer is left unchanged,

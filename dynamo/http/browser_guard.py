@@ -46,7 +46,7 @@ def allow_all(head: RequestHead) -> None:
 
 def guard_peer_port(head: RequestHead) -> None:
     """Guard the peer port: reject browsers, webhooks and mirrors."""
-    _reject_delivery(head)
+    _reject_webhook_or_mirror(head)
     if not head.fields.keys().isdisjoint(_BROWSER_HEADERS):
         raise BadRequest("other_site", "This port is for other nodes, not for web pages.", 403)
 
@@ -70,7 +70,7 @@ def make_rest_guard(names: Iterable[str], other_ports: Container[str] = ()) -> G
         require_own_host(host_header)
         if head.method in SAFE_METHODS or _UNTRUSTED_SOURCE_HEADERS.isdisjoint(head.fields):
             return
-        _reject_delivery(head)
+        _reject_webhook_or_mirror(head)
         if _is_cross_site(head.fields, host_header, host_names):
             raise BadRequest(
                 "other_site", "Cross-site write requests from browsers are not allowed.", 403
@@ -128,7 +128,7 @@ def is_from_other_site(fields: Mapping[bytes, bytes]) -> bool:
     return _is_cross_site(fields, fields.get(b"host", b""), frozenset())
 
 
-def _reject_delivery(head: RequestHead) -> None:
+def _reject_webhook_or_mirror(head: RequestHead) -> None:
     """Reject webhook and mirror requests. Their sender cannot block every cluster port itself, and
     this port might trust the sender's address."""
     if DELIVERY_HEADER in head.fields:

@@ -16,7 +16,7 @@ from twisted.internet.ssl import CertificateOptions
 from zope.interface import implementer
 
 from dynamo.errors import DynamoError
-from dynamo.http.tls import encrypt_in_steps
+from dynamo.http.tls import disable_partial_writes
 from dynamo.log import make_logger
 from dynamo.text.pem import CertificateWithKey, read_certificates, read_private_key
 
@@ -47,7 +47,7 @@ class BadCertificate(DynamoError):
 
 
 @implementer(IOpenSSLContextFactory)
-class IssuedCertificate:
+class SelfIssuedCertificate:
     """A self-issued certificate, renewed by calling `issue`. `seconds` is a monotonic clock."""
 
     def __init__(
@@ -70,7 +70,7 @@ class IssuedCertificate:
 
 
 @implementer(IOpenSSLContextFactory)
-class FileCertificate:
+class ReloadingCertificate:
     """A certificate that is reloaded when its PEM files change.
 
     `load()` reads the files or raises `BadCertificate`. After a failed reload, the previous
@@ -88,7 +88,7 @@ class FileCertificate:
         self._load = load
         self._seconds = seconds
         self._on_new_authorities = on_new_authorities
-        self._file_stamps = self._read_stamps()
+        self._file_stamps = self._stat_pem_files()
         self._problem = ""
         """The last reload error, or ""."""
         self._checked_at = seconds()
@@ -109,7 +109,7 @@ class FileCertificate:
 
     def _reload(self) -> None:
         """Reload the files if they have changed or the last reload failed."""
-        stamps = self._read_stamps()
+        stamps = self._stat_pem_files()
         if stamps == self._file_stamps and not self._problem:
             return
         self._file_stamps = stamps
@@ -127,7 +127,7 @@ class FileCertificate:
             self._authorities = authorities
             self._on_new_authorities()
 
-    def _read_stamps(self) -> list[tuple[int, int, int] | None]:
+    def _stat_pem_files(self) -> list[tuple[int, int, int] | None]:
         """Return each file's ctime, inode and size. Copy tools may preserve mtime, but not
         ctime."""
         stamps: list[tuple[int, int, int] | None] = []
@@ -140,9 +140,9 @@ class FileCertificate:
         return stamps
 
 
-def load_for_clients(cert: Path, key: Path) -> LoadedCertificate:
+def load_client_port_cert(cert: Path, key: Path) -> LoadedCertificate:
     """Load the certificate chain and key for the client ports. Raise `BadCertificate`."""
-    pair = read_pair("tls", cert, key)
+    pair = read_cert_and_key("tls", cert, key)
     with explain_ssl_errors("tls"):
         return _make_context(pair.certificate, pair.key)
 
@@ -187,7 +187,7 @@ def _read_key(data: bytes) -> str:
     return text
 
 
-def read_pair(section: str, cert: Path, key: Path) -> CertificateWithKey:
+def read_cert_and_key(section: str, cert: Path, key: Path) -> CertificateWithKey:
     """Load a configuration section's `cert` and `key`, sorting the leaf certificate first."""
     chain = x509.load_pem_x509_certificates(read_pem_file(f"{section}.cert", cert, read_chain))
     private_pem = read_pem_file(f"{section}.key", key, _read_key)
@@ -235,11 +235,11 @@ def _make_context(certificates: bytes, key: bytes) -> LoadedCertificate:
         "extraCertChain": chain,
     }
     context = CertificateOptions(**options).getContext()
-    context.set_alpn_select_callback(_choose_protocol)
-    encrypt_in_steps(context)
+    context.set_alpn_select_callback(_select_alpn_protocol)
+    disable_partial_writes(context)
     return context, leaf.not_valid_after_utc.timestamp(), b""
 
 
-def _choose_protocol(connection: SSL.Connection, client_protocols: list[bytes]) -> bytes:
+def _select_alpn_protocol(connection: SSL.Connection, client_protocols: list[bytes]) -> bytes:
     """Select an HTTP version by ALPN (RFC 7301). The handshake fails if none matches."""
     return next((name for name in (b"http/1.1", b"http/1.0") if name in client_protocols), b"")

@@ -24,7 +24,7 @@ from zope.interface import implementer
 
 from dynamo.errors import BadRequest, DynamoError, Overloaded, TooLarge
 from dynamo.http import request_head as heads
-from dynamo.http.body_framing import BodyDecoder, Deadline
+from dynamo.http.body_framing import BodyDecoder, ConnectionTimer
 from dynamo.http.channel_state import BETWEEN_REQUESTS, RECEIVING, RESPONDING, ChannelState
 from dynamo.http.connections import STALLED_S
 from dynamo.http.forwarded import PROXY_HEADERS
@@ -83,7 +83,7 @@ class Channel(ResponseChannel):
         self._serve = serve
         self._audit = audit
         self._state = _IDLE
-        self._deadline = Deadline(port.reactor, self._handle_timeout)
+        self._deadline = ConnectionTimer(port.reactor, self._handle_timeout)
         self._buffer = b""
         """Received bytes that have not been parsed yet."""
         self._partial_head: heads.PartialHead | None = None
@@ -158,8 +158,8 @@ class Channel(ResponseChannel):
         elif self._state is ChannelState.DRAIN:
             self._close()
         elif self._state is _HANDLING:
-            self._await_response()
-            self._check_client()
+            self._enter_response_state()
+            self._cancel_if_client_closed()
 
     def writeConnectionLost(self) -> None:
         """Ignore the half-close initiated by `_begin_drain`."""
@@ -183,10 +183,10 @@ class Channel(ResponseChannel):
             if not self.blocked and (self._buffer or self._end_of_input):
                 self._schedule_next_request()
         elif self._state in RESPONDING:
-            self._await_response()
+            self._enter_response_state()
         self._sync_reading()
 
-    def _await_response(self) -> None:
+    def _enter_response_state(self) -> None:
         """Choose the state of a connection whose request is complete."""
         request = self._request
         if request is None:
@@ -200,7 +200,7 @@ class Channel(ResponseChannel):
         else:
             self._enter_state(_HANDLING)
 
-    def _check_client(self) -> None:
+    def _cancel_if_client_closed(self) -> None:
         """Cancel a queued or running read if its client has closed, not just half-closed."""
         request = self._request
         if request is None or self._state is not ChannelState.HALF_CLOSED:
@@ -343,7 +343,7 @@ class Channel(ResponseChannel):
         self._buffer = buffer[end + len(heads.END) :]
         if not self._reading:
             self._sync_reading()
-        parse = heads.parse_recurring if self.site.for_peers else heads.parse
+        parse = heads.parse_cached if self.site.for_peers else heads.parse
         try:
             head = parse(buffer[:end])
         except BadRequest as error:
@@ -380,7 +380,7 @@ class Channel(ResponseChannel):
         """Start a request. The handler runs immediately, or once a small body is buffered."""
         request = self._request = Request(self, head)
         if request.started - self.earliest_sent_at >= FRESH_S:
-            self.acknowledge_old_request()
+            self.send_quick_ack()
         self.persistent = head.keep_alive and not (self._is_last or self.guest or self.site.closing)
         length = head.length
         buffer = self._buffer
@@ -516,9 +516,9 @@ class Channel(ResponseChannel):
         if not self._awaits_turn:
             self._awaits_turn = True
             self._sync_reading()
-            self.site.fair_queue.run_later(self._take_turn)
+            self.site.fair_queue.run_later(self._resume_after_yield)
 
-    def _take_turn(self) -> None:
+    def _resume_after_yield(self) -> None:
         self._awaits_turn = False
         self._sync_reading()
 
@@ -609,7 +609,7 @@ class Channel(ResponseChannel):
         elif self._state is ChannelState.BODY:
             self._fail_body(timeout_error)
         elif self._state is ChannelState.HALF_CLOSED:
-            self._check_client()
+            self._cancel_if_client_closed()
         elif self._state in (_IDLE, ChannelState.DRAIN):
             self._close()
         else:

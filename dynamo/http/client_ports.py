@@ -9,7 +9,7 @@ import attrs
 from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
 from twisted.internet.task import deferLater
 
-from dynamo.http.listening import BACKLOG, accept_in_batches, finish_site, listen_exclusively
+from dynamo.http.listening import BACKLOG, accept_in_batches, drain_site, listen_exclusively
 from dynamo.http.site import Site
 from dynamo.runtime.node_reactor import INodeReactor
 
@@ -53,5 +53,5 @@ class ClientPorts:
     async def finish(self, seconds: float) -> None:
         """Close the ports and all connections, allowing in-flight requests `seconds` to finish."""
         await self.close()
-        shutdowns = [finish_site(site, seconds, self.reactor) for _, site in self.sites]
+        shutdowns = [drain_site(site, seconds, self.reactor) for _, site in self.sites]
         await gatherResults([Deferred.fromCoroutine(shutdown) for shutdown in shutdowns])

@@ -42,7 +42,7 @@ SCAN_INTERVAL_S = 0.1
 
 
 class Connection(Protocol):
-    """The interface that `Connections` requires of a client connection."""
+    """The interface that `ConnectionTracker` requires of a client connection."""
 
     key_id: str
     """The authenticated access key, or ""."""
@@ -77,7 +77,7 @@ class Connection(Protocol):
         """Reset the connection, discarding unsent data."""
 
 
-class Connections:
+class ConnectionTracker:
     """The open connections of one or more ports, with a shared `limit`."""
 
     def __init__(self, clock: IReactorTime, limit: int = CONNECTIONS_MAX) -> None:

@@ -14,7 +14,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 
 import msgspec
 
-from dynamo.http.request_head import is_host
+from dynamo.http.request_head import is_valid_host
 
 HOPS_MAX = 32
 """Maximum number of `X-Forwarded-For` entries that are read."""
@@ -53,17 +53,19 @@ class TrustedProxies:
             # Anybody may ask for https URLs. That grants nothing, and makes them work behind a
             # proxy that is not listed.
             return RequestSource(peer, is_tls, _format_origin(is_tls or "https" in schemes, host))
-        address, hops = self._follow_chain(_split_entries(fields, b"x-forwarded-for") or [peer])
-        scheme = _select_entry(schemes, hops)
+        address, hops = self._find_client_in_chain(
+            _split_entries(fields, b"x-forwarded-for") or [peer]
+        )
+        scheme = _outermost_trusted_entry(schemes, hops)
         is_secure = scheme == "https" if scheme else is_tls
-        public_host = _select_entry(_split_entries(fields, b"x-forwarded-host"), hops)
+        public_host = _outermost_trusted_entry(_split_entries(fields, b"x-forwarded-host"), hops)
         # Some proxies omit the port from this header although they preserve the Host header.
         is_rewritten = public_host not in ("", host.lower(), host.lower().rpartition(":")[0])
-        if is_rewritten and is_host(public_host.encode("latin-1")):
+        if is_rewritten and is_valid_host(public_host.encode("latin-1")):
             host = public_host
         return RequestSource(address, is_secure, _format_origin(is_secure, host))
 
-    def _follow_chain(self, chain: list[str]) -> tuple[str, int]:
+    def _find_client_in_chain(self, chain: list[str]) -> tuple[str, int]:
         """Return the client's address, and its position in `chain`, counted from the right.
 
         Each proxy appends its peer. Entries to the left of an untrusted one may be forged.
@@ -84,7 +86,7 @@ def _split_entries(fields: Mapping[bytes, bytes], name: bytes) -> list[str]:
     return [entry.strip() for entry in value.lower().decode("latin-1").split(",")[-HOPS_MAX:]]
 
 
-def _select_entry(entries: list[str], hops: int) -> str:
+def _outermost_trusted_entry(entries: list[str], hops: int) -> str:
     """Return the entry of the outermost trusted proxy, or "". Proxies may append or overwrite."""
     return entries[-hops:][0] if entries else ""
 

@@ -23,7 +23,7 @@ PERIOD_S = 3600.0
 log = make_logger()
 
 
-class IgnoredOptions:
+class IgnoredOptionCounter:
     """Counts each ignored option, and logs its name once. Values may be secret, and are not logged.
 
     Clients choose the names, so these are not used as metric labels.

@@ -38,7 +38,7 @@ def accept_in_batches(port: Any) -> None:
         port.doRead = accept_batch  # type: ignore[method-assign]
 
 
-async def finish_site(site: Site, seconds: float, reactor: IReactorTime) -> None:
+async def drain_site(site: Site, seconds: float, reactor: IReactorTime) -> None:
     """Wait up to `seconds` for a port's in-flight requests, then abort the rest."""
     await wait_at_most(site.finish(), seconds, reactor)
     site.abort()

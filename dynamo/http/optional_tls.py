@@ -11,7 +11,7 @@ from twisted.internet.interfaces import IOpenSSLContextFactory, IProtocolFactory
 from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.tcp import Connection
 
-from dynamo.http.connections import Connections
+from dynamo.http.connections import ConnectionTracker
 from dynamo.http.response_channel import close_now
 from dynamo.http.tls import TlsTransport
 
@@ -44,7 +44,7 @@ class OptionalTlsFactory(Factory):
     tls: IOpenSSLContextFactory
     clock: IReactorTime
     accepts_plaintext: Callable[[], bool]
-    connections: Connections
+    connections: ConnectionTracker
 
     noisy = False
 
@@ -97,7 +97,7 @@ class _TlsDetector(Protocol):
     def connectionLost(self, reason: Any = None) -> None:
         self._stop_waiting()
 
-    # Methods for `Connections`.
+    # Methods for `ConnectionTracker`.
 
     def idle_since(self) -> float | None:
         connected_at: float = self._timer.getTime() - FIRST_BYTE_TIMEOUT_S

@@ -36,7 +36,7 @@ RECOVERY_S = 3.0
 
 
 @attrs.define
-class PeriodCounts:
+class QueueCounts:
     """Counts of queued requests."""
 
     started_at: float
@@ -52,8 +52,8 @@ class OverloadDetector:
     def __init__(self, backlog_s: float) -> None:
         self._backlog_s = backlog_s
         self._queue_s = QUEUE_S * backlog_s / REQUEST_S
-        self._current = PeriodCounts(-inf)
-        self._history: deque[PeriodCounts] = deque(maxlen=PERIODS)
+        self._current = QueueCounts(-inf)
+        self._history: deque[QueueCounts] = deque(maxlen=PERIODS)
         self._overloaded_since = 0.0
         self._initial_wait_s = 0.0
         self._overloaded_until = -inf
@@ -98,7 +98,7 @@ class OverloadDetector:
             self._history.clear()
         else:
             self._history.append(self._current)
-        self._current = PeriodCounts(now)
+        self._current = QueueCounts(now)
 
     def _is_overloaded(self, now: float, queue_length: int, backlog_s: float) -> bool:
         history = self._history

@@ -11,7 +11,7 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.http.browser_guard import Guard, allow_all
-from dynamo.http.connections import Connections
+from dynamo.http.connections import ConnectionTracker
 from dynamo.http.errors import HttpResponse, error_response
 from dynamo.http.fair_queue import FairQueue
 from dynamo.http.forwarded import TrustedProxies
@@ -68,7 +68,7 @@ class Port:
     spool: Spool | None = None
     """Spills stalled uploads to disk. If None, they stay in memory."""
 
-    connections: Connections
+    connections: ConnectionTracker
 
     pauses: PauseDetector
     """Detects process pauses, to estimate how long a request has waited in its socket."""

@@ -31,7 +31,7 @@ from dynamo.http.request_body import BufferedBody, StreamingBody, incomplete_bod
 from dynamo.http.request_head import RequestHead
 from dynamo.http.response_channel import FRESH_S, ResponseChannel
 from dynamo.http.route_description import UNDESCRIBED, RouteDescription
-from dynamo.runtime.timeline import CLIENT, Timeline, track_wait
+from dynamo.runtime.timeline import CLIENT, RequestTimeline, track_wait
 
 EMPTY_BODY = BufferedBody(b"")
 SEND_BYTES = 256 * 1024
@@ -51,7 +51,7 @@ class AuditNote(msgspec.Struct, frozen=True):
     """True for administrative changes: access control, buckets or the ring."""
 
 
-class Deletion(msgspec.Struct):
+class DeletionAudit(msgspec.Struct):
     """A context manager that records the outcome of one file deletion for the audit log."""
 
     file: str
@@ -128,12 +128,12 @@ class Request(WebRequest):
 
     audit_note: AuditNote | None = None
 
-    deletions: Sequence[Deletion] = ()
+    deletions: Sequence[DeletionAudit] = ()
 
     operation: str = ""
     """The operation name, for routes that serve several operations, as in S3."""
 
-    timeline: Timeline | None = None
+    timeline: RequestTimeline | None = None
     """The request's latency breakdown, for tracing. None for inter-node requests."""
 
     extra_headers: tuple[tuple[bytes, bytes], ...] = ()
@@ -193,7 +193,7 @@ class Request(WebRequest):
         peer = getattr(self.client, "host", "")
         return site.trusted_proxies.find_source(peer, self._is_tls, self._received_fields)
 
-    def is_private(self) -> bool:
+    def is_tls_or_loopback(self) -> bool:
         """Return True for TLS and loopback connections. Behind a proxy, this is the last hop."""
         return self.isSecure() or self._is_loopback()
 
@@ -215,9 +215,9 @@ class Request(WebRequest):
             self.access.confirm()
         return self.is_disconnected or self.channel.has_client_left(age_s)
 
-    def record_deletion(self, bucket: str, key: str, version_id: str = "") -> Deletion:
+    def record_deletion(self, bucket: str, key: str, version_id: str = "") -> DeletionAudit:
         """Return a context manager that records a file deletion for the audit log."""
-        deletion = Deletion(f"{bucket}/{key}", version_id)
+        deletion = DeletionAudit(f"{bucket}/{key}", version_id)
         self.deletions = [*self.deletions, deletion]
         return deletion
 
@@ -241,7 +241,7 @@ class Request(WebRequest):
         """Send the headers of a streamed response. They must include Content-Length."""
         self.channel.send(self.make_head(status, headers))
 
-    def begin_endless(
+    def begin_close_delimited(
         self, status: int, headers: list[tuple[bytes, bytes]], ack_timeout_s: float
     ) -> None:
         """Send the headers of a response that lasts until the connection closes.
@@ -249,7 +249,7 @@ class Request(WebRequest):
         The client is disconnected if it acknowledges no data for `ack_timeout_s`.
         """
         self.channel.persistent = False
-        self.channel.expect_acknowledgements(ack_timeout_s)
+        self.channel.set_tcp_user_timeout(ack_timeout_s)
         self.begin(status, headers)
 
     def try_send(self, piece: bytes) -> bool:

@@ -142,7 +142,7 @@ class StreamingBody:
         try:
             await self._wait_for_bytes(size)
         finally:
-            self._budget.unwatch(self._check_stall)
+            self._budget.unwatch_stall(self._check_stall)
         return self._buffered_bytes >= size or self._ended or self._error is not None
 
     def _watch_for_stall(self) -> None:

@@ -134,7 +134,7 @@ def parse(block: bytes) -> RequestHead:
     if host is None:
         if not http10:
             raise BadHead("An HTTP/1.1 request needs a Host header.")
-    elif not is_host(host):
+    elif not is_valid_host(host):
         raise BadHead("The Host header must be one host, with or without a port.")
     encoding = fields.get(b"transfer-encoding")
     if encoding is not None and http10:
@@ -143,7 +143,7 @@ def parse(block: bytes) -> RequestHead:
         raise BadHead(BAD_ENCODING)
     if target[:1] != b"/" and (url := _URL.fullmatch(target)):
         # In an absolute-form target, the host overrides the Host header (RFC 9112 §3.2.2).
-        if not url["host"] or not is_host(url["host"]):
+        if not url["host"] or not is_valid_host(url["host"]):
             raise BadHead("The URL must have one host, with or without a port, and no user name.")
         fields[b"host"] = url["host"]
         target = b"/" + url["rest"]
@@ -164,7 +164,7 @@ def parse(block: bytes) -> RequestHead:
     )
 
 
-def parse_recurring(block: bytes) -> RequestHead:
+def parse_cached(block: bytes) -> RequestHead:
     """Like `parse`, but cached. The result is shared, so the caller must not change it.
 
     The heads of peers' batches differ only in Content-Length.
@@ -175,7 +175,7 @@ def parse_recurring(block: bytes) -> RequestHead:
 _parse_cached = lru_cache(maxsize=1024)(parse)
 
 
-def is_host(value: bytes) -> bool:
+def is_valid_host(value: bytes) -> bool:
     """Return True if `value` is valid as a Host header."""
     return len(value) <= HOST_BYTES_MAX and _has_host_syntax(value)
 

@@ -20,7 +20,7 @@ from zope.interface import implementer
 
 from dynamo.http.port import Port
 from dynamo.http.tls import TlsTransport, unwrap_tls
-from dynamo.runtime.direct_write import DirectWriter
+from dynamo.runtime.direct_write import DirectSocketWriter
 
 TRANSFER_BYTES = 1024 * 1024
 """Maximum bytes per system call when sending, or when receiving a large body."""
@@ -87,14 +87,14 @@ class ResponseChannel(Protocol):
         self._write_waiter: Deferred[None] | None = None
         self._tcp: Connection | None = None
         """The underlying TCP connection. None in tests without a socket."""
-        self._writer: DirectWriter | None = None
+        self._writer: DirectSocketWriter | None = None
         """Writes to the TCP connection. None with TLS."""
         self.earliest_sent_at = 0.0
         """The earliest time at which the current request can have been sent."""
         self._is_first_byte_sent = False
 
     def connectionMade(self) -> None:
-        self.earliest_sent_at = self.site.pauses.oldest_arrival()
+        self.earliest_sent_at = self.site.pauses.earliest_arrival_time()
         transport: Any = self.transport
         tcp = unwrap_tls(transport)
         if isinstance(tcp, Connection):
@@ -108,7 +108,7 @@ class ResponseChannel(Protocol):
         self._host: IAddress = transport.getHost()
         self._is_secure = isinstance(transport, TlsTransport)
         if self._tcp is transport:
-            self._writer = DirectWriter(tcp)
+            self._writer = DirectSocketWriter(tcp)
         else:
             transport.registerProducer(self, True)
 
@@ -138,7 +138,7 @@ class ResponseChannel(Protocol):
 
     def send(self, data: bytes) -> None:
         # After a pause of this process, the next request may have waited as long as the pause took.
-        self.earliest_sent_at = self.site.pauses.oldest_arrival()
+        self.earliest_sent_at = self.site.pauses.earliest_arrival_time()
         if self._is_first_byte_sent and data:
             self._is_first_byte_sent = False
             data = data[1:]
@@ -172,7 +172,7 @@ class ResponseChannel(Protocol):
             return True
         return False
 
-    def expect_acknowledgements(self, seconds: float) -> None:
+    def set_tcp_user_timeout(self, seconds: float) -> None:
         """Set TCP_USER_TIMEOUT. By default, Linux retransmits for about 15 minutes."""
         if self._tcp is not None and sys.platform == "linux":
             option = socket.TCP_USER_TIMEOUT
@@ -201,7 +201,7 @@ class ResponseChannel(Protocol):
         else:
             close_now(self._tcp)
 
-    def acknowledge_old_request(self) -> None:
+    def send_quick_ack(self) -> None:
         """Send an immediate TCP ACK for a possibly stale request.
 
         Linux delays ACKs by 40 ms. If the network delayed a request until after its client

@@ -1,8 +1,8 @@
 """The `@describe` decorator, which declares a route's permission and OpenAPI metadata.
 
     @app.route("/v1/keys", methods=["POST"])
-    @describe("Keys", body=_NewKey, answers={201: MadeKeyJson}, errors=(SettingsFull,))
-    async def create_key(self, request: Request) -> Answer:
+    @describe("Keys", body=_NewKey, responses={201: MadeKeyJson}, errors=(SettingsFull,))
+    async def create_key(self, request: Request) -> HttpResponse:
         '''Create an access key.'''
 
 The handler's name becomes the operation id, and its docstring the public description. `query` and

@@ -76,16 +76,20 @@ class Router:
         """Start, queue or refuse a request. The body may still be arriving."""
         site = request.site
         request.queued_at = site.reactor.seconds()
-        if (request.channel.guest or site.budget.is_full) and not self._is_exempt(request):
+        if (request.channel.guest or site.budget.is_full) and not self._is_exempt_from_limits(
+            request
+        ):
             _reject_over_limit(request)
         elif (
-            self._queue is not None and self._queue.check_needed() and not self._is_urgent(request)
+            self._queue is not None
+            and self._queue.check_must_queue()
+            and not self._is_urgent(request)
         ):
             self._queue.add(request, self._dispatch)
         else:
             self._dispatch(request)
 
-    def _is_exempt(self, request: Request) -> bool:
+    def _is_exempt_from_limits(self, request: Request) -> bool:
         """Return True if a request is served even without free memory or connections."""
         if request.path in HEALTH_PATHS:
             return True
@@ -114,7 +118,7 @@ class Router:
         app: ApiRoutes | None = None
         result: Any
         if not site.for_peers:
-            request.timeline = timeline.Timeline(site.reactor.seconds, request.queued_at)
+            request.timeline = timeline.RequestTimeline(site.reactor.seconds, request.queued_at)
         context_token = timeline.current.set(request.timeline)
         try:
             site.guard(request.head)

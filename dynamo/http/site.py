@@ -12,9 +12,9 @@ from twisted.internet.protocol import ServerFactory
 
 from dynamo.http.admission_queue import AdmissionQueue
 from dynamo.http.channel import Audit, Channel
-from dynamo.http.connections import Connections
+from dynamo.http.connections import ConnectionTracker
 from dynamo.http.gate import Gate
-from dynamo.http.ignored_options import IgnoredOptions
+from dynamo.http.ignored_options import IgnoredOptionCounter
 from dynamo.http.port import ErrorFormat, LatencyObserver, Observer, Port
 from dynamo.http.request import Request
 from dynamo.http.router import Router
@@ -30,7 +30,7 @@ class Site(Port, ServerFactory):
     """The protocol factory of an HTTP port. Create it with `site`."""
 
     router: Router
-    ignored: IgnoredOptions
+    ignored: IgnoredOptionCounter
     audit: Audit | None = None
 
     interceptor: Callable[[Request], None] | None = None
@@ -71,9 +71,9 @@ def site(
     gate: Gate | None = None,
     queue: AdmissionQueue | None = None,
     budget: MemoryBudget | None = None,
-    connections: Connections | None = None,
+    connections: ConnectionTracker | None = None,
     pauses: PauseDetector | None = None,
-    ignored: IgnoredOptions | None = None,
+    ignored: IgnoredOptionCounter | None = None,
     **settings: Any,
 ) -> Site:
     """Return a factory that serves `apps` on one port. `settings` are fields of `Site` and `Port`.
@@ -85,8 +85,8 @@ def site(
         router=Router(apps, gate, queue),
         reactor=reactor,
         budget=budget or MemoryBudget(reactor),
-        connections=connections or Connections(reactor),
+        connections=connections or ConnectionTracker(reactor),
         pauses=pauses or PauseDetector(reactor),
-        ignored=ignored or IgnoredOptions(reactor),
+        ignored=ignored or IgnoredOptionCounter(reactor),
         **settings,
     )

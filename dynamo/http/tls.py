@@ -33,7 +33,7 @@ from twisted.internet.tcp import Connection
 from twisted.python.failure import Failure
 from zope.interface import alsoProvides, implementer
 
-from dynamo.runtime.direct_write import DirectWriter
+from dynamo.runtime.direct_write import DirectSocketWriter
 
 RECORD_BYTES = 16 * 1024
 """Maximum TLS record size (RFC 8446 §5.1). OpenSSL decrypts one record per call."""
@@ -56,7 +56,7 @@ _PARTIAL_WRITES = 1
 """OpenSSL's `SSL_MODE_ENABLE_PARTIAL_WRITE`, for which pyOpenSSL has no name."""
 
 
-def encrypt_in_steps(context: SSL.Context) -> None:
+def disable_partial_writes(context: SSL.Context) -> None:
     """Disable partial writes, so that OpenSSL encrypts several records per call."""
     context.clear_mode(_PARTIAL_WRITES)
 
@@ -74,7 +74,7 @@ class TlsTransport(Protocol):
     def __init__(self, tls: SSL.Connection, protocol: IProtocol) -> None:
         self._tls = tls
         self._protocol = protocol
-        self._writer: DirectWriter | None = None
+        self._writer: DirectSocketWriter | None = None
         """None if the transport below has no socket, as in the simulator."""
         self._unsent: deque[bytes | memoryview] = deque()
         """Plaintext waiting for the handshake or for socket buffer space."""
@@ -99,7 +99,7 @@ class TlsTransport(Protocol):
 
     def connectionMade(self) -> None:
         if isinstance(self.transport, Connection):
-            self._writer = DirectWriter(self.transport)
+            self._writer = DirectSocketWriter(self.transport)
         self._protocol.makeConnection(self)
         if not self._is_closed:
             self._receive(b"")
@@ -153,11 +153,11 @@ class TlsTransport(Protocol):
         if not is_plain_record:
             self._send(self._take_output())
         if has_close_notify:
-            self._end_input()
+            self._handle_close_notify()
         elif self._unsent:
             self._flush()
 
-    def _end_input(self) -> None:
+    def _handle_close_notify(self) -> None:
         """Handle close_notify. Since TLS 1.3 it ends only one direction (RFC 8446 §6.1)."""
         protocol = IHalfCloseableProtocol(self._protocol, None)
         can_send = self._is_established and self._tls.get_protocol_version() >= SSL.TLS1_3_VERSION

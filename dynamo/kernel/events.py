@@ -12,7 +12,7 @@ from typing import Literal
 import msgspec
 
 from dynamo.kernel.hosts import host_of
-from dynamo.text.phrases import format_count, format_time
+from dynamo.text.phrases import format_count, format_seconds
 
 DEDUPLICATION_S = 60.0
 """Window in which identical events from one host's processes are deduplicated."""
@@ -66,7 +66,7 @@ class NoticeReport(msgspec.Struct, frozen=True):
 
 def hints_delivered(target: str, holder: str, count: int, seconds: float) -> Notice:
     hints = format_count(count, "hint")
-    message = f"{target} has received {hints} from {holder} in {format_time(seconds)}."
+    message = f"{target} has received {hints} from {holder} in {format_seconds(seconds)}."
     summary = f"{host_of(target)} has received hints from {host_of(holder)}."
     if host_of(target) == host_of(holder):
         return Notice("hints_delivered", host_of(target), message, quiet=True)
@@ -76,7 +76,7 @@ def hints_delivered(target: str, holder: str, count: int, seconds: float) -> Not
 def copies_repaired(node: str, count: int, seconds: float) -> Notice:
     copies = format_count(count, "corrupt replica")
     node = host_of(node)
-    message = f"{node} has repaired {copies} on its disk in {format_time(seconds)}."
+    message = f"{node} has repaired {copies} on its disk in {format_seconds(seconds)}."
     return Notice("copies_repaired", node, message, own=True)
 
 

@@ -25,7 +25,7 @@ def host_of(member: str) -> str:
     return member.partition(_SEPARATOR)[0]
 
 
-def index_of(member: str) -> int:
+def process_index_of(member: str) -> int:
     """Return a member's zero-based process index within its host."""
     number = member.partition(_SEPARATOR)[2]
     return int(number) - 1 if number.isdecimal() else 0
@@ -38,7 +38,7 @@ def format_member(member: str) -> str:
 
 def format_process(member: str) -> str:
     """Return a display name that always includes the process number: "n1 (process 1)"."""
-    return f"{host_of(member)} (process {index_of(member) + 1})"
+    return f"{host_of(member)} (process {process_index_of(member) + 1})"
 
 
 def is_first(member: str) -> bool:
@@ -46,7 +46,7 @@ def is_first(member: str) -> bool:
     return _SEPARATOR not in member
 
 
-def belongs_to(member: str, name: str) -> bool:
+def matches_member_or_host(member: str, name: str) -> bool:
     """Return True if `name` is the name of a member, or that of its host."""
     return name in (member, host_of(member))
 
@@ -61,7 +61,10 @@ def members_by_host(members: Iterable[str]) -> dict[str, tuple[str, ...]]:
     host_members: dict[str, list[str]] = {}
     for member in members:
         host_members.setdefault(host_of(member), []).append(member)
-    return {host: tuple(sorted(host_members[host], key=index_of)) for host in sorted(host_members)}
+    return {
+        host: tuple(sorted(host_members[host], key=process_index_of))
+        for host in sorted(host_members)
+    }
 
 
 def divide_partitions(partitions: int, count: int) -> list[int]:

@@ -22,7 +22,7 @@ log = make_logger()
 _LEVELS = {"error": log.error, "warn": log.warn, "info": log.info}
 
 
-class Journal:
+class EventJournal:
     """Logs cluster events and publishes them to watchers and peers."""
 
     def __init__(self, wall_clock: Callable[[], float]) -> None:

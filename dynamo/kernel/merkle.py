@@ -78,19 +78,19 @@ class TreeShape:
         """Return the leaves of a partition without keys."""
         return array("Q", bytes(8 * self.leaves))
 
-    def span(self, level: int) -> int:
+    def leaves_per_node(self, level: int) -> int:
         """Return the number of leaves below a node of this level."""
         return min(self.leaves, int(FAN_OUT ** (self.depth - level)))
 
     def children(self, level: int, nodes: Sequence[int]) -> list[int]:
         """Return the child indexes of these Merkle tree nodes, ignoring indexes out of range."""
-        fan_out = self.span(level) // self.span(level + 1)
-        width = self.leaves // self.span(level)
+        fan_out = self.leaves_per_node(level) // self.leaves_per_node(level + 1)
+        width = self.leaves // self.leaves_per_node(level)
         return [n * fan_out + i for n in nodes if 0 <= n < width for i in range(fan_out)]
 
     def hash(self, leaves: array[int], level: int, node: int) -> bytes:
         """Return the 8-byte hash of a Merkle tree node."""
-        span = self.span(level)
+        span = self.leaves_per_node(level)
         subtree = leaves[node * span : (node + 1) * span]
         # Hash big-endian bytes, so that all architectures agree.
         if sys.byteorder == "little":

@@ -93,7 +93,7 @@ class Metrics:
             registry=self._registry,
         )
         self._requests: dict[tuple[str, str, str, int], int] = {}
-        self._response_times: dict[tuple[str, str, str], _ResponseTimes] = {}
+        self._response_times: dict[tuple[str, str, str], _LatencyHistogram] = {}
         self._outcomes: dict[tuple[str, str], int] = {}
         self._traffic = TrafficMeter(LATENCY_BOUNDS_S)
         self._registry.register(_FunctionCollector(self._collect_counters))
@@ -113,7 +113,7 @@ class Metrics:
         self._requests[label_values] = self._requests.get(label_values, 0) + 1
         histogram = self._response_times.get((route, method, operation))
         if histogram is None:
-            histogram = self._response_times[route, method, operation] = _ResponseTimes()
+            histogram = self._response_times[route, method, operation] = _LatencyHistogram()
         histogram.counts[bisect_left(LATENCY_BOUNDS_S, seconds)] += 1
         histogram.sum += seconds
 
@@ -196,7 +196,7 @@ class Metrics:
 
 
 @attrs.define
-class _ResponseTimes:
+class _LatencyHistogram:
     """A latency histogram with the bounds `LATENCY_BOUNDS_S`."""
 
     counts: list[int] = attrs.field(factory=lambda: [0] * (len(LATENCY_BOUNDS_S) + 1))
@@ -210,7 +210,7 @@ def _request_metrics(
     prefix: str,
     labels: Labels,
     counts: Iterable[tuple[Labels, int]],
-    histograms: Iterable[tuple[Labels, _ResponseTimes]],
+    histograms: Iterable[tuple[Labels, _LatencyHistogram]],
 ) -> Iterable[Metric]:
     """Yield the counter and the histogram of requests. Those with equal labels are added up."""
     counter = CounterMetricFamily(

@@ -15,7 +15,7 @@ import attrs
 import msgspec
 
 from dynamo.kernel.gossip.swim.settings import PROFILES, GossipSettings
-from dynamo.kernel.hosts import host_of, index_of
+from dynamo.kernel.hosts import host_of, process_index_of
 from dynamo.text.values import RATE, SECONDS, SHARE, SIZE
 from dynamo.timeouts import IDLE_S, REQUEST_S, SILENCE_S
 
@@ -107,7 +107,7 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     @property
     def process(self) -> int:
         """This member's zero-based process index. At `processes` or above, it is being drained."""
-        return index_of(self.name)
+        return process_index_of(self.name)
 
 
 class ListenConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -15,13 +15,13 @@ from collections.abc import Callable
 from functools import partial
 
 from dynamo.config import Config
-from dynamo.config.cores import find_limited_groups
+from dynamo.config.cores import find_cpu_limited_cgroups
 from dynamo.config.first_start import Preparation, mark_undecided_access, prepare_secrets
 from dynamo.config.verbatim import record_verbatim
-from dynamo.features.multicore.directory_marker import is_missed_by_others
+from dynamo.features.multicore.directory_marker import may_hold_only_replica
 from dynamo.http.spool import Spool
 from dynamo.kernel.assembly.environment import Environment
-from dynamo.kernel.ring.layout.host_disks import HostDisks
+from dynamo.kernel.ring.layout.host_disks import HostDiskList
 from dynamo.kernel.storage.directory.opening import open_directory
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES, LocalDisk, OpenDisk
 from dynamo.kernel.storage.disk.files import make_private_directory
@@ -47,7 +47,7 @@ def makeNode(
     open_files: int = OPEN_FILES,
     preparation: Preparation | None = None,
     pauses: PauseDetector | None = None,
-    disks: HostDisks | None = None,
+    disks: HostDiskList | None = None,
 ) -> Node:
     """Build a node without starting it, generating secrets if needed (`dynamo.config.first_start`).
 
@@ -63,12 +63,12 @@ def makeNode(
         random_bytes=os.urandom,
         wall_clock=wall_clock,
         open_disk=open_disk,
-        disks=disks or HostDisks(),
+        disks=disks or HostDiskList(),
         in_thread=aside,
         open_files=open_files,
         pauses=pauses or PauseDetector(reactor),
         spool=Spool(preparation.config.node.data_dir, aside, os.urandom, RESERVE_BYTES),
-        processor_times=partial(read_cpu_times, find_limited_groups()),
+        processor_times=partial(read_cpu_times, find_cpu_limited_cgroups()),
         audit_folder=DiskFolder(preparation.host_directory / "audit"),
         data_folder=DiskFolder(preparation.config.node.data_dir),
     )
@@ -86,5 +86,5 @@ def open_data_directory(
         make_private_directory(str(config.node.data_dir))
         record_verbatim(config.node.data_dir, config.verbatim)
         mark_undecided_access(config)
-    is_missed = is_missed_by_others(config, host.host_directory if host else None)
+    is_missed = may_hold_only_replica(config, host.host_directory if host else None)
     return open_directory(config, reactor, on_damage, has_only_replicas=is_missed)

@@ -10,9 +10,13 @@ from dynamo.config import Address, Config
 from dynamo.config.client_certificates import issue_chain
 from dynamo.features.s3.error_responses import describe_api_port_error, describe_error
 from dynamo.features.secret_rotation.member import MemberSecrets
-from dynamo.features.website.hosts import SiteHosts
+from dynamo.features.website.hosts import WebsiteHostResolver
 from dynamo.http.browser_guard import Guard, make_rest_guard, make_s3_guard
-from dynamo.http.certificates import FileCertificate, IssuedCertificate, load_for_clients
+from dynamo.http.certificates import (
+    ReloadingCertificate,
+    SelfIssuedCertificate,
+    load_client_port_cert,
+)
 from dynamo.http.client_ports import ClientPorts
 from dynamo.http.forwarded import TrustedProxies
 from dynamo.http.gate import Gate, NoAdminGate
@@ -25,7 +29,7 @@ from dynamo.kernel.assembly.kernel import Kernel
 
 def build_client_ports(
     kernel: Kernel,
-    certificate: FileCertificate | IssuedCertificate | None,
+    certificate: ReloadingCertificate | SelfIssuedCertificate | None,
     gate: Gate | None,
     apps: Sequence[ApiRoutes],
     s3: ApiRoutes | None,
@@ -35,7 +39,7 @@ def build_client_ports(
     """Build the ports without opening them. `gate` is None without access control, and `s3` without
     an S3 port. `inherited_access` guards a new node that may yet have to require keys."""
     settings = kernel.settings
-    make_site = kernel.limits.serve_clients
+    make_site = kernel.limits.build_client_site
     reactor = kernel.env.reactor
     listen = settings.listen
     (api_guard, s3_guard) = _build_guards(kernel)
@@ -81,27 +85,29 @@ def _build_guards(kernel: Kernel) -> tuple[Guard, Guard]:
     )
 
 
-def site_hosts(kernel: Kernel) -> SiteHosts:
+def site_hosts(kernel: Kernel) -> WebsiteHostResolver:
     """Return the resolver from Host headers to static website buckets."""
     names = frozenset(name.lower() for name in (*kernel.settings.host_names, "localhost"))
-    return SiteHosts(kernel.storage.buckets, names)
+    return WebsiteHostResolver(kernel.storage.buckets, names)
 
 
 def client_certificate(
     config: Config, secrets: MemberSecrets, env: Environment
-) -> FileCertificate | IssuedCertificate | None:
+) -> ReloadingCertificate | SelfIssuedCertificate | None:
     """Return the node's client-facing certificate, or None without TLS.
 
     Raise `BadCertificate` if the operator's files do not work.
     """
     if config.tls.cert is not None and config.tls.key is not None:
         files = config.tls.cert, config.tls.key
-        return FileCertificate(files, partial(load_for_clients, *files), env.reactor.seconds)
+        return ReloadingCertificate(
+            files, partial(load_client_port_cert, *files), env.reactor.seconds
+        )
     if not secrets.certificate_secrets:
         return None
     name = config.cluster.name
     hosts = ("localhost", "127.0.0.1", "::1", *config.host_names)
-    certificate = IssuedCertificate(
+    certificate = SelfIssuedCertificate(
         lambda: issue_chain(secrets.certificate_secrets, name, hosts, env.wall_clock()),
         env.reactor.seconds,
     )

@@ -1,8 +1,8 @@
 """Wires all features into the kernel.
 
 `build_extensions` returns the extension points that the kernel needs during construction.
-`Features` then adds services, peer message handlers, background tasks and routes. Peer messages are
-listed in `messages.py`, and S3 operations in `s3_port.py`.
+`FeatureServices` then adds services, peer message handlers, background tasks and routes. Peer
+messages are listed in `messages.py`, and S3 operations in `s3_port.py`.
 """
 
 from __future__ import annotations
@@ -22,33 +22,33 @@ from dynamo.features.aside.service import AsideService
 from dynamo.features.audit.api import AuditApi
 from dynamo.features.audit.messages import AuditSearch
 from dynamo.features.backup.api import BackupApi
-from dynamo.features.backup.catalog import ClusterCatalog
-from dynamo.features.backup.monitoring import LastBackupApi, backup_readings
+from dynamo.features.backup.catalog import CatalogService
+from dynamo.features.backup.monitoring import LastBackupApi, last_backup_gauges
 from dynamo.features.bootstrap.service import Bootstrapper
 from dynamo.features.bucket_settings.api import SettingsApi
-from dynamo.features.bucket_settings.quotas import BucketFull, Quotas
+from dynamo.features.bucket_settings.quotas import BucketFull, QuotaChecker
 from dynamo.features.conditional_writes.acceptor import Acceptor
 from dynamo.features.conditional_writes.stale_proposals import StaleProposalResolver
 from dynamo.features.conditional_writes.take_over import ProposalTakeOver
 from dynamo.features.conditional_writes.writer import ConditionalWriter
 from dynamo.features.console.api import ConsoleApi
 from dynamo.features.deliveries.api import DeliveriesApi, delivery_readings
-from dynamo.features.deliveries.http_client.client import HttpClients
+from dynamo.features.deliveries.http_client.client import HttpClientFactory
 from dynamo.features.deliveries.http_client.own_ports import OwnPorts
 from dynamo.features.deliveries.service import DeliveryService
 from dynamo.features.disks.api import DisksApi
-from dynamo.features.disks.salvage import DiskSalvage
+from dynamo.features.disks.salvage import DiskSalvager
 from dynamo.features.disks.service import DiskService
-from dynamo.features.encryption.sealing_keys import SealingKeys
+from dynamo.features.encryption.sealing_keys import SealingKeyring
 from dynamo.features.encryption.service import Encryption
 from dynamo.features.erasure_coding.api import ErasureCodingApi
-from dynamo.features.erasure_coding.service import ErasureCoding, build_downloads
+from dynamo.features.erasure_coding.service import ErasureCodingService, build_read_path
 from dynamo.features.feed.api import ChangesApi
 from dynamo.features.feed.messages import FeedWake
 from dynamo.features.feed.reader import FeedReader
 from dynamo.features.feed.rules.subscriptions import has_feed_consumers
 from dynamo.features.feed.service import FeedComponents
-from dynamo.features.first_release.responder import FirstReleaseRequests
+from dynamo.features.first_release.responder import FirstReleaseResponder
 from dynamo.features.first_release.service import FirstRelease
 from dynamo.features.identity.service import IdentityService
 from dynamo.features.lifecycle.task import LifecycleTask
@@ -57,7 +57,7 @@ from dynamo.features.mirrors.remotes_api import RemotesApi
 from dynamo.features.mirrors.service import Mirrors
 from dynamo.features.mirrors.tombstones import MirrorTombstonePolicy
 from dynamo.features.multicore.processes import LocalProcesses
-from dynamo.features.object_lock.buckets import BucketLocked, BucketLocks
+from dynamo.features.object_lock.buckets import BucketLocked, LockedBucketGuard
 from dynamo.features.rebuild.api import RebuildApi
 from dynamo.features.rebuild.service import AutomaticRebuild
 from dynamo.features.restore.api import RestoreApi
@@ -71,7 +71,7 @@ from dynamo.features.secret_rotation.api import SecretApi
 from dynamo.features.secret_rotation.member import MemberSecrets
 from dynamo.features.secret_rotation.service import SecretRotator
 from dynamo.features.shared_settings.api import SharedSettingsApi
-from dynamo.features.shared_settings.service import SettingsAgreement
+from dynamo.features.shared_settings.service import SettingsDriftChecker
 from dynamo.features.tags.api import FileTagsApi
 from dynamo.features.trace.api import TraceApi
 from dynamo.features.trace.messages import TraceRead
@@ -80,7 +80,7 @@ from dynamo.features.versioning.counter import VersionCounter
 from dynamo.features.versioning.service import VersionedFiles
 from dynamo.features.webhooks.registry import WebhookRegistry
 from dynamo.features.webhooks.rules_api import WebhookRulesApi
-from dynamo.features.webhooks.service import Webhooks
+from dynamo.features.webhooks.service import WebhookFeedConsumer
 from dynamo.features.webhooks.webhooks_api import WebhooksApi
 from dynamo.features.zips.api import ZipsApi
 from dynamo.http.routes import ApiRoutes
@@ -113,18 +113,18 @@ def build_extensions(config: Config, env: Environment) -> ExtensionPoints:
 def _build_coordinator_extensions(
     config: Config, env: Environment, replicas: Replicas
 ) -> CoordinatorExtensions:
-    sealing_keys = SealingKeys(replicas.buckets, config.cluster.listed_secrets, env.random_bytes)
+    sealing_keys = SealingKeyring(replicas.buckets, config.cluster.listed_secrets, env.random_bytes)
     return CoordinatorExtensions(
         versioned=VersionedFiles(replicas),
         conditional=ConditionalWriter(replicas),
-        quotas=Quotas(replicas.totals),
-        locks=BucketLocks(),
+        quotas=QuotaChecker(replicas.totals),
+        locks=LockedBucketGuard(),
         cipher=Encryption(sealing_keys, env.random_bytes),
-        coded=build_downloads(replicas, env),
+        coded=build_read_path(replicas, env),
     )
 
 
-class Features:
+class FeatureServices:
     """The services of all features on one kernel."""
 
     def __init__(self, kernel: Kernel, preparation: Preparation) -> None:
@@ -135,32 +135,32 @@ class Features:
         assert isinstance(coordinator.extensions.cipher, Encryption)
         self.encryption = coordinator.extensions.cipher
         kernel.storage.records.counter = VersionCounter(kernel.storage.records)
-        legacy_requests = FirstReleaseRequests(coordinator.replicas.writer, coordinator.buckets)
+        legacy_requests = FirstReleaseResponder(coordinator.replicas.writer, coordinator.buckets)
         kernel.replica.local.handlers.update(legacy_requests.handlers())
         self.audit = _add_observers(kernel).audit
         day_s = config.lifecycle.day_seconds
         kernel.background.add(
             LifecycleTask(kernel.coordinator, kernel.storage.records, day_s, self.audit)
         )
-        self.feed = _add_feed(kernel, config)
+        self.feed = _add_change_feed(kernel, config)
         self.changes = self.feed.reader
-        self.acceptor = _add_conditions(kernel)
+        self.acceptor = _add_conditional_writes(kernel)
         sealing_keys = self.encryption.sealing
         self.webhooks = WebhookRegistry(config.events.webhooks, coordinator.buckets, sealing_keys)
         own_ports = OwnPorts(config, kernel.cluster.view)
-        http_clients = HttpClients(kernel.env.reactor, own_ports, config.proxies)
-        self.mirrors, self.deliveries = _add_deliveries(
+        http_clients = HttpClientFactory(kernel.env.reactor, own_ports, config.proxies)
+        self.mirrors, self.deliveries = _add_mirrors_and_webhooks(
             kernel, config, self.changes, self.encryption, self.webhooks, http_clients
         )
-        kernel.env.metrics.add_gauges(partial(backup_readings, coordinator))
-        self.erasure_coding = ErasureCoding(kernel)
+        kernel.env.metrics.add_gauges(partial(last_backup_gauges, coordinator))
+        self.erasure_coding = ErasureCodingService(kernel)
         _add_scrub(kernel, self.erasure_coding)
-        self.processes = _add_processes(kernel)
+        self.processes = _add_local_processes(kernel)
         self.disks = DiskService(kernel, preparation.host_directory, self.erasure_coding.forecasts)
         self.access = AccessControl(kernel, preparation, sealing_keys)
         kernel.replica.local.handlers.update(self.access.setup.handlers())
         self.identity = IdentityService(self.access, http_clients)
-        self.salvage = DiskSalvage(kernel, self.erasure_coding.rebalance)
+        self.salvage = DiskSalvager(kernel, self.erasure_coding.rebalance)
         kernel.replica.local.handlers.update(self.salvage.handlers())
         self.bootstrap = Bootstrapper(
             config.bootstrap, self.access.keys, coordinator, kernel.env.reactor
@@ -171,8 +171,8 @@ class Features:
         kernel.replica.local.handlers.update(self.secret.handlers())
         obstacles = ObstacleFinder(kernel, preparation, self.access.keys.table)
         kernel.replica.local.handlers[ObstaclesRead] = obstacles.handle_read
-        self.settings = SettingsAgreement(kernel, preparation, self.access)
-        self.aside = _add_aside(kernel)
+        self.settings = SettingsDriftChecker(kernel, preparation, self.access)
+        self.aside = _add_set_aside_service(kernel)
         self.rebuild = AutomaticRebuild(kernel, self.erasure_coding.forecasts, self.audit)
 
     @property
@@ -232,7 +232,7 @@ class Features:
         yield MirrorsApi(self.mirrors).app
         yield RemotesApi(self.mirrors).app
         yield RestoreApi(coordinator, config.lifecycle.day_seconds).app
-        catalog = ClusterCatalog(
+        catalog = CatalogService(
             coordinator,
             self.encryption.sealing,
             self.changes,
@@ -290,23 +290,23 @@ def _add_observers(kernel: Kernel) -> RequestObservers:
     return observers
 
 
-def _add_scrub(kernel: Kernel, erasure_coding: ErasureCoding) -> None:
+def _add_scrub(kernel: Kernel, erasure_coding: ErasureCodingService) -> None:
     kernel.replica.local.handlers[ScrubSlice] = partial(handle_slice, kernel, erasure_coding)
 
 
-def _add_aside(kernel: Kernel) -> AsideService:
+def _add_set_aside_service(kernel: Kernel) -> AsideService:
     service = AsideService(kernel)
     kernel.replica.local.handlers.update(service.handlers())
     return service
 
 
-def _add_processes(kernel: Kernel) -> LocalProcesses:
+def _add_local_processes(kernel: Kernel) -> LocalProcesses:
     processes = LocalProcesses(kernel.cluster.view, kernel.cluster.identity, kernel.env.reactor)
     kernel.replica.local.handlers.update(processes.handlers())
     return processes
 
 
-def _add_feed(kernel: Kernel, config: Config) -> FeedComponents:
+def _add_change_feed(kernel: Kernel, config: Config) -> FeedComponents:
     feed = FeedComponents(kernel, config.events.keep_seconds)
     handlers = feed.responder.handlers() | {FeedWake: feed.reader.waiters.wake}
     kernel.replica.local.handlers.update(handlers)
@@ -315,7 +315,7 @@ def _add_feed(kernel: Kernel, config: Config) -> FeedComponents:
     return feed
 
 
-def _add_conditions(kernel: Kernel) -> Acceptor:
+def _add_conditional_writes(kernel: Kernel) -> Acceptor:
     storage = kernel.storage
     cluster = kernel.cluster
     env = kernel.env
@@ -330,18 +330,18 @@ def _add_conditions(kernel: Kernel) -> Acceptor:
     return acceptor
 
 
-def _add_deliveries(
+def _add_mirrors_and_webhooks(
     kernel: Kernel,
     config: Config,
     feed: FeedReader,
     encryption: Encryption,
     registry: WebhookRegistry,
-    http_clients: HttpClients,
+    http_clients: HttpClientFactory,
 ) -> tuple[Mirrors, DeliveryService]:
     """Return the mirrors, and the service that runs them and the webhooks."""
     events = config.events
     coordinator = kernel.coordinator
-    webhooks = Webhooks(registry, http_clients, kernel.cluster.agreed_clock.wall_ms)
+    webhooks = WebhookFeedConsumer(registry, http_clients, kernel.cluster.agreed_clock.wall_ms)
     mirrors = Mirrors(coordinator, encryption, http_clients, events.keep_seconds)
     service = DeliveryService(
         coordinator, feed, http_clients, (webhooks, mirrors), events.keep_seconds

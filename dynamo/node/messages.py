@@ -19,9 +19,9 @@ from dynamo.features.scrub import messages as scrub
 from dynamo.features.secret_rotation import messages as secret_rotation
 from dynamo.features.shared_settings import messages as shared_settings
 from dynamo.features.trace import messages as trace
-from dynamo.kernel.peers.message_table import MessageTable
+from dynamo.kernel.peers.message_table import MessageDecoderTable
 
-PEER_MESSAGES = MessageTable(
+PEER_MESSAGES = MessageDecoderTable(
     access.MESSAGES,
     aside.MESSAGES,
     audit.MESSAGES,

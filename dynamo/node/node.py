@@ -20,11 +20,11 @@ from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.storage.disk.files import suggest_remedy
 from dynamo.log import make_logger
 from dynamo.node.client_ports import build_client_ports, client_certificate
-from dynamo.node.features import EXTRA_ERRORS, Features, build_extensions
+from dynamo.node.features import EXTRA_ERRORS, FeatureServices, build_extensions
 from dynamo.node.ops import NodeMonitoring
 from dynamo.ops.startup_log import log_startup, warn_of_suspicious_values
 from dynamo.rest.apps import rest_apps
-from dynamo.rest.openapi.api import OpenApi
+from dynamo.rest.openapi.api import OpenApiRoutes
 
 AUDIT_FLUSH_S = 2.0
 """The timeout for flushing the audit log at shutdown."""
@@ -78,7 +78,7 @@ class Node(Service):
     def build(self, make_cluster: Callable[..., ClusterParts] = ClusterParts) -> None:
         """Build the kernel and the features. Nothing runs yet."""
         self.kernel = Kernel(self.config, self._env, self._extensions, make_cluster)
-        self.features = Features(self.kernel, self._preparation)
+        self.features = FeatureServices(self.kernel, self._preparation)
         self.kernel.cluster.view.left_ring.addCallback(lambda _: self.on_left())
 
     def _build_servers(self) -> None:
@@ -89,7 +89,10 @@ class Node(Service):
         self._ops = NodeMonitoring(kernel, self.config, features, certificate)
         self.self_check = self._ops.self_check
         apps = (*rest_apps(kernel.coordinator), *features.routes(), *self._ops.routes())
-        apps = (*apps, OpenApi(apps, env.in_thread, features.access.security, EXTRA_ERRORS).app)
+        apps = (
+            *apps,
+            OpenApiRoutes(apps, env.in_thread, features.access.security, EXTRA_ERRORS).app,
+        )
         s3 = None if self.config.listen.s3 is None else features.build_s3_app(self.self_check)
         self.client_ports = build_client_ports(
             kernel,

@@ -7,31 +7,31 @@ from functools import partial
 
 from dynamo import __version__
 from dynamo.config import Config
-from dynamo.features.multicore.host_problems import HostProblems
-from dynamo.http.certificates import FileCertificate, IssuedCertificate
+from dynamo.features.multicore.host_problems import HostProblemCollector
+from dynamo.http.certificates import ReloadingCertificate, SelfIssuedCertificate
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of
-from dynamo.node.features import Features
+from dynamo.node.features import FeatureServices
 from dynamo.ops.background_api import BackgroundApi
-from dynamo.ops.capacity.store import UsageStore
-from dynamo.ops.capacity.watch import CapacityWatch
+from dynamo.ops.capacity.store import UsageHistoryStore
+from dynamo.ops.capacity.watch import CapacityMonitor
 from dynamo.ops.change_progress import change_progress
 from dynamo.ops.cluster.operator_api import OperatorApi
 from dynamo.ops.cluster.ring_api import RingApi
 from dynamo.ops.cluster.ring_overview_api import RingOverviewApi
 from dynamo.ops.cluster.routing_api import RoutingApi
-from dynamo.ops.events.cluster_notices import ClusterNotices
-from dynamo.ops.events.cluster_watch import ClusterWatch
-from dynamo.ops.events.event_streams import EventStreams
+from dynamo.ops.events.cluster_notices import ClusterNoticeCollector
+from dynamo.ops.events.cluster_watch import ClusterStatePublisher
+from dynamo.ops.events.event_streams import EventStreamServer
 from dynamo.ops.events.events_api import EventsApi
 from dynamo.ops.gauges import kernel_gauges
 from dynamo.ops.problems.api import ProblemsApi
-from dynamo.ops.problems.examiner import HealthExaminer
-from dynamo.ops.problems.identity_problems import IdentityProblems
+from dynamo.ops.problems.examiner import HealthSnapshotter
+from dynamo.ops.problems.identity_problems import IdentityProblemSource
 from dynamo.ops.problems.self_check import SelfCheck
 from dynamo.ops.redundancy.api import RedundancyApi
-from dynamo.ops.redundancy.watch import RedundancyWatch
+from dynamo.ops.redundancy.watch import RedundancyMonitor
 
 
 class NodeMonitoring:
@@ -41,8 +41,8 @@ class NodeMonitoring:
         self,
         kernel: Kernel,
         config: Config,
-        features: Features,
-        certificate: FileCertificate | IssuedCertificate | None,
+        features: FeatureServices,
+        certificate: ReloadingCertificate | SelfIssuedCertificate | None,
     ) -> None:
         self._kernel = kernel
         self._config = config
@@ -50,34 +50,36 @@ class NodeMonitoring:
         env = kernel.env
         storage = kernel.storage
         cluster = kernel.cluster
-        store = UsageStore(storage.disk, storage.committer, env.wall_clock)
+        store = UsageHistoryStore(storage.disk, storage.committer, env.wall_clock)
         store.load()
         self._code_forecasts = forecasts = features.erasure_coding.forecasts
         totals = kernel.coordinator.totals
-        capacity = CapacityWatch(store, totals, storage.buckets, storage.node_state, forecasts)
-        examiner = HealthExaminer(
+        capacity = CapacityMonitor(store, totals, storage.buckets, storage.node_state, forecasts)
+        examiner = HealthSnapshotter(
             kernel, config, store, certificate, requires_keys=self._requires_keys
         )
-        redundancy = RedundancyWatch(kernel.redundancy, env.reactor)
+        redundancy = RedundancyMonitor(kernel.redundancy, env.reactor)
         self.self_check = SelfCheck(
             kernel,
             examiner,
             capacity,
             redundancy,
             features.processes,
-            [IdentityProblems(cluster.view), *features.problem_sources],
+            [IdentityProblemSource(cluster.view), *features.problem_sources],
             startup_sources=features.startup_sources,
         )
-        self._problems = HostProblems(features.processes, self.self_check)
+        self._problems = HostProblemCollector(features.processes, self.self_check)
         view = cluster.view
         name = config.cluster.name
-        self._notices = notices = ClusterNotices(view, env.reactor)
-        cluster_watch = ClusterWatch(
+        self._notices = notices = ClusterNoticeCollector(view, env.reactor)
+        cluster_watch = ClusterStatePublisher(
             notices.events, view, self._problems, notices.receive, env.reactor
         )
         hello = {"node": host_of(view.name), "version": __version__, "cluster": name}
         boot_id = cluster.identity.boot
-        self.streams = EventStreams(notices.events, cluster_watch.poll, env.reactor, boot_id, hello)
+        self.streams = EventStreamServer(
+            notices.events, cluster_watch.poll, env.reactor, boot_id, hello
+        )
         env.metrics.add_gauges(partial(kernel_gauges, kernel))
         env.metrics.add_gauges(self.self_check.readings)
 

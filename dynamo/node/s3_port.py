@@ -12,7 +12,7 @@ from dynamo.features.lifecycle import s3_operations as lifecycle
 from dynamo.features.mirrors import s3_operations as mirrors
 from dynamo.features.object_lock import s3_operations as object_lock
 from dynamo.features.s3.api import S3Api
-from dynamo.features.s3.minio.health import ClusterHealth
+from dynamo.features.s3.minio.health import ClusterHealthChecker
 from dynamo.features.s3.minio.routes import MinioRoutes
 from dynamo.features.s3.store import S3Store
 from dynamo.features.webhooks.registry import WebhookRegistry
@@ -43,8 +43,8 @@ def build_s3(
         users=access.keys.table.keys,
         in_thread=kernel.env.in_thread,
         encryption=encryption,
-        locks=object_lock.LockHeaders(kernel.coordinator),
-        expiry=lifecycle.ExpiryHeaders(),
+        locks=object_lock.LockHeaderHooks(kernel.coordinator),
+        expiry=lifecycle.ExpiryHeaderHooks(),
         events=notifications,
     )
     operations = (
@@ -56,7 +56,7 @@ def build_s3(
     )
     hosts = site_hosts(kernel)
     sites = WebsiteServer(store, access.gate, hosts)
-    health = ClusterHealth(kernel.coordinator, kernel.redundancy)
+    health = ClusterHealthChecker(kernel.coordinator, kernel.redundancy)
     minio = MinioRoutes(kernel.coordinator, self_check, health)
     sts = SecurityTokenService(identity.sessions, identity.web_identity, access.gate)
     return S3Api(store, access.gate, hosts.names, operations, sites, minio, sts).app

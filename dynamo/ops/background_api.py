@@ -49,7 +49,7 @@ class _Task(TaskStatus):
     """The status in each process, if the node has several."""
 
 
-class _Background(msgspec.Struct):
+class _BackgroundJson(msgspec.Struct):
     """The background tasks and their time budget."""
 
     tasks: list[_Task]
@@ -73,14 +73,14 @@ class BackgroundApi:
 
     def __attrs_post_init__(self) -> None:
         runner = self.runner
-        self.processes.topics["background"] = self._report_work
+        self.processes.topics["background"] = self._encode_task_report
         for command in (runner.pause, runner.hurry, runner.resume):
             self.processes.topics[command.__name__] = partial(self._run_command, command)
 
     app = ApiRoutes()
 
     @app.route("/v1/background", methods=["GET"])
-    @describe("Node", responses={200: _Background})
+    @describe("Node", responses={200: _BackgroundJson})
     async def list_tasks(self, request: Request) -> HttpResponse:
         """List the background tasks of this node."""
         reports = _decode_reports(await self.processes.query_all("background"))
@@ -92,7 +92,7 @@ class BackgroundApi:
             (work.admission for work in reports.values()), key=lambda throttle: throttle.share
         )
         tasks = [_task_json(statuses) for statuses in by_task.values()]
-        return json_response(_Background(tasks, lowest_budget))
+        return json_response(_BackgroundJson(tasks, lowest_budget))
 
     @app.route("/v1/background/<task>/pause", methods=["POST"])
     @_DESCRIBE_COMMAND
@@ -131,7 +131,7 @@ class BackgroundApi:
         }
         return json_response(_task_json(tasks))
 
-    async def _report_work(self, _: str) -> bytes:
+    async def _encode_task_report(self, _: str) -> bytes:
         tasks = [self.runner.status(name) for name in self.runner.names]
         return msgspec.json.encode(_ProcessTasks(tasks, self.runner.throttle_status()))
 
@@ -142,7 +142,7 @@ class BackgroundApi:
         return msgspec.json.encode(self.runner.status(name))
 
 
-async def adopt_pauses(runner: Runner, processes: HostProcesses) -> None:
+async def inherit_paused_tasks(runner: Runner, processes: HostProcesses) -> None:
     """At startup, pause the tasks that all other processes of the host have paused.
 
     This makes a pause survive the restart of a single process.

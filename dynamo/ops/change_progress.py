@@ -14,7 +14,7 @@ def change_progress(kernel: Kernel) -> RingChangeStatus:
     """Return the progress of the ring change, from the last reports of healthy members."""
     view = kernel.cluster.view
     peer_reports = {
-        info.name: info.moved for info in view.peers.infos() if view.is_healthy(info.name)
+        info.name: info.moved for info in view.peers.hello_responses() if view.is_healthy(info.name)
     }
     return merge_transfer_reports({view.name: kernel.background.transfer_report(), **peer_reports})
 

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from dynamo.kernel.ring.ring import Ring
 
 
-class FragmentMoves(NamedTuple):
+class FragmentMoveEstimate(NamedTuple):
     """The estimated effect of a ring change on erasure-coded files, in bytes."""
 
     bytes: int = 0
@@ -24,7 +24,7 @@ class FragmentMoves(NamedTuple):
     """False if a disk lacks free space for its new fragments."""
 
 
-class Forecast:
+class ErasureCodingForecast:
     """A snapshot of erasure coding statistics. Its methods are slow and may run in threads."""
 
     def coded_bytes(self, member: str) -> int:
@@ -33,16 +33,16 @@ class Forecast:
 
     def plan_change(
         self, before: Ring, after: Ring, healthy_members: Collection[str]
-    ) -> FragmentMoves:
+    ) -> FragmentMoveEstimate:
         """Estimate fragment transfers. `healthy_members` are live and fully recovered."""
-        return FragmentMoves()
+        return FragmentMoveEstimate()
 
 
-class CodeForecasts:
-    async def forecast(self) -> Forecast | None:
+class ErasureCodingForecaster:
+    async def forecast(self) -> ErasureCodingForecast | None:
         """Collect statistics from the members. Return None if erasure coding was never used."""
         return None
 
-    async def shares(self) -> Mapping[str, Mapping[str, float]]:
+    async def storage_shares(self) -> Mapping[str, Mapping[str, float]]:
         """Return, per scheme, the bytes that each member stores per byte of large files."""
         return {}

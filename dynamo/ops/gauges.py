@@ -80,7 +80,7 @@ def _latency_gauges(replication: ReplicationContext) -> Iterable[Gauge]:
         for host, members in members_by_host(peers).items()
     }
     yield Gauge("peer_latency_seconds", latencies, ("peer",))
-    peers.sort(key=lambda name: view.replica(name).latency.recent_s(now))
+    peers.sort(key=lambda name: view.replica(name).latency.recent_peak_s(now))
     slower_half = peers[(len(peers) - 1) // 2 :]
     delays = {
         ("read",): replication.read_timer.delay_s(slower_half),
@@ -104,7 +104,7 @@ def _transfer_gauges(tasks: BackgroundTasks) -> Iterable[Gauge]:
     yield Gauge("transfer_keys", {(): recovery_state.keys + transfer_state.keys}, counter=True)
     yield Gauge("transfer_hints_passed", {(): transfer.hint_transfer.hints_sent}, counter=True)
     undeliverable_hints = {
-        (target,): count for target, count in tasks.hinted_handoff.undeliverable().items()
+        (target,): count for target, count in tasks.hinted_handoff.undeliverable_counts().items()
     }
     yield Gauge("hints_undeliverable", undeliverable_hints, ("target",))
     yield Gauge("records_cleared", {(): tasks.cleanup.dropped}, counter=True)

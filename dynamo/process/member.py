@@ -14,7 +14,7 @@ from twisted.logger import globalLogBeginner
 
 from dynamo import log as logging
 from dynamo.config import Config
-from dynamo.config.cores import find_own_core
+from dynamo.config.cores import choose_core_to_pin
 from dynamo.config.validation import MEMORY_BYTES_MIN
 from dynamo.errors import DynamoError
 from dynamo.features.disks.folders import require_label
@@ -22,9 +22,14 @@ from dynamo.features.multicore import supervisor_messages
 from dynamo.features.multicore.member import SupervisedMember
 from dynamo.features.multicore.ports import with_free_port
 from dynamo.features.multicore.supervisor_link import SupervisorLink
-from dynamo.kernel.ring.layout.host_disks import HostDisks
+from dynamo.kernel.ring.layout.host_disks import HostDiskList
 from dynamo.kernel.storage.directory.opening import request_integrity_check
-from dynamo.process.real_node import NODE_CLOCK, freeze_objects, make_real_node, reduce_gc_frequency
+from dynamo.process.real_node import (
+    NODE_CLOCK,
+    gc_freeze_startup_objects,
+    make_real_node,
+    reduce_gc_frequency,
+)
 from dynamo.process.restart import RESTART_S, Restarter
 from dynamo.process.signals import make_stop_idempotent
 from dynamo.runtime import stalls
@@ -42,7 +47,9 @@ def run() -> None:
         commands += link.feed(os.read(supervisor_messages.ORDERS, 65536) or sys.exit(1))
     start, *early_commands = commands
     if sys.platform == "linux":
-        core = find_own_core(os.sched_getaffinity(0), start.host.config.node.processes, start.index)
+        core = choose_core_to_pin(
+            os.sched_getaffinity(0), start.host.config.node.processes, start.index
+        )
         if core is not None and not start.disks:
             with suppress(OSError):  # A sandbox may forbid it, which only costs speed.
                 os.sched_setaffinity(0, {core})
@@ -98,7 +105,7 @@ def _start_member(
     try:
         if start.own_disk is not None:
             require_label(start.own_disk.folder, start.own_disk.id)
-        disks = HostDisks(start.disks)
+        disks = HostDiskList(start.disks)
         node = make_real_node(config, reactor, on_damage, preparation=preparation, disks=disks)
     except DynamoError as error:
         link.refuse_start(str(error))
@@ -108,7 +115,7 @@ def _start_member(
     restarter.handle_fatal_signals()
     stalls.watch.start(NODE_CLOCK)
     member.start()
-    freeze_objects()
+    gc_freeze_startup_objects()
     return_free_memory()
     clean_heap_regularly(reactor)
     return member

@@ -40,9 +40,9 @@ def make_real_node(
     `on_damage` is called in the reactor's thread, with the reason, if the store turns out damaged.
     """
     from dynamo.node import makeNode, open_data_directory
-    from dynamo.runtime.process_limits import limit_open_files, reuse_free_memory
+    from dynamo.runtime.process_limits import fit_file_limit_to_reactor, tune_malloc
 
-    reuse_free_memory()
+    tune_malloc()
     use_monotonic_time(reactor, NODE_CLOCK)
     report_damage = partial(reactor.callFromThread, on_damage)
     return makeNode(
@@ -53,8 +53,8 @@ def make_real_node(
         open_disk=partial(
             open_data_directory, config, reactor, report_damage, host_options.get("preparation")
         ),
-        aside=run_in_pool(reactor),
-        open_files=limit_open_files(reactor),
+        aside=thread_pool_executor(reactor),
+        open_files=fit_file_limit_to_reactor(reactor),
         **host_options,
     )
 
@@ -76,7 +76,7 @@ def use_monotonic_time(
         call.seconds = seconds
 
 
-def run_in_pool(reactor: IReactorThreads) -> Executor:
+def thread_pool_executor(reactor: IReactorThreads) -> Executor:
     """Return a function that runs a long computation in the reactor's thread pool."""
     return partial(deferToThreadPool, reactor, reactor.getThreadPool())
 
@@ -86,7 +86,7 @@ def reduce_gc_frequency() -> None:
     gc.set_threshold(20_000, 20, 50)
 
 
-def freeze_objects() -> None:
+def gc_freeze_startup_objects() -> None:
     """Exempt long-lived startup objects from garbage collection, and move them to huge pages."""
     from dynamo.runtime.process_limits import use_huge_pages
 

@@ -22,7 +22,7 @@ READY_POLL_S = 5.0
 """The status polling interval while the node is ready."""
 
 
-class ServiceManager:
+class SystemdNotifier:
     """Notifies the socket `address` (`NOTIFY_SOCKET`). Does nothing if it is ""."""
 
     def __init__(
@@ -37,12 +37,12 @@ class ServiceManager:
     def start(self) -> None:
         """Report that the node has started, and from then on its status. Its ports must be open."""
         if self._address:
-            self._updates.wake(self._report("READY=1\n"))
+            self._updates.wake(self._send_status_if_changed("READY=1\n"))
 
     async def _update(self) -> float:
-        return self._report()
+        return self._send_status_if_changed()
 
-    def _report(self, prefix: str = "") -> float:
+    def _send_status_if_changed(self, prefix: str = "") -> float:
         """Send the status if it has changed. Return the seconds until the next check."""
         problem = self._readiness_problem()
         status = "Serving clients." if problem is None else " ".join(problem.says.splitlines())

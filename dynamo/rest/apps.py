@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.rest.forms.buckets import BucketForms
-from dynamo.rest.forms.download import FileDownload
-from dynamo.rest.forms.files import FileForms
-from dynamo.rest.forms.status import StatusForm
+from dynamo.rest.forms.buckets import BucketFormRoutes
+from dynamo.rest.forms.download import FileDownloadRoutes
+from dynamo.rest.forms.files import FileFormRoutes
+from dynamo.rest.forms.status import StatusFormRoutes
 from dynamo.rest.v1.buckets import BucketsApi
 from dynamo.rest.v1.deleted_buckets import DeletedBucketsApi
 from dynamo.rest.v1.files import FilesApi
@@ -17,10 +17,10 @@ from dynamo.rest.v1.listing import ListingApi
 def rest_apps(coordinator: Coordinator) -> tuple[ApiRoutes, ...]:
     """Return the Klein apps of the forms and of `/v1`, for `dynamo.http.site.site`."""
     return (
-        BucketForms(coordinator).app,
-        FileForms(coordinator).app,
-        FileDownload(coordinator).app,
-        StatusForm(coordinator.view).app,
+        BucketFormRoutes(coordinator).app,
+        FileFormRoutes(coordinator).app,
+        FileDownloadRoutes(coordinator).app,
+        StatusFormRoutes(coordinator.view).app,
         BucketsApi(coordinator).app,
         DeletedBucketsApi(coordinator).app,
         ListingApi(coordinator).app,

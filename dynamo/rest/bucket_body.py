@@ -11,7 +11,7 @@ import re
 
 from dynamo.errors import BadRequest
 from dynamo.http.request import Request
-from dynamo.rest.parameters import read_pairs
+from dynamo.rest.parameters import parse_urlencoded
 from dynamo.rest.write_headers import read_small_body, reject_unsupported_headers
 
 BODY_BYTES_MAX = 64 * 1024
@@ -25,7 +25,7 @@ _FORCE_FIELDS = ("force", "recursive")
 """If these are false, the client means to delete only an empty bucket."""
 
 
-async def check_bucket_body(request: Request, bucket: str) -> None:
+async def reject_bucket_options(request: Request, bucket: str) -> None:
     """Raise `BadRequest` if the body or a header has an option that must not be ignored."""
     reject_unsupported_headers(request.head.fields)
     for name, value in _read_fields(await read_small_body(request, BODY_BYTES_MAX)).items():
@@ -58,7 +58,7 @@ def _read_fields(body: bytes) -> dict[str, object]:
         # Malformed JSON and multipart forms still show their field names.
         if body.lstrip().startswith((b"{", b"--")):
             return dict.fromkeys(_FIELD_NAME.findall(body.decode("latin-1")), True)
-        pairs = read_pairs(body, "bad_body")
+        pairs = parse_urlencoded(body, "bad_body")
         return {name.decode("latin-1"): value.decode("latin-1") for name, value in pairs}
     if isinstance(document, list):
         return {"keys": document}

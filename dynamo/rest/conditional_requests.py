@@ -132,7 +132,7 @@ def _quote_etag(tag: str) -> str:
     return f'W/"{tag[2:]}"' if tag.startswith("W/") else f'"{tag}"'
 
 
-async def authorize_comparison(request: Request, bucket: str, key: str) -> None:
+async def authorize_etag_comparison(request: Request, bucket: str, key: str) -> None:
     """Require read permission for a write that compares ETags, which reveal content."""
     fields = request.head.fields
     if any(has_etags(request.header(name)) for name in WRITE_PRECONDITIONS if name in fields):
@@ -172,7 +172,7 @@ def build_condition(
     return condition
 
 
-async def read_condition(request: Request, bucket: str, key: str) -> Condition | None:
+async def parse_write_precondition(request: Request, bucket: str, key: str) -> Condition | None:
     """Return a write's precondition, including any ownership check from access control, or None."""
     fields = request.head.fields
     if b"if-match" not in fields and b"if-none-match" not in fields:
@@ -182,7 +182,7 @@ async def read_condition(request: Request, bucket: str, key: str) -> Condition |
         raise BadRequest("bad_header", "A condition must be * or ETags, each in double quotes.")
     if b"x-dynamo-context" in fields:
         raise BadRequest("bad_header", "Send a condition or X-Dynamo-Context, but not both.")
-    await authorize_comparison(request, bucket, key)
+    await authorize_etag_comparison(request, bucket, key)
     return build_guarded_condition(request, bucket, key, conditions[0], conditions[1])
 
 

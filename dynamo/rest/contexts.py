@@ -32,7 +32,9 @@ def partial_context_token(
     return coordinator.tokens.encode(partial_context, read_result.bucket.bucket_id, read_result.key)
 
 
-async def read_context(coordinator: Coordinator, token: str, bucket_name: str, key: str) -> Context:
+async def decode_context_token(
+    coordinator: Coordinator, token: str, bucket_name: str, key: str
+) -> Context:
     """Decode a context token. Raise `BadRequest` if it is invalid or belongs to another file."""
     bucket = await coordinator.find_bucket(bucket_name)
     return coordinator.tokens.decode(token, bucket.bucket_id, key)

@@ -1,7 +1,7 @@
 """Verifies a request body against the digests that the client sent.
 
-A mismatch fails the final read, so nothing is stored. `check_digests` parses the REST headers; the
-S3 API builds its own `DigestClaim`s.
+A mismatch fails the final read, so nothing is stored. `with_digest_checks` parses the REST headers;
+the S3 API builds its own `DigestClaim`s.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class DigestClaim(msgspec.Struct, frozen=True):
     """Builds the mismatch error from this claim and the actual digest."""
 
 
-class CheckedBody:
+class DigestVerifyingBody:
     """A `ByteSource` that computes and verifies digests while it is read."""
 
     def __init__(
@@ -121,19 +121,19 @@ def decode_digest(encoded: bytes | str, size: int, *, is_hex: bool = False) -> b
     return digest if len(digest) == size else None
 
 
-def check_signed(body: ByteSource, fields: Mapping[bytes, bytes]) -> ByteSource:
+def with_signed_hash_check(body: ByteSource, fields: Mapping[bytes, bytes]) -> ByteSource:
     """Wrap a body so that it is verified against the signed X-Amz-Content-SHA256."""
     name = b"x-amz-content-sha256"
     encoded = fields.get(name, UNSIGNED_PAYLOAD)
     if encoded == UNSIGNED_PAYLOAD:
         return body
-    return CheckedBody(
+    return DigestVerifyingBody(
         body,
         [DigestClaim("sha256", _require_digest(encoded, True, "sha256", name), _signature_error)],
     )
 
 
-def check_digests(
+def with_digest_checks(
     body: ByteSource, fields: Mapping[bytes, bytes], in_thread: Executor | None = None
 ) -> ByteSource:
     """Wrap a body so that all digest headers are verified. Raise `BadRequest` if they conflict."""
@@ -148,7 +148,7 @@ def check_digests(
         if name in fields:
             _read_digest_list(digests, name, fields[name].decode("latin-1"))
     claims = [DigestClaim(name, digests[name], _mismatch_error) for name in sorted(digests)]
-    return CheckedBody(body, claims, in_thread=in_thread)
+    return DigestVerifyingBody(body, claims, in_thread=in_thread)
 
 
 def _signature_error(claim: DigestClaim, actual: bytes) -> BadRequest:

@@ -16,13 +16,13 @@ from dynamo.http.browser_guard import require_json
 from dynamo.http.request import Request
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 from dynamo.rest.write_headers import read_small_body, reject_unsupported_headers
-from dynamo.text.decoding import decode_text, has_variable, parse_json
+from dynamo.text.decoding import decode_text, has_unexpanded_variable, parse_json
 from dynamo.text.values import (
     MalformedQuantity,
+    coerce_strings,
     describe_type,
-    join_path,
-    list_choices,
-    read_values,
+    join_field_path,
+    list_field_types,
 )
 
 BODY_BYTES_MAX = 4096
@@ -72,7 +72,7 @@ def decode_body(body: bytes, body_type: type[T], code: str = "bad_body") -> T:
     with suppress(msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         return msgspec.json.decode(body or b"{}", type=body_type)
     try:
-        document = read_values(_parse_object(body), describe_type(body_type))
+        document = coerce_strings(_parse_object(body), describe_type(body_type))
     except MalformedQuantity as error:
         raise BadRequest(code, f"{error.path}: {_format_value(error.value)} {error}.") from None
     except ValueError as error:
@@ -80,7 +80,7 @@ def decode_body(body: bytes, body_type: type[T], code: str = "bad_body") -> T:
     try:
         return msgspec.convert(document, body_type)
     except msgspec.ValidationError:
-        raise BadRequest(code, _describe_error(document, body_type)) from None
+        raise BadRequest(code, _describe_validation_error(document, body_type)) from None
 
 
 def _parse_object(body: bytes) -> dict[str, Any]:
@@ -95,10 +95,10 @@ def _parse_object(body: bytes) -> dict[str, Any]:
         raise ValueError("has NaN, Infinity or an unpaired surrogate; give another value") from None
 
 
-def _describe_error(value: object, annotation: Any, path: str = "") -> str:
+def _describe_validation_error(value: object, annotation: Any, path: str = "") -> str:
     """Describe the first validation error in a value."""
     type_info = describe_type(annotation)
-    for choice, _ in list_choices(type_info):
+    for choice, _ in list_field_types(type_info):
         if isinstance(value, dict) and isinstance(choice, inspect.StructType):
             if message := _describe_field_error(value, choice.cls, path):
                 return message
@@ -109,7 +109,7 @@ def _describe_error(value: object, annotation: Any, path: str = "") -> str:
                     break
                 if message := _describe_field_error(element, item_type.cls, f"{path}[{index}]"):
                     return message
-    if isinstance(value, str) and has_variable(value):
+    if isinstance(value, str) and has_unexpanded_variable(value):
         return f"{path}: {_format_value(value)} has an unexpanded variable; write its value."
     return (
         f"{path or 'The body'} cannot be {_format_value(value)}. Give {_format_choices(type_info)}."
@@ -127,15 +127,15 @@ def _describe_field_error(document: dict[str, Any], struct: type[Any], path: str
                 if suggestions
                 else f"Valid fields: {', '.join(fields)}."
             )
-            return f"There is no field {_format_value(join_path(path, name))}. {advice}"
+            return f"There is no field {_format_value(join_field_path(path, name))}. {advice}"
         try:
             msgspec.convert(value, fields[name].type)
         except msgspec.ValidationError:
-            return _describe_error(value, fields[name].type, join_path(path, name))
+            return _describe_validation_error(value, fields[name].type, join_field_path(path, name))
     for name, field in fields.items():
         if field.required and name not in document:
             expected = _format_choices(describe_type(field.type))
-            return f"The field {join_path(path, name)} is missing. Give {expected}."
+            return f"The field {join_field_path(path, name)} is missing. Give {expected}."
     return ""
 
 

@@ -80,7 +80,7 @@ READ_HEADERS: ParameterTypes = {
 READ_ERRORS = (PreconditionFailed, RangeNotSatisfiable)
 
 
-def describe_content(extra_headers: ParameterTypes) -> dict[int, ResponseSpec]:
+def download_response_specs(extra_headers: ParameterTypes) -> dict[int, ResponseSpec]:
     """Return the OpenAPI responses of `serve_version`, with `extra_headers`."""
     headers = {
         **ETAG_HEADER,
@@ -109,7 +109,7 @@ class ObjectReplaced(MissingChunks):
         )
 
 
-async def serve_with_retries(
+async def serve_retrying_overwrites(
     serve: Callable[[], Awaitable[HttpResponse | None]],
 ) -> HttpResponse | None:
     """Call `serve` to look up and send a file, retrying if it is overwritten in between."""
@@ -178,7 +178,7 @@ async def serve_version(
     ):
         return HttpResponse(304, headers + _select_304_headers(version, stored_headers))
     headers += meta_headers(version) if stored_headers is None else stored_headers
-    headers += ((b"Content-Type", header_value(content_type)), _ACCEPT_RANGES, NO_SNIFFING)
+    headers += ((b"Content-Type", encode_header_value(content_type)), _ACCEPT_RANGES, NO_SNIFFING)
     if overrides.is_sandboxed:
         headers.append(SANDBOX)
     start = 0
@@ -264,9 +264,9 @@ def meta_headers(version: Version, prefix: bytes = _META_PREFIX) -> Headers:
     headers = []
     for name, value in version.meta.items():
         if not name.startswith(HTTP_HEADER_PREFIX):
-            headers.append((prefix + name.encode(), header_value(value)))
+            headers.append((prefix + name.encode(), encode_header_value(value)))
         elif not name.startswith(SYSTEM_META_PREFIX):
-            headers.append((STORED_HEADERS[name[1:].encode()], header_value(value)))
+            headers.append((STORED_HEADERS[name[1:].encode()], encode_header_value(value)))
     return headers
 
 
@@ -282,8 +282,8 @@ def read_result_headers(coordinator: Coordinator, read_result: ReadResult) -> He
 def node_headers(coordinator: str, replicas: tuple[str, ...]) -> tuple[tuple[bytes, bytes], ...]:
     """Return the X-Dynamo-Coordinator and X-Dynamo-Replicas headers."""
     return (
-        (b"X-Dynamo-Coordinator", header_value(host_of(coordinator))),
-        (b"X-Dynamo-Replicas", header_value(", ".join(hosts_of(replicas)))),
+        (b"X-Dynamo-Coordinator", encode_header_value(host_of(coordinator))),
+        (b"X-Dynamo-Replicas", encode_header_value(", ".join(hosts_of(replicas)))),
     )
 
 
@@ -301,7 +301,7 @@ def _format_day(day: int) -> str:
     return format_date_time(day * DAY_S)[: len("Sun, 06 Nov 1994")]
 
 
-def header_value(text: str) -> bytes:
+def encode_header_value(text: str) -> bytes:
     """Encode a header value, replacing CR, LF and NUL with spaces to prevent header injection."""
     if text.isprintable():
         return text.encode()

@@ -103,7 +103,7 @@ SECONDS = re.compile(r"[0-9]{1,9}(\.[0-9]{1,30})?([eE]-[0-9]{1,3})?")
 """Matches a duration in seconds, including float output such as `1e-05`."""
 
 
-def read_pairs(encoded: bytes, code: str) -> Parameters:
+def parse_urlencoded(encoded: bytes, code: str) -> Parameters:
     """Return the parameters of a query or of a URL-encoded form.
 
     Raise `BadRequest` with this code if there are more than `PARAMETERS_MAX`.
@@ -120,7 +120,7 @@ def read_query(request: Request, allowed: Collection[str]) -> dict[str, str]:
         return {}
     params: dict[str, str] = {}
     is_presigned = b"X-Amz-Signature=" in query
-    for raw_name, raw_value in read_pairs(query, "bad_parameter"):
+    for raw_name, raw_value in parse_urlencoded(query, "bad_parameter"):
         try:
             name = raw_name.decode()
             value = raw_value.decode()
@@ -151,12 +151,12 @@ def _is_s3_option(request: Request, name: str, value: str) -> bool:
     return request.method in (b"PUT", b"POST") and bool(_S3_OPTION.match(name))
 
 
-def read_options(params: Mapping[str, str]) -> RequestOptions:
+def read_request_options(params: Mapping[str, str]) -> RequestOptions:
     """Parse the `n`, `r`, `w`, `quorum` and `timeout` parameters."""
     if not params:
         return _DEFAULTS
     return RequestOptions(
-        n=None if "n" not in params else read_count("n", params["n"], REPLICAS_MAX),
+        n=None if "n" not in params else parse_bounded_int("n", params["n"], REPLICAS_MAX),
         r=_read_quorum_size(params, "r"),
         w=_read_quorum_size(params, "w"),
         quorum=_read_quorum_kind(params),
@@ -164,14 +164,14 @@ def read_options(params: Mapping[str, str]) -> RequestOptions:
     )
 
 
-def read_count(name: str, text: str, maximum: int) -> int:
+def parse_bounded_int(name: str, text: str, maximum: int) -> int:
     """Parse the parameter `name` as an integer from 1 to `maximum`."""
     if _NUMBER.fullmatch(text) is None or not 1 <= int(text) <= maximum:
         raise _parameter_error(f"{name} must be a whole number from 1 to {maximum}.")
     return int(text)
 
 
-def read_attempt(request: Request, scope: bytes = b"") -> Attempt | None:
+def read_idempotent_attempt(request: Request, scope: bytes = b"") -> Attempt | None:
     """Return the request's idempotency key and retry status, or None if it has no key.
 
     The key comes from `Idempotency-Key` (draft-ietf-httpapi-idempotency-key-header) or from the AWS
@@ -206,7 +206,7 @@ def _read_quorum_size(params: Mapping[str, str], name: str) -> int | Literal["qu
     text = params.get(name)
     if text is None:
         return None
-    return "quorum" if text == "quorum" else read_count(name, text, REPLICAS_MAX)
+    return "quorum" if text == "quorum" else parse_bounded_int(name, text, REPLICAS_MAX)
 
 
 def _read_quorum_kind(params: Mapping[str, str]) -> Literal["sloppy", "strict"] | None:

@@ -16,7 +16,7 @@ from typing import cast
 
 from dynamo.http.request import EVERYBODY, Identity, Request
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.conditions import Guard
+from dynamo.kernel.model.conditions import PermissionGuard
 from dynamo.kernel.model.record import Version
 
 
@@ -24,7 +24,7 @@ class ClientPermissions(Identity):
     """Permission checks that allow everything.
 
     Access control sets `request.access` to a subclass whose `require…` methods raise `AccessDenied`
-    (`dynamo.features.access.limited_access.LimitedAccess`).
+    (`dynamo.features.access.limited_access.EnforcedRequestAccess`).
     """
 
     subject = ""
@@ -69,19 +69,19 @@ class ClientPermissions(Identity):
         """
         return True
 
-    def reject_denied(self, action: str, bucket: str) -> None:
+    def enforce_explicit_deny(self, action: str, bucket: str) -> None:
         """Enforce a policy's Deny of an action for which the route needs no permission."""
 
-    def write_guard(self, bucket: str, key: str) -> Guard | None:
+    def write_guard(self, bucket: str, key: str) -> PermissionGuard | None:
         """Return the precondition, if any, that stops a write from replacing another user's
         file."""
         return None
 
-    def can_see(self, bucket: Bucket) -> bool:
+    def can_see_bucket(self, bucket: Bucket) -> bool:
         """Return True if the client may know that a bucket exists."""
         return True
 
-    def can_store(self) -> bool:
+    def can_write_any_bucket(self) -> bool:
         """Return True if the client may write to any bucket, disregarding bucket policies."""
         return True
 

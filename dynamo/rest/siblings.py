@@ -26,7 +26,7 @@ from dynamo.rest.object_response import (
     OCTET_STREAM,
     SANDBOX,
     Headers,
-    header_value,
+    encode_header_value,
     http_date,
     meta_headers,
     stream_body,
@@ -80,7 +80,7 @@ def list_siblings(versions: tuple[Version, ...]) -> list[SiblingJson]:
     ]
 
 
-def link_siblings(bucket: str, key: str, versions: tuple[Version, ...]) -> list[LinkedSibling]:
+def siblings_with_urls(bucket: str, key: str, versions: tuple[Version, ...]) -> list[LinkedSibling]:
     path = f"/v1/buckets/{encode_segment(bucket)}/objects/{encode_key(key)}?version="
     return [
         LinkedSibling(**msgspec.structs.asdict(sibling), url=path + quote(sibling.id, safe=""))
@@ -157,11 +157,11 @@ async def _stream_parts(
 
 def _format_part_head(boundary: bytes, version: Version) -> bytes:
     headers = [
-        (b"Content-Type", header_value(version.content_type or OCTET_STREAM)),
+        (b"Content-Type", encode_header_value(version.content_type or OCTET_STREAM)),
         (b"Content-Length", b"%d" % version.size),
         (b"ETag", b'"%b"' % version.etag.encode()),
         (b"Last-Modified", http_date(wall_ms_of(version.stamp) // 1000).encode()),
-        (b"X-Dynamo-Version", header_value(version.id)),
+        (b"X-Dynamo-Version", encode_header_value(version.id)),
         *meta_headers(version),
     ]
     return b"--%b\r\n%b\r\n" % (boundary, b"".join(b"%b: %b\r\n" % header for header in headers))

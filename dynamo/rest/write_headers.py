@@ -24,7 +24,7 @@ from dynamo.http.route_description import ParameterTypes, documented
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.model.formats.metadata import HTTP_HEADER_PREFIX
 from dynamo.rest.conditional_requests import reject_unsupported_conditions
-from dynamo.rest.digests import check_digests, check_signed, format_header_name
+from dynamo.rest.digests import format_header_name, with_digest_checks, with_signed_hash_check
 from dynamo.rest.parameters import CONTENT_TYPE_CHARS_MAX
 from dynamo.runtime.worker_threads import Executor
 
@@ -187,7 +187,7 @@ def read_upload(request: Request, in_thread: Executor) -> Upload:
     content_type = decode_stored_header(fields.get(b"content-type", b""))
     if len(content_type) > CONTENT_TYPE_CHARS_MAX:
         raise BadRequest("bad_header", "The Content-Type is too long.")
-    body = check_digests(request.body, fields, in_thread)
+    body = with_digest_checks(request.body, fields, in_thread)
     return Upload(body=body, content_type=content_type, meta=read_stored_headers(fields))
 
 
@@ -205,7 +205,7 @@ def read_stored_headers(fields: Fields) -> dict[str, str]:
 
 async def read_small_body(request: Request, limit: int, label: str = "body") -> bytes:
     """Read a small body into memory, and verify its signed hash. Raise `TooLarge` above `limit`."""
-    return await read_all(check_signed(request.body, request.head.fields), limit, label)
+    return await read_all(with_signed_hash_check(request.body, request.head.fields), limit, label)
 
 
 def decode_stored_header(value: bytes) -> str:

@@ -49,7 +49,7 @@ def replace_file(
         raise
 
 
-def is_leftover(name: str) -> bool:
+def is_leftover_temp_file(name: str) -> bool:
     """Return True for the name of a temporary file that a crash in `replace_file` leaves behind."""
     return re.fullmatch(r"\..+\.[0-9a-f]{12}\.new", name) is not None
 

@@ -15,7 +15,7 @@ from zope.interface import implementer
 
 
 @implementer(IPullProducer)
-class DirectWriter:
+class DirectSocketWriter:
     """Writes directly to a socket, and passes any remainder to Twisted's write buffer.
 
     Later writes queue behind the remainder. This object registers as a pull producer to learn when

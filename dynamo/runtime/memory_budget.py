@@ -8,9 +8,9 @@ The number of requests is unbounded, so a per-request limit would not protect th
 - Data already received, such as a small body, is charged without waiting (`add`). Part of the
   budget is reserved for it. When that is exhausted too, new requests are rejected.
 
-While streams wait, the budget reclaims chunks buffered for slow clients (`lend`), and has stalled
-clients disconnected. After a timeout, a waiting stream fails with the retryable `Overloaded`.
-When many clients stall, their streams release memory early (`watch`).
+While streams wait, the budget reclaims chunks buffered for slow clients (`register_evictable`), and
+has stalled clients disconnected. After a timeout, a waiting stream fails with the retryable
+`Overloaded`. When many clients stall, their streams release memory early (`watch`).
 """
 
 from __future__ import annotations
@@ -148,13 +148,13 @@ class MemoryBudget:
         self.add(size)
         return MemoryLease(self, size)
 
-    def lend(self, drop: Callable[[], None]) -> None:
+    def register_evictable(self, drop: Callable[[], None]) -> None:
         """Register `drop` as a callback that reclaims memory under pressure, until
-        `recall(drop)`."""
+        `unregister_evictable(drop)`."""
         self._reclaimable[drop] = self._clock.seconds()
 
-    def recall(self, drop: Callable[[], None]) -> None:
-        """Unregister a callback passed to `lend`, if still registered."""
+    def unregister_evictable(self, drop: Callable[[], None]) -> None:
+        """Unregister a callback passed to `register_evictable`, if still registered."""
         self._reclaimable.pop(drop, None)
 
     def watch(self, on_stall: Callable[[], bool], seconds: float = STALL_S) -> None:
@@ -166,7 +166,7 @@ class MemoryBudget:
         if self._stall_timer is None and len(self._watched) > WATCHED_MIN:
             self._stall_timer = self._clock.callLater(STALL_S, self._check_stalls)
 
-    def unwatch(self, on_stall: Callable[[], bool]) -> None:
+    def unwatch_stall(self, on_stall: Callable[[], bool]) -> None:
         self._watched.pop(on_stall, None)
 
     def _check_stalls(self) -> None:
@@ -191,7 +191,7 @@ class MemoryBudget:
         self.used += size
         return MemoryLease(self, size)
 
-    def try_spare(self, size: int) -> MemoryLease | None:
+    def try_take_spare(self, size: int) -> MemoryLease | None:
         """Reserve memory for optional work. Return None if usage would exceed `SPARE_FRACTION`."""
         return self.try_take(size) if self.used + size <= self.limit * SPARE_FRACTION else None
 
@@ -286,5 +286,5 @@ class ReservedBudget(MemoryBudget):
 
     def try_take(self, size: int) -> MemoryLease | None:
         if size > self.limit:
-            return self._lender.try_spare(size) or super().try_take(size)
-        return super().try_take(size) or self._lender.try_spare(size)
+            return self._lender.try_take_spare(size) or super().try_take(size)
+        return super().try_take(size) or self._lender.try_take_spare(size)

@@ -2,7 +2,7 @@
 
 After a pause, two things may be stale:
 
-- Requests, which may have waited in a socket throughout. `oldest_arrival` bounds their age.
+- Requests, which may have waited in a socket throughout. `earliest_arrival_time` bounds their age.
 - Local state: buckets, access keys and files may have changed. See `Membership.check_stale`.
 
 The reactor may service sockets before overdue timers, so callers use `check_time_since_pause`,
@@ -77,7 +77,7 @@ class PauseDetector:
                 on_resume(is_long)
         return now - self._ended_at
 
-    def oldest_arrival(self) -> float:
+    def earliest_arrival_time(self) -> float:
         """Return a lower bound, in reactor time, on the arrival of the data now being delivered.
 
         Uses the second-to-last heartbeat: after a pause, the timer may fire before sockets are

@@ -53,7 +53,7 @@ def raise_open_files() -> int:
     return OPEN_FILES if soft_limit == resource.RLIM_INFINITY else soft_limit
 
 
-def limit_open_files(reactor: IReactorFDSet) -> int:
+def fit_file_limit_to_reactor(reactor: IReactorFDSet) -> int:
     """Set the limit on open files to the maximum that the reactor supports, and return it."""
     if not isinstance(reactor, SelectReactor):
         return raise_open_files()
@@ -73,7 +73,7 @@ def limit_open_files(reactor: IReactorFDSet) -> int:
     return target_limit
 
 
-def reuse_free_memory() -> None:
+def tune_malloc() -> None:
     """Tune malloc to reuse chunk-sized buffers.
 
     By default, glibc returns them to the OS, which causes page faults on each allocation, and keeps
@@ -94,11 +94,13 @@ def use_huge_pages() -> None:
     with suppress(OSError):
         if "[never]" not in _HUGE_PAGES.read_text():
             madvise = ctypes.CDLL(None).madvise
-            for start in find_dense_pages(Path("/proc/self/smaps").read_text(errors="replace")):
+            for start in find_huge_page_candidates(
+                Path("/proc/self/smaps").read_text(errors="replace")
+            ):
                 madvise(ctypes.c_void_p(start), ctypes.c_size_t(HUGE_PAGE_BYTES), _MADV_COLLAPSE)
 
 
-def find_dense_pages(smaps: str) -> list[int]:
+def find_huge_page_candidates(smaps: str) -> list[int]:
     """Return the huge-page-aligned addresses within mappings that are at least half resident."""
     pages: list[int] = []
     for start_hex, end_hex, used_kib in _ANONYMOUS_MAPPING.findall(smaps):

@@ -26,7 +26,7 @@ NAMES_MAX = 100
 log = make_logger()
 
 
-class StallMonitor:
+class ReactorStallMonitor:
     """Counts and logs calls that block the reactor."""
 
     def __init__(self) -> None:
@@ -63,7 +63,7 @@ class StallMonitor:
         self._unlogged = 0
 
 
-watch = StallMonitor()
+watch = ReactorStallMonitor()
 
 
 def timed(function: Callable[P, None]) -> Callable[P, None]:

@@ -1,7 +1,7 @@
 """Per-request latency breakdown.
 
-The router stores a `Timeline` in the context variable `current`, which the handler's coroutines
-inherit. Each interval is charged to one category: CPU, client, memory or members. With
+The router stores a `RequestTimeline` in the context variable `current`, which the handler's
+coroutines inherit. Each interval is charged to one category: CPU, client, memory or members. With
 concurrent waits, it is charged to the one that ends next, so the parts add up to the total.
 """
 
@@ -24,7 +24,7 @@ MEMORY = ":memory"
 """The latency category for time spent waiting for the memory budget."""
 
 
-class Wait(Protocol):
+class RequestWait(Protocol):
     """Something that a request waits for."""
 
     @property
@@ -32,7 +32,7 @@ class Wait(Protocol):
         """The latency category to which this wait is charged."""
 
 
-class Timeline:
+class RequestTimeline:
     """The latency breakdown of one request. `seconds` is a monotonic clock."""
 
     __slots__ = ("_seconds", "_since", "_spent", "_waits")
@@ -41,14 +41,14 @@ class Timeline:
         self._seconds = seconds
         self._since = started_at
         self._spent: dict[str, float] = {}
-        self._waits: list[Wait] = []
+        self._waits: list[RequestWait] = []
 
-    def begin(self, wait: Wait) -> None:
+    def begin(self, wait: RequestWait) -> None:
         if not self._waits:
             self.charge(WORK)
         self._waits.append(wait)
 
-    def end(self, wait: Wait) -> None:
+    def end(self, wait: RequestWait) -> None:
         self._waits.remove(wait)
         self.charge(wait.category)
 
@@ -73,13 +73,13 @@ class Timeline:
         }
 
 
-current: ContextVar[Timeline | None] = ContextVar("timeline", default=None)
+current: ContextVar[RequestTimeline | None] = ContextVar("timeline", default=None)
 
 
 @attrs.define(eq=False)
 class _NamedWait:
     category: str
-    timeline: Timeline
+    timeline: RequestTimeline
 
     def end(self, result: T) -> T:
         self.timeline.end(self)

@@ -13,9 +13,9 @@ from typing import NoReturn
 from dynamo.sim import run as running
 from dynamo.sim.node_logs import silence_logs
 from dynamo.sim.operator import plan as operator_plan
-from dynamo.sim.report import Report, SeedProgress, format_failure, format_summary
-from dynamo.sim.seed_workers import Crash, map_seeds
-from dynamo.sim.shrink import Shrinker, format_plan, from_json, to_json
+from dynamo.sim.report import SeedBatchReport, SeedProgressPrinter, format_failure, format_summary
+from dynamo.sim.seed_workers import SimulatorCrash, map_seeds
+from dynamo.sim.shrink import PlanShrinker, format_plan, plan_from_json, plan_to_json
 from dynamo.sim.world.plan import Plan
 
 SHRINK_RUNS = 300
@@ -25,7 +25,7 @@ INTERRUPTED = 130
 MODES = {
     "": (running.plan, running.run_seed),
     "--retries": (running.plan_with_retries, running.run_seed_with_retries),
-    "--codes": (running.plan_with_codes, running.run_seed_with_codes),
+    "--codes": (running.plan_with_erasure_coding, running.run_erasure_coding_seed),
     "--operator": (operator_plan.draw, running.run_seed_with_operator),
 }
 """The plan generator and the runner for each mode flag."""
@@ -110,7 +110,7 @@ def _parse_positive(text: str) -> int:
 
 def _load_plan(parser: _Parser, path: str) -> Plan:
     try:
-        return from_json(Path(path).read_bytes())
+        return plan_from_json(Path(path).read_bytes())
     except OSError as error:
         parser.error(f"{path} cannot be read: {error.strerror}")
     except ValueError as error:
@@ -118,15 +118,15 @@ def _load_plan(parser: _Parser, path: str) -> Plan:
 
 
 def _run_batch(seeds: Sequence[int], jobs: int, flag: str) -> int:
-    report = Report(flag)
+    report = SeedBatchReport(flag)
     started_at = time.perf_counter()
     run_seed = MODES[flag][1]
-    progress_bar = SeedProgress(len(seeds))
+    progress_bar = SeedProgressPrinter(len(seeds))
     interrupted = False
     try:
         for outcome in map_seeds(seeds, min(jobs, len(seeds)), run_seed, silence_logs):
             report.add(outcome)
-            failed = isinstance(outcome, Crash) or bool(outcome.tally.violations)
+            failed = isinstance(outcome, SimulatorCrash) or bool(outcome.tally.violations)
             progress_bar.advance(outcome.seed, failed=failed)
     except KeyboardInterrupt:
         interrupted = True
@@ -160,7 +160,7 @@ def _shrink_plan(plan: Plan, output_path: str, runs_max: int) -> int:
     invariant = violations[0].invariant
     print(f"seed {plan.seed} violates {invariant}: {violations[0].message}")
     deadline = time.perf_counter() + SHRINK_SECONDS
-    shrinker = Shrinker(
+    shrinker = PlanShrinker(
         lambda plan: _violates_invariant(plan, invariant),
         runs_max=runs_max,
         is_expired=lambda: time.perf_counter() > deadline,
@@ -172,7 +172,7 @@ def _shrink_plan(plan: Plan, output_path: str, runs_max: int) -> int:
         minimal_plan = shrinker.shrink(plan)
     except KeyboardInterrupt:
         minimal_plan = shrinker.smallest_plan or plan
-    Path(output_path).write_bytes(to_json(minimal_plan))
+    Path(output_path).write_bytes(plan_to_json(minimal_plan))
     for line in format_plan(minimal_plan):
         print(line)
     for violation in running.run(minimal_plan).tally.violations:

@@ -23,7 +23,7 @@ from zope.interface import provider
 
 from dynamo import log
 from dynamo.sim.world.reactor import current_machine
-from dynamo.sim.world.tally import Tally
+from dynamo.sim.world.tally import InvariantTally
 from dynamo.sim.world.world import World
 
 INVARIANT = "log"
@@ -46,7 +46,7 @@ def _report_unraisable(unraisable: sys.UnraisableHookArgs) -> None:
 
 
 @contextmanager
-def watching_logs(world: World, tally: Tally) -> Iterator[None]:
+def watching_logs(world: World, tally: InvariantTally) -> Iterator[None]:
     """Trace and check all log events while the context is active."""
 
     @provider(ILogObserver)

@@ -6,7 +6,7 @@ from collections import Counter
 
 import attrs
 
-from dynamo.sim.world.tally import Tally
+from dynamo.sim.world.tally import InvariantTally
 
 
 @attrs.frozen(kw_only=True)
@@ -26,7 +26,7 @@ class Outcome:
     faults: Counter[str]
     """Injected faults by kind."""
 
-    tally: Tally
+    tally: InvariantTally
 
     excused: Counter[str]
     """Anomalies exempted as unavoidable or as known limitations, counted by reason."""

@@ -12,8 +12,8 @@ from dynamo.sim.operator import plan as operator_plan
 from dynamo.sim.operator import run as operator_run
 from dynamo.sim.oracle.invariants import INVARIANTS
 from dynamo.sim.outcome import Outcome
-from dynamo.sim.seed_workers import Crash
-from dynamo.sim.world.tally import Tally, Violation
+from dynamo.sim.seed_workers import SimulatorCrash
+from dynamo.sim.world.tally import InvariantTally, Violation
 
 ENOUGH_SEEDS = 100
 """A batch of at least this many seeds must exercise every invariant and fault type."""
@@ -26,14 +26,14 @@ OPERATOR_FLAG = "--operator"
 REPLAY_COMMAND = "python -m dynamo.sim --seed {seed}{options} --trace"
 
 
-class Report:
+class SeedBatchReport:
     """Aggregates the outcomes of many seeds. `flag` is the mode option, such as `--retries`."""
 
     def __init__(self, flag: str = "") -> None:
         self._flag = flag
         self._fault_kinds = operator_plan.KINDS if flag == OPERATOR_FLAG else faults.KINDS
         self.seeds = 0
-        self.tally = Tally()
+        self.tally = InvariantTally()
         self.fault_counts: Counter[str] = Counter()
         """Number of faults, by kind."""
         self.violations_by_seed: dict[int, tuple[Violation, ...]] = {}
@@ -46,9 +46,9 @@ class Report:
         self._node_seconds = 0.0
         self._cpu_s = 0.0
 
-    def add(self, outcome: Outcome | Crash) -> None:
+    def add(self, outcome: Outcome | SimulatorCrash) -> None:
         self.seeds += 1
-        if isinstance(outcome, Crash):
+        if isinstance(outcome, SimulatorCrash):
             self.crashes[outcome.seed] = outcome.message
             return
         self.tally.exercised.update(outcome.tally.exercised)
@@ -138,7 +138,7 @@ def format_summary(outcome: Outcome, flag: str = "") -> Iterable[str]:
         yield from format_failure(outcome.seed, tuple(outcome.tally.violations), flag)
 
 
-def _format_counts(tally: Tally, flag: str) -> Iterable[str]:
+def _format_counts(tally: InvariantTally, flag: str) -> Iterable[str]:
     violation_counts = Counter(violation.invariant for violation in tally.violations)
     for name in dict.fromkeys((*_invariant_names(flag), *violation_counts)):
         yield f"{name} exercised={tally.exercised[name]} violated={violation_counts[name]}"
@@ -156,7 +156,7 @@ except ImportError:
     tqdm = None
 
 
-class SeedProgress:
+class SeedProgressPrinter:
     """Reports progress and failed seeds on standard error."""
 
     def __init__(self, total: int) -> None:

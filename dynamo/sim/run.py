@@ -16,8 +16,8 @@ import attrs
 from dynamo.ops.problems.examiner import not_ready_reason
 from dynamo.sim.clients import erasure_coding, feed_readers, retries, workload
 from dynamo.sim.clients.clients import WorkloadRunner
-from dynamo.sim.clients.observations import TracingWatcher
-from dynamo.sim.clients.races import RaceScript
+from dynamo.sim.clients.observations import TracingObserver
+from dynamo.sim.clients.races import RacePlanBuilder
 from dynamo.sim.faults import faults, host_disks, hosts, pauses, scenarios
 from dynamo.sim.faults.faults import FAILURES, FaultInjector
 from dynamo.sim.faults.network import LINK_KINDS
@@ -29,7 +29,7 @@ from dynamo.sim.oracle.oracle import Oracle
 from dynamo.sim.outcome import Outcome
 from dynamo.sim.world.history import History
 from dynamo.sim.world.plan import Operation, Plan, PlanBuilder, PlannedFault, sort_operations
-from dynamo.sim.world.tally import Tally
+from dynamo.sim.world.tally import InvariantTally
 from dynamo.sim.world.world import S3_PORT, World
 
 READY_TIMEOUT_S = 60.0
@@ -85,19 +85,19 @@ class _RunParameters:
 
 def plan(seed: int, *, size: int = 0, seconds: float = 0.0) -> Plan:
     """Generate the default plan for a seed. A `size` or `seconds` of 0 is chosen randomly."""
-    if has_processes(seed):
+    if has_multiprocess_hosts(seed):
         run_plan = _plan_for_processes(seed, size, seconds, with_disks=has_disks(seed))
     else:
         run_plan = _plan_for_hosts(seed, size, seconds, HOSTS_MAX)
     run_plan = _with_readers(run_plan)
     return (
         erasure_coding.add_erasure_coding(Random(f"{seed}:codes"), run_plan)
-        if has_codes(seed)
+        if has_erasure_coding(seed)
         else run_plan
     )
 
 
-def plan_with_codes(seed: int) -> Plan:
+def plan_with_erasure_coding(seed: int) -> Plan:
     """Generate a plan with erasure coding. Half of these plans have multi-disk hosts."""
     rng = Random(f"{seed}:codes")
     seconds = round(rng.uniform(*SECONDS_WITH_CODES), 3)
@@ -128,7 +128,7 @@ def _plan_for_processes(seed: int, size: int, seconds: float, *, with_disks: boo
     seconds = seconds or round(rng.uniform(*SECONDS_WITH_PROCESSES), 3)
     run_plan = _plan_for_hosts(seed, size, seconds, min(size + 1, HOSTS_MAX))
     names = [f"n{number}" for number in range(1, run_plan.size + 1)]
-    run_plan = hosts.spread_over_processes(rng, run_plan, names, links_only=is_hints_only(seed))
+    run_plan = hosts.to_multiprocess_plan(rng, run_plan, names, links_only=is_hints_only(seed))
     if not with_disks:
         return run_plan
     return host_disks.add_disk_changes(
@@ -149,7 +149,9 @@ def _plan_for_hosts(seed: int, size: int, seconds: float, hosts_max: int) -> Pla
     script = _draw_script(params)
     planned_faults = _draw_faults(params, script)
     operations = _draw_operations(params, script, planned_faults)
-    if kinds := pauses.choose_kinds(params.make_rng("sleepers"), links_only=params.links_only):
+    if kinds := pauses.choose_pause_kinds(
+        params.make_rng("sleepers"), links_only=params.links_only
+    ):
         pause_script = pauses.draw_pauses(
             params.make_rng("sleeps"),
             names=names[: founders or None],
@@ -161,10 +163,10 @@ def _plan_for_hosts(seed: int, size: int, seconds: float, hosts_max: int) -> Pla
         )
         planned_faults += tuple(pause_script.faults)
         operations += tuple(pause_script.operations)
-    if has_races(seed):
+    if has_conditional_races(seed):
         # Favor the initial members, since the other machines are off for most of the run.
         coordinators = names + 3 * names[:founders]
-        races = RaceScript(
+        races = RacePlanBuilder(
             params.make_rng("races"), coordinators, params.clients, _next_number(operations)
         )
         races.add_races(planned_faults, seconds, links_only=params.links_only)
@@ -212,7 +214,7 @@ def _draw_faults(params: _RunParameters, script: PlanBuilder | None) -> tuple[Pl
         )
         if params.founders:
             planned_faults = _add_ring_changes(params, planned_faults)
-    planned_faults += faults.draw_around_flips(
+    planned_faults += faults.draw_bit_flip_partitions(
         params.make_rng("apart"), planned_faults, names=names
     )
     final_rng = params.make_rng("last")
@@ -233,11 +235,12 @@ def _draw_operations(
         names=names,
         clients=clients,
         seconds=seconds,
-        rate=(OPERATIONS_BESIDE_RACES if has_races(params.seed) else OPERATIONS) / seconds,
+        rate=(OPERATIONS_BESIDE_RACES if has_conditional_races(params.seed) else OPERATIONS)
+        / seconds,
         members=RING_HOSTS_MIN if params.founders else 0,
     )
     first_number = _next_number(operations)
-    operations += workload.draw_around_faults(
+    operations += workload.draw_fault_timed_operations(
         params.make_rng("around"), planned_faults, names=names, clients=clients, first=first_number
     )
     if script is not None:
@@ -278,7 +281,7 @@ def has_ring_changes(seed: int) -> bool:
     return Random(f"{seed}:ring").random() < CHANGES_SHARE
 
 
-def has_processes(seed: int) -> bool:
+def has_multiprocess_hosts(seed: int) -> bool:
     # The salt is chosen so that the seeds that mutation tests rely on stay single-process.
     return Random(f"{seed}:hosts:356").random() < PROCESSES_SHARE
 
@@ -286,18 +289,18 @@ def has_processes(seed: int) -> bool:
 def has_disks(seed: int) -> bool:
     """Return whether hosts have disks of different sizes in this run."""
     return (
-        has_processes(seed)
+        has_multiprocess_hosts(seed)
         and Random(f"{seed}:sizes").random() < DISKS_SHARES[has_ring_changes(seed)]
     )
 
 
-def has_codes(seed: int) -> bool:
+def has_erasure_coding(seed: int) -> bool:
     """Return whether this seed's default plan uses erasure coding."""
     # The salt is chosen so that the seeds that tests rely on do not use erasure coding.
     return Random(f"{seed}:codes:585").random() < CODES_SHARE
 
 
-def has_races(seed: int) -> bool:
+def has_conditional_races(seed: int) -> bool:
     """Return whether clients race for files with conditional writes in this run."""
     return Random(f"{seed}:conditions").random() < RACES_SHARE
 
@@ -368,7 +371,7 @@ def run(
             disks=plan.disks,
             chunk_bytes=plan.chunk_bytes,
         )
-        tally = Tally()
+        tally = InvariantTally()
         with watching_logs(world, tally):
             outcome = runner_class(plan, world, tally).outcome()
             gc.collect()  # Unhandled errors are logged now.
@@ -386,8 +389,8 @@ def run_seed_with_retries(seed: int) -> Outcome:
     return run(plan_with_retries(seed))
 
 
-def run_seed_with_codes(seed: int) -> Outcome:
-    return run(plan_with_codes(seed))
+def run_erasure_coding_seed(seed: int) -> Outcome:
+    return run(plan_with_erasure_coding(seed))
 
 
 def run_seed_with_operator(seed: int) -> Outcome:
@@ -395,7 +398,7 @@ def run_seed_with_operator(seed: int) -> Outcome:
 
 
 class _Run:
-    def __init__(self, plan: Plan, world: World, tally: Tally) -> None:
+    def __init__(self, plan: Plan, world: World, tally: InvariantTally) -> None:
         self._plan = plan
         self._world = world
         self._tally = tally
@@ -405,7 +408,7 @@ class _Run:
             world, history, tally, self._clients, hints_only=is_hints_only(plan.seed)
         )
         self._oracle.checks_read_repair = checks_read_repair(plan.seed)
-        self._observations = history.observer = TracingWatcher(world, tally, history.observer)
+        self._observations = history.observer = TracingObserver(world, tally, history.observer)
         self._faults = FaultInjector(world, self._oracle)
         self._settle_time_s = 0.0
 

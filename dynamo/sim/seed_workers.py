@@ -23,7 +23,7 @@ _spawn = multiprocessing.get_context("spawn")
 
 
 @attrs.frozen
-class Crash:
+class SimulatorCrash:
     """A failure of the simulator itself."""
 
     seed: int
@@ -51,7 +51,8 @@ def map_seeds(
     *,
     timeout_s: float = SEED_TIMEOUT_S,
 ) -> Iterator[Any]:
-    """Run `run_seed(seed)` in `jobs` processes, and yield each result or `Crash` as it completes.
+    """Run `run_seed(seed)` in `jobs` processes, and yield each result or `SimulatorCrash` as it
+    completes.
 
     Each worker calls `initializer()` first. `timeout_s` applies to each seed.
     """
@@ -122,7 +123,7 @@ def _assign_seed(worker: _Worker, seed: int) -> None:
 
 
 def _poll_result(worker: _Worker, timeout_s: float) -> Any:
-    """Return the worker's result or a `Crash`, or None if the worker is still busy."""
+    """Return the worker's result or a `SimulatorCrash`, or None if the worker is still busy."""
     try:
         if worker.pipe.poll():
             result = worker.pipe.recv()
@@ -132,12 +133,14 @@ def _poll_result(worker: _Worker, timeout_s: float) -> Any:
     except (EOFError, OSError):
         worker.process.join()
         worker.pipe.close()
-        return Crash(worker.seed, f"its process ended with status {worker.process.exitcode}")
+        return SimulatorCrash(
+            worker.seed, f"its process ended with status {worker.process.exitcode}"
+        )
     if time.perf_counter() - worker.started_at > timeout_s:
         worker.process.kill()
         worker.process.join()
         worker.pipe.close()
-        return Crash(worker.seed, f"timed out after {timeout_s:g} real seconds")
+        return SimulatorCrash(worker.seed, f"timed out after {timeout_s:g} real seconds")
     return None
 
 
@@ -157,5 +160,5 @@ def _worker_main(
         try:
             result = run_seed(seed)
         except Exception:
-            result = Crash(seed, traceback.format_exc())
+            result = SimulatorCrash(seed, traceback.format_exc())
         pipe.send(result)

@@ -198,7 +198,7 @@ class Cluster:
         all_ips = list(ip_by_name.values())
         # If every node was selected, use the links between the selected nodes.
         other_ips = [address for address in all_ips if address not in selected_ips] or all_ips
-        return self.world.network.paths_both_ways(selected_ips, other_ips)
+        return self.world.network.links_both_ways(selected_ips, other_ips)
 
     def _make_bucket(self) -> None:
         # Nodes reject requests until they have discovered each other.

@@ -29,7 +29,7 @@ class BudgetExhausted(Exception):
     """The shrinker's budget of runs or time is exhausted."""
 
 
-class Shrinker:
+class PlanShrinker:
     def __init__(
         self,
         still_fails: Callable[[Plan], bool],
@@ -128,11 +128,11 @@ def failing_subsets(
             parts = min(parts * 2, len(items))
 
 
-def to_json(plan: Plan) -> bytes:
+def plan_to_json(plan: Plan) -> bytes:
     return msgspec.json.format(msgspec.json.encode(plan), indent=1)
 
 
-def from_json(data: bytes) -> Plan:
+def plan_from_json(data: bytes) -> Plan:
     """Parse a saved plan. Raise `ValueError` if it is invalid."""
     return msgspec.json.decode(data, type=Plan)
 

@@ -19,7 +19,7 @@ ENTRY_CHARS = 200
 T = TypeVar("T")
 
 
-class TextCache(Generic[T]):
+class ParseCache(Generic[T]):
     """Memoizes the function `parse` for recent inputs."""
 
     def __init__(self, parse: Callable[..., T]) -> None:

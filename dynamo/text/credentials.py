@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from dynamo.text.decoding import has_variable, unquote
+from dynamo.text.decoding import has_unexpanded_variable, unquote
 
 _ID = "DK[A-Z2-7]{20}"
 _MISTAKES = (
@@ -17,9 +17,9 @@ _MISTAKES = (
 )
 
 
-def find_mistake(credential: str) -> str:
+def diagnose_credential(credential: str) -> str:
     """Return a hint for a rejected credential, or "". The hint never contains the credential."""
-    if has_variable(credential):
+    if has_unexpanded_variable(credential):
         return "It is an unexpanded variable. Write its value."
     return next((hint for pattern, hint in _MISTAKES if re.search(pattern, credential)), "")
 

@@ -78,7 +78,7 @@ def unquote(text: str) -> str:
     return text[1:-1].strip() if is_quoted else text
 
 
-def has_variable(text: str) -> bool:
+def has_unexpanded_variable(text: str) -> bool:
     """Return True if `text` has an unexpanded shell, Windows, Kubernetes or template variable."""
     return _VARIABLE.search(text) is not None
 
@@ -88,14 +88,14 @@ def parse_json(text: str, make_object: Callable[[list[tuple[str, Any]]], Any] = 
     try:
         return json.loads(text, object_pairs_hook=make_object)
     except json.JSONDecodeError as error:
-        raise BadText(error.lineno, _find_mistake(text, error)) from None
+        raise BadText(error.lineno, _explain_json_error(text, error)) from None
     except RecursionError:
         raise ValueError("is nested too deeply; use fewer levels") from None
     except ValueError:
         raise ValueError("has a number that is too long; shorten it") from None
 
 
-def _find_mistake(text: str, error: json.JSONDecodeError) -> str:
+def _explain_json_error(text: str, error: json.JSONDecodeError) -> str:
     # Before 3.13, Python reports a trailing comma at the closing bracket.
     text_before = text[: error.pos].rstrip()
     is_after_comma = text_before.endswith(",") and text.startswith(("]", "}"), error.pos)

@@ -53,10 +53,10 @@ class StoreKey(NamedTuple):
         return f"StoreKey({self.id!r})"
 
 
-def read_store_key(text: str) -> StoreKey:
+def parse_store_credentials(text: str) -> StoreKey:
     """Parse ID.SECRET, or the JSON credentials issued by a store."""
     if not text.startswith("{"):
-        return StoreKey(*split_key(text))
+        return StoreKey(*split_id_and_secret(text))
     fields: dict[str, str] = {}
 
     def collect(pairs: list[tuple[str, Any]]) -> None:
@@ -89,8 +89,8 @@ def is_key_secret(text: str) -> bool:
     return is_text and SECRET_BYTES_MIN <= len(text.encode()) <= SECRET_BYTES_MAX
 
 
-def join_key(key_id: str, secret: str) -> str:
-    """Return ID.SECRET, as `split_key` reads it."""
+def join_id_and_secret(key_id: str, secret: str) -> str:
+    """Return ID.SECRET, as `split_id_and_secret` reads it."""
     return f"{key_id.replace('.', '%2E')}.{secret}"
 
 
@@ -99,7 +99,7 @@ def role_arn(key_id: str) -> str:
     return f"arn:aws:iam::{ROLE_ACCOUNT}:role/{key_id}"
 
 
-def name_session(key_id: str, session_name: str) -> tuple[str, str]:
+def session_arn_and_user_id(key_id: str, session_name: str) -> tuple[str, str]:
     """Return the ARN and the user ID of temporary credentials."""
     return f"arn:aws:sts::{key_id}:assumed-role/{key_id}/{session_name}", f"{key_id}:{session_name}"
 
@@ -107,7 +107,7 @@ def name_session(key_id: str, session_name: str) -> tuple[str, str]:
 def is_session_arn(arn: str, key_id: str, key_name: str) -> bool:
     """Return True for the ARN of an access key's role, or of one of its sessions."""
     is_role = arn in (role_arn(key_id), role_arn(key_name))
-    return is_role or arn.startswith(name_session(key_id, "")[0])
+    return is_role or arn.startswith(session_arn_and_user_id(key_id, "")[0])
 
 
 def decode_credential(data: bytes) -> str:
@@ -118,7 +118,7 @@ def decode_credential(data: bytes) -> str:
         return data.decode("latin-1")
 
 
-def split_key(text: str) -> tuple[str, str]:
+def split_id_and_secret(text: str) -> tuple[str, str]:
     """Split ID.SECRET, or ID:SECRET if there is no dot. In the id, %2E stands for a dot."""
     key_id, _, secret = text.partition("." if "." in text else ":")
     if not (key_id and secret):

@@ -27,7 +27,7 @@ _AUTHORS = {
 }
 
 
-def format_time(seconds: float) -> str:
+def format_seconds(seconds: float) -> str:
     """Return a duration, such as "0.02 s", "0.9 s", "42 s", "3 min" or "2 days"."""
     if seconds < 0.095:
         return f"{max(seconds, 0.01):.2f} s"
@@ -100,9 +100,9 @@ def render_latency(seconds: float | None) -> str:
     return f"{value:.1f} {unit}" if value < 9.95 else f"{value:.0f} {unit}"
 
 
-def render_time(iso: str | None, now: float, *, with_seconds: bool = False) -> str:
+def render_local_time(iso: str | None, now: float, *, with_seconds: bool = False) -> str:
     """Format an ISO timestamp in local time, such as "today 15:37". `now` is Unix time."""
-    seconds = parse_epoch(iso)
+    seconds = iso_to_epoch_seconds(iso)
     if seconds is None:
         return MISSING
     local_time = datetime.fromtimestamp(seconds)
@@ -115,7 +115,7 @@ def render_time(iso: str | None, now: float, *, with_seconds: bool = False) -> s
     )
 
 
-def parse_epoch(iso: str | None) -> float | None:
+def iso_to_epoch_seconds(iso: str | None) -> float | None:
     """Return an ISO time in seconds since the epoch, or None if it is missing or not valid."""
     try:
         return datetime.fromisoformat(iso).timestamp() if iso else None
@@ -142,7 +142,7 @@ def format_access_key(key_id: str, name: str) -> str:
 def render_names(all_names: Sequence[str], limit: int = 12) -> str:
     """Return names as part of a sentence, such as "n1, n2 and n3"."""
     words = [
-        printable(name if len(name) <= 100 else f"{name[:50]}…{name[-50:]}")
+        escape_control_chars(name if len(name) <= 100 else f"{name[:50]}…{name[-50:]}")
         for name in all_names[:limit]
     ]
     if len(all_names) > limit:
@@ -150,7 +150,7 @@ def render_names(all_names: Sequence[str], limit: int = 12) -> str:
     return _join_words(words)
 
 
-def printable(text: str) -> str:
+def escape_control_chars(text: str) -> str:
     """Escape control characters, so that untrusted names cannot control the terminal."""
     if text.isprintable():
         return text

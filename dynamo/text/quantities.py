@@ -9,7 +9,7 @@ import re
 from collections.abc import Mapping
 from fractions import Fraction
 
-from dynamo.text.decoding import BOM, has_variable, unquote
+from dynamo.text.decoding import BOM, has_unexpanded_variable, unquote
 
 CHARS_MAX = 100
 """The maximum input length, which bounds parsing time."""
@@ -57,19 +57,19 @@ class NoQuantity(ValueError):
 
 def read_number(text: str) -> float:
     """Parse a number such as "0.8", "0,8" or "1e3"."""
-    return float(_read_amount(text, {"": 1}, "is not a number; write it like 3 or 0.8"))
+    return float(_read_number_with_unit(text, {"": 1}, "is not a number; write it like 3 or 0.8"))
 
 
-def read_share(text: str) -> float:
+def read_fraction(text: str) -> float:
     """Parse a fraction such as "0.8" or "80 %"."""
     units = {"": Fraction(1), "%": Fraction(1, 100)}
-    return float(_read_amount(text, units, "is not a fraction; write it like 0.8 or 80%"))
+    return float(_read_number_with_unit(text, units, "is not a fraction; write it like 0.8 or 80%"))
 
 
 def read_integer(text: str) -> int:
     """Parse an integer such as "3", "3.0" or "10,000"."""
     refusal = "is not a whole number; write it like 3"
-    amount = _read_amount(text, {"": 1}, refusal, is_integer=True)
+    amount = _read_number_with_unit(text, {"": 1}, refusal, is_integer=True)
     if amount.denominator != 1:
         raise NoQuantity(refusal)
     return int(amount)
@@ -78,7 +78,7 @@ def read_integer(text: str) -> int:
 def read_size(text: str) -> int:
     """Parse a size such as "500MB", "1.5 tb" or "10GiB" into bytes. A kB is 1000 bytes."""
     refusal = "is not a size; write it like 500MB or 1.5TiB"
-    return round(_read_amount(_require_unsigned(text), _BYTES, refusal, is_integer=True))
+    return round(_read_number_with_unit(_require_unsigned(text), _BYTES, refusal, is_integer=True))
 
 
 def read_rate(text: str) -> int:
@@ -89,7 +89,9 @@ def read_rate(text: str) -> int:
         raise ValueError(f"may mean bits or bytes; write {size}it/s or {size[:-1]}B/s")
     bits = re.search(r"(?i:bits?)$" if "ps" not in text[-2:] else r"b$", size)
     refusal = "is not a rate; write it like 10MB/s or 80Mbit/s"
-    amount = _read_amount(size[: bits.start()] if bits else size, _BYTES, refusal, is_integer=True)
+    amount = _read_number_with_unit(
+        size[: bits.start()] if bits else size, _BYTES, refusal, is_integer=True
+    )
     return round(amount / 8 if bits else amount)
 
 
@@ -104,7 +106,7 @@ def read_duration(text: str, bare_unit_s: int | None = None) -> float:
     if (number_match := _WITH_UNIT.fullmatch(text)) and not number_match["unit"]:
         if bare_unit_s is None:
             raise ValueError(f"has no unit; write {text}s, {text}min, {text}h or {text}d")
-        return float(_read_digits(text, refusal) * bare_unit_s)
+        return float(_read_localized_number(text, refusal) * bare_unit_s)
     if iso := _ISO_TIME.fullmatch(text):
         text = "".join(iso.groups("")).lower()
     seconds = Fraction(0)
@@ -114,7 +116,7 @@ def read_duration(text: str, bare_unit_s: int | None = None) -> float:
             raise ValueError(f"may mean months, which differ in length; {_suggest_unit(part[1])}")
         if part[2].lower() not in _SECONDS:
             raise ValueError(refusal)
-        seconds += _read_digits(part[1], refusal) * _SECONDS[part[2].lower()]
+        seconds += _read_localized_number(part[1], refusal) * _SECONDS[part[2].lower()]
         end = part.end()
     if not 0 < end == len(text):
         raise NoQuantity(refusal)
@@ -168,7 +170,7 @@ def _normalize(text: str) -> str:
     if len(text) > CHARS_MAX:
         raise NoQuantity("is too long; write a number")
     text = unquote(" ".join(text.replace(BOM, "").split()))
-    if has_variable(text):
+    if has_unexpanded_variable(text):
         raise ValueError("is an unexpanded variable; write its value")
     return text
 
@@ -180,7 +182,7 @@ def _require_unsigned(text: str) -> str:
     return text
 
 
-def _read_amount(
+def _read_number_with_unit(
     text: str, units: Mapping[str, int | Fraction], refusal: str, *, is_integer: bool = False
 ) -> Fraction:
     """Parse a number and multiply it by its unit. Set `is_integer` for counts, such as bytes."""
@@ -190,10 +192,12 @@ def _read_amount(
     unit = units.get(match["unit"].lower())
     if unit is None:
         raise ValueError(refusal)
-    return _read_digits(match["number"], refusal, is_integer=is_integer and unit == 1) * unit
+    return (
+        _read_localized_number(match["number"], refusal, is_integer=is_integer and unit == 1) * unit
+    )
 
 
-def _read_digits(text: str, refusal: str, *, is_integer: bool = False) -> Fraction:
+def _read_localized_number(text: str, refusal: str, *, is_integer: bool = False) -> Fraction:
     """Parse a number that may contain a decimal comma or thousands separators."""
     text = text.lower().replace("_", "")
     if groups := _GROUPS.fullmatch(text):

@@ -26,7 +26,7 @@ _NAMED_DAY = re.compile(
 )
 
 
-def read_moment(text: str, now: float, *, is_local: bool) -> tuple[int, int]:
+def read_timestamp_range(text: str, now: float, *, is_local: bool) -> tuple[int, int]:
     """Parse a timestamp into an inclusive range of Unix milliseconds.
 
     A time in whole seconds covers that entire second, since displayed times omit fractions. A
@@ -55,7 +55,7 @@ def read_deadline(text: str, now: float, *, is_local: bool) -> int:
         seconds = read_duration(re.sub(r"(?i)^\s*(in |\+)", "", text))
     except ValueError as error:
         try:
-            ms = read_moment(text, now, is_local=is_local)[0]
+            ms = read_timestamp_range(text, now, is_local=is_local)[0]
         except NoQuantity:
             if not isinstance(error, NoQuantity):
                 raise error from None

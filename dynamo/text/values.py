@@ -26,7 +26,7 @@ _READERS: dict[object, Callable[[str], object]] = {
     "bytes per second": quantities.read_rate,
     "seconds": quantities.read_seconds,
     "days": quantities.read_days,
-    "share": quantities.read_share,
+    "share": quantities.read_fraction,
     inspect.IntType: quantities.read_integer,
     inspect.FloatType: quantities.read_number,
     inspect.BoolType: quantities.read_boolean,
@@ -48,12 +48,12 @@ class MalformedQuantity(ValueError):
         self.value = value
 
 
-def read_values(value: object, field_type: inspect.Type, path: str = "") -> Any:
+def coerce_strings(value: object, field_type: inspect.Type, path: str = "") -> Any:
     """Recursively convert strings to the numbers, booleans and literals that `field_type` expects.
 
     A malformed quantity raises `MalformedQuantity`. Other mismatches are left to `msgspec.convert`.
     """
-    choices = list_choices(field_type)
+    choices = list_field_types(field_type)
     if isinstance(value, str):
         return _read_text(value, choices, path)
     for choice, _ in choices:
@@ -63,13 +63,15 @@ def read_values(value: object, field_type: inspect.Type, path: str = "") -> Any:
             case list(), inspect.ListType() | inspect.VarTupleType():
                 item_type = choice.item_type
                 return [
-                    read_values(element, item_type, f"{path}[{index}]")
+                    coerce_strings(element, item_type, f"{path}[{index}]")
                     for index, element in enumerate(value)
                 ]
             case Mapping(), inspect.StructType():
                 field_types = {field.encode_name: field.type for field in choice.fields}
                 return {
-                    name: read_values(field_value, field_types[name], join_path(path, name))
+                    name: coerce_strings(
+                        field_value, field_types[name], join_field_path(path, name)
+                    )
                     if name in field_types
                     else field_value
                     for name, field_value in value.items()
@@ -77,18 +79,20 @@ def read_values(value: object, field_type: inspect.Type, path: str = "") -> Any:
     return value
 
 
-def list_choices(field_type: inspect.Type, unit: str = "") -> list[tuple[inspect.Type, str]]:
+def list_field_types(field_type: inspect.Type, unit: str = "") -> list[tuple[inspect.Type, str]]:
     """Return the types that a field can have, each with its unit or ""."""
     if isinstance(field_type, inspect.Metadata):
-        return list_choices(field_type.type, (field_type.extra or {}).get("unit", unit))
+        return list_field_types(field_type.type, (field_type.extra or {}).get("unit", unit))
     if isinstance(field_type, inspect.UnionType):
         return [
-            choice for member_type in field_type.types for choice in list_choices(member_type, unit)
+            choice
+            for member_type in field_type.types
+            for choice in list_field_types(member_type, unit)
         ]
     return [(field_type, unit)]
 
 
-def join_path(path: str, name: str) -> str:
+def join_field_path(path: str, name: str) -> str:
     """Return the full name of a field in the object at `path`, which is "" for the document."""
     return f"{path}.{name}" if path else name
 
@@ -103,7 +107,7 @@ def _read_text(text: str, choices: list[tuple[inspect.Type, str]], path: str) ->
     for choice, unit in choices:
         if type(choice) in _READERS:
             try:
-                return read_values(_READERS[unit or type(choice)](text), choice)
+                return coerce_strings(_READERS[unit or type(choice)](text), choice)
             except quantities.NoQuantity:
                 continue
             except ValueError as error:

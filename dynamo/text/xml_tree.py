@@ -9,7 +9,7 @@ from xml.parsers import expat
 from dynamo.text.decoding import decode_text
 
 
-def read_tree(data: bytes) -> ElementTree.Element:
+def parse_xml_tree(data: bytes) -> ElementTree.Element:
     """Parse a document, dropping namespaces and attributes.
 
     Raise `ValueError` for invalid XML or a DOCTYPE, whose entities could expand without bound.

@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from dynamo.config import build
-from dynamo.config.shared_settings import read_shared
+from dynamo.config.shared_settings import read_shared_settings
 from tests.support.s3 import S3Cluster
 from tests.support.scripted_node import FakeTime, Reply, ScriptedNode, member, problem, run_command
 
@@ -262,9 +262,9 @@ def test_replace_prints_the_shared_settings_and_names_the_secrets(store: Scripte
     store.members.append(member("n3", liveness="dead"))
     output = run_command("ring", "replace", "n3", url=store.url).stdout
     lines = re.findall(r"^    (\w+: .*)", output.replace("ADDRESS", "127.0.0.1"), re.MULTILINE)
-    expected = read_shared(store.real.cluster.nodes["n1"].config)
+    expected = read_shared_settings(store.real.cluster.nodes["n1"].config)
     expected |= {"cluster.secret": None, "cluster.metrics_token": None}
-    assert read_shared(build(yaml.safe_load("\n".join(lines)))) == expected
+    assert read_shared_settings(build(yaml.safe_load("\n".join(lines)))) == expected
     assert "Add cluster.secret and cluster.metrics_token," in output
     assert not re.search("known to all|scraper", output)
 

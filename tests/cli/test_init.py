@@ -11,8 +11,8 @@ import pytest
 
 from dynamo.cli.setup import address, expand, start
 from dynamo.config import Address, load, seed_inquiry
-from dynamo.config.first_start import with_secret
-from dynamo.config.shared_settings import read_shared
+from dynamo.config.first_start import with_effective_secret
+from dynamo.config.shared_settings import read_shared_settings
 from tests.support.scripted_node import run_command
 
 REBUILD = "--set repair.rebuild_after=3600.0"
@@ -123,8 +123,8 @@ def test_an_invited_node_gets_all_shared_settings(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setenv(*variable.split("="))
     assert init(*options, "--name", "n2") == ""
     first = load("first.yaml", host_name="host")
-    second = with_secret(load("node.yaml", host_name="host"))
-    assert read_shared(second) == read_shared(first)
+    second = with_effective_secret(load("node.yaml", host_name="host"))
+    assert read_shared_settings(second) == read_shared_settings(first)
     assert second.advertise.names == ("store.example.com",)
     assert (second.node.zone, second.limits.connections) == ("z1", 10_000)
     assert Path("node.yaml").stat().st_mode & 0o777 == 0o600
@@ -301,7 +301,7 @@ def test_expand_keeps_names_ports_a_secret_and_the_former_file(secret: str) -> N
     Path("node.yaml").chmod(0o640)
     result = run_command("expand", "--address", "192.0.2.1")
     assert (result.exit_code, "n1 is not running" in result.stderr) == (0, True)
-    config = with_secret(load("node.yaml", host_name="host"))
+    config = with_effective_secret(load("node.yaml", host_name="host"))
     assert (config.cluster.name, config.access, config.gossip.profile) == ("demo", "keys", "lan")
     assert config.cluster.seeds == (config.advertise.cluster,) == (Address("192.0.2.1", 7005),)
     assert (str(config.listen.api), str(config.listen.admin)) == ("0.0.0.0:8005", "127.0.0.1:8105")

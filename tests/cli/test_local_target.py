@@ -12,14 +12,14 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from dynamo.client.failure import Failure
-from dynamo.client.local_target import TargetFolder
+from dynamo.client.local_target import DownloadDirectory
 
 PARTS = st.sampled_from(
     ["a", "b", "", ".", "..", "link", "x" * 300, "\n", "-", "~", "ä", "\\", " "]
 )
 
 
-def store(folder: TargetFolder, name: str, data: bytes = b"new") -> None:
+def store(folder: DownloadDirectory, name: str, data: bytes = b"new") -> None:
     """Write a whole file."""
     draft = folder.begin_file(name)
     draft.write(data)
@@ -41,7 +41,7 @@ def test_no_key_escapes_the_target_directory(names: list[str]) -> None:
         inside.mkdir()
         (inside / "link").symlink_to(outside)
         stored = {}
-        with TargetFolder(str(inside)) as folder:
+        with DownloadDirectory(str(inside)) as folder:
             for number, name in enumerate(names):
                 data = str(number).encode()
                 try:
@@ -56,7 +56,7 @@ def test_no_key_escapes_the_target_directory(names: list[str]) -> None:
 
 
 def test_a_file_and_a_directory_of_one_name_are_explained(tmp_path: Path) -> None:
-    with TargetFolder(str(tmp_path)) as folder:
+    with DownloadDirectory(str(tmp_path)) as folder:
         store(folder, "a")
         with pytest.raises(Failure, match="conflicts with this path"):
             store(folder, "a/b")
@@ -68,7 +68,7 @@ def test_a_file_and_a_directory_of_one_name_are_explained(tmp_path: Path) -> Non
 
 def test_an_unfinished_file_leaves_nothing() -> None:
     Path("a").write_bytes(b"old")
-    with TargetFolder(".") as folder:
+    with DownloadDirectory(".") as folder:
         draft = folder.begin_file("a")
         draft.write(b"ne")
         assert Path("a").read_bytes() == b"old"
@@ -82,7 +82,7 @@ def test_a_replaced_file_keeps_its_permissions(tmp_path: Path) -> None:
     secret = tmp_path / "secret"
     secret.write_bytes(b"old")
     secret.chmod(0o600)
-    with TargetFolder(str(tmp_path)) as folder:
+    with DownloadDirectory(str(tmp_path)) as folder:
         store(folder, "secret")
         store(folder, "other")
     assert stat.S_IMODE(secret.stat().st_mode) == 0o600
@@ -93,7 +93,7 @@ def test_a_replaced_file_keeps_its_permissions(tmp_path: Path) -> None:
 
 def test_handles_are_released(tmp_path: Path) -> None:
     before = len(os.listdir("/dev/fd"))
-    with TargetFolder(str(tmp_path)) as folder:
+    with DownloadDirectory(str(tmp_path)) as folder:
         for name in ("a/b/c", "a", "../x", "a/b/c/d", "x" * 300):
             try:
                 store(folder, name)

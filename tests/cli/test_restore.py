@@ -7,7 +7,7 @@ from datetime import datetime
 
 import pytest
 
-from dynamo.features.restore.command import read_time
+from dynamo.features.restore.command import to_rfc3339
 
 
 @pytest.mark.parametrize(
@@ -26,4 +26,4 @@ def test_a_time_without_a_zone_is_local(text, utc, monkeypatch):
     monkeypatch.setenv("TZ", "CET-1")
     time.tzset()
     now = datetime.fromisoformat("2026-12-25T12:00:00Z").timestamp()
-    assert datetime.fromisoformat(read_time(text, now)) == datetime.fromisoformat(f"{utc}Z")
+    assert datetime.fromisoformat(to_rfc3339(text, now)) == datetime.fromisoformat(f"{utc}Z")

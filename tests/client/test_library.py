@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from dynamo.client import Client, ConditionFailed, Conflict, Failure, NotFound, paths
-from dynamo.client.balanced_nodes import BalancedNodes
+from dynamo.client.balanced_nodes import BalancedNodeList
 from dynamo.client.results import parse_multipart
 from tests.cli.conftest import _own_environment, store
 from tests.support.processes import free_ports
@@ -178,7 +178,7 @@ def test_a_write_fails_over_with_the_same_key_and_body(
         nodes = {node.url: node for node in (store, other)}
         urls = [f"http://127.0.0.1:{free_ports(1)[0]}", *nodes]
         broken, store = (
-            nodes[url] for url in BalancedNodes(urls, float).rank(FILE) if url in nodes
+            nodes[url] for url in BalancedNodeList(urls, float).rank(FILE) if url in nodes
         )
         broken.prepare(f"PUT {FILE}", fault)
         with Client(urls) as client:

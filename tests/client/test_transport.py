@@ -14,7 +14,7 @@ import pytest
 from dynamo.client import Client, Failure, node_client
 from dynamo.client.login import Login, read_login, store_login
 from dynamo.client.session import REAL_TIME
-from dynamo.config.client_certificates import client_authorities, issue_server_certificate
+from dynamo.config.client_certificates import derive_client_ca_pems, issue_server_certificate
 from dynamo.http.request_head import FIELDS_MAX
 from tests.cli.conftest import _own_environment, store
 from tests.client.test_library import FILE, client
@@ -27,7 +27,7 @@ CHUNKED = b"HTTP/1.1 200 OK\r\nConnection: close\r\nTransfer-Encoding: chunked\r
 
 @pytest.fixture(autouse=True)
 def _trust(_own_environment, monkeypatch) -> None:
-    Path("ca.pem").write_bytes(client_authorities(["secret"], "demo"))
+    Path("ca.pem").write_bytes(derive_client_ca_pems(["secret"], "demo"))
     monkeypatch.setenv("DYNAMO_CA", "ca.pem")
 
 
@@ -149,7 +149,7 @@ def test_a_member_may_have_the_ca_that_the_balancer_reports(issuer, exit_code) -
     ):
         member.prepare("POST /v1/cluster/leave", Reply(200, {}))
         balancer.members = member.members
-        ca = client_authorities(["nodes"], "demo").decode()
+        ca = derive_client_ca_pems(["nodes"], "demo").decode()
         balancer.prepare("GET /v1/secret/ca", Reply(200, {"ca": ca}))
         assert run_command("ring", "cancel", "n1", url=balancer.url).exit_code == exit_code
 
@@ -160,7 +160,7 @@ def test_retiring_a_ca_keeps_the_trust_in_the_balancer(store, monkeypatch) -> No
         "other", "demo", ["store.test"], REAL_TIME.wall()
     ).certificate.decode()
     store_login(Login(store.url, ca=Path("ca.pem").read_text() + balancer))
-    next_ca = client_authorities(["next"], "demo").decode()
+    next_ca = derive_client_ca_pems(["next"], "demo").decode()
     store.prepare("GET /v1/secret", Reply(200, {"next_ca": next_ca}))
     store.prepare("DELETE /v1/secret/ca", Reply(200, {}))
     assert run_command("secret", "drop-ca", "--yes", url=store.url).exit_code == 0

@@ -17,7 +17,7 @@ from dynamo import log
 from dynamo.config import ConfigError, build
 from dynamo.config.first_start import Preparation, prepare_secrets
 from dynamo.config.secret_strength import is_weak
-from dynamo.config.seed_inquiry import SeedStatus
+from dynamo.config.seed_inquiry import SeedProbeResult
 from dynamo.config.suggested_commands import format_invite_command, format_login_command
 from dynamo.features.access.keys import NewKey
 from dynamo.features.access.setup import announce_first_key, log_new_cluster
@@ -25,7 +25,7 @@ from tests.support.logs import hearing
 
 HERE, THERE = "127.0.0.1", "192.0.2.1"
 STRONG = "wJalrXUtnFEMI7MDENGbPxRfiCYEXAMPLEKEY1234567"
-NOBODY, CLOSED = SeedStatus(), SeedStatus(is_running=True)
+NOBODY, CLOSED = SeedProbeResult(), SeedProbeResult(is_running=True)
 TOKEN = "a token that an operator chose"
 
 
@@ -34,7 +34,7 @@ def start(
     api: str = HERE,
     cluster: str = HERE,
     settings: dict[str, Any] | None = None,
-    news: SeedStatus = NOBODY,
+    news: SeedProbeResult = NOBODY,
     **sections: Any,
 ) -> Preparation:
     """Prepare the start of a node with these hosts in `listen` and these settings of `cluster`."""
@@ -47,7 +47,9 @@ def start(
             **sections,
         }
     )
-    return prepare_secrets(config, os.urandom, lambda seeds, name: news if seeds else SeedStatus())
+    return prepare_secrets(
+        config, os.urandom, lambda seeds, name: news if seeds else SeedProbeResult()
+    )
 
 
 def use(folder: Path) -> None:
@@ -117,13 +119,13 @@ def test_a_new_node_joins_a_cluster_without_a_secret_but_starts_none(tmp_path: P
     with pytest.raises(ConfigError, match=r"No node in cluster.seeds responds.*`secret: \[null\]`"):
         start(tmp_path, THERE, THERE, settings)
     assert start(tmp_path, THERE, THERE, {**settings, "secret": [None]}).config.cluster.sends_open
-    made = start(tmp_path, THERE, THERE, settings, SeedStatus(True, has_no_secret=True))
+    made = start(tmp_path, THERE, THERE, settings, SeedProbeResult(True, has_no_secret=True))
     assert (made.config.cluster.sends_open, made.config.access) == (True, None)
 
 
 def test_node_joining_an_open_cluster_requires_no_keys(tmp_path: Path) -> None:
     settings = {"seeds": ["192.0.2.2:7001"]}
-    news = SeedStatus(True, has_no_secret=True, has_no_keys=True)
+    news = SeedProbeResult(True, has_no_secret=True, has_no_keys=True)
     assert start(tmp_path, THERE, THERE, settings, news).config.access == "open"
     use(tmp_path)
     assert start(tmp_path, THERE, THERE, settings).config.access == "open"

@@ -6,7 +6,7 @@ import pytest
 
 from dynamo.config import ConfigError, load
 from dynamo.config.machine_check import check_twistd_paths
-from dynamo.config.seed_inquiry import SeedStatus
+from dynamo.config.seed_inquiry import SeedProbeResult
 
 LISTEN = "listen:\n  api: 127.0.0.1:8001\n  cluster: 127.0.0.1:7001\n"
 
@@ -90,7 +90,7 @@ def test_a_replacement_node_takes_the_values_of_its_running_cluster(
     tmp_path, monkeypatch, text, line, says
 ):
     monkeypatch.setattr(
-        "dynamo.config.yaml_file.probe_seeds", lambda *_: SeedStatus(is_running=True)
+        "dynamo.config.yaml_file.probe_seeds", lambda *_: SeedProbeResult(is_running=True)
     )
     (warning,) = read(tmp_path, text).doubts
     assert says in warning

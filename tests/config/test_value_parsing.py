@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from dynamo.config import Address, Config, ConfigError, load
-from dynamo.config.environment import variable_of
+from dynamo.config.environment import variable_for_setting
 from dynamo.config.secret_folder import SecretFolder
 from dynamo.config.verbatim import record_verbatim
 from dynamo.config.yaml_text import dump_yaml, parse_yaml
@@ -61,9 +61,9 @@ def test_value_is_parsed_identically_in_every_source(
         read(tmp_path, f"{section}:\n  {field}: '{text}'"),
         read(tmp_path, f"{section}: {{{field}: ${{GIVEN}}}}", GIVEN=text),
         read(tmp_path, f"{section}: {{{field}: ${{GIVEN:-{text}}}}}"),
-        read(tmp_path, "", **{variable_of(key): text}),
-        read(tmp_path, "", **{variable_of(key): f'"{text}"\r'}),
-        read(tmp_path, "", GIVEN=text, **{variable_of(key): "${GIVEN}"}),
+        read(tmp_path, "", **{variable_for_setting(key): text}),
+        read(tmp_path, "", **{variable_for_setting(key): f'"{text}"\r'}),
+        read(tmp_path, "", GIVEN=text, **{variable_for_setting(key): "${GIVEN}"}),
     ]
     assert [attrgetter(key)(config) for config in configs] == [value] * len(configs)
 

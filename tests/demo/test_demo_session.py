@@ -17,9 +17,9 @@ from twisted.internet.task import Clock
 from dynamo.demo.client import DemoResponse
 from dynamo.demo.cluster import POLL_SECONDS, DemoCluster
 from dynamo.demo.node_files import find_configurations, load_node
-from dynamo.demo.output import Screen
-from dynamo.demo.processes import Launcher, NodeProcess
-from dynamo.demo.samples import draw_galaxy
+from dynamo.demo.output import ConsolePrinter
+from dynamo.demo.processes import LauncherConnection, NodeProcess
+from dynamo.demo.samples import draw_large_sample_svg
 from dynamo.demo.session import DemoSession
 from dynamo.demo.status import DemoStatus, status_lines
 
@@ -44,7 +44,7 @@ class FakeNodes:
         self.members: dict[str, dict[str, Any]] = {}
         self.asked: list[str] = []
 
-    def connect(self, launcher: Launcher) -> None:
+    def connect(self, launcher: LauncherConnection) -> None:
         """Carry out what the demo asks its launcher for."""
 
         def carry_out(parts: Sequence[bytes]) -> None:
@@ -62,7 +62,7 @@ class FakeNodes:
             return DemoResponse(200, json.dumps({"events": self.events[::-1]}).encode())
         if url.endswith("/v1/cluster"):
             return DemoResponse(200, json.dumps({"members": list(self.members.values())}).encode())
-        return DemoResponse(200, draw_galaxy() if url.endswith(".svg") else b"{}")
+        return DemoResponse(200, draw_large_sample_svg() if url.endswith(".svg") else b"{}")
 
 
 class Demo:
@@ -79,7 +79,7 @@ class Demo:
         self.cluster = DemoCluster(self.reactor, processes, client)
         self.nodes.connect(self.cluster.launcher)
         traffic: Any = SimpleNamespace()
-        screen = Screen(self.out, self.reactor.seconds, 0.0)
+        screen = ConsolePrinter(self.out, self.reactor.seconds, 0.0)
         self.session = DemoSession(self.reactor, screen, self.cluster, traffic, client)
         for node in processes:
             self.nodes.members[node.name] = {
@@ -142,14 +142,14 @@ def test_fault_that_breaks_availability_needs_a_second_keypress(demo: Demo, key:
 
 def test_b_changes_a_byte_on_a_disk_and_reads_the_file(demo: Demo) -> None:
     assert "n3 has no replica of galaxy.svg" in demo.press("b")
-    name = blake3(draw_galaxy()).hexdigest()
+    name = blake3(draw_large_sample_svg()).hexdigest()
     for node in demo.cluster.nodes[:2]:
         path = node.config.node.data_dir / "chunks" / name[:2] / name
         path.parent.mkdir(parents=True)
-        path.write_bytes(draw_galaxy())
+        path.write_bytes(draw_large_sample_svg())
     assert "n2 now has a corrupt byte in its replica of galaxy.svg" in demo.press("b")
     changed = path.read_bytes()
-    assert sum(a != b for a, b in zip(changed, draw_galaxy(), strict=True)) == 1
+    assert sum(a != b for a, b in zip(changed, draw_large_sample_svg(), strict=True)) == 1
     assert any(url.startswith("http://h:2/") and url.endswith(".svg") for url in demo.nodes.asked)
 
 

@@ -12,7 +12,7 @@ from dynamo.http.errors import error_response
 from dynamo.http.request_body import BufferedBody
 from dynamo.http.route_description import ResponseSpec, describe
 from dynamo.http.site import ApiRoutes, site
-from dynamo.sim.world.schedule import Schedule
+from dynamo.sim.world.schedule import VirtualTimeScheduler
 from tests.support.http import Client, request_bytes
 
 CAPACITY = 50
@@ -52,7 +52,7 @@ class Server:
     """A busy node, whose CPU serves `CAPACITY` requests per second."""
 
     def __init__(self, client_timeout_s=inf, congestion_s=1, since_pause_s=inf):
-        self.clock = Schedule()
+        self.clock = VirtualTimeScheduler()
         self.running = set(range(DIRECT_MAX))
         self.queue = AdmissionQueue(
             self.clock, self.running, 10, lambda: congestion_s, lambda: since_pause_s
@@ -196,9 +196,9 @@ def test_requests_that_are_cheap_to_start_do_not_flood_the_reactor(body, monkeyp
 def test_requests_queue_earlier_after_a_pause(since_pause_s, is_needed):
     server = Server(since_pause_s=since_pause_s)
     server.running.intersection_update(range(STARVED_LIMIT_MIN))
-    assert server.queue.check_needed() == is_needed
+    assert server.queue.check_must_queue() == is_needed
     server.running.pop()
-    assert not server.queue.check_needed()
+    assert not server.queue.check_must_queue()
 
 
 class Routes:

@@ -11,13 +11,13 @@ from twisted.internet.ssl import CertificateOptions
 
 from dynamo.features.access.key_limits import enforce_key_limits
 from dynamo.http import request_head as heads
-from dynamo.http.connections import GUESTS_MAX, SLOW_S, STALLED_S, Connections
+from dynamo.http.connections import GUESTS_MAX, SLOW_S, STALLED_S, ConnectionTracker
 from dynamo.http.errors import HttpResponse
 from dynamo.http.optional_tls import OptionalTlsFactory
 from dynamo.http.request import Request
 from dynamo.http.response_channel import AHEAD_BYTES
 from dynamo.http.site import ApiRoutes, Site, site
-from dynamo.rest.forms.multipart import MultipartForm
+from dynamo.rest.forms.multipart import MultipartFormReader
 from dynamo.runtime.memory_budget import MemoryBudget
 from tests.support.http import Client, Clock, Wire, logged_errors, read_responses, request_bytes
 
@@ -58,7 +58,7 @@ class Store:
 
     @app.route("/form", methods=["POST"])
     async def form(self, request: Request) -> HttpResponse:
-        async for part in MultipartForm(request.body, "B").parts():
+        async for part in MultipartFormReader(request.body, "B").parts():
             await part.read(MIB)
         return HttpResponse(200, [])
 
@@ -71,7 +71,7 @@ class Port:
         self.store = Store()
         self.store.clock = self.clock
         self.budget = MemoryBudget(self.clock, memory)
-        self.connections = Connections(self.clock, connections)
+        self.connections = ConnectionTracker(self.clock, connections)
         self.site: Site = site(
             self.store.app,
             reactor=self.clock,

@@ -2,13 +2,13 @@
 
 from twisted.internet.task import Clock
 
-from dynamo.http.ignored_options import LINES_MAX, NAME_CHARS_MAX, PERIOD_S, IgnoredOptions
+from dynamo.http.ignored_options import LINES_MAX, NAME_CHARS_MAX, PERIOD_S, IgnoredOptionCounter
 from tests.support.logs import hearing
 
 
 def test_a_flood_of_names_is_counted_and_only_delays_other_log_lines():
     clock = Clock()
-    ignored = IgnoredOptions(clock)
+    ignored = IgnoredOptionCounter(clock)
     events = []
     with hearing(events.append):
         for number in range(1000):

@@ -15,7 +15,7 @@ from dynamo.http.client_ports import ClientPorts
 from dynamo.http.errors import HttpResponse
 from dynamo.http.route_description import ResponseSpec, describe
 from dynamo.http.site import ApiRoutes, site
-from dynamo.sim.world.schedule import Schedule
+from dynamo.sim.world.schedule import VirtualTimeScheduler
 from dynamo.timeouts import IDLE_S, PROXIED_READER_S, SHORT_QUEUE_S, SILENCE_S
 from tests.support.http import Client, read_responses, request_bytes
 
@@ -28,10 +28,10 @@ class BusyNode:
     app = ApiRoutes()
 
     def __init__(self):
-        self.clock = Schedule()
+        self.clock = VirtualTimeScheduler()
         self.events = []
         self.queue = AdmissionQueue(self.clock, range(DIRECT_MAX), 10, float, lambda: inf)
-        self.queue._limit.count_free = lambda now: 0
+        self.queue._limit.count_free_slots = lambda now: 0
         self.site = site(
             self.app, reactor=self.clock, queue=self.queue, wall_clock=float, body_limit=99
         )
@@ -40,7 +40,7 @@ class BusyNode:
         self.clock.run_until(self.clock.now + seconds)
 
     def admit(self):
-        del self.queue._limit.count_free
+        del self.queue._limit.count_free_slots
         self.run(0.1)
 
     def send(self, method, path, headers=None):

@@ -21,11 +21,11 @@ from twisted.python.failure import Failure
 from zope.interface import alsoProvides
 
 from dynamo.config.client_certificates import issue_server_certificate
-from dynamo.http.certificates import IssuedCertificate
+from dynamo.http.certificates import SelfIssuedCertificate
 from dynamo.http.tls import RECORD_BYTES, SEND_BYTES, TlsTransport
 
 MIB = 1 << 20
-CERTIFICATE = IssuedCertificate(
+CERTIFICATE = SelfIssuedCertificate(
     lambda: issue_server_certificate("secret", "demo", ["localhost"], 1e9), lambda: 0
 )
 

@@ -8,11 +8,11 @@ from dynamo.kernel import events
 from dynamo.kernel.events import Notice
 from dynamo.kernel.gossip.swim.effects import Event, MemberChanged
 from dynamo.kernel.gossip.swim.member import Liveness, Role
-from dynamo.kernel.membership.member_notices import MemberNotices
+from dynamo.kernel.membership.member_notices import HostEventReporter
 from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
-from dynamo.ops.events.ring_notices import RingNotices
-from dynamo.ops.problems.notices import problem_ended, problem_started
+from dynamo.ops.events.ring_notices import RingChangeNotifier
+from dynamo.ops.problems.notices import problem_ended, problem_started_notice
 from dynamo.ops.problems.rules.snapshot import Problem
 from tests.support.swim_machine import record
 
@@ -56,7 +56,7 @@ LOST = Problem("quorum_lost", "bad", "n1", "Two nodes are down.", "Writes fail."
             "The bucket b was deleted with all its files.",
         ),
         (
-            problem_started(PAUSED, "n2"),
+            problem_started_notice(PAUSED, "n2"),
             "problem_began",
             "n2",
             "The scrub is paused. It finds nothing.",
@@ -78,13 +78,13 @@ def test_fact_is_rendered_as_an_event_message(
 
 def test_problems_have_the_level_of_their_severity() -> None:
     """A node reports to others only what they cannot find themselves."""
-    told = [problem_started(problem, "n2") for problem in (PAUSED, LOST)]
+    told = [problem_started_notice(problem, "n2") for problem in (PAUSED, LOST)]
     assert [(each.level, each.own, each.quiet) for each in told] == [
         ("info", True, False),
         ("error", False, False),
     ]
     away = Problem("node_away", "warn", "n3", "n3 is away.", "")
-    assert problem_started(away, "n2").quiet, "its death was told already"
+    assert problem_started_notice(away, "n2").quiet, "its death was told already"
 
 
 # Members.
@@ -98,7 +98,7 @@ def change(event: Event, after: Liveness, before: Liveness | None) -> MemberChan
 def test_a_death_and_a_return_are_reported() -> None:
     """A suspicion is not, because most members refute it."""
     told: list[Notice] = []
-    notices = MemberNotices(told.append)
+    notices = HostEventReporter(told.append)
     alive, suspect, dead, left = Liveness
     assert not notices.report_change(change("suspected", suspect, alive), 1.0)
     assert notices.report_change(change("failed", dead, suspect), 2.0)
@@ -117,7 +117,7 @@ def test_a_death_and_a_return_are_reported() -> None:
 
 def test_members_that_a_node_finds_when_it_starts_are_not_reported() -> None:
     told: list[Notice] = []
-    notices = MemberNotices(told.append)
+    notices = HostEventReporter(told.append)
     notices.report_change(change("joined", Liveness.ALIVE, None), 1.0)
     notices.report_change(change("failed", Liveness.DEAD, None), 1.0)
     assert told == []
@@ -128,7 +128,7 @@ def test_members_that_a_node_finds_when_it_starts_are_not_reported() -> None:
 def test_decommission_is_reported_with_the_ring_change() -> None:
     told: list[Notice] = []
     gone = record("n3", liveness=Liveness.LEFT, role=Role.LEAVING)
-    assert not MemberNotices(told.append).report_change(
+    assert not HostEventReporter(told.append).report_change(
         MemberChanged("left", gone, record("n3"), ""), 1.0
     )
 
@@ -146,7 +146,7 @@ class Follower:
     def __init__(self, layout: Layout = NONE) -> None:
         self.told: list[Notice] = []
         self.layout, self.now, self.dead = layout, 0.0, ("n9",)
-        self.notices = RingNotices(self.told.append, layout)
+        self.notices = RingChangeNotifier(self.told.append, layout)
 
     def follow(self, layout: Layout | None, seconds: float = 0.0) -> None:
         assert layout is not None

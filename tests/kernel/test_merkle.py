@@ -133,9 +133,11 @@ def test_the_tree_and_the_ring_put_a_key_into_the_same_partition(
 def test_tree_nodes_that_do_not_exist_have_no_children(shape: TreeShape, nodes: list[int]) -> None:
     """A peer may ask for any numbers."""
     for level in range(shape.depth):
-        width = shape.leaves // shape.span(level)
+        width = shape.leaves // shape.leaves_per_node(level)
         children = shape.children(level, nodes)
-        assert all(0 <= child < shape.leaves // shape.span(level + 1) for child in children)
+        assert all(
+            0 <= child < shape.leaves // shape.leaves_per_node(level + 1) for child in children
+        )
         assert (not children) == (not any(0 <= node < width for node in nodes))
 
 

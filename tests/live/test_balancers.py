@@ -14,7 +14,7 @@ import pytest
 import pytest_twisted
 from botocore.config import Config
 
-from dynamo.config.client_certificates import client_authorities, issue_server_certificate
+from dynamo.config.client_certificates import derive_client_ca_pems, issue_server_certificate
 from tests.live.test_cli import dynamo
 from tests.support.balancer_load import Load
 from tests.support.balancers import KEY_ID, KEY_SECRET, PROGRAMS, SECRET, BalancedCluster
@@ -206,7 +206,7 @@ async def test_connect_prints_an_s3_endpoint_that_the_certificate_covers(tmp_pat
     issued = issue_server_certificate(SECRET, "live", ["localhost"], time.time())
     pem = tmp_path / "node.pem"
     pem.write_bytes(issued.certificate + issued.key)
-    (tmp_path / "ca.pem").write_bytes(client_authorities([SECRET], "live"))
+    (tmp_path / "ca.pem").write_bytes(derive_client_ca_pems([SECRET], "live"))
     monkeypatch.setenv("DYNAMO_CA", str(tmp_path / "ca.pem"))
     (port,) = free_ports(1)
     settings = {"tls": {"cert": str(pem), "key": str(pem)}, "listen": {"s3": f"127.0.0.1:{port}"}}

@@ -29,11 +29,11 @@ from dynamo.kernel.peers.api import BATCH_BYTES_MAX
 from dynamo.kernel.peers.remote import RemoteReplica
 from dynamo.kernel.peers.treq_client import peer_client
 from dynamo.kernel.replica.local import LocalReplica
-from dynamo.kernel.replica.new_owners import NewOwnerTracker
+from dynamo.kernel.replica.new_owners import RereplicationTracker
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
-from dynamo.kernel.replica.tree_responder import TreeResponder
+from dynamo.kernel.replica.tree_responder import MerkleTreeResponder
 from dynamo.kernel.replica.write_barrier import LayoutWriteBarrier
-from dynamo.kernel.ring.recovery import ExchangeHistory, RecoveryProgress
+from dynamo.kernel.ring.recovery import MerkleComparisonHistory, PartitionPullTracker
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
@@ -87,15 +87,17 @@ class Pair:
         records, merkle_index = self.disk.records, self.disk.records.merkle_index
         node_state = NodeState(self.disk.engine, records.committer)
         node_state.actor = "n2"
-        new_owners = NewOwnerTracker(view, buckets, merkle_index, ExchangeHistory())
-        waits = ReadDependencies(view, merkle_index, node_state, RecoveryProgress("n2"), new_owners)
+        new_owners = RereplicationTracker(view, buckets, merkle_index, MerkleComparisonHistory())
+        waits = ReadDependencies(
+            view, merkle_index, node_state, PartitionPullTracker("n2"), new_owners
+        )
         exchanges, earlier = new_owners.exchanges, LayoutWriteBarrier(view, records, reactor)
         self.local = LocalReplica(
             "n2",
             records,
             buckets,
             read_dependencies=waits,
-            tree_responder=TreeResponder(
+            tree_responder=MerkleTreeResponder(
                 records, merkle_index, buckets, lambda: NOW, waits, lambda: 1.0, exchanges, earlier
             ),
             reserver=DotReserver(records, lambda: "n2"),

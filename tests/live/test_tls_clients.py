@@ -15,7 +15,7 @@ from select import select
 import pytest
 import pytest_twisted
 
-from dynamo.config.client_certificates import client_authorities, issue_server_certificate
+from dynamo.config.client_certificates import derive_client_ca_pems, issue_server_certificate
 from tests.support.http import Response, read_responses, request_bytes
 from tests.support.processes import ASK_S, START_S, Cluster, until
 
@@ -50,7 +50,7 @@ class Tls:
         }
         self.cluster = Cluster(folder, ["n1"], settings, seeds=[])
         self.node = self.cluster["n1"]
-        authority = client_authorities(["secret"], "live").decode()
+        authority = derive_client_ca_pems(["secret"], "live").decode()
         self._context = ssl.create_default_context(cadata=authority)
 
     def dial(self) -> ssl.SSLSocket:

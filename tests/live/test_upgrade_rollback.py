@@ -12,7 +12,7 @@ import pytest_twisted
 import yaml
 from twisted.internet.threads import deferToThread
 
-from dynamo.features.rollback.rules import SETTINGS, release_order
+from dynamo.features.rollback.rules import SETTINGS, release_sort_key
 from dynamo.kernel.wire.protocol import IDENTITY_POLICIES, RELEASE_0_6
 from tests.live.test_upgrade_storage import backup as run_backup
 from tests.live.test_upgrade_storage import running
@@ -74,7 +74,7 @@ def test_each_setting_is_attributed_to_the_release_that_added_it():
             name
             for added_in, names in SETTINGS.items()
             for name in names
-            if release_order(added_in) > release_order(release.name)
+            if release_sort_key(added_in) > release_sort_key(release.name)
         }
         assert {each for each in current if not later & {each, each.split(".")[0]}} == set(known)
 

@@ -17,8 +17,8 @@ from twisted.internet.threads import deferToThread
 from twisted.web.resource import Resource
 from twisted.web.server import Site
 
-from dynamo.config.client_certificates import client_authorities, issue_server_certificate
-from dynamo.features.deliveries.http_client.client import HttpClients
+from dynamo.config.client_certificates import derive_client_ca_pems, issue_server_certificate
+from dynamo.features.deliveries.http_client.client import HttpClientFactory
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from tests.support.fork_server import die_with_parent
 from tests.support.processes import ROOT, Cluster, free_ports, until
@@ -88,8 +88,8 @@ async def test_only_a_trusted_certificate_for_the_right_host_is_accepted() -> No
     options = PrivateCertificate.loadPEM(issued.certificate + issued.key).options()
     server = reactor.listenSSL(0, Site(page), options, interface="127.0.0.1")
     own: list[tuple[str, int]] = []
-    http, port = HttpClients(reactor, own), server.getHost().port
-    right, wrong = (client_authorities([each], "c").decode() for each in ("secret", "other"))
+    http, port = HttpClientFactory(reactor, own), server.getHost().port
+    right, wrong = (derive_client_ca_pems([each], "c").decode() for each in ("secret", "other"))
 
     def ask(host: str, ca: str, body: bytes = b""):
         return http.make_client(f"https://{host}:{port}", ca=ca).request(b"GET", b"/", {}, body)

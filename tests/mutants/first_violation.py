@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from dynamo.sim.world.schedule import Schedule
-from dynamo.sim.world.tally import Tally
+from dynamo.sim.world.schedule import VirtualTimeScheduler
+from dynamo.sim.world.tally import InvariantTally
 
 
 class Found(Exception):
@@ -21,16 +21,19 @@ def stopping_at_the_first() -> Iterator[list[tuple[str, str]]]:
     Yields a list, to which each violation is added as (invariant, text).
     """
     violations: list[tuple[str, str]] = []
-    broken, step = Tally.record_violation, Schedule._run_next
+    broken, step = InvariantTally.record_violation, VirtualTimeScheduler._run_next
 
-    def note(tally: Tally, invariant: str, at: float, text: str) -> None:
+    def note(tally: InvariantTally, invariant: str, at: float, text: str) -> None:
         violations.append((invariant, text))
         broken(tally, invariant, at, text)
 
-    def stop(schedule: Schedule) -> None:
+    def stop(schedule: VirtualTimeScheduler) -> None:
         if violations:
             raise Found
         step(schedule)
 
-    with patch.object(Tally, "record_violation", note), patch.object(Schedule, "_run_next", stop):
+    with (
+        patch.object(InvariantTally, "record_violation", note),
+        patch.object(VirtualTimeScheduler, "_run_next", stop),
+    ):
         yield violations

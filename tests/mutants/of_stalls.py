@@ -30,7 +30,7 @@ def _next_write_is_kept(*, stops: bool) -> bool:
     """A record is sent, and its commit fails. The same node then takes a second write."""
     cluster = TestCluster(3)
     node = cluster.nodes["n1"]
-    cluster.wait(node.kernel.replica.reserver.persist_marker())
+    cluster.wait(node.kernel.replica.reserver.persist_crash_marker())
     sync = HangingSync(cluster)
     cluster.put("n1", "key", b"first")
     node.records.committer._queue.clear()  # Its own copy is refused too.

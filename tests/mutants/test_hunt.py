@@ -7,8 +7,8 @@ import signal
 
 import pytest
 
-from dynamo.sim.world.schedule import Schedule
-from dynamo.sim.world.tally import Tally
+from dynamo.sim.world.schedule import VirtualTimeScheduler
+from dynamo.sim.world.tally import InvariantTally
 from tests.mutants.first_violation import Found, stopping_at_the_first
 from tests.mutants.hunt import Hunt, Kill, hunt_all
 
@@ -45,7 +45,7 @@ def test_every_hunt_has_an_outcome_and_a_process_of_its_own() -> None:
 
 def test_hunt_stops_at_the_first_violation_but_normal_runs_continue() -> None:
     """This saves time. Outside of a hunt, a run continues after a violation."""
-    schedule, tally = Schedule(), Tally()
+    schedule, tally = VirtualTimeScheduler(), InvariantTally()
     for number in (1, 2, 3):
         schedule.callLater(
             number, lambda number=number: tally.record_violation(f"I{number}", 0.0, "text")

@@ -8,13 +8,13 @@ from hypothesis import strategies as st
 
 from dynamo.ops.capacity.rules import (
     SAMPLES_MAX,
-    MemberDisk,
+    MemberDiskUsage,
     UsageHistory,
     UsageSample,
-    find_capacity,
+    combine_capacity,
 )
 from dynamo.ops.problems.rules.disk_rules import disk_problems
-from dynamo.ops.problems.rules.snapshot import DiskState, Snapshot
+from dynamo.ops.problems.rules.snapshot import DiskState, HealthSnapshot
 
 HOUR, DAY, GB = 3600, 86400, 10**9
 START = 20_000 * DAY
@@ -67,20 +67,20 @@ def test_a_wrong_clock_does_not_end_the_history(wrong: int) -> None:
     assert history.growth(now, used) == (7 * 24 * GB, 7 * DAY)
 
 
-def disk(node: str, free: int, id: str = "", share: float = 1, pace: int = 0) -> MemberDisk:
-    return MemberDisk(node=node, id=id, size=1000, free=free, bytes_per_day=pace, share=share)
+def disk(node: str, free: int, id: str = "", share: float = 1, pace: int = 0) -> MemberDiskUsage:
+    return MemberDiskUsage(node=node, id=id, size=1000, free=free, bytes_per_day=pace, share=share)
 
 
 def test_first_full_disk_limits_capacity() -> None:
-    found = find_capacity([disk("a", 900, pace=90), disk("b", 100, share=0.5, pace=5)])
+    found = combine_capacity([disk("a", 900, pace=90), disk("b", 100, share=0.5, pace=5)])
     assert (found.size, found.free, found.fits) == (2000, 1000, 200)
     assert (found.full_first, found.full_in_s) == ("a", 10 * DAY)
-    assert find_capacity([disk("a", 900, pace=-1)]).full_in_s is None
-    assert find_capacity([disk("a", 900, share=0)]) is None
+    assert combine_capacity([disk("a", 900, pace=-1)]).full_in_s is None
+    assert combine_capacity([disk("a", 900, share=0)]) is None
 
 
 def test_a_shared_disk_counts_once() -> None:
-    found = find_capacity([disk(name, 900, id="same") for name in "abc"])
+    found = combine_capacity([disk(name, 900, id="same") for name in "abc"])
     assert (found.size, found.free, found.fits) == (1000, 900, 300)
 
 
@@ -96,6 +96,6 @@ def test_a_shared_disk_counts_once() -> None:
     ],
 )
 def test_the_warning_comes_early(state: DiskState, says: str | None) -> None:
-    found = disk_problems(Snapshot(name="n1", disk=state))
+    found = disk_problems(HealthSnapshot(name="n1", disk=state))
     expected = [] if says is None else [("disk_fills", "warn", True)]
     assert [(p.code, p.severity, str(says) in p.says) for p in found] == expected

@@ -6,7 +6,7 @@ import json
 from types import SimpleNamespace
 from typing import Any
 
-from dynamo.ops.events.cluster_watch import ROUND_S, ClusterWatch
+from dynamo.ops.events.cluster_watch import ROUND_S, ClusterStatePublisher
 from dynamo.ops.events.event_log import EventLog
 from dynamo.ops.problems.rules.snapshot import FailureTolerance, Partitions, Problem
 from tests.support.cluster import GossipCluster
@@ -19,7 +19,7 @@ class Watcher:
     def __init__(self, node: TestNode) -> None:
         self.log = EventLog()
         self.problems: list[tuple[Problem, float]] = []
-        self.watch = ClusterWatch(
+        self.watch = ClusterStatePublisher(
             self.log,
             node.view,
             SimpleNamespace(

@@ -8,13 +8,13 @@ import pytest
 
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.ops.problems.rules.cluster_rules import find_problems
-from dynamo.ops.problems.rules.snapshot import DiskState, PeerSnapshot, Snapshot
+from dynamo.ops.problems.rules.snapshot import DiskState, HealthSnapshot, PeerSnapshot
 
 
-def look(**facts: Any) -> Snapshot:
+def look(**facts: Any) -> HealthSnapshot:
     """Return what n2 sees, while the member n1/2 is away."""
     others = (PeerSnapshot(name="n1"), PeerSnapshot(name="n1/2", liveness="dead", downtime_s=9.0))
-    return Snapshot(name="n2", api="a:1", peers=others, silent_processes=("n1/2",), **facts)
+    return HealthSnapshot(name="n2", api="a:1", peers=others, silent_processes=("n1/2",), **facts)
 
 
 @pytest.mark.parametrize(("fault", "words"), [("", "is down"), ("is read-only", "is read-only")])
@@ -29,7 +29,9 @@ def test_retired_disk_is_no_longer_a_problem() -> None:
 
 
 def test_processes_with_equal_shares_on_unequal_disks_are_a_problem() -> None:
-    seen = Snapshot(name="n1", disk=DiskState(path="/data"), process_capacities=(90 * 10**9, 10**9))
+    seen = HealthSnapshot(
+        name="n1", disk=DiskState(path="/data"), process_capacities=(90 * 10**9, 10**9)
+    )
     (problem,) = find_problems(seen)
     assert problem.says == (
         "The processes of n1 get equal shares of the data, but their capacities range from 1.0 "

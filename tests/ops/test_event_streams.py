@@ -10,7 +10,12 @@ from twisted.internet.task import Clock
 
 from dynamo.http.site import site
 from dynamo.ops.events.event_log import EventLog
-from dynamo.ops.events.event_streams import HEARTBEAT_S, STREAMS_MAX, TICK_INTERVAL_S, EventStreams
+from dynamo.ops.events.event_streams import (
+    HEARTBEAT_S,
+    STREAMS_MAX,
+    TICK_INTERVAL_S,
+    EventStreamServer,
+)
 from dynamo.ops.events.events_api import EventsApi
 from dynamo.ops.processes import HostProcesses
 from tests.support.http import Client, logged_errors, request_bytes
@@ -29,7 +34,7 @@ class Node:
         self.log = EventLog(kept)
         self.looks: list[float] = []
         self.look_s = 0.0
-        self.streams = EventStreams(self.log, self._look, self.clock, "b00t", {"node": "n1"})
+        self.streams = EventStreamServer(self.log, self._look, self.clock, "b00t", {"node": "n1"})
         self.site = site(
             EventsApi(self.log, self.streams, self._refresh, HostProcesses("n1")).app,
             reactor=self.clock,

@@ -12,7 +12,7 @@ from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.ops.cluster.host_status import host_statuses
 from dynamo.ops.events.deduplication import NoticeDeduplicator
 from dynamo.ops.problems.rules.cluster_rules import find_problems
-from dynamo.ops.problems.rules.snapshot import DiskState, Partitions, PeerSnapshot, Snapshot
+from dynamo.ops.problems.rules.snapshot import DiskState, HealthSnapshot, Partitions, PeerSnapshot
 from tests.support.surveys import availability_of
 
 
@@ -31,7 +31,7 @@ def test_a_disk_that_processes_share_counts_once() -> None:
 
 def test_a_full_disk_is_one_problem_but_each_process_has_its_own_damage() -> None:
     disk = DiskState(full=True, damaged=2)
-    seen = Snapshot(name="n1", disk=disk, peers=(PeerSnapshot(name="n2"),))
+    seen = HealthSnapshot(name="n1", disk=disk, peers=(PeerSnapshot(name="n2"),))
     found = [[(p, 9.0 - n) for p in find_problems(attrs.evolve(seen, process=n))] for n in (1, 2)]
     assert [(problem.says, since) for problem, since in merge_problems(found)] == [
         ("The disk of n1 is full.", 7.0),
@@ -41,7 +41,7 @@ def test_a_full_disk_is_one_problem_but_each_process_has_its_own_damage() -> Non
 
 
 def test_a_missing_process_with_the_only_replicas_is_not_called_harmless() -> None:
-    seen = Snapshot(
+    seen = HealthSnapshot(
         name="n1",
         peers=(PeerSnapshot(name="n1/2", liveness="dead", downtime_s=3.0),),
         silent_processes=("n1/2",),

@@ -8,19 +8,19 @@ from typing import Any
 import attrs
 import pytest
 
-from dynamo.kernel.redundancy.rules.availability import Availability
+from dynamo.kernel.redundancy.rules.availability import ClusterAvailability
 from dynamo.ops.problems.rules.cluster_rules import find_problems
 from dynamo.ops.problems.rules.snapshot import (
     DiskState,
+    HealthSnapshot,
     Partitions,
     PeerSnapshot,
     Problem,
     Remedy,
-    Snapshot,
 )
 from tests.support.surveys import availability_of
 
-WELL = Snapshot(
+WELL = HealthSnapshot(
     name="n1",
     api="127.0.0.1:8001",
     copies=3,
@@ -256,7 +256,7 @@ def test_no_availability_is_claimed_that_was_not_checked_or_that_a_remedy_denies
     problem, _ = found(members=5, alive=3, peers=down)
     assert problem.says == "n2 is down. Requests still succeed."
     assert "may have no replica" in problem.do[1].text
-    for doubt in ({"availability": Availability()}, {"has_failing_disks": True}):
+    for doubt in ({"availability": ClusterAvailability()}, {"has_failing_disks": True}):
         assert found(peers=down[:1], **doubt)[0].says == "n2 is down."
 
 
@@ -287,7 +287,7 @@ def test_the_worst_problem_comes_first() -> None:
 
 
 def test_seeds_are_not_blamed_if_the_disk_keeps_a_node_from_joining() -> None:
-    problems = find_problems(Snapshot(name="n1", joined=False, disk=DiskState(full=True)))
+    problems = find_problems(HealthSnapshot(name="n1", joined=False, disk=DiskState(full=True)))
     assert [(problem.code, len(problem.do)) for problem in problems] == [
         ("disk_full", 1),
         ("not_joined", 0),

@@ -16,7 +16,7 @@ from dynamo.http.site import site
 from dynamo.kernel.interfaces import Liveness, MemberStatus, RingChangeStatus
 from dynamo.kernel.ring.layout.change_plan import DataUsage, ReceiveRates, estimate_change
 from dynamo.kernel.ring.layout.data_requirements import Moving
-from dynamo.kernel.ring.layout.layout import Layout, with_host_members, without_members
+from dynamo.kernel.ring.layout.layout import Layout, replace_host_members, without_members
 from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.ops.cluster.ring_api import RingApi, change_json
@@ -184,7 +184,9 @@ def test_a_plan_lists_the_moves_to_the_next_ring(query: str, member: RingMember 
     told = desk.plan(query)
     members = desk.view.ring.members
     wanted = (
-        with_host_members(members, member) if member is not None else without_members(members, "b")
+        replace_host_members(members, member)
+        if member is not None
+        else without_members(members, "b")
     )
     made = expected(desk.view, wanted)
     assert (told.status, desk.view.refreshed) == (200, 1)

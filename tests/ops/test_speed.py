@@ -11,7 +11,7 @@ import attrs
 import pytest
 from twisted.internet.task import Clock
 
-from dynamo.kernel.storage.disk.sync_latency import SyncTimes
+from dynamo.kernel.storage.disk.sync_latency import SyncLatencyTracker
 from dynamo.kernel.wire.speed import SpeedReport
 from dynamo.ops.problems.rules.snapshot import Partitions, PeerSnapshot, Problem
 from dynamo.ops.speed.rules import StallMeter, TimerSample, is_sync_slow
@@ -29,7 +29,7 @@ def judge(
     meter, report = meter or StallMeter(), SpeedReport()
     for beat in cycle(beats):
         meter.add(beat)
-        report, seconds = meter.assess(), seconds - beat.elapsed
+        report, seconds = meter.assess_stalls(), seconds - beat.elapsed
         if seconds <= 0:
             break
     return report
@@ -66,7 +66,7 @@ def test_a_busy_process_and_one_long_pause_are_not_slow(beats: list[TimerSample]
     meter = StallMeter()
     for beat in beats * (200 // len(beats) or 1):
         meter.add(beat)
-        assert not meter.assess().is_slow
+        assert not meter.assess_stalls().is_slow
 
 
 def test_cpu_times_of_a_limited_cgroup_are_read(tmp_path: Path) -> None:
@@ -76,7 +76,7 @@ def test_cpu_times_of_a_limited_cgroup_are_read(tmp_path: Path) -> None:
 
 def test_a_disk_is_slow_if_most_syncs_are_and_a_burst_does_not_decide() -> None:
     clock, rng = Clock(), random.Random(1)
-    syncs = SyncTimes(clock.seconds)
+    syncs = SyncLatencyTracker(clock.seconds)
     for number in range(40):
         syncs.measure(lambda: clock.advance(3.0 if number % 3 else rng.uniform(0.001, 0.01)))  # noqa: B023
         clock.advance(2)

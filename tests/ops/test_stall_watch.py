@@ -11,7 +11,7 @@ from twisted.internet.task import Clock, deferLater
 from dynamo.errors import NotReady
 from dynamo.ops.problems.examiner import CHECK_INTERVAL_S
 from dynamo.ops.problems.rules.task_rules import STALLED_S
-from dynamo.ops.problems.stall_watch import StallWatch
+from dynamo.ops.problems.stall_watch import TaskStallDetector
 from tests.support.tasks import ScriptedTask, make_runner
 
 LATE_S = STALLED_S + 2 * CHECK_INTERVAL_S
@@ -24,7 +24,7 @@ class WatchedTask:
         self.clock = Clock()
         self.runner = make_runner(self.clock)
         self.runner.add(ScriptedTask("work", step, idle_s=1.0, **more))
-        self.watch = StallWatch(self.runner)
+        self.watch = TaskStallDetector(self.runner)
 
     def stalled_after(self, seconds: float, codes: Collection[str] = ()) -> dict[str, str]:
         for _ in range(int(seconds / CHECK_INTERVAL_S)):

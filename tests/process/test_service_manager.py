@@ -10,7 +10,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from dynamo.ops.problems.rules.snapshot import Problem
-from dynamo.process.service_manager import UNREADY_POLL_S, ServiceManager
+from dynamo.process.service_manager import UNREADY_POLL_S, SystemdNotifier
 
 WAITS = Problem("not_joined", "warn", "n1", "It asks the seeds.", "", stops=True)
 
@@ -30,7 +30,7 @@ def test_it_reports_the_start_immediately_and_then_what_the_node_waits_for(
 ) -> None:
     found, address = listener
     clock, why = Clock(), [None, WAITS, WAITS]
-    manager = ServiceManager(address, why.pop, clock)
+    manager = SystemdNotifier(address, why.pop, clock)
     manager.start()
     assert found.recv(999) == b"READY=1\nSTATUS=It asks the seeds."
     clock.advance(UNREADY_POLL_S)
@@ -46,7 +46,7 @@ def test_it_reports_the_start_immediately_and_then_what_the_node_waits_for(
 @pytest.mark.parametrize("address", ["", "/nowhere/notify", "@nobody", "vsock:2:1"])
 def test_a_node_works_without_a_service_manager(address: str) -> None:
     clock = Clock()
-    manager = ServiceManager(address, lambda: WAITS, clock)
+    manager = SystemdNotifier(address, lambda: WAITS, clock)
     manager.start()
     clock.advance(UNREADY_POLL_S)
     manager.stop()

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest
 from dynamo.http.request_body import BufferedBody
-from dynamo.rest.digests import CheckedBody, DigestClaim
+from dynamo.rest.digests import DigestClaim, DigestVerifyingBody
 from dynamo.runtime.worker_threads import LARGE_BYTES
 from tests.support.s3 import BUCKET, S3Cluster
 
@@ -29,12 +29,12 @@ def test_the_end_of_a_body_waits_for_the_thread_that_hashes_it(size: int, is_rig
         jobs.append(Deferred().addCallback(lambda _: call()))
         return jobs[-1]
 
-    async def read(body: CheckedBody) -> None:
+    async def read(body: DigestVerifyingBody) -> None:
         while len(await body.read(2 * LARGE_BYTES)) == 2 * LARGE_BYTES:
             pass
 
     claim = DigestClaim("sha256", hashlib.sha256(data if is_right else b"").digest(), refusal)
-    body = CheckedBody(BufferedBody(data), [claim], in_thread=in_thread)
+    body = DigestVerifyingBody(BufferedBody(data), [claim], in_thread=in_thread)
     Deferred.fromCoroutine(read(body)).addBoth(ended.append)
     while jobs:
         assert not ended

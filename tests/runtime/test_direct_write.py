@@ -12,7 +12,7 @@ from twisted.internet.protocol import Protocol
 from twisted.internet.tcp import Connection
 from twisted.internet.testing import MemoryReactorClock
 
-from dynamo.runtime.direct_write import DirectWriter
+from dynamo.runtime.direct_write import DirectSocketWriter
 
 
 class Pair:
@@ -23,7 +23,7 @@ class Pair:
         far.setblocking(False)
         self.connection = Connection(near, Protocol(), self.reactor)
         self.connection.connected = True
-        self.writer = DirectWriter(self.connection)
+        self.writer = DirectSocketWriter(self.connection)
         self.got = b""
 
     def read(self) -> None:

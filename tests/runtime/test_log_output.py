@@ -66,10 +66,10 @@ def test_lines_that_cannot_be_written_are_counted(tmp_path: Path) -> None:
     file = LogFile(str(path))
     file.write("lost\n")
     file.write("lost\n")
-    assert log.write_error() == "No space left on device"
+    assert log.last_write_error() == "No space left on device"
     path.unlink()
     file.write("kept\n")
-    assert log.write_error() == ""
+    assert log.last_write_error() == ""
     assert path.read_text() == "(2 lines are missing here: No space left on device)\nkept\n"
     file.close()
 

@@ -115,13 +115,13 @@ def test_lent_memory_is_taken_back_before_clients_are_disconnected() -> None:
     rooms = [budget.try_take(25) for _ in range(3)]
     drops = [room.free for room in rooms if room is not None]
     for drop in drops[1:]:
-        budget.lend(drop)
+        budget.register_evictable(drop)
     clock.advance(RECLAIM_GRACE_S)
-    budget.lend(drops[0])
+    budget.register_evictable(drops[0])
     _, seen = start(budget, 20)
     clock.advance(0)
     assert (len(seen), budget.used, asked) == (1, 70, [])
-    budget.recall(drops[2])
+    budget.unregister_evictable(drops[2])
     _, seen = start(budget, 20)
     clock.advance(0)
     assert (seen, asked) == ([], [15])
@@ -146,7 +146,7 @@ def test_a_long_queue_does_not_make_it_slow_to_take_back_lent_memory() -> None:
     rooms = [budget.try_take(1) for _ in range(750)]
     for room in rooms:
         assert room is not None
-        budget.lend(room.free)
+        budget.register_evictable(room.free)
     clock.advance(RECLAIM_GRACE_S)
     Size.additions = 0
     for _ in range(100):

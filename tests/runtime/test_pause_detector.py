@@ -20,7 +20,7 @@ def test_new_request_is_at_most_two_heartbeats_old_without_a_pause() -> None:
     pauses = PauseDetector(clock)
     pauses.start()
     clock.pump([HEARTBEAT_S] * 50)
-    assert 0 < clock.seconds() - pauses.oldest_arrival() <= 2 * HEARTBEAT_S
+    assert 0 < clock.seconds() - pauses.earliest_arrival_time() <= 2 * HEARTBEAT_S
     pauses.stop()
     assert clock.getDelayedCalls() == []
 
@@ -32,11 +32,11 @@ def test_request_found_after_a_pause_may_be_as_old_as_the_pause() -> None:
     pauses.start()
     clock.pump([HEARTBEAT_S] * 3)
     clock.rightNow += 60
-    assert clock.seconds() - pauses.oldest_arrival() >= 60
+    assert clock.seconds() - pauses.earliest_arrival_time() >= 60
     clock.advance(0)
-    assert clock.seconds() - pauses.oldest_arrival() >= 60
+    assert clock.seconds() - pauses.earliest_arrival_time() >= 60
     clock.pump([HEARTBEAT_S] * 2)
-    assert clock.seconds() - pauses.oldest_arrival() < 1
+    assert clock.seconds() - pauses.earliest_arrival_time() < 1
 
 
 @pytest.mark.parametrize("timer_first", [True, False])

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dynamo.runtime.process_limits import find_dense_pages
+from dynamo.runtime.process_limits import find_huge_page_candidates
 
 MIB = 1 << 20
 
@@ -21,4 +21,4 @@ def test_huge_pages_lie_inside_the_mappings_that_are_mostly_in_use() -> None:
         mapping(21, 23, 2),
         mapping(24, 26, 2),
     ]
-    assert find_dense_pages("".join(smaps)) == [2 * MIB, 4 * MIB, 24 * MIB]
+    assert find_huge_page_candidates("".join(smaps)) == [2 * MIB, 4 * MIB, 24 * MIB]

@@ -12,7 +12,7 @@ from dynamo.http.request import Request
 from dynamo.http.shared_page import COOLDOWN_FACTOR, SLICE_S, SharedPage
 from dynamo.http.site import ApiRoutes, site
 from dynamo.runtime import stalls
-from dynamo.runtime.stalls import LIMIT_S, LOG_EVERY_S, StallMonitor, timed
+from dynamo.runtime.stalls import LIMIT_S, LOG_EVERY_S, ReactorStallMonitor, timed
 from tests.support.http import Client
 
 
@@ -22,7 +22,7 @@ class Timed:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = 100.0
         self.lines: list[str] = []
-        self.watch = StallMonitor()
+        self.watch = ReactorStallMonitor()
         self.watch.start(lambda: self.now)
         monkeypatch.setattr(stalls, "watch", self.watch)
         monkeypatch.setattr(

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from dynamo.features.access.keys import AccessKeys, Revocation
+from dynamo.features.access.keys import AccessKeyManager, RevocationStatus
 from dynamo.features.access.rules.signature_v4 import presign_query
 from dynamo.features.encryption.rules.sealing import unwrap
 from dynamo.kernel.membership.cluster_clock import RECOMPUTE_S
@@ -28,7 +28,7 @@ LINK_S = 99
 HOUR_S = 3600.0
 
 
-def keys_of(world: World, name: str) -> AccessKeys:
+def keys_of(world: World, name: str) -> AccessKeyManager:
     return world.node(name).access_setup.keys
 
 
@@ -58,8 +58,10 @@ class KeyCluster:
         self.world.schedule.run_while(lambda: not got, self.world.schedule.now + 30)
         return got[0].status
 
-    def revoke(self) -> Revocation:
-        revoked: Revocation = finish(self.world, keys_of(self.world, "n1").revoke(self.key_id))
+    def revoke(self) -> RevocationStatus:
+        revoked: RevocationStatus = finish(
+            self.world, keys_of(self.world, "n1").revoke(self.key_id)
+        )
         return revoked
 
     def link(self, *, cut: bool) -> None:
@@ -130,7 +132,7 @@ def test_a_paused_node_never_serves_a_revoked_key_however_long_it_catches_up(
     history = job_tombstones(200)
     for name in ("n1", "n2", "n3"):
         world.node(name).buckets.merge(history)
-        for path in world.network.paths_both_ways([machine.ip], [world.hosts[name].machine.ip]):
+        for path in world.network.links_both_ways([machine.ip], [world.hosts[name].machine.ip]):
             path.latency += delay_s
     cluster.revoke()
     world.schedule.callLater(1, machine.resume)

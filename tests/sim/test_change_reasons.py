@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from twisted.internet.task import deferLater
 
-from dynamo.cli.health import describe_change
+from dynamo.cli.health import describe_ring_change
 from dynamo.errors import NotReady
 from dynamo.kernel.rebalance import drain
 from dynamo.sim.shell import Cluster
@@ -60,7 +60,9 @@ def test_a_slow_drain_shows_its_progress_and_is_blocked_only_once_it_is_stuck(mo
         assert blocked() == []
     change = cluster.ask("/v1/cluster", at="n1")["change"]
     assert (change["records_verified"], change["records_left"]) == (7, 3)
-    assert describe_change(change).startswith("n3 is leaving, 3 records left to verify, about ")
+    assert describe_ring_change(change).startswith(
+        "n3 is leaving, 3 records left to verify, about "
+    )
     for _ in range(20):
         cluster.run(5)
         reasons = blocked()

@@ -21,11 +21,11 @@ from dynamo.sim import seed_workers
 from dynamo.sim.faults.faults import KINDS
 from dynamo.sim.oracle.invariants import INVARIANTS
 from dynamo.sim.outcome import Outcome
-from dynamo.sim.report import Report
-from dynamo.sim.seed_workers import Crash, map_seeds
-from dynamo.sim.shrink import from_json, to_json
+from dynamo.sim.report import SeedBatchReport
+from dynamo.sim.seed_workers import SimulatorCrash, map_seeds
+from dynamo.sim.shrink import plan_from_json, plan_to_json
 from dynamo.sim.world.plan import Plan
-from dynamo.sim.world.tally import Tally
+from dynamo.sim.world.tally import InvariantTally
 from tests.support.fork_server import die_with_parent
 from tests.support.seed_work import square
 
@@ -128,7 +128,7 @@ def test_wrong_arguments_are_explained_in_one_line(
 
 
 def outcome(seed: int, *, broken: bool = False, faults: Sequence[str] = ()) -> Outcome:
-    tally = Tally()
+    tally = InvariantTally()
     for name in INVARIANTS:
         tally.record_pass(name, 2)
     if broken:
@@ -151,7 +151,7 @@ ALL_FAULTS = list(KINDS)
 
 
 def test_a_report_names_each_failing_seed_with_the_command_that_repeats_it() -> None:
-    report = Report()
+    report = SeedBatchReport()
     for seed in (9, 7):
         report.add(outcome(seed, broken=seed == 9, faults=["kill", "loss"]))
     lines = list(report.format_lines(3.0))
@@ -169,7 +169,7 @@ def test_a_report_names_each_failing_seed_with_the_command_that_repeats_it() -> 
 
 
 def test_a_fault_that_never_occurred_is_a_failure_from_100_seeds_on() -> None:
-    report = Report()
+    report = SeedBatchReport()
     for seed in range(99):
         report.add(outcome(seed, faults=ALL_FAULTS[1:]))
     assert not report.has_coverage_gaps
@@ -188,14 +188,14 @@ def test_a_worker_that_fails_dies_or_hangs_is_reported_with_its_seed() -> None:
     results = list(map_seeds((1, 2, 3, 4, 6, 7), 2, square, list))
     results += map_seeds((5, 5), 1, square, list, timeout_s=0.5)
     assert len(results) == 8
-    assert sorted(r for r in results if not isinstance(r, Crash)) == [1, 4, 36, 49]
-    crashes = {r.seed: r.message for r in results if isinstance(r, Crash)}
+    assert sorted(r for r in results if not isinstance(r, SimulatorCrash)) == [1, 4, 36, 49]
+    crashes = {r.seed: r.message for r in results if isinstance(r, SimulatorCrash)}
     assert "ValueError: three" in crashes[3]
     assert crashes[4] == "its process ended with status 9"
     assert crashes[5] == "timed out after 0.5 real seconds"
-    report = Report()
+    report = SeedBatchReport()
     for crash in results:
-        if isinstance(crash, Crash):
+        if isinstance(crash, SimulatorCrash):
             report.add(crash)
     assert report.has_failures
     assert seed_workers.SEED_TIMEOUT_S > 60
@@ -279,9 +279,9 @@ def test_shrink_saves_a_smaller_plan_that_still_fails(
     drawn = (running.plan(seed, size=3, seconds=10.0) for seed in range(1, 99))
     plan = next(plan for plan in drawn if any(fault.kind == "stop" for fault in plan.faults))
     whole, out = tmp_path / "whole.json", tmp_path / "small.json"
-    whole.write_bytes(to_json(attrs.evolve(plan, operations=plan.operations[:20])))
+    whole.write_bytes(plan_to_json(attrs.evolve(plan, operations=plan.operations[:20])))
     assert command.main(["--plan", str(whole), "--shrink", "--out", str(out)]) == 1
-    small = from_json(out.read_bytes())
+    small = plan_from_json(out.read_bytes())
     assert [fault.kind for fault in small.faults] == ["stop"]
     assert small.operations == ()
     assert "a node was asked to stop" in capsys.readouterr().out

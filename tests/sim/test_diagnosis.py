@@ -7,10 +7,10 @@ import re
 import pytest
 
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.kernel.redundancy.rules.availability import OwnerCount
+from dynamo.kernel.redundancy.rules.availability import AvailableOwnerCount
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.diagnosis.scenario import DiagnosisRun
+from dynamo.sim.diagnosis.scenario import DiagnosisScenario
 from dynamo.sim.scenario_runner import ScenarioFailure
 from tests.support.commanded_cluster import CommandedCluster
 
@@ -23,15 +23,15 @@ AS_BY_S3 = BucketProperties(conflicts="latest", quorum="strict")
 @pytest.mark.parametrize("seed", [1, 5, 16])
 def test_the_diagnosis_agrees_with_requests(seed: int) -> None:
     """In seed 16, a bucket has its quorum but too few fragments."""
-    scenario = DiagnosisRun(seed)
+    scenario = DiagnosisScenario(seed)
     scenario.run()
     assert "requests fail" in scenario.events
 
 
 def test_the_scenario_notices_a_wrong_diagnosis(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(OwnerCount, "spare_for_read", lambda self, quorum: 1)
+    monkeypatch.setattr(AvailableOwnerCount, "spare_for_read", lambda self, quorum: 1)
     with pytest.raises(ScenarioFailure, match="but the diagnosis is"):
-        DiagnosisRun(1).run()
+        DiagnosisScenario(1).run()
 
 
 def count_readable(cluster: CommandedCluster) -> int:

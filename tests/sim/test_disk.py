@@ -382,5 +382,5 @@ def test_reads_of_the_real_machine_do_not_change_a_run(
     monkeypatch.setattr(resource, "getrusage", lambda who: SimpleNamespace(ru_majflt=next(waits)))
     preloader = drive.open().preloader
     for _ in range(1000):
-        preloader.read_index(lambda: None)
+        preloader.measure_index_read(lambda: None)
     assert not preloader.is_index_cold

@@ -20,7 +20,7 @@ from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.sim.world.disk import SimulatedDrive
-from dynamo.sim.world.disk_timing import DiskLatency, DiskProcess
+from dynamo.sim.world.disk_timing import DiskLatencyModel, DiskThreadScheduler
 from dynamo.sim.world.memory_tables import Changes
 from tests.sim import test_disk
 from tests.sim.test_disk import (
@@ -102,8 +102,8 @@ def test_a_stalled_disk_answers_after_the_stall_in_the_order_of_the_calls(
 
 def test_calls_that_become_due_during_a_stall_keep_their_order(clock: Clock) -> None:
     """A call that becomes due while these run comes after them."""
-    pace = DiskLatency(clock, random.Random(0), (0.0, 0.0), stalled=True)
-    process, taken = DiskProcess(pace, []), list[int]()
+    pace = DiskLatencyModel(clock, random.Random(0), (0.0, 0.0), stalled=True)
+    process, taken = DiskThreadScheduler(pace, []), list[int]()
     for number in (3, 1, 2):
         process.call_later(number, partial(taken.append, number))
     clock.pump([1.0] * 4)
@@ -131,9 +131,9 @@ def test_a_chunk_with_a_flipped_bit_stays_corrupt_until_it_is_written_again(
 ) -> None:
     """Exactly one bit changes, also in the bytes that survive a crash."""
     disk = drive.open()
-    assert drive.flip_chunk(random.Random(1)) is None
+    assert drive.flip_chunk_bit(random.Random(1)) is None
     digest = store(clock, disk, b"data")
-    said = drive.flip_chunk(random.Random(1))
+    said = drive.flip_chunk_bit(random.Random(1))
     assert said is not None
     assert digest.hex() in said
     drive.crash()
@@ -151,9 +151,9 @@ def test_a_bit_flips_only_in_a_record_or_a_replica_for_another_node(
     """The description names the key."""
     disk = drive.open()
     wait(clock, commit(disk, put(b"m", table="meta"), put(b"mark", b"")))
-    assert drive.flip_record(random.Random(1)) is None
+    assert drive.flip_record_bit(random.Random(1)) is None
     wait(clock, commit(disk, put(b"k", b"value", "held")))
-    said = drive.flip_record(random.Random(1))
+    said = drive.flip_record_bit(random.Random(1))
     assert said is not None
     assert b"k".hex() in said
     data = disk.engine.view().get("held", b"k")

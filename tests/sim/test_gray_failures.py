@@ -102,7 +102,7 @@ class GrayCluster:
     @contextmanager
     def distance(self):
         slow = [self.world.hosts[SLOW].machine.ip]
-        links = self.world.network.paths_both_ways(slow, [*self.zones])
+        links = self.world.network.links_both_ways(slow, [*self.zones])
         for link in links:
             link.latency += 0.05
         yield

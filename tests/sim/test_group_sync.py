@@ -15,7 +15,7 @@ from dynamo.errors import MissingChunks
 from dynamo.kernel.replica.chunk_verification import find_unverified
 from dynamo.kernel.replica.local import LocalReplica
 from dynamo.kernel.storage.disk.chunks import digest_of
-from dynamo.kernel.storage.records.row_repair import merge_damaged
+from dynamo.kernel.storage.records.row_repair import merge_with_lost_chunks
 from dynamo.sim.world.disk_chunks import GROUP_CHUNKS
 from tests.support.disk import BUCKET_ID, build_records, now, record
 from tests.support.sim_disk import drive_on, step, wait
@@ -111,7 +111,7 @@ def test_a_record_is_rejected_if_a_restart_has_discarded_its_staged_chunks() -> 
 
 def test_the_repair_of_a_referenced_chunk_is_durable_without_a_commit() -> None:
     machine = Machine()
-    machine.run(merge_damaged(machine.records, (BUCKET_ID, b"key", RECORD, False), CHUNKS))
+    machine.run(merge_with_lost_chunks(machine.records, (BUCKET_ID, b"key", RECORD, False), CHUNKS))
     machine.run(machine.write_chunks())
     assert machine.drive.chunks_durable == CHUNKS
 
@@ -119,7 +119,7 @@ def test_the_repair_of_a_referenced_chunk_is_durable_without_a_commit() -> None:
 def test_a_merge_that_changes_nothing_still_syncs_the_chunks_of_its_record() -> None:
     machine = Machine()
     machine.run(machine.write_chunks())
-    machine.run(merge_damaged(machine.records, (BUCKET_ID, b"key", RECORD, False), CHUNKS))
+    machine.run(merge_with_lost_chunks(machine.records, (BUCKET_ID, b"key", RECORD, False), CHUNKS))
     assert machine.drive.chunks_durable == CHUNKS
 
 

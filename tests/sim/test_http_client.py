@@ -12,8 +12,8 @@ from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
 from dynamo.sim.world import tcp_pipe
 from dynamo.sim.world.network import Network
 from dynamo.sim.world.reactor import Reactor
-from dynamo.sim.world.schedule import Schedule
-from dynamo.sim.world.trace import Trace
+from dynamo.sim.world.schedule import VirtualTimeScheduler
+from dynamo.sim.world.trace import TraceRecorder
 from dynamo.sim.world.world import API_PORT, World
 
 GET = request_bytes(b"GET", b"/", [])
@@ -28,8 +28,8 @@ class Server:
     """
 
     def __init__(self, *script: bytes | tuple[bytes, ...], listen: bool = True) -> None:
-        self.schedule = Schedule()
-        trace = Trace(self.schedule.seconds, None, on=False)
+        self.schedule = VirtualTimeScheduler()
+        trace = TraceRecorder(self.schedule.seconds, None, on=False)
         self.network = Network(self.schedule, Random(1), trace)
         self.machine = self.network.add_machine("s", "10.0.0.1")
         self.script = list(script)

@@ -7,8 +7,8 @@ import pytest
 from dynamo.kernel.storage.directory.decisions import KEEP_RECORDS, RECLAIM_NAME, SET_ASIDE_RECORDS
 from dynamo.kernel.storage.records import set_aside
 from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.identity.machines import Machines
-from dynamo.sim.identity.scenario import IdentityRun
+from dynamo.sim.identity.machines import MachineFleet
+from dynamo.sim.identity.scenario import NodeIdentityScenario
 
 pytestmark = pytest.mark.long
 
@@ -19,7 +19,7 @@ ALL = (1, 2, 3)
 @pytest.fixture
 def machines():
     """Three nodes with the files `PATHS` and b/stays, and five spare machines."""
-    machines = Machines(1, 8)
+    machines = MachineFleet(1, 8)
     machines.form_cluster(ALL)
     machines.create_bucket(1, "b")
     for path in (*PATHS, "b/stays"):
@@ -32,7 +32,7 @@ def purge(machines, members=ALL, paths=PATHS):
     machines.await_health(members)
     for path in paths:
         machines.delete(members[0], path)
-    machines.await_purge(members)
+    machines.await_tombstone_purge(members)
 
 
 def served(machines, machine, paths=PATHS):
@@ -65,7 +65,7 @@ def replace_n3(machines):
 
 @pytest.mark.parametrize("seed", [*range(1, 9), 1021])
 def test_random_incidents_lose_and_resurrect_nothing(seed):
-    scenario = IdentityRun(seed)
+    scenario = NodeIdentityScenario(seed)
     scenario.run()
     assert len(scenario.events) >= 2
 

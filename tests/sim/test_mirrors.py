@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dynamo.sim.mirrors.scenario import MirrorRun
+from dynamo.sim.mirrors.scenario import MirrorScenario
 from dynamo.sim.mirrors.sites import MirrorViolation
 from tests.mutants.of_mirrors import MUTANTS
 from tests.mutants.patch import applied
@@ -23,7 +23,7 @@ FINDING = {
     "seed", [1, 2, 4, 19, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(20, 50))]
 )
 def test_no_content_is_lost_under_faults(seed):
-    days = MirrorRun(seed)
+    days = MirrorScenario(seed)
     days.play()
     assert days.event_counts["changes"] >= 10
 
@@ -32,4 +32,4 @@ def test_no_content_is_lost_under_faults(seed):
 def test_seed_detects_an_unsafe_mirror(mutant):
     seed, words = FINDING[mutant.name]
     with applied(mutant), pytest.raises(MirrorViolation, match=words):
-        MirrorRun(seed).play()
+        MirrorScenario(seed).play()

@@ -12,7 +12,7 @@ from twisted.logger import Logger
 from dynamo.sim.node_logs import watching_logs
 from dynamo.sim.world.message_text import describe_segment
 from dynamo.sim.world.reactor import Reactor
-from dynamo.sim.world.tally import Tally
+from dynamo.sim.world.tally import InvariantTally
 from dynamo.sim.world.world import World
 
 pytestmark = pytest.mark.long
@@ -25,7 +25,7 @@ class Heard:
 
     def __init__(self, act: Callable[[], object]) -> None:
         self.lines: list[str] = []
-        self.tally = Tally()
+        self.tally = InvariantTally()
         world = World(1, 2, traced=True, write=self.lines.append)
         with watching_logs(world, self.tally):
             Reactor(world.hosts["n1"].machine).callLater(1.0, act)

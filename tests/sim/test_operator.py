@@ -10,9 +10,9 @@ import pytest
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.sim.operator.files import ClientFile
 from dynamo.sim.operator.plan import CHUNK_BYTES, KINDS, draw
-from dynamo.sim.operator.truth import DriveContents, can_survive, is_recoverable
+from dynamo.sim.operator.truth import DriveContents, can_survive_host_failures, is_recoverable
 from dynamo.sim.run import run, run_seed_with_operator
-from dynamo.sim.shrink import from_json, to_json
+from dynamo.sim.shrink import plan_from_json, plan_to_json
 from dynamo.sim.world.plan import PlannedBucket
 
 QUICK = (13, 24)
@@ -29,7 +29,7 @@ def test_a_seed_violates_no_invariant(seed: int) -> None:
 @pytest.mark.long
 def test_a_saved_plan_gives_the_same_run() -> None:
     plan = draw(QUICK[0])
-    assert run(plan, traced=True) == run(from_json(to_json(plan)), traced=True)
+    assert run(plan, traced=True) == run(plan_from_json(plan_to_json(plan)), traced=True)
 
 
 def test_the_plans_have_every_step_and_every_size_of_cluster() -> None:
@@ -64,6 +64,6 @@ def test_chunks_without_a_record_are_no_file() -> None:
 
 def test_the_disks_of_one_host_fail_together() -> None:
     data = [holder("n1", 0), holder("n2", 1)]
-    assert can_survive(FILE, [*data, holder("n3", 2)], 1)
-    assert not can_survive(FILE, [*data, holder("n3", 2)], 2)
-    assert not can_survive(FILE, [*data, holder("n2/2", 2)], 1)
+    assert can_survive_host_failures(FILE, [*data, holder("n3", 2)], 1)
+    assert not can_survive_host_failures(FILE, [*data, holder("n3", 2)], 2)
+    assert not can_survive_host_failures(FILE, [*data, holder("n2/2", 2)], 1)

@@ -9,19 +9,19 @@ from typing import Any
 
 import pytest
 
-from dynamo.kernel.coordinator.replication import ReplicaFanOut, RingWrite
+from dynamo.kernel.coordinator.replication import ReplicaFanOut, RingWriteState
 from dynamo.kernel.repair.scrub import Scrubber
 from dynamo.kernel.storage.records.record_rows import RECORDS, load_owned, put_record
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.rest.forms.files import FileForms
+from dynamo.rest.forms.files import FileFormRoutes
 from dynamo.sim.clients.clients import WorkloadRunner
 from dynamo.sim.clients.workload import draw_workload
 from dynamo.sim.oracle.invariants import INVARIANTS
 from dynamo.sim.oracle.oracle import Oracle
-from dynamo.sim.oracle.pending_hints import PendingHintChecks
+from dynamo.sim.oracle.pending_hints import PendingHintChecker
 from dynamo.sim.world.history import History
 from dynamo.sim.world.plan import Plan
-from dynamo.sim.world.tally import Tally
+from dynamo.sim.world.tally import InvariantTally
 from dynamo.sim.world.world import World
 from tests.support.simulated import pause_sweeps
 
@@ -43,7 +43,7 @@ class Run:
 
     def __init__(self, seed: int, fault: Callable[[World, Oracle], None] | None = None) -> None:
         self.world = world = World(seed, 5, settings=QUIET, traced=True)
-        self.tally, history = Tally(), History()
+        self.tally, history = InvariantTally(), History()
         rng = Random(f"{seed}:plan")
         operations = draw_workload(rng, names=world.names, clients=4, seconds=6, rate=25)
         plan = Plan(
@@ -73,7 +73,7 @@ class Run:
         def elsewhere(table: str, row: bytes, value: bytes) -> bool:
             return any(view.get(table, row) == value for view in others)
 
-        assert self.world.hosts["n2"].drive.flip_record(Random(1), elsewhere)
+        assert self.world.hosts["n2"].drive.flip_record_bit(Random(1), elsewhere)
         self.oracle.record_data_loss("n2", is_detectable=True)
         for name in self.world.running():
             self.world.node(name).background.runner.resume("scrub")
@@ -156,7 +156,7 @@ def test_a_write_that_ignores_its_context_is_found(monkeypatch: pytest.MonkeyPat
     async def context(self: Any, fields: Any, bucket: str, key: str) -> Any:
         return {}
 
-    monkeypatch.setattr(FileForms, "_read_context", context)
+    monkeypatch.setattr(FileFormRoutes, "_read_context", context)
     assert run_is_broken() >= {"I8", "I3"}
 
 
@@ -184,14 +184,14 @@ def test_some_runs_leave_repairs_to_anti_entropy(
         world.schedule.callLater(5.9, world.start, "n5")
         oracle.checks_read_repair = checks_read_repair
 
-    def forget(self: ReplicaFanOut, owner: str, ring: RingWrite, **_: bool) -> None:
+    def forget(self: ReplicaFanOut, owner: str, ring: RingWriteState, **_: bool) -> None:
         pass
 
-    def readable(self: PendingHintChecks, rows: Sequence[bytes]) -> None:
+    def readable(self: PendingHintChecker, rows: Sequence[bytes]) -> None:
         asked.extend(rows)
 
     monkeypatch.setattr(ReplicaFanOut, "_hand_off", forget)
-    monkeypatch.setattr(PendingHintChecks, "check_readable", readable)
+    monkeypatch.setattr(PendingHintChecker, "check_readable", readable)
     assert run_is_broken(away) == set()
     assert bool(asked) == checks_read_repair
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from dynamo.sim.oracle import causality
-from dynamo.sim.world.history import Disconnect, Write, WriteOutcome
+from dynamo.sim.world.history import ClientDisconnect, Write, WriteOutcome
 
 pytestmark = pytest.mark.long
 
@@ -75,7 +75,7 @@ def test_a_write_whose_client_gave_up_may_take_effect_while_it_can_arrive() -> N
     blind = write("b", 0, 1, seen=None, is_delete=True, outcome="unknown")
     soon, later = write("c", 1.5, 1.7), write("d", 2.5, 3)
     assert names(causality.required_writes([blind, soon, later])) == ["d"]
-    blind.disconnect = Disconnect()
+    blind.disconnect = ClientDisconnect()
     assert names(causality.required_writes([blind, soon, later])) == []
     blind.disconnect.arrived_at = 1.2
     assert names(causality.required_writes([blind, soon, later])) == ["d"]
@@ -131,7 +131,7 @@ def test_a_key_surely_exists_until_a_delete_may_have_taken_effect() -> None:
     assert causality.find_undeleted_write([a, delete], 4, 5) is None
     again = write("b", 6, 7)
     assert causality.find_undeleted_write([a, delete, again], 8, 9) is again
-    delete.outcome, delete.disconnect = "unknown", Disconnect(5.5)
+    delete.outcome, delete.disconnect = "unknown", ClientDisconnect(5.5)
     assert causality.find_undeleted_write([a, delete, again], 8, 9) is None
     delete.disconnect.arrived_at = 3.5
     assert causality.find_undeleted_write([a, delete, again], 8, 9) is again

@@ -84,7 +84,7 @@ def test_a_record_whose_chunk_is_not_synced_is_a_violation() -> None:
 
 
 def flip(drive: SimulatedDrive) -> None:
-    assert drive.flip_chunk(random.Random(1)) is not None
+    assert drive.flip_chunk_bit(random.Random(1)) is not None
 
 
 @pytest.mark.parametrize(("damage", "told"), [(flip, []), (lambda drive: None, ["I6"])])

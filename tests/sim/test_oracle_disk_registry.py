@@ -23,7 +23,7 @@ from dynamo.kernel.storage.row_codec import (
 from dynamo.sim.oracle.disk_registry import DiskRegistry
 from dynamo.sim.world.history import History, Write, etag_of, make_body
 from dynamo.sim.world.memory_tables import Changes
-from dynamo.sim.world.tally import Tally
+from dynamo.sim.world.tally import InvariantTally
 from tests.support.sim_disk import drive_on
 
 pytestmark = pytest.mark.long
@@ -35,7 +35,7 @@ class Drives:
     """Two drives that commit what a test says, and a tally of the violations."""
 
     def __init__(self, made: Bucket = MADE) -> None:
-        self.history, self.tally = History(), Tally()
+        self.history, self.tally = History(), InvariantTally()
         self.registry = DiskRegistry(
             self.history, self.tally, lambda: 1.0, defaultdict(lambda: drive_on(Clock()))
         )
@@ -304,9 +304,12 @@ def test_the_hints_of_a_removed_disk_are_forgotten() -> None:
     drives.keep("n2", drives.registry.mirrors["n1"].records[drives.row()])
     drives.note("n1", "n2")
     drives.note("n2", "n1")
-    assert [keeper for keeper, _ in drives.registry.hint_checks.written_before(1e9)] == ["n1", "n2"]
+    assert [keeper for keeper, _ in drives.registry.hint_checks.hints_written_before(1e9)] == [
+        "n1",
+        "n2",
+    ]
     drives.registry.hint_checks.handle_departure("n1")
-    assert [keeper for keeper, _ in drives.registry.hint_checks.written_before(1e9)] == ["n2"]
+    assert [keeper for keeper, _ in drives.registry.hint_checks.hints_written_before(1e9)] == ["n2"]
 
 
 def test_a_fallback_may_replace_a_delivered_replica_by_a_new_one_in_one_commit() -> None:

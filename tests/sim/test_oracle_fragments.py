@@ -7,8 +7,8 @@ from unittest.mock import Mock
 import pytest
 
 from dynamo.kernel.model.record import Record, Version
-from dynamo.sim.oracle.disk_mirror import DriveMirror
-from dynamo.sim.oracle.fragments import FragmentChecks
+from dynamo.sim.oracle.disk_mirror import DriveShadowCopy
+from dynamo.sim.oracle.fragments import FragmentChecker
 
 pytestmark = pytest.mark.long
 
@@ -26,9 +26,9 @@ CODED = Record({"a": 2}, (Version("a", 2, 1, b"w", 2, "", chunks=(b"c", b"d"), c
 )
 def test_a_coded_version_without_fragments(given_up, remaining, is_violation) -> None:
     registry = Mock(
-        mirrors={"n1": DriveMirror({b"row": CODED}), "n2": DriveMirror({b"row": remaining})}
+        mirrors={"n1": DriveShadowCopy({b"row": CODED}), "n2": DriveShadowCopy({b"row": remaining})}
     )
     registry.is_bucket_deleted.return_value, registry.locate().bucket.bucket_id = False, b"b"
-    checks = FragmentChecks(registry, min_parity={b"b": 1}, abandoned_members=given_up)
+    checks = FragmentChecker(registry, min_parity={b"b": 1}, abandoned_members=given_up)
     checks.handle_commit("n1", registry.mirrors["n1"], {"records": {b"row": (None, b"")}})
     assert registry.record_violation.called == is_violation

@@ -12,8 +12,8 @@ from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.records import key_index, row_keys
 from dynamo.kernel.storage.records.key_index import IndexEntry
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
-from dynamo.sim.oracle.merkle import CHECK_INTERVAL_S, MerkleTreeChecks
-from dynamo.sim.world.memory_tables import DriveReader, MemoryTable, StoreView
+from dynamo.sim.oracle.merkle import CHECK_INTERVAL_S, MerkleTreeChecker
+from dynamo.sim.world.memory_tables import DriveReadHandle, MemoryTable, StoreView
 from tests.sim.test_oracle_disk_registry import MADE
 from tests.sim.test_oracle_ring_changes import STEADY, Changing
 
@@ -34,7 +34,7 @@ class Compared(Changing):
             host.machine = SimpleNamespace(paused=False, event_cost_s=0.0)
             host.drive = SimpleNamespace(stalled=False, slowdown=1.0, view=partial(self.disk, name))
             host.start_count = 1
-        self.checks = MerkleTreeChecks(self.rings)
+        self.checks = MerkleTreeChecker(self.rings)
 
     def count(self, at: str, record: Record) -> None:
         """Enter a record into the tree of a node."""
@@ -46,7 +46,7 @@ class Compared(Changing):
         """Return a view of a node's disk that shows only corrupt rows."""
         row = row_keys.row_key(MADE.bucket_id, b"k")
         data = b"not what was stored" if name in self.rotten else None
-        return StoreView({"records": MemoryTable({row: data} if data else {})}, DriveReader())
+        return StoreView({"records": MemoryTable({row: data} if data else {})}, DriveReadHandle())
 
     def look(self) -> list[str]:
         """Return the violations after one more check."""

@@ -9,7 +9,7 @@ import pytest
 
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.row_codec import STATE
-from dynamo.sim.oracle.operations import FAULT_FREE_S, OperationChecks
+from dynamo.sim.oracle.operations import FAULT_FREE_S, ClientOperationChecker
 from dynamo.sim.world.history import BucketChange, Listing, ObservedRead, RequestResult, Write
 from tests.sim.test_oracle_disk_registry import MADE, Drives, Spoilt, put
 
@@ -30,7 +30,7 @@ class Run(Drives):
             is_outdated=lambda name, change: True,
             is_member_since=lambda name, since: True,
         )
-        self.live = OperationChecks(self.history, self.registry, self.tally, self.nodes, 5)
+        self.live = ClientOperationChecker(self.history, self.registry, self.tally, self.nodes, 5)
 
     def did(self, name: str, begun: float, ended: float, **more: Any) -> Write:
         seen = more.pop("seen", ())

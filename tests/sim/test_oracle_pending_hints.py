@@ -7,8 +7,8 @@ import pytest
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.records import hints
 from dynamo.kernel.storage.row_codec import HINT, Hint
-from dynamo.sim.oracle.pending_hints import PendingHintChecks, VisibleVersions
-from dynamo.sim.oracle.visibility import ArrivalTimes
+from dynamo.sim.oracle.pending_hints import PendingHintChecker, VisibleVersions
+from dynamo.sim.oracle.visibility import VersionArrivalTracker
 from tests.sim.test_oracle_disk_registry import MADE, Spoilt, put
 from tests.sim.test_oracle_operations import Run
 from tests.sim.test_oracle_quiescent import at_rest
@@ -20,7 +20,7 @@ LATER = 2000.0
 
 
 def test_a_version_is_everywhere_once_every_owner_has_it() -> None:
-    arrivals = ArrivalTimes()
+    arrivals = VersionArrivalTracker()
     arrivals.record_arrival(DOT, "n1", 5.0)
     assert not arrivals.is_on_all_owners(DOT, ("n1", "n2"), 10.0, {})
     arrivals.record_arrival(DOT, "n2", 8.0)
@@ -58,10 +58,10 @@ def test_a_version_that_every_owner_has_is_in_every_read(
     assert run.broken() == broken
 
 
-def returned(run: Run, now: float = LATER) -> PendingHintChecks:
+def returned(run: Run, now: float = LATER) -> PendingHintChecker:
     checks, there = at_rest(run)
     there.now = now
-    return PendingHintChecks(checks)
+    return PendingHintChecker(checks)
 
 
 def shown(ids: str, r: int, *, newest: bool = False) -> VisibleVersions:

@@ -13,12 +13,12 @@ import pytest
 from dynamo.kernel.coordinator.buckets.bucket_totals import CACHE_S
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.records import actor_epochs
-from dynamo.kernel.storage.records.chunk_pins import ChunkPins
+from dynamo.kernel.storage.records.chunk_pins import ChunkPinTracker
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
 from dynamo.sim.clients.http_client import Response
-from dynamo.sim.oracle.listings import ListingChecks
-from dynamo.sim.oracle.quiescent import TIMERS_MAX, QuiescentChecks
-from dynamo.sim.oracle.ring_changes import RingChecks
+from dynamo.sim.oracle.listings import ListingChecker
+from dynamo.sim.oracle.quiescent import TIMERS_MAX, QuiescentStateChecker
+from dynamo.sim.oracle.ring_changes import RingChangeChecker
 from dynamo.sim.world.history import ObservedRead
 from dynamo.sim.world.schedule import START_S
 from tests.sim.test_oracle_disk_registry import Spoilt, put
@@ -28,20 +28,20 @@ pytestmark = pytest.mark.long
 
 
 @attrs.define
-class Rest(QuiescentChecks):
+class Rest(QuiescentStateChecker):
     """The checks, with both drives as the owners of every row."""
 
     def owners(self, row: bytes) -> tuple[str, ...]:
         return ("n1", "n2")
 
 
-def unchanged(run: Run) -> RingChecks:
+def unchanged(run: Run) -> RingChangeChecker:
     """Return the checks of a ring that does not change."""
     nobody: Any = None
-    return RingChecks(nobody, run.live)
+    return RingChangeChecker(nobody, run.live)
 
 
-def rest(run: Run, **more: Any) -> QuiescentChecks:
+def rest(run: Run, **more: Any) -> QuiescentStateChecker:
     nobody: Any = None
     return Rest(nobody, run.live, nobody, rings=unchanged(run), **more)
 
@@ -183,7 +183,7 @@ class StubNode:
         self.pending_calls: list[str] = []
         self.meta: dict[bytes, bytes] = {}
         self.start_count = 1
-        self.pins = ChunkPins()
+        self.pins = ChunkPinTracker()
         self.drive = self.reactor = self.machine = self.schedule = self.node = self.records = self
         self.kernel = self.background = self.runner = self
         self.state = "idle"
@@ -252,9 +252,9 @@ def test_the_checks_wait_for_a_chunk_only_while_its_node_cannot_know_that_it_is_
     there.chunks[b"chunk"] = 9.0
     assert checks.is_freeing_chunks()
     there.state = "idle"
-    there.pins.add_upload(b"chunk", b"of a client")
+    there.pins.pin_for_upload(b"chunk", b"of a client")
     assert not checks.is_freeing_chunks()
-    there.pins.add_upload(b"chunk")
+    there.pins.pin_for_upload(b"chunk")
     assert checks.is_freeing_chunks()
 
 
@@ -313,7 +313,7 @@ def test_a_wrong_number_of_keys_is_a_violation() -> None:
     there.meta[actor_epochs.RECOUNT_REQUEST] = b""
     first = put(Record(), run.write("w1"))
     run.keep("n1", first)
-    listing = ListingChecks(checks)
+    listing = ListingChecker(checks)
     listing._check_totals("n1", (1, 30))
     assert run.broken() == []
     listing._check_totals("n1", (0, 30))
@@ -324,7 +324,7 @@ def test_a_wrong_number_of_keys_is_a_violation() -> None:
     assert run.live.exemptions == {"totals after damage": 1}
 
 
-class Reported(ListingChecks):
+class Reported(ListingChecker):
     """The checks of listings, for one node that reports these numbers of files one by one."""
 
     def __init__(self, run: Run, *counts: int) -> None:

@@ -12,7 +12,7 @@ from dynamo.kernel.coordinator.read_repair import ReadRepair
 from dynamo.kernel.model.record import Record
 from dynamo.sim.clients.http_client import Response
 from dynamo.sim.oracle.oracle import Oracle
-from dynamo.sim.oracle.read_repair import TASKS, ReadRepairChecks
+from dynamo.sim.oracle.read_repair import TASKS, ReadRepairChecker
 from dynamo.sim.world.world import World
 from tests.sim.test_oracle import Run as WholeRun
 from tests.sim.test_oracle_disk_registry import put
@@ -72,7 +72,7 @@ class Stale(Run):
         self.mends: Callable[[], None] = lambda: None
         there: Any = Asking(lambda: self.read_now(answered), refuses)
         self.there = there
-        self.checks = ReadRepairChecks(Rest(there, self.live, there, rings=unchanged(self)))
+        self.checks = ReadRepairChecker(Rest(there, self.live, there, rings=unchanged(self)))
 
     def read_now(self, answered: str) -> str:
         self.there.later.append(self.mends)

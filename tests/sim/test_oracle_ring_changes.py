@@ -14,7 +14,7 @@ from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.kernel.storage.row_codec import CORRUPTED_ROWS, LAYOUT, META, STATE, CorruptedRow
 from dynamo.kernel.storage.state.layout_store import LAYOUT_ROW
-from dynamo.sim.oracle.ring_changes import RingChecks
+from dynamo.sim.oracle.ring_changes import RingChangeChecker
 from tests.sim.test_oracle_disk_registry import Spoilt, put
 from tests.sim.test_oracle_operations import Run
 
@@ -61,7 +61,7 @@ class Changing(Run):
         world.configured_members = lambda host: (host,)
         self.world = world
         self._hooks.update({n: self.registry.watch_drive(n) for n in ("n3", "n4")})
-        self.rings = RingChecks(world, self.live)
+        self.rings = RingChangeChecker(world, self.live)
         self.registry.on_layout_adopted, self.registry.may_drop_record = (
             self.rings.record_adoption,
             self.rings.may_drop_record,

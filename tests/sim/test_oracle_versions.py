@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dynamo.sim.oracle.versions import VersionChecks
+from dynamo.sim.oracle.versions import VersionListingChecker
 from dynamo.sim.world.history import VersionListing, VersionRemoval
 from tests.sim.test_oracle_operations import Run
 from tests.sim.test_oracle_quiescent import rest
@@ -16,10 +16,10 @@ PLACE = ("strict", "k")
 
 def judge(run: Run, **etags: str) -> list[str]:
     """Return the violations of a listing with these ETags by version id."""
-    before, checks = len(run.broken()), VersionChecks(rest(run))
+    before, checks = len(run.broken()), VersionListingChecker(rest(run))
     listing = VersionListing(PLACE, 10, 11, etags)
-    checks._require_acknowledged(listing)
-    checks._require_no_extras(listing)
+    checks._check_acked_are_listed(listing)
+    checks._check_no_extra_versions(listing)
     return run.broken()[before:]
 
 

@@ -13,7 +13,7 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.sim.faults import pauses
 from dynamo.sim.faults.scenarios import COPIES, ZONE
-from dynamo.sim.oracle.buckets import BucketChecks
+from dynamo.sim.oracle.buckets import BucketChangeChecker
 from dynamo.sim.run import plan
 from dynamo.sim.world.history import BucketChange, ObservedRead, Write, WriteOutcome
 from dynamo.sim.world.plan import PlanBuilder
@@ -119,7 +119,7 @@ def judge(there: bool, *changes: BucketChange, shown: str = "") -> list[str]:
     write = Write("w1", "nap1", "k", 0, "n1", 10.0, body=b"w1")
     run.history.begin_write(write)
     write.outcome, write.ended_at = "acked", 11.0
-    BucketChecks(Rest(run.live, shown)).check_last_changes()  # type: ignore[arg-type]
+    BucketChangeChecker(Rest(run.live, shown)).check_last_changes()  # type: ignore[arg-type]
     return run.broken()
 
 

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from dynamo.sim.clients.races import LINEARIZABLE_BUCKETS, WEIGHTS, RaceScript
+from dynamo.sim.clients.races import LINEARIZABLE_BUCKETS, WEIGHTS, RacePlanBuilder
 from dynamo.sim.run import run
 from dynamo.sim.world.plan import Operation, Plan, PlannedFault
 from tests.mutants.patch import applied
@@ -16,7 +16,7 @@ NAMES = ("n1", "n2", "n3")
 
 
 def races(seed, faults=(), *, links=True):
-    drawn = RaceScript(Random(seed), NAMES, clients=4, first=1)
+    drawn = RacePlanBuilder(Random(seed), NAMES, clients=4, first=1)
     drawn.add_races(faults, 5.0, links_only=links)
     return drawn
 

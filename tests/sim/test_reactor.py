@@ -13,7 +13,7 @@ from twisted.internet.interfaces import IPushProducer
 from zope.interface import implementer
 
 from dynamo.sim.world.network import TCP_TIMEOUT_S
-from dynamo.sim.world.schedule import START_S, Schedule
+from dynamo.sim.world.schedule import START_S, VirtualTimeScheduler
 from tests.support.logs import hearing
 from tests.support.sim_probe import Bench, Lines
 
@@ -22,7 +22,7 @@ from tests.support.sim_probe import Bench, Lines
 
 @given(st.lists(st.integers(0, 10)))
 def test_calls_run_in_order_of_time_and_then_of_scheduling(delays: list[int]) -> None:
-    schedule, done = Schedule(), []
+    schedule, done = VirtualTimeScheduler(), []
     for number, delay in enumerate(delays):
         schedule.callLater(delay, lambda n=number, d=delay: done.append((d, n)))
     schedule.run_until(START_S + 20.0)
@@ -33,7 +33,7 @@ def test_calls_run_in_order_of_time_and_then_of_scheduling(delays: list[int]) ->
 def test_a_call_runs_once_at_its_last_set_time_unless_cancelled(
     acts: list[tuple[str, int]],
 ) -> None:
-    schedule = Schedule()
+    schedule = VirtualTimeScheduler()
     times: dict[int, float] = {}
     due: dict[int, float | None] = {n: START_S + n for n in range(10)}
     calls = [schedule.callLater(n, lambda n=n: times.update({n: schedule.now})) for n in range(10)]
@@ -55,7 +55,7 @@ def test_a_call_runs_once_at_its_last_set_time_unless_cancelled(
 
 
 def test_a_call_that_has_run_or_was_cancelled_cannot_be_moved() -> None:
-    schedule = Schedule()
+    schedule = VirtualTimeScheduler()
     done, cancelled = schedule.callLater(1, list), schedule.callLater(1, list)
     cancelled.cancel()
     schedule.run_until(START_S + 2)
@@ -67,7 +67,7 @@ def test_a_call_that_has_run_or_was_cancelled_cannot_be_moved() -> None:
 
 
 def test_cancelled_calls_do_not_pile_up() -> None:
-    schedule = Schedule()
+    schedule = VirtualTimeScheduler()
     for _ in range(50_000):
         schedule.callLater(100.0, list).cancel()
     assert len(schedule._heap) < 25_000

@@ -12,7 +12,7 @@ from dynamo.sim.faults.faults import draw_ring_changes
 from dynamo.sim.faults.ring_changes import RING_KINDS
 from dynamo.sim.outcome import Outcome
 from dynamo.sim.run import plan, run
-from dynamo.sim.shrink import from_json, to_json
+from dynamo.sim.shrink import plan_from_json, plan_to_json
 from dynamo.sim.world.plan import Plan, PlannedFault
 from tests.support.sim_probe import Bench
 
@@ -84,4 +84,4 @@ def test_a_seed_always_draws_the_same_changes_and_every_kind_occurs() -> None:
 def test_a_plan_with_ring_changes_can_be_saved_and_loaded() -> None:
     made: Plan = plan(SEED)
     assert made.founders
-    assert from_json(to_json(made)) == made
+    assert plan_from_json(plan_to_json(made)) == made

@@ -46,7 +46,7 @@ def test_the_few_seeds_are_of_different_kinds() -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [2, 3, 7])
 def test_a_run_with_codes_violates_no_invariant(seed: int) -> None:
-    outcome = running.run_seed_with_codes(seed)
+    outcome = running.run_erasure_coding_seed(seed)
     assert [violation.message for violation in outcome.tally.violations] == []
     assert outcome.tally.exercised["I25"]
 

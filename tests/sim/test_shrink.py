@@ -9,7 +9,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.sim.shrink import Shrinker, failing_subsets, format_plan, from_json, to_json
+from dynamo.sim.shrink import (
+    PlanShrinker,
+    failing_subsets,
+    format_plan,
+    plan_from_json,
+    plan_to_json,
+)
 from dynamo.sim.world.plan import Operation, Plan, PlannedFault
 
 pytestmark = pytest.mark.long
@@ -53,7 +59,7 @@ def test_a_plan_gets_fewer_faults_and_operations_and_becomes_shorter() -> None:
         pauses = [f for f in plan.faults if f.kind == "pause" and f.at > 3 and f.seconds >= 2]
         return bool(pauses) and {17, 63} <= {operation.number for operation in plan.operations}
 
-    shrinker = Shrinker(fails, runs_max=500)
+    shrinker = PlanShrinker(fails, runs_max=500)
     small = shrinker.shrink(PLAN)
     assert fails(small)
     assert [(f.kind, f.seconds) for f in small.faults] == [("pause", 2.0)]
@@ -68,8 +74,8 @@ def test_shrinking_stops_at_its_limits_with_the_smallest_plan_so_far() -> None:
         return 17 in {operation.number for operation in plan.operations}
 
     for shrinker in (
-        Shrinker(fails, runs_max=5),
-        Shrinker(fails, runs_max=500, is_expired=iter([False] * 5 + [True] * 500).__next__),
+        PlanShrinker(fails, runs_max=5),
+        PlanShrinker(fails, runs_max=500, is_expired=iter([False] * 5 + [True] * 500).__next__),
     ):
         small = shrinker.shrink(PLAN)
         assert shrinker.runs == 5
@@ -79,9 +85,9 @@ def test_shrinking_stops_at_its_limits_with_the_smallest_plan_so_far() -> None:
 
 def test_a_plan_can_be_saved_and_loaded() -> None:
     plan = attrs.evolve(PLAN, operations=(attrs.evolve(operation(1), options={"r": "2"}),))
-    assert from_json(to_json(plan)) == plan
+    assert plan_from_json(plan_to_json(plan)) == plan
     with pytest.raises(ValueError, match="seed"):
-        from_json(b"{}")
+        plan_from_json(b"{}")
 
 
 def test_a_plan_is_printed_in_order_of_time() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dynamo.kernel.storage.disk.sync_latency import SyncTimes
+from dynamo.kernel.storage.disk.sync_latency import SyncLatencyTracker
 from dynamo.ops.problems.rules.speed_rules import SLOWNESS_CODES
 from dynamo.sim.shell import Cluster
 
@@ -49,7 +49,7 @@ def test_paused_node_is_distinguished_from_a_dead_one() -> None:
 def test_a_slow_disk_is_reported_with_its_directory() -> None:
     cluster = Cluster(3, cluster=SETTINGS)
     node = cluster.world.node("n2")
-    syncs = node.kernel.storage.disk.health.sync_times["/data/store"] = SyncTimes(
+    syncs = node.kernel.storage.disk.health.sync_times["/data/store"] = SyncLatencyTracker(
         lambda: cluster.time
     )
     for _ in range(6):

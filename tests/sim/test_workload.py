@@ -14,11 +14,11 @@ from dynamo.sim.clients.workload import (
     BUCKETS,
     CHURN_BUCKETS,
     KINDS,
-    draw_around_faults,
+    draw_fault_timed_operations,
     draw_workload,
     is_causal_key,
 )
-from dynamo.sim.faults.faults import draw_around_flips
+from dynamo.sim.faults.faults import draw_bit_flip_partitions
 from dynamo.sim.run import plan, plan_with_retries
 from dynamo.sim.world.plan import UNTIL_END_S, Operation, PlannedFault
 
@@ -91,13 +91,15 @@ def test_a_record_is_corrupted_while_nodes_that_could_repair_it_are_down() -> No
     Strict keys are written and read meanwhile.
     """
     flip = PlannedFault(at=30.0, kind="record_flip", targets=("n3",))
-    drawn = [draw_around_flips(Random(n), [flip], names=NAMES) for n in range(20)]
+    drawn = [draw_bit_flip_partitions(Random(n), [flip], names=NAMES) for n in range(20)]
     assert 0 < sum(not faults for faults in drawn) < 10
     first, then, *flips = next(faults for faults in drawn if faults)
     assert {*first.targets, *then.targets, "n3"} == {*NAMES}
     assert first.at < then.at < first.at + first.seconds + 0.5 < 31 < then.at + then.seconds
     assert [f.kind for f in flips] == ["record_flip", "record_flip"]
-    made = draw_around_faults(Random(1), [flip, first, then], names=NAMES, clients=2, first=1)
+    made = draw_fault_timed_operations(
+        Random(1), [flip, first, then], names=NAMES, clients=2, first=1
+    )
     strict = [o for o in made if o.key.startswith("c/apart")]
     assert {o.entry for o in strict if o.kind == "get"} == {*first.targets}
     assert {o.kind for o in strict} == {"create", "get"}
@@ -110,7 +112,7 @@ def test_a_key_written_with_a_wrong_clock_is_then_written_through_other_nodes() 
     Afterwards it is written through nodes with correct clocks.
     """
     jump = PlannedFault(at=30.0, kind="clock_jump", targets=("n3",), seconds=4.0, amount=500.0)
-    made = draw_around_faults(Random(1), [jump], names=NAMES, clients=2, first=1)
+    made = draw_fault_timed_operations(Random(1), [jump], names=NAMES, clients=2, first=1)
     assert {(o.bucket, o.key) for o in made} == {("latest", "f/h0")}
     assert {o.entry == "n3" for o in made if o.at < 34} == {True}
     assert {o.entry == "n3" for o in made if o.at > 34} == {False}
@@ -125,7 +127,7 @@ def test_a_client_with_an_old_context_writes_soon_after_a_disk_loss(
     All of this goes through one node.
     """
     lost = PlannedFault(at=30.0, kind=kind, targets=("n3",), seconds=seconds)
-    made = draw_around_faults(Random(1), [lost], names=NAMES, clients=2, first=1)
+    made = draw_fault_timed_operations(Random(1), [lost], names=NAMES, clients=2, first=1)
     keys = sorted({o.key for o in made if o.key.startswith("f/old")})
     assert len(keys) > 1
     for key in keys:
@@ -141,7 +143,7 @@ def test_a_client_with_an_old_context_writes_soon_after_a_disk_loss(
 def test_keys_are_replaced_while_some_nodes_stay_partitioned_to_the_end() -> None:
     """The keys exist before the partition. Later requests only go to the other nodes."""
     last = PlannedFault(at=80.0, kind="partition", targets=("n1", "n2"), seconds=UNTIL_END_S)
-    made = draw_around_faults(Random(1), [last], names=NAMES, clients=2, first=1)
+    made = draw_fault_timed_operations(Random(1), [last], names=NAMES, clients=2, first=1)
     assert all(o.entry not in last.targets for o in made if o.at > 80)
     later = [o for o in made if o.kind in ("update", "delete")]
     assert later

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from dynamo.config.client_certificates import client_authorities, issue_server_certificate
+from dynamo.config.client_certificates import derive_client_ca_pems, issue_server_certificate
 from dynamo.features.s3.commands.balancers.upstreams import Upstream, Upstreams
 from dynamo.features.s3.commands.connect import BALANCERS
 from tests.support.fork_server import die_with_parent
@@ -57,7 +57,7 @@ class Balancer:
         self.use_ports(dict(zip((443, 9443, 8080, 9080), free_ports(4), strict=True)))
         self.log = self.folder / "log"
         self.ca = self.folder / "ca.pem"
-        self.ca.write_bytes(client_authorities([SECRET], "live"))
+        self.ca.write_bytes(derive_client_ca_pems([SECRET], "live"))
         issued = issue_server_certificate(SECRET, "live", ["127.0.0.1", "localhost"], time.time())
         (self.folder / "balancer.pem").touch(0o600)
         (self.folder / "balancer.pem").write_bytes(issued.certificate + issued.key)

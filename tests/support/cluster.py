@@ -32,7 +32,7 @@ from dynamo.errors import BadRequest
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
 from dynamo.kernel.gossip.swim.member import Liveness as SwimLiveness
-from dynamo.kernel.hosts import host_of, index_of, member_name
+from dynamo.kernel.hosts import host_of, member_name, process_index_of
 from dynamo.kernel.interfaces import Liveness
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.repair.tombstone_collector import TombstoneCollector
@@ -41,8 +41,8 @@ from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.sim.world.network import Link as Path
 from dynamo.sim.world.network import Network
 from dynamo.sim.world.reactor import Reactor
-from dynamo.sim.world.schedule import Schedule, WallClock
-from dynamo.sim.world.trace import Trace
+from dynamo.sim.world.schedule import VirtualTimeScheduler, WallClock
+from dynamo.sim.world.trace import TraceRecorder
 from tests.support.cluster_node import Drive, TestNode
 from tests.support.links import Link
 
@@ -131,9 +131,9 @@ class TestCluster:
 
     def _set_up(self, seed: int, partitions: int, n: int, names: Iterable[str] = ()) -> None:
         self.partitions, self.defaults = partitions, Defaults(n=n)
-        self.schedule = Schedule()
+        self.schedule = VirtualTimeScheduler()
         self.rng = Random(seed)
-        trace = Trace(self.schedule.seconds, None, on=False)
+        trace = TraceRecorder(self.schedule.seconds, None, on=False)
         self.network = Network(self.schedule, Random(seed), trace)
         self.clock = Reactor(self.network.add_machine("tests", "10.0.1.1"))
         """A clock that goes on when nodes are killed."""
@@ -186,7 +186,7 @@ class TestCluster:
         node.build()
 
     def address(self, name: str) -> str:
-        return f"10.{index_of(name)}.0.{int(host_of(name)[1:])}:{CLUSTER_PORT}"
+        return f"10.{process_index_of(name)}.0.{int(host_of(name)[1:])}:{CLUSTER_PORT}"
 
     def _config(
         self, name: str, address: str, seeds: tuple[str, ...], settings: dict[str, Any]
@@ -214,7 +214,11 @@ class TestCluster:
             is_section = isinstance(given, dict)
             sections[section] = {**sections.get(section, {}), **given} if is_section else given
         config = build({"access": "open", **sections})
-        return replace(config, node=replace(config.node, name=name)) if index_of(name) else config
+        return (
+            replace(config, node=replace(config.node, name=name))
+            if process_index_of(name)
+            else config
+        )
 
     def restart(self, name: str) -> TestNode:
         """Kill a process and start a new one on its disk. Uncommitted writes are lost."""

@@ -26,7 +26,7 @@ from dynamo.kernel.model.record import Record
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.disk.disk import Disk
-from dynamo.kernel.storage.disk.health import DiskHealth
+from dynamo.kernel.storage.disk.health import DiskHealthTracker
 from dynamo.kernel.storage.disk.preloader import Preloader
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
@@ -36,7 +36,7 @@ from dynamo.kernel.wire.protocol import SPEAKS
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.sim.world.memory_engine import MemoryEngine
 from dynamo.sim.world.network import Machine
-from dynamo.sim.world.open_node import OpenNode
+from dynamo.sim.world.open_node import InspectableNode
 from dynamo.sim.world.reactor import Reactor
 from tests.support.links import FarPeer
 from tests.support.memory_chunks import MemoryChunks
@@ -75,7 +75,7 @@ class MemoryDisk:
         drive.tables = self.engine.tables
         self.chunks = MemoryChunks(self.run, stored=drive.chunks)
         self.preloader = Preloader(self.run, lambda: 0.0)
-        self.health = DiskHealth(reactor.seconds)
+        self.health = DiskHealthTracker(reactor.seconds)
 
     def run(self, call: Callable[[], T]) -> Deferred[T]:
         done: Deferred[T] = Deferred()
@@ -182,7 +182,7 @@ class ScriptedVersions:
     def is_refused(self, name: str) -> bool:
         return self.version_of(name) < self.raised
 
-    async def raise_oldest(self, version: int) -> None:
+    async def raise_min_version(self, version: int) -> None:
         self.raised = max(self.raised, version)
 
 
@@ -331,7 +331,7 @@ class LinkedCluster(ClusterParts):
         return view
 
 
-class TestNode(OpenNode):
+class TestNode(InspectableNode):
     """A process of a `TestCluster`.
 
     Its background tasks only do something when a test calls their `step`, unless the whole service
@@ -453,7 +453,9 @@ class TestNode(OpenNode):
 
     def owned(self, key: str, bucket: str = "b") -> Record:
         """Return the record of a key on this node, without the hints it holds."""
-        return self.records.read_owned_and_held(self.buckets.get(bucket).bucket_id, key.encode())[0]
+        return self.records.read_owned_and_fallback(
+            self.buckets.get(bucket).bucket_id, key.encode()
+        )[0]
 
     def damage(self, key: str, table: str = "records", at: int = -1, bucket: str = "b") -> None:
         """Flip a bit in the stored row of a key."""

@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.record import Record, Version, make_draft
-from dynamo.kernel.repair.chunk_sweep import ChunkSweep
+from dynamo.kernel.repair.chunk_sweep import OrphanChunkSweeper
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.chunks import Chunks, digest_of
 from dynamo.kernel.storage.disk.engine import Engine
@@ -21,7 +21,7 @@ from dynamo.kernel.storage.disk.preloader import Preloader
 from dynamo.kernel.storage.records import chunk_references
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.storage.records.recount import Recount
+from dynamo.kernel.storage.records.recount import ReferenceRecounter
 from dynamo.runtime.worker_threads import Executor, run_inline
 from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.support.memory_chunks import MemoryChunks
@@ -71,9 +71,9 @@ class DamageHeard:
         self.reports.append(kind)
 
 
-def build_sweep(records: RecordStore) -> ChunkSweep:
+def build_sweep(records: RecordStore) -> OrphanChunkSweeper:
     """Return the sweep of a node that has not joined a cluster."""
-    return ChunkSweep(records, Mock(clock=Clock(), view=Mock(joined=False)))
+    return OrphanChunkSweeper(records, Mock(clock=Clock(), view=Mock(joined=False)))
 
 
 async def sweep_chunks(records: RecordStore) -> int:
@@ -84,7 +84,7 @@ async def sweep_chunks(records: RecordStore) -> int:
     return sweep.removed
 
 
-def step_recount(recount: Recount) -> bool:
+def step_recount(recount: ReferenceRecounter) -> bool:
     recount.take_snapshot()
     return recount.step()
 

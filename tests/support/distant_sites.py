@@ -38,7 +38,7 @@ class DistantSites:
         nodes = [host.machine.ip for host in world.hosts.values()]
         for path in world.network.paths(nodes, nodes):
             path.latency, path.jitter, path.bandwidth = round_trip_s / 2, 0, BYTES_PER_S
-        for path in world.network.paths_both_ways([self._clock.machine.ip], nodes):
+        for path in world.network.links_both_ways([self._clock.machine.ip], nodes):
             path.latency, path.jitter, path.bandwidth = 0, 0, BYTES_PER_S
         for name in world.names:
             world.start(name)

@@ -24,7 +24,7 @@ from dynamo.features.mirrors.rules.problems import mirror_problems
 from dynamo.features.webhooks.rules.problems import webhook_problems
 from dynamo.kernel.hosts import member_name
 from dynamo.ops.problems.rules.cluster_rules import find_problems
-from dynamo.ops.problems.rules.snapshot import Partitions, PeerSnapshot, Problem, Snapshot
+from dynamo.ops.problems.rules.snapshot import HealthSnapshot, Partitions, PeerSnapshot, Problem
 from tests.support.surveys import availability_of
 
 ROWS_MAX = 1024
@@ -178,7 +178,7 @@ class MadeUpCluster:
         gone = tuple(name for name in self.away if name != self.me)
         keepers = tuple(m["name"] for m in self.members.values() if m["hints"])
         kept = sum(m["hints"] for m in self.members.values())
-        seen = Snapshot(
+        seen = HealthSnapshot(
             name=self.me,
             api=self.members[self.me]["api"],
             copies=self.copies,

@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 
 from dynamo.kernel.gossip.swim.member import Role
 from dynamo.kernel.membership.layout.host_processes import HostMembers
-from dynamo.kernel.ring.layout.host_disks import HostDisk, HostDisks
+from dynamo.kernel.ring.layout.host_disks import HostDisk, HostDiskList
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import RingMember
 
@@ -34,7 +34,7 @@ def host_members(
         all_support=lambda version: version < 5 or not older,
         members_before=lambda version: list(older),
     )
-    return HostMembers(FIRST, 1, HostDisks(tuple(disks)), peers, protocol, Clock())
+    return HostMembers(FIRST, 1, HostDiskList(tuple(disks)), peers, protocol, Clock())
 
 
 def sizes(members: Iterable[RingMember]) -> dict[str, int]:

@@ -56,7 +56,7 @@ class MemoryChunks:
     def flush(self, digests: Iterable[bytes]) -> Deferred[None]:
         return self._run(lambda: None)
 
-    def find_pending(self, digests: Iterable[bytes]) -> set[bytes]:
+    def find_unsynced(self, digests: Iterable[bytes]) -> set[bytes]:
         return set()
 
     def next_count(self) -> int | None:

@@ -9,7 +9,7 @@ import attrs
 from dynamo.kernel.peers.api import PeerApi
 from dynamo.kernel.peers.remote import RemoteReplica
 from dynamo.kernel.peers.treq_client import PeerClient
-from dynamo.kernel.replica.fences import RequestFences
+from dynamo.kernel.replica.fences import RequestFenceTable
 from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.kernel.wire.protocol import SPEAKS
@@ -63,7 +63,7 @@ class Loner:
 def peer_api(local: Any, signer: Signer | None = None, now: float = 0.0, me: Any = None) -> PeerApi:
     """Return the routes for peers of a node whose wall clock stands at `now`."""
     signer, me = signer or Signer(()), me or Loner()
-    return PeerApi(local, me, signer, lambda: now, PEER_MESSAGES, RequestFences())
+    return PeerApi(local, me, signer, lambda: now, PEER_MESSAGES, RequestFenceTable())
 
 
 def dial(address: str, now: float, me: Any = None, **shared: Any) -> Any:

@@ -10,14 +10,14 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.ssl import PrivateCertificate
 from twisted.protocols.tls import TLSMemoryBIOFactory
 
-from dynamo.config.client_certificates import client_authorities, issue_server_certificate
+from dynamo.config.client_certificates import derive_client_ca_pems, issue_server_certificate
 
 
 def with_tls(factory, host: str, clock):
     """Return a factory that speaks TLS as `host`, and the authority that has certified it."""
     issued = issue_server_certificate("secret", "c", [host], time.time())
     options = PrivateCertificate.loadPEM(issued.certificate + issued.key).options()
-    ca = client_authorities(["secret"], "c").decode()
+    ca = derive_client_ca_pems(["secret"], "c").decode()
     return TLSMemoryBIOFactory(options, False, factory, clock), ca
 
 

@@ -11,16 +11,16 @@ import attrs
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from dynamo.kernel.membership.layout.ring_changes import RingChanges
+from dynamo.kernel.membership.layout.ring_changes import HostRemovalService
 from dynamo.kernel.membership.layout.service import LayoutService
 from dynamo.kernel.ring.layout.layout import Layout
 from tests.support.cluster import GossipCluster
 from tests.support.cluster_node import TestNode
 
 
-def changes(node: TestNode, copies: int = 1) -> RingChanges:
+def changes(node: TestNode, copies: int = 1) -> HostRemovalService:
     """Return the ring changes that an operator can ask this node for. `copies` is N."""
-    return RingChanges(node.view.layouts, node.view, Mock(max_copies=lambda default: copies))
+    return HostRemovalService(node.view.layouts, node.view, Mock(max_copies=lambda default: copies))
 
 
 class Asked:

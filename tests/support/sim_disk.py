@@ -12,11 +12,11 @@ from typing import Any, TypeVar
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
-from dynamo.kernel.storage.disk.changed_rows import ChangedRows
-from dynamo.kernel.storage.disk.engine import Job, PageRun, TouchedPages
+from dynamo.kernel.storage.disk.changed_rows import RowBeforeImages
+from dynamo.kernel.storage.disk.engine import Job, LeafPageRun, TouchedPages
 from dynamo.sim.world.disk import LATENCY_S, SimDisk, SimulatedDrive
-from dynamo.sim.world.disk_chunks import ChunkFiles, SimChunks
-from dynamo.sim.world.disk_timing import DiskLatency, DiskProcess
+from dynamo.sim.world.disk_chunks import SimChunkFileSystem, SimChunkStore
+from dynamo.sim.world.disk_timing import DiskLatencyModel, DiskThreadScheduler
 from dynamo.sim.world.memory_tables import StoreView
 from tests.support.disk import now
 
@@ -62,7 +62,7 @@ class WaitingEngine:
     def snapshot(self) -> StoreView:
         return self.disk.engine.snapshot()
 
-    def track_changes(self, changes: ChangedRows | None) -> None:
+    def track_changes(self, changes: RowBeforeImages | None) -> None:
         self.disk.engine.track_changes(changes)
 
     def load(self, table: str, key: bytes) -> None:
@@ -86,7 +86,7 @@ class WaitingEngine:
     def count_pages(self, table: str) -> int:
         return self.disk.engine.count_pages(table)
 
-    def measure_pages(self, table: str, start: bytes, count: int) -> PageRun:
+    def measure_pages(self, table: str, start: bytes, count: int) -> LeafPageRun:
         return self.disk.engine.measure_pages(table, start, count)
 
     def commit(self, jobs: Sequence[Job]) -> list[Any]:
@@ -102,12 +102,12 @@ class WaitingEngine:
         self.disk.engine.close()
 
 
-class WaitingChunks(SimChunks):
+class WaitingChunks(SimChunkStore):
     """The chunks of a simulated disk. Each Deferred has fired when it is returned."""
 
-    def __init__(self, shelves: ChunkFiles, clock: Clock) -> None:
-        pace = DiskLatency(clock, random.Random(0), LATENCY_S)
-        super().__init__(shelves, DiskProcess(pace, []), lambda uses_reserve: None)
+    def __init__(self, shelves: SimChunkFileSystem, clock: Clock) -> None:
+        pace = DiskLatencyModel(clock, random.Random(0), LATENCY_S)
+        super().__init__(shelves, DiskThreadScheduler(pace, []), lambda uses_reserve: None)
         self.clock = clock
 
     def write(self, digest: bytes, data: bytes, **options: bool) -> Deferred[None]:

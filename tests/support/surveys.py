@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
-from dynamo.kernel.redundancy.rules.availability import Availability, BucketGroup, RequestOutlook
+from dynamo.kernel.redundancy.rules.availability import (
+    AvailabilityForecast,
+    BucketGroup,
+    ClusterAvailability,
+)
 from dynamo.kernel.redundancy.rules.survey import Survey
 from dynamo.kernel.wire.redundancy_messages import MemberReport
 
@@ -35,5 +39,5 @@ def availability_of(unreadable=0, spare=0):
     """Return the availability of a bucket `b` in which so many partitions cannot be read."""
     partitions = frozenset(range(unreadable))
     spare = -1 if unreadable else spare
-    prospect = RequestOutlook(partitions, frozenset(), not unreadable, False, spare, False)
-    return Availability((BucketGroup(("b",), prospect),))
+    prospect = AvailabilityForecast(partitions, frozenset(), not unreadable, False, spare, False)
+    return ClusterAvailability((BucketGroup(("b",), prospect),))

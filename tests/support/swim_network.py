@@ -16,7 +16,6 @@ from typing import Any
 from dynamo.kernel.gossip.datagram_codec import BadDatagram, GossipCodec, encode_state
 from dynamo.kernel.gossip.swim.effects import (
     Effect,
-    ExchangeState,
     GossipStopped,
     MemberChanged,
     OperatorNotice,
@@ -24,6 +23,7 @@ from dynamo.kernel.gossip.swim.effects import (
     PersistMembers,
     ProbeByStream,
     SendDatagram,
+    StartPushPull,
 )
 from dynamo.kernel.gossip.swim.machine import SwimMachine
 from dynamo.kernel.gossip.swim.member import Liveness, MemberId, MemberRecord
@@ -265,7 +265,7 @@ class SwimNetwork(Agenda):
         match effect:
             case SendDatagram():
                 self._send(node, effect)
-            case ExchangeState():
+            case StartPushPull():
                 self._exchange(node, effect.address)
             case ProbeByStream():
                 self._stream_probe(node, effect)

@@ -10,23 +10,23 @@ from hypothesis import strategies as st
 from dynamo.errors import BadRequest
 from dynamo.rest.json_body import decode_body
 from dynamo.text import phrases
-from dynamo.text.credentials import find_mistake, normalize_key
+from dynamo.text.credentials import diagnose_credential, normalize_key
 from dynamo.text.decoding import decode_text
-from dynamo.text.keys import split_key
+from dynamo.text.keys import split_id_and_secret
 from dynamo.text.quantities import (
     read_boolean,
     read_days,
     read_duration,
+    read_fraction,
     read_integer,
     read_number,
     read_rate,
     read_seconds,
-    read_share,
     read_size,
 )
 from dynamo.text.timestamps import read_deadline
 from dynamo.text.values import DAYS, RATE, SIZE
-from dynamo.text.xml_tree import read_tree
+from dynamo.text.xml_tree import parse_xml_tree
 
 ENCODINGS = ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32")
 SPELLINGS = {
@@ -49,7 +49,7 @@ SPELLINGS = {
     read_days: {14: ("14", "14d", "2 weeks", "336h")},
     read_integer: {10_000: ("10000", "10,000", "10_000", "10'000", "10000.0", "1e4", "010000")},
     read_number: {0.8: ("0.8", "0,8", "8e-1"), 1.5: ("1.500",)},
-    read_share: {0.8: ("0.8", "80%", "80 %")},
+    read_fraction: {0.8: ("0.8", "80%", "80 %")},
     read_boolean: {True: ("true", "True", "YES", "on", "1"), False: ("false", "No", "off", "0")},
 }
 
@@ -77,7 +77,7 @@ def test_all_spellings_of_a_quantity_mean_the_same(read):
         (read_integer, "10.000", "is ambiguous; write 10000 or 10"),
         (read_integer, "2.5", "is not a whole number"),
         (read_number, "nan", "is not a number"),
-        (split_key, "secret-alone", "is not a key"),
+        (split_id_and_secret, "secret-alone", "is not a key"),
     ],
 )
 def test_unparsable_input_is_rejected_with_its_cause(read, text, cause):
@@ -89,7 +89,7 @@ def test_unparsable_input_is_rejected_with_its_cause(read, text, cause):
 def test_printed_values_can_be_parsed(count):
     for printed in (phrases.render_size(count), phrases.format_size(count)):
         assert read_size(printed) == read_rate(f"{printed}/s") == pytest.approx(count, rel=0.06)
-    for printed in (phrases.render_duration(count), phrases.format_time(count)):
+    for printed in (phrases.render_duration(count), phrases.format_seconds(count)):
         assert read_duration(printed) == pytest.approx(count, rel=0.26)
     assert read_integer(phrases.render_number(count)) == count
 
@@ -104,9 +104,9 @@ def test_parser_returns_a_number_or_suggests_a_fix(text):
 
 
 def test_the_id_of_a_key_may_have_a_dot():
-    assert split_key("backup%2Euser.pass.word") == ("backup.user", "pass.word")
-    assert split_key("backup.user:password") == ("backup", "user:password")
-    assert split_key("minio:pass:word") == ("minio", "pass:word")
+    assert split_id_and_secret("backup%2Euser.pass.word") == ("backup.user", "pass.word")
+    assert split_id_and_secret("backup.user:password") == ("backup", "user:password")
+    assert split_id_and_secret("minio:pass:word") == ("minio", "pass:word")
 
 
 class Rule(msgspec.Struct, forbid_unknown_fields=True):
@@ -127,9 +127,9 @@ def test_text_is_read_in_each_encoding_that_windows_saves(encoding):
     assert decode_text("größe: 1\r\n".encode(encoding)) == "größe: 1\r\n"
     assert decode_body('{"name": "größe"}\r\n'.encode(encoding), Body) == Body("größe")
     xml = '\r\n<?xml version="1.0" encoding="utf-16"?>\r\n<A>größe</A>'
-    assert read_tree(xml.encode(encoding)).text == "größe"
+    assert parse_xml_tree(xml.encode(encoding)).text == "größe"
     with pytest.raises(ValueError, match="declares a document type"):
-        read_tree('<!DOCTYPE A [<!ENTITY e "x">]><A>&e;</A>'.encode(encoding))
+        parse_xml_tree('<!DOCTYPE A [<!ENTITY e "x">]><A>&e;</A>'.encode(encoding))
 
 
 def test_a_body_takes_quantities_in_quotes_and_leaves_texts_alone():
@@ -186,8 +186,8 @@ def test_the_command_takes_a_key_with_a_colon_or_in_quotes(text):
     ],
 )
 def test_a_rejected_credential_is_explained_and_not_repeated(text, why):
-    assert why in find_mistake(text)
-    assert "hidden" not in find_mistake(text)
+    assert why in diagnose_credential(text)
+    assert "hidden" not in diagnose_credential(text)
 
 
 @pytest.mark.parametrize(

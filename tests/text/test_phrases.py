@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dynamo.text.phrases import format_count, format_names, format_size, format_time
+from dynamo.text.phrases import format_count, format_names, format_seconds, format_size
 
 
 @pytest.mark.parametrize(
@@ -23,7 +23,7 @@ from dynamo.text.phrases import format_count, format_names, format_size, format_
     ],
 )
 def test_a_time_has_the_unit_that_suits_it(seconds: float, text: str) -> None:
-    assert format_time(seconds) == text
+    assert format_seconds(seconds) == text
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ import pytest
 
 from dynamo.features.access.rules import bucket_rules, patterns
 from dynamo.features.lifecycle import rules as lifecycle
-from dynamo.text.cache import CHARS_MAX, TextCache
+from dynamo.text.cache import CHARS_MAX, ParseCache
 
 
 def test_cached_text_is_parsed_once() -> None:
@@ -18,7 +18,7 @@ def test_cached_text_is_parsed_once() -> None:
         read.append(text[0])
         return len(text)
 
-    cache = TextCache(make)
+    cache = ParseCache(make)
     long = "b" * (CHARS_MAX - 1000)
     assert [cache("a"), cache("a"), cache(long), cache("a")] == [1, 1, len(long), 1]
     assert read == ["a", "b"]
@@ -35,4 +35,4 @@ def test_cached_text_is_parsed_once() -> None:
 )
 def test_cache_memory_stays_bounded_for_long_texts(read: Any) -> None:
     """The owner of one bucket can store thousands of policies, rules and patterns."""
-    assert isinstance(read, TextCache)
+    assert isinstance(read, ParseCache)

@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.text.phrases import render_time
-from dynamo.text.timestamps import read_moment, timestamp
+from dynamo.text.phrases import render_local_time
+from dynamo.text.timestamps import read_timestamp_range, timestamp
 
 NOW = datetime.fromisoformat("2026-12-25T12:00:00Z").timestamp()
 
@@ -56,7 +56,7 @@ def in_central_europe() -> Iterator[None]:
 )
 def test_timestamp_is_parsed(text: str, utc: str, span_ms: int) -> None:
     first_ms = round(datetime.fromisoformat(f"{utc}Z").timestamp() * 1000)
-    assert read_moment(text, NOW, is_local=True) == (first_ms, first_ms + span_ms)
+    assert read_timestamp_range(text, NOW, is_local=True) == (first_ms, first_ms + span_ms)
 
 
 @pytest.mark.parametrize(
@@ -73,25 +73,25 @@ def test_timestamp_is_parsed(text: str, utc: str, span_ms: int) -> None:
 )
 def test_invalid_or_ambiguous_timestamp_is_rejected(text: str, says: str) -> None:
     with pytest.raises(ValueError, match=says):
-        read_moment(text, NOW, is_local=True)
+        read_timestamp_range(text, NOW, is_local=True)
 
 
 def test_node_requires_a_time_zone() -> None:
     with pytest.raises(ValueError, match="has no time zone"):
-        read_moment("today 09:05", NOW, is_local=False)
+        read_timestamp_range("today 09:05", NOW, is_local=False)
 
 
 @given(st.integers(10**12, int(NOW * 1000)) | st.integers(1_792_886_000_000, 1_792_894_000_000))
 def test_printed_timestamp_covers_the_original_instant(ms: int) -> None:
-    for text in (timestamp(ms), render_time(timestamp(ms), NOW, with_seconds=True), str(ms)):
-        first_ms, last_ms = read_moment(text, NOW, is_local=True)
+    for text in (timestamp(ms), render_local_time(timestamp(ms), NOW, with_seconds=True), str(ms)):
+        first_ms, last_ms = read_timestamp_range(text, NOW, is_local=True)
         assert last_ms - 1000 < first_ms <= ms <= last_ms
 
 
 @given(st.text("0123456789:-+. ,TZdecampgo", max_size=24))
 def test_any_text_parses_or_is_rejected_with_a_message(text: str) -> None:
     try:
-        first_ms, last_ms = read_moment(text, NOW, is_local=True)
+        first_ms, last_ms = read_timestamp_range(text, NOW, is_local=True)
         assert first_ms <= last_ms
     except ValueError as error:
         assert "; " in str(error)  # noqa: PT017

@@ -16,16 +16,16 @@ from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeAnswer, quote_segment
 from dynamo.client.option_types import COUNT, RETENTION, SIZE
 from dynamo.client.paths import STORED_PATH
-from dynamo.client.session import Session, confirm, confirm_or_warn, with_cluster, with_yes
+from dynamo.client.session import Session, confirm, confirm_or_warn, with_cluster, with_yes_option
 from dynamo.client.terminal import print_table, print_text
 from dynamo.features.erasure_coding import cli_output as codes
 from dynamo.text.phrases import (
     MISSING,
+    escape_control_chars,
     format_count,
-    printable,
+    render_local_time,
     render_number,
     render_size,
-    render_time,
 )
 
 PROPERTIES = ("n", "r", "w", "conflicts", "quorum", "public", "max_bytes")
@@ -39,7 +39,7 @@ UNSET = (DEFAULT, "no", "none")
 """The option values that clear a property."""
 
 
-def with_properties(subcommand: Callable[..., Any]) -> Callable[..., Any]:
+def with_property_options(subcommand: Callable[..., Any]) -> Callable[..., Any]:
     """Add an option for each bucket property to a subcommand."""
     for option in (
         click.option(
@@ -91,7 +91,7 @@ def with_properties(subcommand: Callable[..., Any]) -> Callable[..., Any]:
     return subcommand
 
 
-def with_versioning(subcommand: Callable[..., Any]) -> Callable[..., Any]:
+def with_versioning_options(subcommand: Callable[..., Any]) -> Callable[..., Any]:
     """Add the versioning options to a subcommand."""
     for option in (
         click.option(
@@ -119,8 +119,8 @@ def command() -> None:
 
 @command.command("make")
 @click.argument("name", type=STORED_PATH)
-@with_properties
-@with_versioning
+@with_property_options
+@with_versioning_options
 @codes.with_code_options
 @with_cluster
 def make_bucket(session: Session, name: str, **properties: Any) -> None:
@@ -130,16 +130,17 @@ def make_bucket(session: Session, name: str, **properties: Any) -> None:
     # A PUT would change a bucket that exists.
     if client.request("GET", path, accept=(404,)).status != 404:
         raise Failure(
-            f"Bucket {printable(name)} already exists. Use `dynamo bucket set` to change it."
+            f"Bucket {escape_control_chars(name)} already exists. Use `dynamo bucket set` to "
+            "change it."
         )
-    settings = _pop_settings(properties)
+    settings = _pop_versioning_settings(properties)
     code = codes.pop_code_options(properties)
     if settings.get("versioning") == "on":
         properties["conflicts"] = properties["conflicts"] or "latest"
     response = client.request("PUT", path, body=_properties_body(properties))
     if settings:
         client.request("PUT", f"{path}/settings", body=settings)
-    message = f"Bucket {printable(name)} created."
+    message = f"Bucket {escape_control_chars(name)} created."
     if code:
         partial_outcome = (
             f"{message} Erasure coding is not enabled; use `dynamo bucket set` to enable it."
@@ -150,14 +151,14 @@ def make_bucket(session: Session, name: str, **properties: Any) -> None:
 
 @command.command("set")
 @click.argument("name", type=STORED_PATH)
-@with_properties
-@with_versioning
+@with_property_options
+@with_versioning_options
 @codes.with_code_options
-@with_yes
+@with_yes_option
 @with_cluster
 def update_bucket(session: Session, name: str, yes: bool, **properties: Any) -> None:
     """Change bucket properties. Omitted properties keep their values."""
-    settings = _pop_settings(properties)
+    settings = _pop_versioning_settings(properties)
     code = codes.pop_code_options(properties)
     client = session.client()
     path = _bucket_path(name)
@@ -175,15 +176,15 @@ def update_bucket(session: Session, name: str, yes: bool, **properties: Any) -> 
         )
     if changes.get("conflicts") == "latest" != bucket["conflicts"]:
         confirm_or_warn(
-            f"Files in {printable(name)} that have siblings keep only the newest one. Switching "
-            "back does not restore the others.",
+            f"Files in {escape_control_chars(name)} that have siblings keep only the newest "
+            "one. Switching back does not restore the others.",
             yes,
         )
     if changes:
         response = client.request("PUT", path, body=old_properties | changes)
     if settings:
         response = client.request("PUT", f"{path}/settings", body=settings)
-    message = f"Bucket {printable(name)} updated."
+    message = f"Bucket {escape_control_chars(name)} updated."
     if code:
         partial_outcome = (
             "All settings except erasure coding were updated." if changes or settings else ""
@@ -200,7 +201,9 @@ def update_bucket(session: Session, name: str, yes: bool, **properties: Any) -> 
 
 
 def _append_code_summary(message: str, code_response: NodeAnswer) -> str:
-    return "\n".join([message, *map(printable, codes.code_sentences(code_response.json()))])
+    return "\n".join(
+        [message, *map(escape_control_chars, codes.describe_coding_status(code_response.json()))]
+    )
 
 
 @command.command("show")
@@ -224,14 +227,14 @@ def show_bucket(session: Session, name: str) -> None:
         ("public", bucket.get("public") or "no"),
         ("max", "none" if bucket.get("max_bytes") is None else render_size(bucket["max_bytes"])),
         *[("undeleted", "yes")] * bucket.get("undeleted", False),
-        *(codes.code_facts(code) if code else ()),
+        *(codes.code_summary_fields(code) if code else ()),
     ]
     print_table(("BUCKET", bucket["name"]), rows)
     if code:
-        print_text(" ".join(codes.code_sentences(code)))
+        print_text(" ".join(codes.describe_coding_status(code)))
 
 
-def _pop_settings(options: dict[str, Any]) -> dict[str, Any]:
+def _pop_versioning_settings(options: dict[str, Any]) -> dict[str, Any]:
     """Pop the versioning options from `options`, and return them as bucket settings."""
     versioning = options.pop("versioning")
     retention_s = options.pop("keep_old")
@@ -248,7 +251,7 @@ def _pop_settings(options: dict[str, Any]) -> dict[str, Any]:
 @command.command("rm")
 @click.argument("name", type=STORED_PATH)
 @click.option("--purge", is_flag=True, help="Free the data immediately. This cannot be undone.")
-@with_yes
+@with_yes_option
 @with_cluster
 def remove_bucket(session: Session, name: str, purge: bool, yes: bool) -> None:
     """Delete a bucket and all files in it.
@@ -267,7 +270,9 @@ def remove_bucket(session: Session, name: str, purge: bool, yes: bool) -> None:
         return
     action = "Permanently delete" if purge else "Delete"
     confirm(
-        f"{action} bucket {printable(name)} and {_describe_contents(bucket_response.json())}?", yes
+        f"{action} bucket {escape_control_chars(name)} and "
+        f"{_describe_contents(bucket_response.json())}?",
+        yes,
     )
     # Older releases always purge, and reject the parameter.
     if purge and client.request("GET", deleted_buckets.PATH, accept=(401, 403, 404)).status == 404:
@@ -280,8 +285,8 @@ def remove_bucket(session: Session, name: str, purge: bool, yes: bool) -> None:
         deleted_buckets.fetch_deleted(client, name) if sys.stderr.isatty() and not purge else []
     )
     if retained_buckets:
-        expiry = render_time(retained_buckets[0]["expires"], session.timing.wall())
-        undo_command = f"dynamo bucket undelete {printable(shlex.quote(name))}"
+        expiry = render_local_time(retained_buckets[0]["expires"], session.timing.wall())
+        undo_command = f"dynamo bucket undelete {escape_control_chars(shlex.quote(name))}"
         click.echo(f"The data is kept until {expiry}. `{undo_command}` restores it.", err=True)
 
 
@@ -315,8 +320,10 @@ def undelete(session: Session, name: str, which: int | None) -> None:
             " Delete it first with `dynamo bucket rm`. Then find the earlier one with "
             "`dynamo bucket ls --deleted`, and pass its --id."
         )
-        raise Failure(printable(problem["detail"]) + advice * (problem["code"] == "bucket_exists"))
-    session.report_result(response, f"Bucket {printable(name)} is restored.")
+        raise Failure(
+            escape_control_chars(problem["detail"]) + advice * (problem["code"] == "bucket_exists")
+        )
+    session.report_result(response, f"Bucket {escape_control_chars(name)} is restored.")
     if not session.as_json and (
         namesakes := deleted_buckets.fetch_deleted(client, name.rstrip("/"))
     ):
@@ -327,7 +334,7 @@ def undelete(session: Session, name: str, which: int | None) -> None:
 @command.command("purge")
 @click.argument("name", type=STORED_PATH)
 @_id_option
-@with_yes
+@with_yes_option
 @with_cluster
 def purge_deleted(session: Session, name: str, which: int | None, yes: bool) -> None:
     """Free the data of a deleted bucket now.
@@ -340,7 +347,7 @@ def purge_deleted(session: Session, name: str, which: int | None, yes: bool) -> 
 def _purge_deleted(session: Session, name: str, bucket_id: int | None, yes: bool) -> None:
     path = _bucket_path(name, deleted_buckets.PATH)
     subject = "all deleted buckets" if bucket_id is None else f"deleted bucket {bucket_id}"
-    confirm(f"Permanently free the data of {subject} named {printable(name)}?", yes)
+    confirm(f"Permanently free the data of {subject} named {escape_control_chars(name)}?", yes)
     response = session.client().request("POST", f"{path}/purge", _id_query(bucket_id), repeat=False)
     session.report_result(response, "")
 
@@ -386,7 +393,7 @@ def print_buckets(session: Session) -> None:
             str(bucket.get("n") or "default"),
             *[code_names.get(bucket["name"], "off")] * bool(code_names),
             bucket["conflicts"],
-            render_time(bucket["created"], session.timing.wall())
+            render_local_time(bucket["created"], session.timing.wall())
             + (" (undeleted)" if bucket.get("undeleted") else ""),
         )
         for bucket in buckets

@@ -11,13 +11,13 @@ from threading import Lock, Thread
 
 import click
 
-from dynamo.cli.copying.plan import CopyItem, CopyPlan, folder_error, parse_copy_path
+from dynamo.cli.copying.plan import CopyItem, CopyPlan, needs_recursive_error, parse_copy_path
 from dynamo.client.download import Download, FileReplaced
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
-from dynamo.client.local_target import DownloadSink, StreamSink, TargetFolder
+from dynamo.client.local_target import DownloadDirectory, DownloadSink, StreamSink
 from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.paths import ANY_PATH, StoredPath, has_files
-from dynamo.client.session import Session, confirm_or_warn, with_cluster, with_yes
+from dynamo.client.session import Session, confirm_or_warn, with_cluster, with_yes_option
 from dynamo.client.terminal import ProgressBar
 from dynamo.client.threads import run_in_threads
 from dynamo.client.upload import (
@@ -28,7 +28,7 @@ from dynamo.client.upload import (
     upload_stream,
 )
 from dynamo.runtime.paths import exists
-from dynamo.text.phrases import format_count, printable, render_names, render_size
+from dynamo.text.phrases import escape_control_chars, format_count, render_names, render_size
 
 CONCURRENT_FILES = 4
 FAILURES_MAX = 100
@@ -40,7 +40,7 @@ FAILURES_MAX = 100
 @click.argument("target", type=ANY_PATH)
 @click.option("--recursive", "-r", "deep", is_flag=True, help="Copy folders recursively.")
 @click.option("--version", metavar="ID", help="The sibling or old version to copy.")
-@with_yes
+@with_yes_option
 @with_cluster
 def command(
     session: Session,
@@ -68,7 +68,7 @@ def command(
     except Failure as failure:
         if failure.code == "no_such_file" and _is_stored_folder(session, sources[0]):
             # Without a trailing slash, the plan treated the folder as a file.
-            raise folder_error(sources[0]) from None
+            raise needs_recursive_error(sources[0]) from None
         local_path = next((source for source in sources if _is_ambiguous_path(source)), None)
         noun = "file"
         folder = os.path.dirname(target)
@@ -81,7 +81,7 @@ def command(
             local_path = folder
         if failure.exit_code != EXIT_NOT_FOUND or local_path is None:
             raise
-        advice = f"The {noun} on this machine is ./{printable(local_path)}."
+        advice = f"The {noun} on this machine is ./{escape_control_chars(local_path)}."
         raise Failure(f"{failure.message} {advice}", EXIT_NOT_FOUND, failure.code) from None
 
 
@@ -100,10 +100,10 @@ def _copy_all(
         parse_copy_path(target),
         recursive=recursive,
     )
-    _confirm_siblings(plan, yes)
+    _confirm_sibling_overwrite(plan, yes)
     stream = _open_stream_sink(plan, target)
     is_bar_hidden = target == "-" and sys.stdout.isatty()
-    folder = TargetFolder(plan.folder) if plan.folder and stream is None else None
+    folder = DownloadDirectory(plan.folder) if plan.folder and stream is None else None
     with (
         folder or nullcontext(),
         ProgressBar(session.timing, in_bytes=True, hidden=is_bar_hidden) as bar,
@@ -111,11 +111,13 @@ def _copy_all(
         job = _CopyJob(session, plan, bar, folder, stream, version)
         if bar.is_visible:
             Thread(target=job.measure_total, daemon=True).start()
-        run_in_threads(plan.items(), job.make_worker, 1 if plan.is_single else CONCURRENT_FILES)
+        run_in_threads(
+            plan.items(), job.make_worker, 1 if plan.is_single_file else CONCURRENT_FILES
+        )
     job.print_summary()
 
 
-def _confirm_siblings(plan: CopyPlan, yes: bool) -> None:
+def _confirm_sibling_overwrite(plan: CopyPlan, yes: bool) -> None:
     try:
         if conflicted_paths := [*map(str, plan.targets_with_siblings())]:
             confirm_or_warn(
@@ -135,7 +137,7 @@ class _CopyJob:
         session: Session,
         plan: CopyPlan,
         bar: ProgressBar,
-        folder: TargetFolder | None,
+        folder: DownloadDirectory | None,
         stream: DownloadSink | None,
         version: str | None,
     ) -> None:
@@ -173,7 +175,7 @@ class _CopyJob:
                 f"{format_count(self._failed_files, 'file')} could not be copied. Copied: "
                 f"{summary}."
             )
-        if not self._plan.is_single:
+        if not self._plan.is_single_file:
             click.echo(f"Copied: {summary}.", err=True)
 
     def _copy_item(self, item: CopyItem, client: NodeClient, upload_client: NodeClient) -> None:
@@ -183,7 +185,9 @@ class _CopyJob:
             nonlocal reported_bytes
             with self._lock:
                 self._copied_bytes += copied_bytes - reported_bytes
-                self._bar.show(printable(str(item.source))[-40:], done=self._copied_bytes)
+                self._bar.show(
+                    escape_control_chars(str(item.source))[-40:], done=self._copied_bytes
+                )
             reported_bytes = copied_bytes
 
         try:
@@ -191,13 +195,13 @@ class _CopyJob:
                 raise Failure(item.fault)
             response = self._transfer(item, client, upload_client, on_progress)
         except Failure as failure:
-            if self._plan.is_single or failure.ends_all:
+            if self._plan.is_single_file or failure.ends_all:
                 raise
             on_progress(0)
             with self._lock:
                 self._failed_files += 1
                 self._failed_transfers += not item.fault
-            click.echo(f"{printable(str(item.source))}: {failure.message}", err=True)
+            click.echo(f"{escape_control_chars(str(item.source))}: {failure.message}", err=True)
             if self._failed_transfers >= FAILURES_MAX:
                 raise Failure(
                     f"{FAILURES_MAX} files could not be copied. The remaining files were skipped."
@@ -281,7 +285,7 @@ def _open_stream_sink(plan: CopyPlan, target: str) -> DownloadSink | None:
     """Return a sink if the target is not a regular file, such as standard output or a pipe."""
     if target == "-":
         return StreamSink(sys.stdout.buffer)
-    if not plan.folder or not plan.is_single:
+    if not plan.folder or not plan.is_single_file:
         return None
     try:
         mode = os.stat(target).st_mode

@@ -8,15 +8,20 @@ from typing import Any
 
 import click
 
-from dynamo.cli.health import diagnose, exit_status, format_command, no_problems_route_message
-from dynamo.cli.host_checks import CheckResult, check_clock, check_configuration
+from dynamo.cli.health import (
+    diagnose,
+    exit_status,
+    format_remedy_command,
+    no_problems_route_message,
+)
+from dynamo.cli.host_checks import CheckResult, check_clock_skew, check_configuration
 from dynamo.cli.rollback import check_rollback
 from dynamo.cli.setup.unit import DEFAULT_CONF
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import STYLES, print_text
 from dynamo.runtime.paths import exists
-from dynamo.text.phrases import printable, render_time
+from dynamo.text.phrases import escape_control_chars, render_local_time
 
 
 @click.command()
@@ -39,7 +44,7 @@ def command(session: Session, conf: str | None) -> None:
     if session.as_json:
         response = client.request("GET", "/v1/problems", accept=(404,))
         if response.status == 404:
-            node = printable(client.fetch_cluster().json()["node"])
+            node = escape_control_chars(client.fetch_cluster().json()["node"])
             raise Failure(f"{no_problems_route_message(node)} Leave out --json.", EXIT_NOT_FOUND)
         session.print_response(response)
         click.get_current_context().exit(exit_status(response.json()["problems"]))
@@ -49,14 +54,14 @@ def command(session: Session, conf: str | None) -> None:
         response = client.fetch_cluster()
         cluster = response.json()
         node_time = parsedate_to_datetime(response.headers["Date"]).timestamp()
-        findings.append(check_clock(cluster["node"], session.timing.wall() - node_time))
+        findings.append(check_clock_skew(cluster["node"], session.timing.wall() - node_time))
         diagnosis = diagnose(session, client, cluster)
         problems = diagnosis.messages
         ring_commands: set[str] = set()
         for problem in problems:
             _print_problem(session, problem, ring_commands)
         if not problems:
-            click.echo(f"The cluster {printable(cluster['cluster'])} is healthy.")
+            click.echo(f"The cluster {escape_control_chars(cluster['cluster'])} is healthy.")
         if diagnosis.tolerance:
             print_text(diagnosis.tolerance)
         severities += problems
@@ -85,7 +90,7 @@ def _print_problem(session: Session, problem: Mapping[str, Any], ring_commands: 
     if problem["means"]:
         print_text(problem["means"], prefix="      ")
     if problem.get("since"):
-        click.echo(f"      Since {render_time(problem['since'], session.timing.wall())}.")
+        click.echo(f"      Since {render_local_time(problem['since'], session.timing.wall())}.")
     for remedy in problem["do"]:
         if remedy["command"] in ring_commands:
             continue
@@ -93,7 +98,7 @@ def _print_problem(session: Session, problem: Mapping[str, Any], ring_commands: 
             ring_commands.add(remedy["command"])
         print_text(remedy["text"], prefix="      - ")
         if remedy["command"]:
-            click.echo(f"          {format_command(session, remedy['command'])}")
+            click.echo(f"          {format_remedy_command(session, remedy['command'])}")
 
 
 def _print_finding(finding: CheckResult) -> None:

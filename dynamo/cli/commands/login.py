@@ -21,7 +21,7 @@ from dynamo.client.login import (
 from dynamo.client.node_client import NodeClient
 from dynamo.client.node_list import NodeList, node_url
 from dynamo.client.session import Session
-from dynamo.text.keys import join_key
+from dynamo.text.keys import join_id_and_secret
 
 
 @click.command()
@@ -59,7 +59,7 @@ def command(ctx: click.Context, url: str | None, ca: str | None, forget: bool) -
     )
     if not new_login.has_credentials:
         secret = check_credential(_prompt_for_credential(), "The input")
-        is_key = "." in secret and _is_key(session, new_login._replace(key=secret))
+        is_key = "." in secret and _is_access_key(session, new_login._replace(key=secret))
         new_login = new_login._replace(**{"key" if is_key else "admin_token": secret})
     _verify_credentials(session, new_login)
     new_login = new_login._replace(key=_escape_key_id(session, new_login))
@@ -90,7 +90,7 @@ def _prompt_for_credential() -> str:
     return line
 
 
-def _is_key(session: Session, login: Login) -> bool:
+def _is_access_key(session: Session, login: Login) -> bool:
     """Return False if `login.key` is really the admin token, which may also contain a dot."""
     if login.key.startswith("DK"):
         return True
@@ -107,7 +107,7 @@ def _escape_key_id(session: Session, login: Login) -> str:
     key = client.request("GET", "/v1/access").json()["key"]
     if key is None or not login.key.startswith(f"{key['id']}."):
         return login.key
-    return join_key(key["id"], login.key[len(key["id"]) + 1 :])
+    return join_id_and_secret(key["id"], login.key[len(key["id"]) + 1 :])
 
 
 def _verify_credentials(session: Session, login: Login) -> None:

@@ -17,7 +17,7 @@ from dynamo.client.paths import (
     parse_path,
 )
 from dynamo.client.session import Session, with_cluster
-from dynamo.text.phrases import format_count, printable, render_size, render_time
+from dynamo.text.phrases import escape_control_chars, format_count, render_local_time, render_size
 
 
 @click.command()
@@ -67,7 +67,7 @@ def _print_page(session: Session, response: Any, folder: StoredPath) -> None:
             else "  cannot be read now"
             if entry.get("unreadable")
             else f"{render_size(entry['size']):>8}  "
-            f"{render_time(entry['modified'], now, with_seconds=True):19}"
+            f"{render_local_time(entry['modified'], now, with_seconds=True):19}"
         )
         sibling_count = entry and entry.get("versions")
         note = (
@@ -75,4 +75,4 @@ def _print_page(session: Session, response: Any, folder: StoredPath) -> None:
             if sibling_count and sibling_count > 1
             else ""
         )
-        click.echo(f"{details:29}  {printable(key[prefix_length:])}{note}")
+        click.echo(f"{details:29}  {escape_control_chars(key[prefix_length:])}{note}")

@@ -7,14 +7,20 @@ from typing import Any
 
 import click
 
-from dynamo.cli.health import describe_change, processes_of
+from dynamo.cli.health import describe_ring_change, processes_of
 from dynamo.client.completion import complete_member
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_TEMPFAIL, EXIT_USAGE, EXIT_WARNING, Failure
 from dynamo.client.node_client import NodeClient
-from dynamo.client.session import Session, confirm, warn, with_cluster, with_yes
+from dynamo.client.session import Session, confirm, warn, with_cluster, with_yes_option
 from dynamo.client.terminal import ProgressBar
 from dynamo.features.erasure_coding.cli_output import describe_pending_fragments, fetch_codes
-from dynamo.text.phrases import format_count, printable, render_duration, render_names, render_size
+from dynamo.text.phrases import (
+    escape_control_chars,
+    format_count,
+    render_duration,
+    render_names,
+    render_size,
+)
 from dynamo.text.quantities import read_number
 
 Json = Mapping[str, Any]
@@ -85,13 +91,13 @@ def plan_change(session: Session, **change: str | None) -> None:
     hosts = query[action].split(",") if action == "remove" else [query[action]]
     click.echo(_describe_plan(action, hosts, response.json()))
     if refusal := response.json().get("missing_votes") or response.json()["why_not"]:
-        click.echo(f"This change would currently be rejected: {_with_cli_flags(refusal)}")
+        click.echo(f"This change would currently be rejected: {_reword_error_for_cli(refusal)}")
 
 
 @command.command("leave")
 @_member_argument
 @_force_option
-@with_yes
+@with_yes_option
 @with_cluster
 def leave_ring(session: Session, name: str, force: bool, yes: bool) -> None:
     """Decommission a running node. It transfers its data, leaves the ring and stops."""
@@ -105,7 +111,9 @@ def leave_ring(session: Session, name: str, force: bool, yes: bool) -> None:
     if session.as_json:
         session.print_response(response)
         return
-    _follow_departure(session, [name], f"`dynamo ring cancel {printable(name)}` stops it.")
+    _follow_departure(
+        session, [name], f"`dynamo ring cancel {escape_control_chars(name)}` stops it."
+    )
 
 
 @command.command("remove")
@@ -116,7 +124,7 @@ def leave_ring(session: Session, name: str, force: bool, yes: bool) -> None:
     is_flag=True,
     help="Proceed even if the nodes may hold the last replica of some files.",
 )
-@with_yes
+@with_yes_option
 @with_cluster
 def remove_nodes(
     session: Session, hosts: Sequence[str], force: bool, accept_loss: bool, yes: bool
@@ -155,7 +163,7 @@ def cancel_leave(session: Session, name: str) -> None:
     response = member_client.request(
         "POST", "/v1/cluster/leave", body={"cancel": True}, repeat=False
     )
-    session.report_result(response, f"{printable(name)} stays in the ring.")
+    session.report_result(response, f"{escape_control_chars(name)} stays in the ring.")
 
 
 def find_member(client: NodeClient, name: str) -> Json:
@@ -164,16 +172,17 @@ def find_member(client: NodeClient, name: str) -> Json:
         if member["name"] == name:
             return member
         if any(process["name"] == name for process in processes_of(member)):
-            host = printable(member["name"])
+            host = escape_control_chars(member["name"])
             raise Failure(
-                f"{printable(name)} is a process of {host}, and only a whole node can be named "
-                f"here. For fewer processes, lower node.processes on {host} and restart it. For "
-                "fewer disks, use `dynamo disk remove`.",
+                f"{escape_control_chars(name)} is a process of {host}, and only a whole node "
+                f"can be named here. For fewer processes, lower node.processes on {host} and "
+                "restart it. For fewer disks, use `dynamo disk remove`.",
                 EXIT_USAGE,
             )
     member_names = render_names([member["name"] for member in members])
     raise Failure(
-        f"There is no node {printable(name)}. The members are {member_names}.", EXIT_NOT_FOUND
+        f"There is no node {escape_control_chars(name)}. The members are {member_names}.",
+        EXIT_NOT_FOUND,
     )
 
 
@@ -189,9 +198,9 @@ def _confirm_plan(
     """Print the plan of a ring change, ask for confirmation, and return the plan."""
     plan = _fetch_plan(client, action, hosts)
     if plan.get("missing_votes"):
-        raise Failure(printable(plan["missing_votes"]), EXIT_TEMPFAIL)
+        raise Failure(escape_control_chars(plan["missing_votes"]), EXIT_TEMPFAIL)
     if plan["why_not"] and not force:
-        raise Failure(_with_cli_flags(plan["why_not"]))
+        raise Failure(_reword_error_for_cli(plan["why_not"]))
     click.echo(_describe_plan(action, hosts, plan), err=True)
     if action == "leave" and not (force or plan.get("fragments_fit", True)):
         raise Failure(
@@ -225,7 +234,7 @@ def _fetch_plan(client: NodeClient, action: str, hosts: Sequence[str]) -> Json:
 
 def _describe_plan(action: str, hosts: Sequence[str], plan: Json) -> str:
     name = render_names(hosts)
-    notes = map(printable, [*plan.get("notes", ()), *plan_warnings(plan, len(hosts))])
+    notes = map(escape_control_chars, [*plan.get("notes", ()), *plan_warnings(plan, len(hosts))])
     return "\n".join(
         [
             f"{_describe_moves(action, name, plan)} {_describe_redundancy(action, name, plan)}",
@@ -254,7 +263,9 @@ def _describe_moves(action: str, name: str, plan: Json) -> str:
         return "No data has to move."
     if action == "join":
         nodes = format_count(len(sources), "node")
-        return f"{printable(name)} receives {moved_size} from {nodes} in about {duration}."
+        return (
+            f"{escape_control_chars(name)} receives {moved_size} from {nodes} in about {duration}."
+        )
     if action in ("leave", "remove"):
         verb = "takes" if len(targets) == 1 else "take"
         return f"{render_names(targets)} {verb} over {moved_size} in about {duration}."
@@ -264,7 +275,9 @@ def _describe_moves(action: str, name: str, plan: Json) -> str:
 def _describe_redundancy(action: str, name: str, plan: Json) -> str:
     if not plan["lowest_copies"]:
         loss_warning = (
-            f" Data stored only on {printable(name)} will be lost." if action == "remove" else ""
+            f" Data stored only on {escape_control_chars(name)} will be lost."
+            if action == "remove"
+            else ""
         )
         return f"Some files have no complete replica on the nodes that are up now.{loss_warning}"
     copies = format_count(plan["lowest_copies"], "replica")
@@ -273,9 +286,9 @@ def _describe_redundancy(action: str, name: str, plan: Json) -> str:
     return f"Files never have fewer than {copies}. Clients are not affected."
 
 
-def _with_cli_flags(message: str) -> str:
+def _reword_error_for_cli(message: str) -> str:
     """Rewrite an API error message to mention --force instead of the JSON field."""
-    return printable(message.replace('send {"force": true}', "use --force"))
+    return escape_control_chars(message.replace('send {"force": true}', "use --force"))
 
 
 def _follow_departure(session: Session, hosts: Sequence[str], advice: str) -> None:
@@ -292,7 +305,7 @@ def _follow_departure(session: Session, hosts: Sequence[str], advice: str) -> No
                     break
                 stuck_polls = stuck_polls + 1 if change.get("missing") else 0
                 if stuck_polls >= STUCK_POLLS:
-                    reasons = "\n".join(map(printable, change["waits_for"]))
+                    reasons = "\n".join(map(escape_control_chars, change["waits_for"]))
                     raise Failure(
                         f"{subject} not left the ring yet. The change is blocked and "
                         f"will resume automatically.\n{reasons}",
@@ -305,7 +318,9 @@ def _follow_departure(session: Session, hosts: Sequence[str], advice: str) -> No
                     completed = change["records_verified"]
                     remaining = change["records_left"]
                 bar.show(
-                    describe_change(change), done=completed, total=completed + remaining or None
+                    describe_ring_change(change),
+                    done=completed,
+                    total=completed + remaining or None,
                 )
                 session.timing.sleep(POLL_S)
     except KeyboardInterrupt:
@@ -313,4 +328,6 @@ def _follow_departure(session: Session, hosts: Sequence[str], advice: str) -> No
         raise
     click.echo(f"{subject} left the ring.", err=True)
     if fragments := describe_pending_fragments(fetch_codes(client), with_reason=False):
-        click.echo(f"{printable(fragments)} `dynamo wait` returns when that is done.", err=True)
+        click.echo(
+            f"{escape_control_chars(fragments)} `dynamo wait` returns when that is done.", err=True
+        )

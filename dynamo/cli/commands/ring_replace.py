@@ -14,7 +14,7 @@ from dynamo.client.completion import complete_member
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.session import Session, with_cluster
-from dynamo.text.phrases import printable, render_names, render_size
+from dynamo.text.phrases import escape_control_chars, render_names, render_size
 
 SEEDS_MAX = 3
 LINE_CHARS = 98
@@ -33,12 +33,14 @@ def replace(session: Session, name: str) -> None:
         session.print_response(response)
         return
     if member["liveness"] in ("alive", "suspect"):
-        raise Failure(f"{printable(name)} is up. Stop it first if you want to replace it.")
+        raise Failure(
+            f"{escape_control_chars(name)} is up. Stop it first if you want to replace it."
+        )
     plan_response = client.request(
         "GET", "/v1/ring/plan", {"remove": name, "limit": 1}, accept=(404, 503)
     )
     for warning in plan_warnings(plan_response.json()) if plan_response.status == 200 else ():
-        click.echo(f"{printable(warning)}\n")
+        click.echo(f"{escape_control_chars(warning)}\n")
     _print_replacement(member, cluster, _fetch_shared_settings(client, cluster))
 
 
@@ -52,7 +54,7 @@ def _fetch_shared_settings(client: NodeClient, cluster: Json) -> Json:
     return {"values": values, "withheld": None}
 
 
-def _describe_node(member: Json) -> dict[str, Any]:
+def _build_node_section(member: Json) -> dict[str, Any]:
     """Return the section `node` of a member's replacement."""
     node = {key: member[key] for key in ("name", "zone", "weight")}
     if folders := [disk["folder"] for disk in member.get("disks", ()) if disk["folder"]]:
@@ -62,7 +64,7 @@ def _describe_node(member: Json) -> dict[str, Any]:
     return node
 
 
-def _format_options(node: Json) -> str:
+def _format_init_options(node: Json) -> str:
     """Return the options of `dynamo init` for this section `node`."""
     arguments = ["--name", node["name"]]
     for key, value in node.items():
@@ -71,14 +73,14 @@ def _format_options(node: Json) -> str:
     return join(arguments)
 
 
-def _format_file(member: Json, cluster: Json, shared_settings: Json) -> str:
+def _format_config_file(member: Json, cluster: Json, shared_settings: Json) -> str:
     """Return the indented configuration file of a member's replacement."""
     from dynamo.config.yaml_text import format_value  # Imported lazily to keep startup fast.
 
     listeners = (key for key in ("api", "cluster", "s3") if member.get(key))
     seeds = [peer["cluster"] for peer in cluster["members"] if peer["liveness"] == "alive"]
     settings = {
-        **{f"node.{key}": value for key, value in _describe_node(member).items()},
+        **{f"node.{key}": value for key, value in _build_node_section(member).items()},
         **{f"listen.{key}": f"ADDRESS:{member[key].rpartition(':')[2]}" for key in listeners},
         "cluster.name": cluster["cluster"],
         **shared_settings,
@@ -97,7 +99,7 @@ def _format_file(member: Json, cluster: Json, shared_settings: Json) -> str:
     return "\n".join(lines)
 
 
-def _describe_additions(withheld_keys: list[str] | None) -> str:
+def _describe_withheld_settings(withheld_keys: list[str] | None) -> str:
     if withheld_keys is None:
         return (
             "The queried node runs an older release, which does not report its settings. Copy all "
@@ -113,11 +115,13 @@ def _describe_additions(withheld_keys: list[str] | None) -> str:
 
 
 def _print_replacement(member: Json, cluster: Json, settings: Json) -> None:
-    last_step = f"{_describe_additions(settings['withheld'])}Then run this on the new machine:"
+    last_step = (
+        f"{_describe_withheld_settings(settings['withheld'])}Then run this on the new machine:"
+    )
     click.echo(
         f"""\
-An empty node of the same name takes the place of {printable(member["name"])}. It gets its data \
-from the
+An empty node of the same name takes the place of {escape_control_chars(member["name"])}. \
+It gets its data from the
 others, about {render_size(member["bytes"])}. Files of which no other node has a replica are lost
 then, such as those of buckets with n=1. If the old disk still works, move its data_dir to the new
 machine instead.
@@ -125,11 +129,11 @@ machine instead.
 If you created the cluster with `dynamo init`, run `dynamo invite` on another node. It prints a
 command for the new machine. Add this to it:
 
-    {_format_options(_describe_node(member))}
+    {_format_init_options(_build_node_section(member))}
 
 Otherwise save this on the new machine as node.yaml, with its address in place of ADDRESS:
 
-{_format_file(member, cluster, settings["values"])}
+{_format_config_file(member, cluster, settings["values"])}
 
 {fill(last_step, LINE_CHARS, break_on_hyphens=False)}
 

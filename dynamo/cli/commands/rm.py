@@ -22,10 +22,17 @@ from dynamo.client.paths import (
     not_found_error,
     parse_path,
 )
-from dynamo.client.session import Session, confirm, confirm_or_warn, warn, with_cluster, with_yes
+from dynamo.client.session import (
+    Session,
+    confirm,
+    confirm_or_warn,
+    warn,
+    with_cluster,
+    with_yes_option,
+)
 from dynamo.client.terminal import ProgressBar
 from dynamo.client.threads import run_in_threads
-from dynamo.text.phrases import format_count, printable, render_names
+from dynamo.text.phrases import escape_control_chars, format_count, render_names
 
 CONCURRENT_FILES = 4
 COUNTED_MAX = 10_000
@@ -36,7 +43,7 @@ COUNTED_MAX = 10_000
 @click.argument("places", nargs=-1, required=True, type=STORED_PATH, metavar="BUCKET/KEY...")
 @click.option("--recursive", "-r", "deep", is_flag=True, help="Delete folders recursively.")
 @click.option("--dry-run", is_flag=True, help="List the files, and delete nothing.")
-@with_yes
+@with_yes_option
 @with_cluster
 def command(
     session: Session, places: tuple[str, ...], deep: bool, dry_run: bool, yes: bool
@@ -50,7 +57,7 @@ def command(
     targets = []
     for path in paths:
         if path.is_folder and not deep:
-            raise _folder_error(path)
+            raise _needs_recursive_error(path)
         has_file = not path.is_folder and _is_existing_file(client, path)
         if deep and (not has_file or has_files(client, path.as_folder())):
             # A file and a folder may share a name. The folder is handled first.
@@ -59,17 +66,17 @@ def command(
             targets.append(path)
         elif not deep:
             if has_files(client, path.as_folder()):
-                raise _folder_error(path)
+                raise _needs_recursive_error(path)
             raise not_found_error(path)
     if dry_run:
-        _print_files(session, client, targets)
+        _print_dry_run(session, client, targets)
         return
     # Confirm everything before deleting anything, so that "no" changes nothing.
     for path in targets:
         if not path.is_folder:
-            _confirm_siblings(client, path, yes)
+            _confirm_sibling_delete(client, path, yes)
     confirmed_files = {
-        path: _confirm_folder(client, path, yes) for path in targets if path.is_folder
+        path: _confirm_folder_delete(client, path, yes) for path in targets if path.is_folder
     }
     for path in targets:
         if path.is_folder:
@@ -88,7 +95,7 @@ def _is_existing_file(client: NodeClient, file: StoredPath) -> bool:
         return True
 
 
-def _confirm_siblings(client: NodeClient, file: StoredPath, yes: bool) -> None:
+def _confirm_sibling_delete(client: NodeClient, file: StoredPath, yes: bool) -> None:
     try:
         if has_siblings(client, file):
             confirm_or_warn(f"This deletes all siblings of {file}.", yes)
@@ -98,7 +105,7 @@ def _confirm_siblings(client: NodeClient, file: StoredPath, yes: bool) -> None:
         warn(f"{file} cannot be checked for siblings. {failure.message}")
 
 
-def _print_files(session: Session, client: NodeClient, paths: list[StoredPath]) -> None:
+def _print_dry_run(session: Session, client: NodeClient, paths: list[StoredPath]) -> None:
     """Print each file that would be deleted, once."""
     count = 0
     for path in dict.fromkeys(paths):
@@ -118,7 +125,7 @@ def _print_files(session: Session, client: NodeClient, paths: list[StoredPath]) 
     click.echo(f"Would delete {format_count(count, 'file')}. Nothing was changed.", err=True)
 
 
-def _folder_error(path: StoredPath) -> Failure:
+def _needs_recursive_error(path: StoredPath) -> Failure:
     """Return the error for a folder or bucket that is deleted without `--recursive`."""
     advice = "Add -r to delete it recursively."
     if not path.key:
@@ -126,7 +133,7 @@ def _folder_error(path: StoredPath) -> Failure:
     return Failure(f"{path} is a folder. {advice}", EXIT_USAGE)
 
 
-def _confirm_folder(
+def _confirm_folder_delete(
     client: NodeClient, folder: StoredPath, yes: bool
 ) -> list[dict[str, Any]] | None:
     """Confirm deleting a folder, and return its files, or None if there are too many to list.
@@ -138,7 +145,7 @@ def _confirm_folder(
         raise not_found_error(folder)
     qualifier = "more than " if len(files) == COUNTED_MAX else ""
     if files:
-        mirror_note = _describe_mirrors(client, folder)
+        mirror_note = _describe_affected_mirrors(client, folder)
         description = f"{qualifier}{format_count(len(files), 'file')} in {folder}{mirror_note}"
         if conflict_count := sum(entry.get("versions", 1) > 1 for entry in files):
             description += f", including {format_count(conflict_count, 'file')} with siblings"
@@ -146,7 +153,7 @@ def _confirm_folder(
     return None if qualifier else files
 
 
-def _describe_mirrors(client: NodeClient, folder: StoredPath) -> str:
+def _describe_affected_mirrors(client: NodeClient, folder: StoredPath) -> str:
     """Return a prompt suffix that lists the mirrors to which the deletes would propagate."""
     response = client.request("GET", "/v1/mirrors", accept=(401, 403, 404))
     urls = {
@@ -156,7 +163,9 @@ def _describe_mirrors(client: NodeClient, folder: StoredPath) -> str:
         if mirror["deletes"] or mirror.get("markers")
         if mirror["prefix"].startswith(folder.key) or folder.key.startswith(mirror["prefix"])
     }
-    return printable(f", and their copies in {render_names(sorted(urls))}") if urls else ""
+    return (
+        escape_control_chars(f", and their copies in {render_names(sorted(urls))}") if urls else ""
+    )
 
 
 def _remove_folder(

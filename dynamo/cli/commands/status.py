@@ -15,11 +15,11 @@ from dynamo.cli.health import (
     REBUILD_PREFIX,
     REDUNDANCY_CODES,
     SLOW_STATES,
-    describe_change,
+    describe_ring_change,
     diagnose,
     down_since,
     exit_status,
-    format_command,
+    format_remedy_command,
     is_in_ring,
     processes_of,
     state_label,
@@ -32,8 +32,8 @@ from dynamo.features.disks.status_table import list_disks, print_disks
 from dynamo.features.erasure_coding.cli_output import fetch_codes, print_codes
 from dynamo.text.phrases import (
     MISSING,
+    escape_control_chars,
     format_count,
-    printable,
     render_latency,
     render_names,
     render_number,
@@ -85,7 +85,7 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     _print_nodes(members, downtimes, degraded_states, everybody or processes, processes)
     _print_disks(members, everybody)
     if cluster.get("change"):
-        print_text(describe_change(cluster["change"]))
+        print_text(describe_ring_change(cluster["change"]))
     delivery_response = client.request("GET", "/v1/deliveries", accept=(404,))
     if delivery_response.status == 200:
         print_deliveries(delivery_response.json()["deliveries"], now, everything=everybody)
@@ -125,13 +125,13 @@ def _find_degraded_states(members: list[Any], problems: list[Any]) -> dict[str, 
 def _print_headline(
     cluster: str, worst_problem: Mapping[str, Any] | None, problems: Sequence[Mapping[str, Any]]
 ) -> None:
-    caveats = (printable(p["says"]) for p in problems if p["code"] in REDUNDANCY_CODES)
+    caveats = (escape_control_chars(p["says"]) for p in problems if p["code"] in REDUNDANCY_CODES)
     headline = next(caveats, "Healthy.")
     if worst_problem is not None:
         headline = click.style(
-            printable(worst_problem["says"]), fg=STYLES[worst_problem["severity"]]
+            escape_control_chars(worst_problem["says"]), fg=STYLES[worst_problem["severity"]]
         )
-    click.echo(f"{printable(cluster)}: {headline}")
+    click.echo(f"{escape_control_chars(cluster)}: {headline}")
     if worst_problem is not None and worst_problem["code"] == "quorum_lost":
         print_text(worst_problem["means"])  # It names the buckets.
 
@@ -223,4 +223,4 @@ def _print_remedies(session: Session, problem: Mapping[str, Any]) -> None:
     for remedy in problem["do"]:
         print_text(remedy["text"], prefix="  ")
         if remedy["command"]:
-            click.echo(f"    {format_command(session, remedy['command'])}")
+            click.echo(f"    {format_remedy_command(session, remedy['command'])}")

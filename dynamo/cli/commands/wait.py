@@ -9,7 +9,7 @@ from dynamo.client.failure import Failure
 from dynamo.client.option_types import SECONDS
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import ProgressBar
-from dynamo.text.phrases import printable, render_duration
+from dynamo.text.phrases import escape_control_chars, render_duration
 
 POLL_S = 0.5
 REPORT_INTERVAL_S = 10.0
@@ -63,6 +63,8 @@ def command(session: Session, timeout: float) -> None:
     if session.as_json:
         session.print_response(response)
     if (redundancy := fetch_redundancy(session.client())) and redundancy["state"] != "healthy":
-        click.echo(printable(" ".join(["All nodes are up.", *redundancy["reasons"]])), err=True)
+        click.echo(
+            escape_control_chars(" ".join(["All nodes are up.", *redundancy["reasons"]])), err=True
+        )
     elif not session.as_json:
         click.echo("All nodes are healthy.", err=True)

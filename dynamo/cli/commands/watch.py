@@ -13,7 +13,7 @@ import click
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.node_client import NodeClient, read_all
 from dynamo.client.session import Session, with_cluster
-from dynamo.text.phrases import printable, render_time
+from dynamo.text.phrases import escape_control_chars, render_local_time
 
 if TYPE_CHECKING:
     from dynamo.client.transport import StreamedResponse
@@ -84,8 +84,8 @@ def _print_event(session: Session, event: bytes, printed_events: deque[bytes]) -
         click.echo(event)
         return
     notice = json.loads(event)
-    event_time = render_time(notice["at"], session.timing.wall(), with_seconds=True)
-    click.echo(f"{event_time}  {printable(notice['text'])}")
+    event_time = render_local_time(notice["at"], session.timing.wall(), with_seconds=True)
+    click.echo(f"{event_time}  {escape_control_chars(notice['text'])}")
 
 
 def _stream_failure(client: NodeClient, stream: StreamedResponse) -> Failure:

@@ -13,7 +13,7 @@ from dynamo.client.paths import STORED_PATH, parse_file_path
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import print_table
 from dynamo.features.erasure_coding.cli_output import print_fragments
-from dynamo.text.phrases import format_count, render_names, render_size, render_time
+from dynamo.text.phrases import format_count, render_local_time, render_names, render_size
 
 Json = Mapping[str, Any]
 
@@ -60,13 +60,13 @@ def _print_placement(session: Session, bucket: str, key: str, placement: Json) -
     # 404: an older release without the route. 503: no owner is reachable.
     response = session.client().request("GET", path, accept=(404, 503))
     large_versions = response.json()["versions"] if response.status == 200 else []
-    _print_copies(placement, large_versions, session.timing.wall())
+    _print_replica_table(placement, large_versions, session.timing.wall())
     print_fragments(large_versions)
     if placement.get("state") in ("degraded", "unavailable"):
         click.echo(f"The file is {placement['state']}.")
 
 
-def _print_copies(placement: Json, large_versions: Sequence[Json], now: float) -> None:
+def _print_replica_table(placement: Json, large_versions: Sequence[Json], now: float) -> None:
     """Print the replica table. `large_versions` are those eligible for erasure coding."""
     owners = placement["preference"]
     replicas = placement["replicas"]
@@ -100,7 +100,7 @@ def _describe_replica(replica: Json, newest_at: str, now: float) -> tuple[str, s
             return "down", ""
         error = replica.get("error")
         return ("unknown", error) if error else ("missing", "")
-    modified_at = render_time(versions[0]["modified"], now, with_seconds=True)
+    modified_at = render_local_time(versions[0]["modified"], now, with_seconds=True)
     details = f"{render_size(versions[0]['size'])}  {modified_at}"
     if len(versions) > 1:
         return f"has {format_count(len(versions), 'sibling')}", details

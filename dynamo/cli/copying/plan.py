@@ -23,7 +23,7 @@ from dynamo.client.paths import (
     parse_path,
 )
 from dynamo.runtime.paths import exists, is_dir, lexists
-from dynamo.text.phrases import printable
+from dynamo.text.phrases import escape_control_chars
 
 CopyPath = StoredPath | str
 """A path in the store, or a local path. `-` is standard input or output."""
@@ -65,14 +65,16 @@ class CopyPlan:
                 EXIT_USAGE,
             )
         self._is_folder_source = [self._check_is_folder(source) for source in sources]
-        self._is_target_container = self._is_container(target)
+        self._is_target_container = self._is_target_folder(target)
         if len(sources) > 1 and not self._is_target_container:
             raise Failure(
-                f"To copy several files, write {printable(str(target))}/ with a slash.", EXIT_USAGE
+                f"To copy several files, write {escape_control_chars(str(target))}/ with a slash.",
+                EXIT_USAGE,
             )
         if self._is_target_container and "-" in sources:
             raise Failure(
-                f"The standard input has no name. Add a file name after {printable(str(target))}.",
+                "The standard input has no name. Add a file name after "
+                f"{escape_control_chars(str(target))}.",
                 EXIT_USAGE,
             )
         self._require_unique_names()
@@ -91,13 +93,13 @@ class CopyPlan:
         duplicate_name = next((name for name in names if name and names.count(name) > 1), None)
         if duplicate_name is not None:
             raise Failure(
-                f"Several sources are called {printable(duplicate_name)}. Copy them to different "
-                "folders.",
+                f"Several sources are called {escape_control_chars(duplicate_name)}. Copy "
+                "them to different folders.",
                 EXIT_USAGE,
             )
 
     @property
-    def is_single(self) -> bool:
+    def is_single_file(self) -> bool:
         """Return True if this copies exactly one file."""
         return len(self._sources) == 1 and not self._is_folder_source[0]
 
@@ -188,17 +190,19 @@ class CopyPlan:
         if isinstance(source, str):
             is_folder = is_dir(source, if_unknown=False)
             if len(self._sources) == 1 and source != "-" and not lexists(source):
-                raise Failure(f"There is no {printable(source)} on this machine.", EXIT_NOT_FOUND)
+                raise Failure(
+                    f"There is no {escape_control_chars(source)} on this machine.", EXIT_NOT_FOUND
+                )
         else:
             has_contents = self._recursive and has_files(self._client, source.as_folder())
             if self._recursive and source.is_folder and source.key and not has_contents:
                 raise not_found_error(source)
             is_folder = source.is_folder or has_contents
         if is_folder and not self._recursive:
-            raise folder_error(source)
+            raise needs_recursive_error(source)
         return is_folder
 
-    def _is_container(self, target: CopyPath) -> bool:
+    def _is_target_folder(self, target: CopyPath) -> bool:
         """Return True if the target is a folder in which the sources keep their names."""
         if isinstance(target, StoredPath):
             return target.is_folder
@@ -209,9 +213,9 @@ class CopyPlan:
         )
 
 
-def folder_error(source: CopyPath) -> Failure:
+def needs_recursive_error(source: CopyPath) -> Failure:
     """Return the error for a folder that is copied without `--recursive`."""
-    message = f"{printable(str(source))} is a folder. Add -r to copy it recursively."
+    message = f"{escape_control_chars(str(source))} is a folder. Add -r to copy it recursively."
     return Failure(message, EXIT_USAGE)
 
 

@@ -17,7 +17,7 @@ from dynamo.client.login import Login, read_ca
 from dynamo.client.node_client import READ_TIMEOUT_S
 from dynamo.client.session import Session
 from dynamo.config import Config, ConfigError, load
-from dynamo.config.client_certificates import client_authorities
+from dynamo.config.client_certificates import derive_client_ca_pems
 from dynamo.runtime.paths import is_file
 
 SERVICE_ACCOUNT_DIR = Path("/var/run/secrets/kubernetes.io/serviceaccount")
@@ -54,7 +54,7 @@ def command(phase: str, conf: str, name: str, domain: str, nodes: int) -> None:
 
 def read_authorities(config: Config, environ: Mapping[str, str]) -> str:
     """Return the generated CAs, which outdated pods may still use, and that of `tls.cert`."""
-    authorities = client_authorities(config.cluster.secrets, config.cluster.name).decode()
+    authorities = derive_client_ca_pems(config.cluster.secrets, config.cluster.name).decode()
     if config.tls.cert is not None and is_file(path := environ.get("DYNAMO_CA", "")):
         authorities += read_ca(path)
     return authorities

@@ -8,7 +8,7 @@ from http.client import HTTPConnection, HTTPException
 from typing import Any, NamedTuple
 
 from dynamo.client.failure import EXIT_DENIED, EXIT_TEMPFAIL, Failure
-from dynamo.text.phrases import printable
+from dynamo.text.phrases import escape_control_chars
 
 BODY_BYTES_MAX = 64 * 1024 * 1024
 
@@ -122,7 +122,9 @@ class StatefulSet(NamedTuple):
             connection.close()
         if response.status < 300 or response.status == 404:
             return document if response.status < 300 else None
-        reason = printable(str(document.get("message", response.status))).removesuffix(".")
+        reason = escape_control_chars(str(document.get("message", response.status))).removesuffix(
+            "."
+        )
         if response.status in (401, 403):
             raise Failure(
                 f"Kubernetes denied this job's request ({reason}). Helm revokes the job's "

@@ -10,7 +10,7 @@ import click
 from dynamo.cli.health import Json, check_cluster, is_in_ring
 from dynamo.cli.rollout.kubernetes import Pod, StatefulSet
 from dynamo.client.failure import EXIT_DENIED, EXIT_TEMPFAIL, Failure
-from dynamo.client.node_client import Timing
+from dynamo.client.node_client import TimeFunctions
 from dynamo.client.session import Session
 from dynamo.text.phrases import render_duration, render_names
 
@@ -27,7 +27,7 @@ CHECK_TIMEOUT_S = 60.0
 DOWN_STATES = ("dead", "left")
 
 
-class ClusterHealthCheck(NamedTuple):
+class ClusterHealthReport(NamedTuple):
     """The cluster as one of its nodes sees it."""
 
     members: Sequence[Json] | None
@@ -37,7 +37,7 @@ class ClusterHealthCheck(NamedTuple):
     """Empty if the cluster is healthy."""
 
 
-def choose_pod(pods: Sequence[Pod], health: ClusterHealthCheck) -> Pod | None:
+def choose_pod_to_replace(pods: Sequence[Pod], health: ClusterHealthReport) -> Pod | None:
     """Return an outdated pod that is safe to stop now, if any.
 
     A node that is already down can always be replaced, which may even fix it. An unready pod may
@@ -54,7 +54,7 @@ def choose_pod(pods: Sequence[Pod], health: ClusterHealthCheck) -> Pod | None:
     return outdated_pods[0] if outdated_pods and not unhealthy_reason(pods, health) else None
 
 
-def unhealthy_reason(pods: Sequence[Pod], health: ClusterHealthCheck) -> str:
+def unhealthy_reason(pods: Sequence[Pod], health: ClusterHealthReport) -> str:
     """Return why it is unsafe to stop another node, or ""."""
     unready_pods = [pod.name for pod in pods if not pod.is_ready]
     if unready_pods and not health.wait_reason:
@@ -68,7 +68,10 @@ class Rollout:
     """A rolling upgrade. `open_session(pod)` returns a session with the node in that pod."""
 
     def __init__(
-        self, stateful_set: StatefulSet, open_session: Callable[[str], Session], timing: Timing
+        self,
+        stateful_set: StatefulSet,
+        open_session: Callable[[str], Session],
+        timing: TimeFunctions,
     ) -> None:
         self._stateful_set = stateful_set
         self._open_session = open_session
@@ -96,7 +99,7 @@ class Rollout:
             "more nodes. Old and new nodes work together. When `dynamo wait` succeeds, run "
             "`helm upgrade` again."
         )
-        while self._retry(self._replace_next, POD_TIMEOUT_S, timeout_message):
+        while self._retry(self._replace_next_pod, POD_TIMEOUT_S, timeout_message):
             self._has_replaced = True
             self._drained_processes.clear()
         click.echo("All nodes are healthy." if self._has_replaced else "No pod has to be replaced.")
@@ -117,14 +120,14 @@ class Rollout:
                 f"Pass --set nodes={len(pods)}, or first run `dynamo ring leave {member_pods[-1]}`."
             )
 
-    def _replace_next(self) -> bool:
+    def _replace_next_pod(self) -> bool:
         """Stop an outdated pod. Return False once none is left and the cluster is healthy."""
         pods = self._stateful_set.list_pods()
         is_done = not any(pod.is_outdated for pod in pods)
         if is_done and not self._has_replaced:
             return False
         health = self._check_health(pods)
-        if (pod := choose_pod(pods, health)) is not None:
+        if (pod := choose_pod_to_replace(pods, health)) is not None:
             self._stateful_set.remove_pod(pod)
             click.echo(f"Replacing {pod.name}.")
             return True
@@ -132,7 +135,7 @@ class Rollout:
             raise Failure(reason, EXIT_TEMPFAIL)
         return False
 
-    def _check_health(self, pods: Sequence[Pod]) -> ClusterHealthCheck:
+    def _check_health(self, pods: Sequence[Pod]) -> ClusterHealthReport:
         reason = "No pod is ready."
         for pod in (pod for pod in pods if pod.is_ready):
             try:
@@ -149,8 +152,8 @@ class Rollout:
                 )
                 continue
             if response is not None:
-                return ClusterHealthCheck(response.json()["members"], reason)
-        return ClusterHealthCheck(None, reason)
+                return ClusterHealthReport(response.json()["members"], reason)
+        return ClusterHealthReport(None, reason)
 
     def _retry(
         self, step: Callable[[], bool | None], timeout_s: float, timeout_message: str

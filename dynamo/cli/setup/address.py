@@ -96,7 +96,7 @@ def _interface_addresses() -> Iterator[str]:
                     yield address
 
 
-def with_port(host: str, port: int) -> str:
+def format_host_port(host: str, port: int) -> str:
     """Format HOST:PORT, with brackets for IPv6."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 

@@ -17,12 +17,12 @@ from dynamo.cli.setup.local_node import (
     SECRET_VARIABLE,
     find_conf,
     load_conf,
-    print_invitation,
+    print_join_command,
 )
 from dynamo.cli.setup.programs import start_command
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_list import is_loopback
-from dynamo.client.session import Session, confirm, with_yes
+from dynamo.client.session import Session, confirm, with_yes_option
 from dynamo.runtime.paths import exists
 from dynamo.text.phrases import render_names
 
@@ -52,7 +52,7 @@ KEYS_TIMEOUT_S = 30.0
     metavar="FILE",
     help=f"{CONF_HELP} Repeat the option for each local node.",
 )
-@with_yes
+@with_yes_option
 @click.pass_context
 def command(ctx: click.Context, address: str | None, confs: tuple[str, ...], yes: bool) -> None:
     """Open the store to other machines, with a secret, TLS and keys.
@@ -89,7 +89,7 @@ def command(ctx: click.Context, address: str | None, confs: tuple[str, ...], yes
     if restart_flags and all(restart_flags):
         _wait_until(
             session,
-            lambda: len(_find_credentials(configs)) == 2,
+            lambda: len(_credential_expressions(configs)) == 2,
             KEYS_TIMEOUT_S if not env_secret else NOTICE_TIMEOUT_S,
         )
     _print_next_steps(configs)
@@ -116,9 +116,9 @@ def _choose_secret(configs: Sequence[Config], env_secret: str) -> str:
 
 
 def _choose_host(config: Config, address: str | None) -> str:
-    from dynamo.config.expansion import is_reachable
+    from dynamo.config.expansion import is_reachable_remotely
 
-    if address is None and is_reachable(config):
+    if address is None and is_reachable_remotely(config):
         return config.advertise.cluster.host
     host = check_address(address) if address else choose_address()
     if is_loopback(host):
@@ -153,13 +153,13 @@ def _other_members(session: Session, configs: Sequence[Config]) -> list[str]:
 def _rewrite_configs(configs: Sequence[Config], host: str, secret: str) -> list[bool]:
     """Write the new configurations and the secret. Return whether each node changed."""
     from dynamo.config import ConfigError
-    from dynamo.config.expansion import expanded_values, store_expansion
+    from dynamo.config.expansion import expanded_values, write_expanded_config
 
     change_flags = []
     try:
         new_values = [expanded_values(config, host, os.environ) for config in configs]
         for config, values in zip(configs, new_values, strict=True):
-            backup_path = store_expansion(config, values, secret)
+            backup_path = write_expanded_config(config, values, secret)
             if backup_path is not None:
                 click.echo(
                     f"{config.file} was updated. The previous version is {backup_path}.", err=True
@@ -221,7 +221,7 @@ def _wait_until(session: Session, is_done: Callable[[], bool], timeout_s: float)
     return True
 
 
-def _find_credentials(configs: Sequence[Config]) -> dict[str, str]:
+def _credential_expressions(configs: Sequence[Config]) -> dict[str, str]:
     """Map environment variables to shell expressions that read the nodes' credential files."""
     from dynamo.config.secret_folder import SecretFolder
     from dynamo.config.suggested_commands import format_credential
@@ -241,7 +241,7 @@ def _print_next_steps(configs: Sequence[Config]) -> None:
 
     config = configs[0]
     preparation = Preparation(config, () if config.tls.cert else config.cluster.secrets)
-    if credentials := _find_credentials(configs):
+    if credentials := _credential_expressions(configs):
         click.echo("Clients need a key. Log in with:", err=True)
         *leading_names, last_name = credentials
         assignments = [f"{variable}={credentials[variable]}" for variable in leading_names]
@@ -254,4 +254,4 @@ def _print_next_steps(configs: Sequence[Config]) -> None:
             "that creates them.",
             err=True,
         )
-    print_invitation(config, "To add a node, run this command on another machine:")
+    print_join_command(config, "To add a node, run this command on another machine:")

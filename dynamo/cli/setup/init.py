@@ -12,7 +12,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from dynamo.cli.setup.address import check_address, choose_address, wildcard_address, with_port
+from dynamo.cli.setup.address import (
+    check_address,
+    choose_address,
+    format_host_port,
+    wildcard_address,
+)
 from dynamo.cli.setup.local_node import CONF_NAME, SECRET_VARIABLE, remember_conf
 from dynamo.cli.setup.programs import run_node, start_command
 from dynamo.cli.setup.unit import processes_option
@@ -105,7 +110,7 @@ def command(
     try:
         values = _build_settings(seeds, name, address, (*name_setting, *process_setting, *settings))
         if not is_loopback(address):
-            _add_advertised(conf, values, address, is_detected)
+            _add_advertised_addresses(conf, values, address, is_detected)
         if name is None:
             _avoid_name_clash(conf, values, address)
         _enable_rebuilds(conf, values)
@@ -129,7 +134,9 @@ def command(
         run_node(conf)
 
 
-def _add_advertised(conf: str, values: dict[str, Any], address: str, is_detected: bool) -> None:
+def _add_advertised_addresses(
+    conf: str, values: dict[str, Any], address: str, is_detected: bool
+) -> None:
     """Advertise each port that the node listens on, unless the user has set its address.
 
     A port that is bound to one interface has that interface's address instead of a detected one.
@@ -138,7 +145,7 @@ def _add_advertised(conf: str, values: dict[str, Any], address: str, is_detected
 
     user_addresses = values.get("advertise", {})
     default_addresses = {
-        key: with_port(address, port) for key, port in PORTS.items() if values["listen"][key]
+        key: format_host_port(address, port) for key, port in PORTS.items() if values["listen"][key]
     }
     draft = {**values, "advertise": default_addresses | user_addresses}
     config = resolve_config(draft, os.environ, Path(conf).absolute().parent, socket.gethostname())
@@ -146,7 +153,7 @@ def _add_advertised(conf: str, values: dict[str, Any], address: str, is_detected
     for key in PORTS:
         if listener := getattr(config.listen, key):
             prefers_listener = is_detected and not (listener.is_wildcard or listener.is_loopback)
-            derived_addresses[key] = with_port(
+            derived_addresses[key] = format_host_port(
                 listener.host if prefers_listener else address, listener.port
             )
     values["advertise"] = derived_addresses | user_addresses
@@ -179,7 +186,7 @@ def _enable_rebuilds(conf: str, values: dict[str, Any]) -> None:
 def _write_config(conf: str, values: dict[str, Any]) -> Config:
     """Write the configuration file and the secret. On error, remove the configuration again."""
     from dynamo.config.environment import referenced_variables
-    from dynamo.config.secret_files import has_secrets
+    from dynamo.config.secret_files import has_literal_secrets
     from dynamo.config.secret_folder import SecretFolder
     from dynamo.config.yaml_file import load, resolve_config
     from dynamo.config.yaml_text import dump_yaml
@@ -191,7 +198,7 @@ def _write_config(conf: str, values: dict[str, Any]) -> Config:
     if name != config.cluster.name:
         values.setdefault("cluster", {})["name"] = name
     path.parent.mkdir(parents=True, exist_ok=True)
-    path.touch(0o600 if has_secrets(values) else 0o666, exist_ok=False)
+    path.touch(0o600 if has_literal_secrets(values) else 0o666, exist_ok=False)
     try:
         replace_file(
             path, (FILE_HEADER + dump_yaml(values)).encode(), mode=path.stat().st_mode & 0o777
@@ -270,14 +277,14 @@ def _build_settings(
     seeds: tuple[str, ...], name: str | None, address: str, settings: tuple[str, ...]
 ) -> dict[str, Any]:
     """Return the content of the configuration file."""
-    from dynamo.config.validation import is_text
+    from dynamo.config.validation import is_text_setting
     from dynamo.config.variables import as_template
-    from dynamo.config.yaml_text import read_value
+    from dynamo.config.yaml_text import parse_yaml_value
 
     listen_host = address if is_loopback(address) else wildcard_address(address)
     values: dict[str, Any] = {
         "node": {"name": as_template(name or "") or socket.gethostname()},
-        "listen": {key: with_port(listen_host, port) for key, port in PORTS.items()},
+        "listen": {key: format_host_port(listen_host, port) for key, port in PORTS.items()},
     }
     if seeds:
         values["cluster"] = {"seeds": [as_template(seed) for seed in seeds]}
@@ -292,8 +299,8 @@ def _build_settings(
             if not isinstance(mapping, dict):
                 raise click.UsageError(f"{key} is not a setting, because {section} has no keys.")
         # A name such as 007 or no stays as it is typed.
-        is_plain = is_text(key) and not text.startswith(("[", '"', "'")) and text != "null"
-        mapping[field] = as_template(text) if is_plain else read_value(text)
+        is_plain = is_text_setting(key) and not text.startswith(("[", '"', "'")) and text != "null"
+        mapping[field] = as_template(text) if is_plain else parse_yaml_value(text)
     return values
 
 

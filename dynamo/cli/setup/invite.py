@@ -7,7 +7,7 @@ from shlex import quote
 
 import click
 
-from dynamo.cli.setup.local_node import CONF_HELP, find_conf, load_conf, print_invitation
+from dynamo.cli.setup.local_node import CONF_HELP, find_conf, load_conf, print_join_command
 from dynamo.client.failure import Failure
 
 
@@ -53,4 +53,4 @@ def command(conf: str | None) -> None:
         and allows_anonymous_access(config.advertise.api)
     ):
         config = msgspec.structs.replace(config, access="open")
-    print_invitation(config)
+    print_join_command(config)

@@ -66,16 +66,16 @@ def load_conf(path: str, environ: Mapping[str, str]) -> Config:
     # Imported lazily to keep startup fast.
     from dynamo.config import ConfigError, load
     from dynamo.config.cluster_name import with_adopted_name
-    from dynamo.config.first_start import with_inherited_access, with_secret
+    from dynamo.config.first_start import with_effective_secret, with_inherited_access
 
     try:
         config = load(path, host_name=socket.gethostname(), environ=environ)
-        return with_inherited_access(with_secret(with_adopted_name(config)))
+        return with_inherited_access(with_effective_secret(with_adopted_name(config)))
     except ConfigError as error:
         raise Failure(str(error)) from None
 
 
-def print_invitation(config: Config, introduction: str = "") -> None:
+def print_join_command(config: Config, introduction: str = "") -> None:
     """Print the command that adds a node, after its prerequisites and the `introduction`."""
     from msgspec.structs import replace
 

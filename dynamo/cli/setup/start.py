@@ -30,12 +30,12 @@ def command(conf: str | None) -> None:
             if not os.environ.get("DYNAMO_LISTEN_API"):
                 raise
             run_node(None)
-        _refuse_service(conf)
+        _refuse_if_systemd_managed(conf)
         click.echo(f"Starting the node of {conf}. Ctrl-C stops it.", err=True)
     run_node(conf)
 
 
-def _refuse_service(conf: str) -> None:
+def _refuse_if_systemd_managed(conf: str) -> None:
     """Raise `Failure` if systemd manages this node, which could not use another user's files."""
     with suppress(OSError):
         if os.path.abspath(conf) in Path(UNIT_FILE).read_text(errors="replace").split():

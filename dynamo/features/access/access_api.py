@@ -23,7 +23,7 @@ NODES_MAX = 16
 """Maximum node addresses per response. A few are enough for client failover."""
 
 
-class _TemporarySession(msgspec.Struct):
+class _TemporarySessionJson(msgspec.Struct):
     """The holder and the expiry of temporary credentials."""
 
     subject: str
@@ -34,7 +34,7 @@ class _TemporarySession(msgspec.Struct):
     display_name: str | None
 
 
-class _Access(msgspec.Struct):
+class _AccessJson(msgspec.Struct):
     """The client's identity and the cluster's addresses. Anonymous clients get no addresses."""
 
     access: Literal["keys", "open"]
@@ -51,7 +51,7 @@ class _Access(msgspec.Struct):
     nodes: list[str]
     """The addresses of some nodes that are up, this node first."""
 
-    session: _TemporarySession | msgspec.UnsetType = msgspec.UNSET
+    session: _TemporarySessionJson | msgspec.UnsetType = msgspec.UNSET
     """Present for temporary credentials. `key` is then their parent."""
 
 
@@ -67,7 +67,7 @@ class AccessApi:
     app = ApiRoutes()
 
     @app.route("/v1/access", methods=["GET"])
-    @describe("Keys", needs="identity", responses={200: _Access})
+    @describe("Keys", needs="identity", responses={200: _AccessJson})
     def get_access(self, request: Request) -> HttpResponse:
         """Check a credential, and get the addresses of other nodes.
 
@@ -76,7 +76,7 @@ class AccessApi:
         read_query(request, NO_PARAMETERS)
         client = access_of(request)
         is_authenticated = client.kind != "nobody"
-        content = _Access(
+        content = _AccessJson(
             access="keys" if client.is_limited else "open",
             client=client.kind,
             key=self._describe_key(client) if client.kind == "key" else None,
@@ -86,7 +86,7 @@ class AccessApi:
         )
         if client.session is not None:
             expires = timestamp(client.session.expires_s * 1000)
-            content.session = _TemporarySession(
+            content.session = _TemporarySessionJson(
                 client.subject, expires, client.issuer or None, client.display_name or None
             )
         return json_response(content, headers=[(b"Cache-Control", b"no-store")])

@@ -22,19 +22,19 @@ import attrs
 import msgspec
 
 from dynamo.errors import AccessDenied, BadRequest
-from dynamo.features.access.keys import KEY_ID_PREFIX, AccessKeys
+from dynamo.features.access.keys import KEY_ID_PREFIX, AccessKeyManager
 from dynamo.features.access.rules.operation import VerifiedSession
 from dynamo.features.access.rules.signature_v2 import SignatureV2, read_signature_v2
 from dynamo.features.access.rules.signature_v4 import (
+    ChunkSignatureVerifier,
     ClientSignature,
-    FrameSigner,
-    RequestLine,
+    SignedRequestParts,
     read_session_token,
     read_signature,
     signing_key,
 )
 from dynamo.http.request import Request
-from dynamo.text.credentials import find_mistake
+from dynamo.text.credentials import diagnose_credential
 from dynamo.text.keys import ID_BYTES_MAX, SESSION_ID, decode_credential
 
 PARAMETERS_MAX = 64
@@ -85,7 +85,7 @@ class Principal(msgspec.Struct, frozen=True):
 class WrongSignature(AccessDenied):
     """The signature does not match the request as received."""
 
-    def __init__(self, signature: ClientSignature | SignatureV2, line: RequestLine) -> None:
+    def __init__(self, signature: ClientSignature | SignatureV2, line: SignedRequestParts) -> None:
         changed_parts = "the path or a header"
         if isinstance(signature, ClientSignature):
             host = line.fields.get(b"host", b"").decode("latin-1")
@@ -114,7 +114,7 @@ METRICS = Principal("metrics")
 class Credentials:
     """Checks the credentials of requests. `wall_clock()` returns seconds since the epoch."""
 
-    keys: AccessKeys
+    keys: AccessKeyManager
     wall_clock: Callable[[], float]
     admin_token: str | None = None
     """A node-local admin token, accepted in addition to the cluster-wide token."""
@@ -137,7 +137,7 @@ class Credentials:
         """
         if request.head.query.count(b"&") >= PARAMETERS_MAX:
             raise BadRequest("bad_parameter", f"There are more than {PARAMETERS_MAX} parameters.")
-        if self.requires_tls and not (self.trusts_network or request.is_private()):
+        if self.requires_tls and not (self.trusts_network or request.is_tls_or_loopback()):
             raise AccessDenied(
                 "not_private",
                 "This node requires TLS. Use https:// instead of http://. On a trusted network, "
@@ -145,7 +145,7 @@ class Credentials:
             )
         head = request.head
         bucket_prefix = b"/" + host_bucket.encode() if host_bucket else b""
-        line = RequestLine(head.method, head.path, head.query, head.fields, bucket_prefix)
+        line = SignedRequestParts(head.method, head.path, head.query, head.fields, bucket_prefix)
         now = self.wall_clock()
         # A presigned URL must not expire while its request waits for admission.
         arrived_at = now - request.age_s
@@ -166,7 +166,7 @@ class Credentials:
         if not scheme:
             return NOBODY
         if not self.trusts_network:
-            _require_privacy(request)
+            _require_secure_transport(request)
         if scheme.lower() == b"bearer":
             return self._authenticate_bearer(decode_credential(credential.strip()), request)
         if scheme.lower() == b"basic":
@@ -216,13 +216,13 @@ class Credentials:
             "The signature does not match the POST policy. Check the key's secret.",
         )
 
-    def frame_signer(self, client: Principal) -> FrameSigner | None:
+    def frame_signer(self, client: Principal) -> ChunkSignatureVerifier | None:
         """Return the verifier for aws-chunked signatures, or None without SigV4."""
         signature = client.signature
         if not isinstance(signature, ClientSignature):
             return None
         key = signing_key(client.secret, signature.scope)
-        return FrameSigner(key, signature.time, signature.scope, signature.value)
+        return ChunkSignatureVerifier(key, signature.time, signature.scope, signature.value)
 
     def _is_session(self, key_id: str) -> bool:
         return key_id not in self.keys.table.keys and SESSION_ID.fullmatch(key_id) is not None
@@ -238,13 +238,13 @@ class Credentials:
         key_id, dot, secret = token.partition(".")
         if dot and key_id.startswith(KEY_ID_PREFIX) and key_id in self.keys.table.keys:
             return self._authenticate_key(key_id, secret)
-        if client := self._find_token(token) or self._find_key(token, "."):
+        if client := self._find_token(token) or self._authenticate_joined_key(token, "."):
             return client
         if self._is_session(key_id):
             return self._authenticate_session(key_id, secret, request)
         if dot and (key_id.startswith(KEY_ID_PREFIX) or not self.keys.buckets.view.joined):
             return self._authenticate_key(key_id, secret)
-        if mistake := find_mistake(token):
+        if mistake := diagnose_credential(token):
             raise AccessDenied("wrong_token", f"The key or token is wrong. {mistake}")
         if dot:  # Generated tokens contain no dot.
             message = "The access key is wrong. It is written ID.SECRET, and no key has this ID."
@@ -258,18 +258,20 @@ class Credentials:
             raise AccessDenied("bad_credentials", "The Basic credentials are malformed.") from None
         user, _, password = user_password.partition(":")
         if user == "admin":  # A key may have this id too.
-            client = self._find_token(password) or self._find_key(user_password, ":")
+            client = self._find_token(password) or self._authenticate_joined_key(user_password, ":")
             return client or self._authenticate_bearer(password, request)
         if self._is_session(user):
             return self._authenticate_session(user, password, request)
-        return self._find_key(user_password, ":") or self._authenticate_key(user, password)
+        return self._authenticate_joined_key(user_password, ":") or self._authenticate_key(
+            user, password
+        )
 
     def _find_token(self, token: str) -> Principal | None:
         if self.keys.is_admin_token(token) or _secrets_match(token, self.admin_token):
             return ADMIN
         return METRICS if _secrets_match(token, self.metrics_token) else None
 
-    def _find_key(self, credential: str, separator: str) -> Principal | None:
+    def _authenticate_joined_key(self, credential: str, separator: str) -> Principal | None:
         """Authenticate a key ID and secret joined by a separator, which may also occur in either.
 
         Return None if no key has the ID. Raise `AccessDenied` if the secret is wrong.
@@ -310,9 +312,9 @@ def _wrong_secret(key_id: str) -> AccessDenied:
     return AccessDenied("wrong_secret", f"The secret of access key {key_id!r} is wrong.")
 
 
-def _require_privacy(request: Request) -> None:
+def _require_secure_transport(request: Request) -> None:
     """Reject a credential that crossed the network unencrypted."""
-    if request.is_private():
+    if request.is_tls_or_loopback():
         return
     raise AccessDenied(
         "not_private",

@@ -13,8 +13,8 @@ from dynamo.features.access.credentials import NOBODY, Credentials, Principal
 from dynamo.features.access.key_limits import enforce_key_limits
 from dynamo.features.access.limited_access import (
     REST_ACTIONS,
-    AccessState,
-    LimitedAccess,
+    AuthorizationSources,
+    EnforcedRequestAccess,
     denial_error,
 )
 from dynamo.features.access.request_values import read_rest_arguments
@@ -39,17 +39,17 @@ class AccessGate:
     """Fraction of the node's connections and memory that one access key may use."""
 
     coordinator: Coordinator
-    state: AccessState = attrs.field(init=False)
+    state: AuthorizationSources = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.state = AccessState(self.credentials, self.buckets, self.coordinator)
+        self.state = AuthorizationSources(self.credentials, self.buckets, self.coordinator)
 
     def check(self, request: Request, arguments: Mapping[str, str]) -> Awaitable[None] | None:
         permission = request.description.needs
         if permission == "nothing":
             return None
         if permission == "greeting":
-            request.access = LimitedAccess(
+            request.access = EnforcedRequestAccess(
                 self.state, self._identify_or_anonymous(request), request
             )
             return None
@@ -80,7 +80,7 @@ class AccessGate:
 
     def authenticate(
         self, request: Request, host_bucket: str | None = None, s3_action: str = ""
-    ) -> LimitedAccess:
+    ) -> EnforcedRequestAccess:
         """Authenticate a request and set `request.access`, which is anonymous on failure."""
         admitted_client = NOBODY
         try:
@@ -89,7 +89,9 @@ class AccessGate:
                 enforce_key_limits(request, client.key_id, self.key_share)
             admitted_client = client
         finally:
-            request.access = access = LimitedAccess(self.state, admitted_client, request, s3_action)
+            request.access = access = EnforcedRequestAccess(
+                self.state, admitted_client, request, s3_action
+            )
         return access
 
     async def _check_after_sync(self, request: Request, arguments: Mapping[str, str]) -> None:
@@ -123,14 +125,14 @@ class AccessGate:
         return None if pending_check is None else _finish_check(request, pending_check)
 
     def _check_permission(
-        self, access: LimitedAccess, request: Request, arguments: Mapping[str, str]
+        self, access: EnforcedRequestAccess, request: Request, arguments: Mapping[str, str]
     ) -> Awaitable[None] | None:
         permission = request.description.needs
         client = access.client
         if permission != "identity":
             access.require_usable_key()
         if permission in REST_ACTIONS or permission in ACTIONS:
-            return _admit_action(access, request, arguments)
+            return _authorize_route_action(access, request, arguments)
         if permission == "own bucket":
             access.require("ManageGrants", bucket := decode_bucket(arguments["bucket"]))
             if request.method == b"PUT":
@@ -149,14 +151,14 @@ class AccessGate:
             if client.kind not in ("key", "admin"):
                 raise denial_error(client, "do this")
             if permission == "any key" and "bucket" not in arguments:
-                access.require_listing()
+                access.require_list_buckets()
         elif permission not in ("form", "identity") and client.kind != "admin":
             raise denial_error(client, "do this", "the admin token")
         return None
 
 
-def _admit_action(
-    access: LimitedAccess, request: Request, variables: Mapping[str, str]
+def _authorize_route_action(
+    access: EnforcedRequestAccess, request: Request, variables: Mapping[str, str]
 ) -> Awaitable[None] | None:
     """Authorize a route's action on the bucket, prefix or file in its URL."""
     action = request.description.needs

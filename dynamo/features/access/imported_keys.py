@@ -8,7 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dynamo.errors import BucketExists
-from dynamo.features.access.keys import AccessKeys, KeyExists, NewKey, check_key_id
+from dynamo.features.access.keys import AccessKeyManager, KeyExists, NewKey, check_key_id
 from dynamo.features.access.rules.entries import KeyAuthor, KeyPolicy, StoredKey, key_entry_name
 from dynamo.features.access.rules.identity_policy import validate_policy
 
@@ -24,22 +24,24 @@ class ImportResult(msgspec.Struct):
 
 
 async def import_key(
-    keys: AccessKeys, key: NewKey, expires_ms: int | None, policy: KeyPolicy, author: KeyAuthor
+    keys: AccessKeyManager,
+    key: NewKey,
+    expires_ms: int | None,
+    policy: KeyPolicy,
+    author: KeyAuthor,
 ) -> ImportResult:
     """Create, update or re-enable a key. Raise `KeyExists` if an unrelated key has its id."""
     check_key_id(key.id)
     validate_policy(policy)
-    keys.require_policies()
+    keys.require_policy_support()
     sealed_secret = await keys.sealing.seal(key.id, keys.choose_secret(key.secret))
     entry = await keys.buckets.read_latest(key_entry_name(key.id))
     if not entry.exists:
         if entry.generation:
             return ImportResult("revoked")
-        new_key = StoredKey(
-            key.id, b"", expires_ms, policy=policy, imported_secret=sealed_secret, created_by=author
-        )
+        new_key = StoredKey(key.id, b"", expires_ms, policy=policy, created_by=author)
         try:
-            await keys.create(key, new_key)
+            await keys.create(key, replace(new_key, imported_secret=sealed_secret))
         except BucketExists:
             raise KeyExists(key.id) from None
         return ImportResult("created")
@@ -49,9 +51,8 @@ async def import_key(
         result.kept = []
         new_key = replace(old_key, expires_ms=expires_ms, is_disabled=False)
         secret = keys.unseal(key.id, old_key.secret)
-        imported_secret = None
-        if old_key.imported_secret:
-            imported_secret = keys.unseal(key.id, old_key.imported_secret)
+        sealed_import = old_key.imported_secret
+        imported_secret = keys.unseal(key.id, sealed_import) if sealed_import else None
         if secret == key.secret:
             if imported_secret != secret:
                 new_key = replace(new_key, imported_secret=sealed_secret)
@@ -62,9 +63,8 @@ async def import_key(
             new_key = replace(new_key, old_secret=b"", rotated_by=author)
         else:
             result.kept.append("secret")
-        is_local = (
-            imported_secret is not None if old_key.policy is None else not old_key.policy.minio_user
-        )
+        old_policy = old_key.policy
+        is_local = imported_secret is not None if old_policy is None else not old_policy.minio_user
         if is_local:
             result.kept.append("policy")
         else:
@@ -76,9 +76,9 @@ async def import_key(
     return result
 
 
-async def disable_key(keys: AccessKeys, key_id: str, secret: str | None) -> None:
+async def disable_key(keys: AccessKeyManager, key_id: str, secret: str | None) -> None:
     """Disable a key that was imported or whose secret matches. Otherwise raise `KeyExists`."""
-    keys.require_policies()
+    keys.require_policy_support()
 
     def edit(key: StoredKey) -> StoredKey:
         if not key.imported_secret and keys.unseal(key_id, key.secret) != secret:

@@ -41,7 +41,7 @@ from dynamo.features.access.rules.entries import (
     key_entry_name,
 )
 from dynamo.features.access.rules.identity_policy import validate_policy
-from dynamo.features.encryption.sealing_keys import SealingKeys
+from dynamo.features.encryption.sealing_keys import SealingKeyring
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.requests import Attempt, never_disconnects
 from dynamo.kernel.model.bucket import BucketProperties
@@ -97,7 +97,7 @@ class NewKey:
 
 
 @attrs.frozen
-class Revocation:
+class RevocationStatus:
     """Which members have applied a key's revocation."""
 
     known_to: tuple[str, ...]
@@ -106,9 +106,9 @@ class Revocation:
 
 
 @attrs.define(eq=False)
-class AccessKeys:
+class AccessKeyManager:
     buckets: BucketCoordinator
-    sealing: SealingKeys
+    sealing: SealingKeyring
 
     random_bytes: Callable[[int], bytes]
     """A cryptographically secure source, unlike the simulator's seeded generator."""
@@ -146,7 +146,7 @@ class AccessKeys:
         with marking_rejections():
             entry = await self.buckets.read_latest(key_entry_name(new_key.id))
         if entry.generation and not entry.exists:
-            await self._disallow_all(new_key.id)  # The revocation may have been interrupted.
+            await self._remove_all_grants(new_key.id)  # The revocation may have been interrupted.
         key = StoredKey(name, b"", expires_ms, create_buckets, email, created_by=author)
         try:
             await self.create(new_key, key)
@@ -169,7 +169,7 @@ class AccessKeys:
         """
         new_key = NewKey(key_id, self.choose_secret(secret))
         if old_until_ms:
-            self.buckets.require_version(
+            self.buckets.require_protocol_version(
                 KEY_OVERLAPS, "Key rotation with an overlap needs release 0.4"
             )
         is_proposed = False
@@ -198,11 +198,15 @@ class AccessKeys:
         """Replace or remove the identity policy of a key. Raises `PolicyError` and `NoSuchKey`."""
         if policy is not None:
             documents = validate_policy(policy)
-            self.require_policies()
+            self.require_policy_support()
             if any(document.needs_release_0_6 for document in documents):
-                self.buckets.require_version(POLICY_GRAMMAR_0_6, "This policy needs release 0.6")
+                self.buckets.require_protocol_version(
+                    POLICY_GRAMMAR_0_6, "This policy needs release 0.6"
+                )
             if any(document.needs_release_0_7 for document in documents):
-                self.buckets.require_version(POLICY_GRAMMAR_0_7, "This policy needs release 0.7")
+                self.buckets.require_protocol_version(
+                    POLICY_GRAMMAR_0_7, "This policy needs release 0.7"
+                )
         await self.change(key_id, lambda key: msgspec.structs.replace(key, policy=policy))
 
     async def change(self, key_id: str, edit: Callable[[StoredKey], StoredKey]) -> None:
@@ -210,15 +214,17 @@ class AccessKeys:
         if not is_key_id(key_id):
             raise NoSuchKey(key_id)
         try:
-            await self.buckets.change_entry(
+            await self.buckets.change_system_entry(
                 key_entry_name(key_id), lambda content: encode_key(edit(decode_key(content)))
             )
         except NoSuchBucket:
             raise NoSuchKey(key_id) from None
 
-    def require_policies(self) -> None:
+    def require_policy_support(self) -> None:
         """Raise `UnsupportedFeature` unless all members support identity policies."""
-        self.buckets.require_version(IDENTITY_POLICIES, "Identity policies need release 0.5")
+        self.buckets.require_protocol_version(
+            IDENTITY_POLICIES, "Identity policies need release 0.5"
+        )
 
     def _new_id(self) -> str:
         return KEY_ID_PREFIX + base64.b32encode(self.random_bytes(ID_CHARS)).decode()[:ID_CHARS]
@@ -268,7 +274,7 @@ class AccessKeys:
         *,
         attempt: Attempt | None = None,
         client_left: Callable[[], bool] = never_disconnects,
-    ) -> Revocation:
+    ) -> RevocationStatus:
         """Revoke a key permanently. On return, all live members reject it.
 
         Raises `NoSuchKey` and `QuorumNotMet`. If the client has disconnected, changes nothing and
@@ -281,13 +287,13 @@ class AccessKeys:
         except NoSuchBucket:
             raise NoSuchKey(key_id) from None
         liveness = {member.name: member.liveness for member in self.buckets.view.members()}
-        await self._disallow_all(key_id)
-        return Revocation(
+        await self._remove_all_grants(key_id)
+        return RevocationStatus(
             known_to=tuple(name for name, state in liveness.items() if state == "alive"),
             unknown_to=tuple(name for name, state in liveness.items() if state != "alive"),
         )
 
-    async def _disallow_all(self, key_id: str) -> None:
+    async def _remove_all_grants(self, key_id: str) -> None:
         for right in self.table.rights(key_id=key_id):
             await self.disallow(right)
 
@@ -308,7 +314,9 @@ class AccessKeys:
         if len(right.entry_name.encode()) > NAME_BYTES_MAX:
             raise BadRequest("bad_parameter", "The prefix and the key ID are too long together.")
         if right.bucket_id == ALL_BUCKETS:
-            self.buckets.require_version(GLOBAL_GRANTS, "A grant for all buckets needs release 0.4")
+            self.buckets.require_protocol_version(
+                GLOBAL_GRANTS, "A grant for all buckets needs release 0.4"
+            )
         is_new = not self.buckets.table.get(right.entry_name).exists
         if (
             is_new
@@ -363,7 +371,7 @@ class AccessKeys:
             return secret, self.unseal(key_id, key.old_secret)
         return (secret,)
 
-    def limit_to_secret(self, key_id: str, secret: str, expires_at: float) -> float:
+    def cap_at_secret_expiry(self, key_id: str, secret: str, expires_at: float) -> float:
         """Return the Unix time `expires_at`, or the end of a key's secret if that is earlier."""
         key = self.table.keys.get(key_id)
         if key is not None and key.expires_ms is not None:
@@ -414,7 +422,7 @@ class AccessKeys:
     async def _store_entry(self, name: str, content: bytes) -> None:
         await self.buckets.create_or_update(name, BucketProperties(entry=content), change=True)
 
-    async def rewrap(self) -> None:
+    async def rewrap_sealing_keys(self) -> None:
         """Re-encrypt the sealing keys under the current cluster secret, if needed."""
         await self.sealing.rewrap()
 

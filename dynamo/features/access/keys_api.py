@@ -9,9 +9,9 @@ import msgspec
 
 from dynamo.config.validation import TOKEN_CHARS_MIN
 from dynamo.errors import AccessDenied, BadRequest, ResultReplaced, SettingsFull, UnsupportedFeature
-from dynamo.features.access.keys import AccessKeys, FormerToken, KeyExists, NewKey, NoSuchKey
+from dynamo.features.access.keys import AccessKeyManager, FormerToken, KeyExists, NewKey, NoSuchKey
 from dynamo.features.access.permissions import access_of
-from dynamo.features.access.policy_problems import PolicyProblems
+from dynamo.features.access.policy_problems import PolicyProblemSource
 from dynamo.features.access.rules.entries import (
     ALL_BUCKETS,
     RIGHTS,
@@ -20,14 +20,14 @@ from dynamo.features.access.rules.entries import (
     Right,
     RightName,
 )
-from dynamo.features.access.rules.identity_policy import review_policy
+from dynamo.features.access.rules.identity_policy import list_policy_warnings
 from dynamo.features.access.token_delivery import deliver_token
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.model.formats.versions import is_id
+from dynamo.kernel.model.formats.versions import is_version_id
 from dynamo.kernel.model.names import (
     check_bucket,
     check_key,
@@ -42,7 +42,7 @@ from dynamo.rest.parameters import (
     IDEMPOTENCY_HEADER,
     NO_PARAMETERS,
     Timestamp,
-    read_attempt,
+    read_idempotent_attempt,
     read_query,
 )
 from dynamo.rest.write_headers import reject_unsupported_headers
@@ -69,7 +69,7 @@ _GRANT_FILTERS: ParameterTypes = {
 }
 
 
-class _NewKey(msgspec.Struct, forbid_unknown_fields=True):
+class _NewKeyJson(msgspec.Struct, forbid_unknown_fields=True):
     name: Annotated[str, msgspec.Meta(max_length=255)] = ""
     """A display name."""
 
@@ -89,7 +89,7 @@ class _NewKey(msgspec.Struct, forbid_unknown_fields=True):
     """The secret, random by default."""
 
 
-class _KeyRotation(msgspec.Struct, forbid_unknown_fields=True):
+class _KeyRotationJson(msgspec.Struct, forbid_unknown_fields=True):
     secret: str | None = None
     """The new secret, by default a random one."""
 
@@ -97,20 +97,20 @@ class _KeyRotation(msgspec.Struct, forbid_unknown_fields=True):
     """Seconds for which the old secret remains valid."""
 
 
-class _NewToken(msgspec.Struct, forbid_unknown_fields=True):
+class _NewTokenJson(msgspec.Struct, forbid_unknown_fields=True):
     token: Annotated[
         str, msgspec.Meta(min_length=TOKEN_CHARS_MIN, max_length=255, pattern="^[!-~]+$")
     ]
     """A long random string. The client generates it, so a lost response cannot lose the token."""
 
 
-class _NewRight(msgspec.Struct, forbid_unknown_fields=True):
+class _NewRightJson(msgspec.Struct, forbid_unknown_fields=True):
     right: RightName
     prefix: str | None = None
     """Restricts the grant to files with this prefix."""
 
 
-class _NewLink(msgspec.Struct, forbid_unknown_fields=True):
+class _NewLinkJson(msgspec.Struct, forbid_unknown_fields=True):
     bucket: str
     key: str
     version: str | None = None
@@ -120,20 +120,20 @@ class _NewLink(msgspec.Struct, forbid_unknown_fields=True):
     seconds: Annotated[int, _LINK_SECONDS, SECONDS] = 3600
 
 
-class _RightOfKey(msgspec.Struct):
+class _RightOfKeyJson(msgspec.Struct):
     bucket: str
     right: RightName
     prefix: str | None
 
 
-class _RightInAll(msgspec.Struct):
+class _RightInAllJson(msgspec.Struct):
     """A grant for all current and future buckets."""
 
     right: RightName
     prefix: str | None
 
 
-class _KeyPolicy(msgspec.Struct):
+class _KeyPolicyJson(msgspec.Struct):
     """The identity policy of an access key."""
 
     documents: dict[str, str]
@@ -157,9 +157,9 @@ class KeyJson(msgspec.Struct):
     expires: Timestamp | None
     create_buckets: bool
     email: str | None
-    rights: list[_RightOfKey]
-    in_all_buckets: list[_RightInAll]
-    policy: _KeyPolicy | None
+    rights: list[_RightOfKeyJson]
+    in_all_buckets: list[_RightInAllJson]
+    policy: _KeyPolicyJson | None
     imported: bool
     disabled: bool
     """True if an import found the key disabled or deleted in MinIO."""
@@ -171,20 +171,20 @@ class KeyJson(msgspec.Struct):
     """The author of the latest rotation."""
 
 
-class _MadeKey(KeyJson):
+class _MadeKeyJson(KeyJson):
     """An access key with its new secret."""
 
     secret: str
     """The secret. It is returned only in this response."""
 
 
-class _Keys(msgspec.Struct):
+class _KeysJson(msgspec.Struct):
     """All access keys, sorted by name."""
 
     keys: list[KeyJson]
 
 
-class _RevokedKey(msgspec.Struct):
+class _RevokedKeyJson(msgspec.Struct):
     """The key was permanently revoked."""
 
     id: str
@@ -195,7 +195,7 @@ class _RevokedKey(msgspec.Struct):
     """Members that are down. They apply the revocation before they authenticate clients again."""
 
 
-class _RightInBucket(msgspec.Struct):
+class _RightInBucketJson(msgspec.Struct):
     """A permission granted to an access key in a bucket."""
 
     key: str
@@ -203,17 +203,17 @@ class _RightInBucket(msgspec.Struct):
     prefix: str | None
 
 
-class _Rights(msgspec.Struct):
+class _RightsJson(msgspec.Struct):
     """The access keys that may use a bucket."""
 
     owner: str | None
-    rights: list[_RightInBucket]
+    rights: list[_RightInBucketJson]
 
-    in_all_buckets: list[_RightInBucket]
+    in_all_buckets: list[_RightInBucketJson]
     """Grants that apply to all buckets. Only the admin can change them."""
 
 
-class _Link(msgspec.Struct):
+class _LinkJson(msgspec.Struct):
     """A presigned URL for reading or writing one file."""
 
     url: str
@@ -229,10 +229,10 @@ class KeysApi:
 
     def __init__(
         self,
-        keys: AccessKeys,
+        keys: AccessKeyManager,
         coordinator: Coordinator,
         wall_clock: Callable[[], float],
-        problems: PolicyProblems,
+        problems: PolicyProblemSource,
     ) -> None:
         self._keys = keys
         self._coordinator = coordinator
@@ -240,10 +240,12 @@ class KeysApi:
         self._problems = problems
 
     @app.route("/v1/keys", methods=["POST"])
-    @describe("Keys", body=_NewKey, responses={201: _MadeKey}, errors=(KeyExists, SettingsFull))
+    @describe(
+        "Keys", body=_NewKeyJson, responses={201: _MadeKeyJson}, errors=(KeyExists, SettingsFull)
+    )
     async def create_key(self, request: Request) -> HttpResponse:
         """Create an access key."""
-        params = await read_json(request, _NewKey)
+        params = await read_json(request, _NewKeyJson)
         expires_ms = (
             None if params.expires is None else read_expiry_ms(params.expires, self._wall_clock())
         )
@@ -263,13 +265,13 @@ class KeysApi:
     @describe(
         "Keys",
         path=KEY_ID,
-        body=_KeyRotation,
-        responses={200: _MadeKey},
+        body=_KeyRotationJson,
+        responses={200: _MadeKeyJson},
         errors=(NoSuchKey, UnsupportedFeature),
     )
     async def rotate_key(self, request: Request, key_id: str) -> HttpResponse:
         """Replace the secret of an access key, keeping its ID, permissions and buckets."""
-        params = await read_json(request, _KeyRotation)
+        params = await read_json(request, _KeyRotationJson)
         until_ms = int((self._wall_clock() + params.overlap) * 1000) if params.overlap else 0
         author = access_of(request).as_key_author()
         new_key = await self._keys.rotate(
@@ -280,26 +282,26 @@ class KeysApi:
     def _secret_response(self, new_key: NewKey, status: int) -> HttpResponse:
         if new_key.id not in self._keys.table.keys:
             raise NoSuchKey(new_key.id)  # Revoked concurrently.
-        content = _MadeKey(
+        content = _MadeKeyJson(
             **msgspec.structs.asdict(self.describe(new_key.id)), secret=new_key.secret
         )
         return json_response(content, status, [(b"Cache-Control", b"no-store")])
 
     @app.route("/v1/keys", methods=["GET"])
-    @describe("Keys", responses={200: _Keys})
+    @describe("Keys", responses={200: _KeysJson})
     def list_keys(self, request: Request) -> HttpResponse:
         """List the access keys, without their secrets."""
         read_query(request, NO_PARAMETERS)
         keys = self._keys.table.keys
         key_ids = sorted(keys, key=lambda key_id: (keys[key_id].name, key_id))
-        return json_response(_Keys([self.describe(key_id) for key_id in key_ids]))
+        return json_response(_KeysJson([self.describe(key_id) for key_id in key_ids]))
 
     @app.route("/v1/keys/<key_id>", methods=["DELETE"])
     @describe(
         "Keys",
         path=KEY_ID,
         headers=IDEMPOTENCY_HEADER,
-        responses={200: _RevokedKey},
+        responses={200: _RevokedKeyJson},
         errors=(NoSuchKey, ResultReplaced),
     )
     async def revoke_key(self, request: Request, key_id: str) -> HttpResponse:
@@ -308,14 +310,14 @@ class KeysApi:
         reject_unsupported_headers(request.head.fields)
         name = decode_path(key_id.encode())
         revocation = await self._keys.revoke(
-            name, attempt=read_attempt(request), client_left=request.check_client_left
+            name, attempt=read_idempotent_attempt(request), client_left=request.check_client_left
         )
-        return json_response(_RevokedKey(name, revocation.known_to, revocation.unknown_to))
+        return json_response(_RevokedKeyJson(name, revocation.known_to, revocation.unknown_to))
 
     @app.route("/v1/token", methods=["PUT"])
     @describe(
         "Keys",
-        body=_NewToken,
+        body=_NewTokenJson,
         responses={
             204: ResponseSpec(None, "All nodes that are up accept the new token, and not the old.")
         },
@@ -323,9 +325,9 @@ class KeysApi:
     )
     async def replace_token(self, request: Request) -> HttpResponse:
         """Replace the admin token. A token set in a node's configuration stays valid there."""
-        access_of(request).require_permanent("replace it")
-        params = await read_json(request, _NewToken)
-        self._keys.buckets.require_version(
+        access_of(request).require_permanent_key("replace it")
+        params = await read_json(request, _NewTokenJson)
+        self._keys.buckets.require_protocol_version(
             ADMIN_TOKEN_ROTATION, "Replacing the admin token through the API needs release 0.4"
         )
         await self._keys.set_admin_token(params.token)
@@ -333,7 +335,7 @@ class KeysApi:
         return HttpResponse(204, [])
 
     @app.route("/v1/buckets/<bucket>/keys", methods=["GET"])
-    @describe("Keys", needs="own bucket", responses={200: _Rights})
+    @describe("Keys", needs="own bucket", responses={200: _RightsJson})
     async def list_rights(self, request: Request, bucket: str) -> HttpResponse:
         """List the grants in a bucket."""
         read_query(request, NO_PARAMETERS)
@@ -341,13 +343,13 @@ class KeysApi:
         table = self._keys.table
         bucket_grants, global_grants = (
             [
-                _RightInBucket(grant.key_id, grant.right, grant.prefix or None)
+                _RightInBucketJson(grant.key_id, grant.right, grant.prefix or None)
                 for grant in table.rights(bucket_id)
             ]
             for bucket_id in (bucket_entry.bucket_id, ALL_BUCKETS)
         )
         return json_response(
-            _Rights(table.owner_of(bucket_entry) or None, bucket_grants, global_grants)
+            _RightsJson(table.owner_of(bucket_entry) or None, bucket_grants, global_grants)
         )
 
     @app.route("/v1/buckets/<bucket>/keys/<key_id>", methods=["PUT"])
@@ -356,8 +358,8 @@ class KeysApi:
         needs="own bucket",
         path=KEY_ID,
         headers=IDEMPOTENCY_HEADER,
-        body=_NewRight,
-        responses={200: _RightInBucket},
+        body=_NewRightJson,
+        responses={200: _RightInBucketJson},
         errors=(NoSuchKey, ResultReplaced, SettingsFull),
     )
     async def give_right(self, request: Request, bucket: str, key_id: str) -> HttpResponse:
@@ -370,8 +372,8 @@ class KeysApi:
         "Keys",
         path=KEY_ID,
         headers=IDEMPOTENCY_HEADER,
-        body=_NewRight,
-        responses={200: _RightInBucket},
+        body=_NewRightJson,
+        responses={200: _RightInBucketJson},
         errors=(NoSuchKey, UnsupportedFeature, ResultReplaced),
     )
     async def give_right_in_all(self, request: Request, key_id: str) -> HttpResponse:
@@ -381,7 +383,7 @@ class KeysApi:
     async def _add_grant(
         self, request: Request, bucket_id: bytes, bucket: str, key_id: str
     ) -> HttpResponse:
-        params = await read_json(request, _NewRight)
+        params = await read_json(request, _NewRightJson)
         prefix = params.prefix or ""
         if len(prefix.encode()) > PREFIX_BYTES_MAX or "\0" in prefix:
             raise _bad_parameter(
@@ -396,10 +398,10 @@ class KeysApi:
         request.audit_note = AuditNote(target=target, is_change=True)
         await self._keys.allow(
             Right(bucket_id, grantee_id, params.right, prefix),
-            attempt=read_attempt(request),
+            attempt=read_idempotent_attempt(request),
             client_left=request.check_client_left,
         )
-        return json_response(_RightInBucket(grantee_id, params.right, prefix or None))
+        return json_response(_RightInBucketJson(grantee_id, params.right, prefix or None))
 
     @app.route("/v1/buckets/<bucket>/keys/<key_id>", methods=["DELETE"])
     @describe(
@@ -414,7 +416,7 @@ class KeysApi:
     async def take_rights(self, request: Request, bucket: str, key_id: str) -> HttpResponse:
         """Remove an access key's grants in a bucket."""
         if request.access.key_id:
-            access_of(request).require_permanent("change who has access")
+            access_of(request).require_permanent_key("change who has access")
         bucket_entry = await self._coordinator.find_bucket(decode_bucket(bucket))
         return await self._remove_grants(request, bucket_entry.bucket_id, key_id)
 
@@ -433,7 +435,7 @@ class KeysApi:
 
     async def _remove_grants(self, request: Request, bucket_id: bytes, key_id: str) -> HttpResponse:
         filters = read_query(request, _GRANT_FILTERS)
-        attempt = read_attempt(request)
+        attempt = read_idempotent_attempt(request)
         reject_unsupported_headers(request.head.fields)
         if filters.get("right", "read") not in RIGHTS:
             raise _bad_parameter(f"right must be one of {', '.join(RIGHTS)}.")
@@ -446,10 +448,10 @@ class KeysApi:
         return HttpResponse(204, [])
 
     @app.route("/v1/links", methods=["POST"])
-    @describe("Keys", needs="signer", body=_NewLink, responses={200: _Link})
+    @describe("Keys", needs="signer", body=_NewLinkJson, responses={200: _LinkJson})
     async def create_link(self, request: Request) -> HttpResponse:
         """Create a presigned URL for one file, signed with the client's access key."""
-        params = await read_json(request, _NewLink)
+        params = await read_json(request, _NewLinkJson)
         bucket = check_bucket(params.bucket)
         key = check_key(params.key)
         if params.method not in ("GET", "PUT"):
@@ -463,7 +465,9 @@ class KeysApi:
             if params.method == "PUT":
                 await access_of(request).load_and_require("write", bucket, key)
             else:
-                version_id = params.version if params.version and is_id(params.version) else ""
+                version_id = (
+                    params.version if params.version and is_version_id(params.version) else ""
+                )
                 await access_of(request).require_readable(bucket, key, version_id)
             if not request.access.key_id:
                 raise AccessDenied(
@@ -473,18 +477,18 @@ class KeysApi:
         signed_query, until_ms = access_of(request).presign(method, path, query, params.seconds)
         url += b"?" + signed_query if signed_query else b""
         expires_at = None if until_ms is None else timestamp(until_ms)
-        return json_response(_Link(url.decode("latin-1"), params.method, expires_at))
+        return json_response(_LinkJson(url.decode("latin-1"), params.method, expires_at))
 
     def describe(self, key_id: str) -> KeyJson:
         key = self._keys.table.keys[key_id]
         buckets = self._keys.buckets.table.live
         rights = [
-            _RightOfKey(bucket.name, "owner", None)
+            _RightOfKeyJson(bucket.name, "owner", None)
             for bucket in buckets.values()
             if self._keys.table.owner_of(bucket) == key_id
         ]
         rights += [
-            _RightOfKey(buckets[grant.bucket_id].name, grant.right, grant.prefix or None)
+            _RightOfKeyJson(buckets[grant.bucket_id].name, grant.right, grant.prefix or None)
             for grant in self._keys.table.rights(key_id=key_id)
             if grant.bucket_id in buckets
         ]
@@ -501,17 +505,17 @@ class KeysApi:
             created_by=key.created_by,
             rotated_by=key.rotated_by,
             in_all_buckets=[
-                _RightInAll(grant.right, grant.prefix or None)
+                _RightInAllJson(grant.right, grant.prefix or None)
                 for grant in self._keys.table.rights(ALL_BUCKETS, key_id)
             ],
         )
 
-    def _describe_policy(self, key_id: str, policy: KeyPolicy) -> _KeyPolicy:
-        return _KeyPolicy(
+    def _describe_policy(self, key_id: str, policy: KeyPolicy) -> _KeyPolicyJson:
+        return _KeyPolicyJson(
             dict(policy.documents),
             policy.session or None,
             policy.minio_user or None,
-            review_policy(policy) + self._problems.review_claims(key_id, policy),
+            list_policy_warnings(policy) + self._problems.review_claims(key_id, policy),
         )
 
 

@@ -13,13 +13,13 @@ from msgspec.structs import replace
 from dynamo.errors import AccessDenied, NoSuchBucket
 from dynamo.features.access.credentials import NOBODY, Credentials, FormSignature, Principal
 from dynamo.features.access.permissions import RequestAccess, object_permissions
-from dynamo.features.access.request_values import LazyContext
+from dynamo.features.access.request_values import LazyClientContext
 from dynamo.features.access.rules.decision import (
     decide,
-    decide_listing,
+    decide_list_buckets,
     expires_beyond_session,
+    has_minio_policy,
     is_guest_writer,
-    is_imported,
     owner_of_upload,
     owns_new_buckets,
     policy_of,
@@ -33,7 +33,7 @@ from dynamo.features.access.rules.operation import (
 from dynamo.features.access.rules.people import Person
 from dynamo.features.access.rules.s3_actions import ACTIONS, VERSION_ACTIONS
 from dynamo.features.access.rules.session_limits import is_denied_everything, outlasts_session
-from dynamo.features.access.rules.signature_v4 import FrameSigner, presign_query
+from dynamo.features.access.rules.signature_v4 import ChunkSignatureVerifier, presign_query
 from dynamo.features.access.rules.statements import Scope
 from dynamo.features.tags.rules import decode_tags
 from dynamo.http.query import Parameters
@@ -42,7 +42,7 @@ from dynamo.http.request_body import StreamingBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, RequestOptions
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.conditions import Guard
+from dynamo.kernel.model.conditions import PermissionGuard
 from dynamo.kernel.model.formats.authors import encode_author
 from dynamo.kernel.model.record import Version
 from dynamo.kernel.storage.bucket_table import BucketTable
@@ -81,7 +81,7 @@ _BRIEF_READ = RequestOptions(brief=True)
 
 
 @attrs.define(eq=False)
-class AccessState:
+class AuthorizationSources:
     """The keys, buckets and files on which a node bases its decisions."""
 
     credentials: Credentials
@@ -96,7 +96,7 @@ class AccessState:
         return read_result.record.siblings()
 
 
-class LimitedAccess(RequestAccess):
+class EnforcedRequestAccess(RequestAccess):
     """Permission checks for one request, on a node that requires access keys."""
 
     is_limited = True
@@ -104,7 +104,7 @@ class LimitedAccess(RequestAccess):
     _free_keys: frozenset[tuple[str, str]] = frozenset()
     """(bucket, key) pairs that `load_file_owner` found to be absent or owned by this client."""
 
-    _guards: Mapping[tuple[str, str], Guard] = {}
+    _guards: Mapping[tuple[str, str], PermissionGuard] = {}
     """Write preconditions by (bucket, key), which stop the client from replacing another user's
     file."""
 
@@ -112,7 +112,7 @@ class LimitedAccess(RequestAccess):
     """The action, bucket and key that `admit` has allowed for a file without ACL and tags."""
 
     def __init__(
-        self, state: AccessState, client: Principal, request: Request, s3_action: str = ""
+        self, state: AuthorizationSources, client: Principal, request: Request, s3_action: str = ""
     ) -> None:
         """`s3_action` is the action of the S3 operation, or "" on the API port."""
         self._state = state
@@ -120,7 +120,7 @@ class LimitedAccess(RequestAccess):
         self.client = client
         # A reference cycle would keep the request body alive until garbage collection.
         self._request_ref = weakref.ref(request)
-        self._context = LazyContext(self._request_ref, request.head.fields, client)
+        self._context = LazyClientContext(self._request_ref, request.head.fields, client)
         self._s3_action = s3_action
         self.kind = client.kind
         self.key_id = client.key_id or ""
@@ -147,7 +147,7 @@ class LimitedAccess(RequestAccess):
 
     @property
     def ignores_acl_headers(self) -> bool:
-        return is_imported(self._table, self.key_id)
+        return has_minio_policy(self._table, self.key_id)
 
     def attribute_to(self, person: Person) -> None:
         self.subject = person.subject
@@ -159,13 +159,13 @@ class LimitedAccess(RequestAccess):
         access_key = self._table.keys.get(self.key_id)
         return encode_author(self.kind, self.key_id, "" if access_key is None else access_key.name)
 
-    def signed_by(self, signature: FormSignature, session_token: str) -> LimitedAccess:
+    def signed_by(self, signature: FormSignature, session_token: str) -> EnforcedRequestAccess:
         client = self._state.credentials.authenticate_form(signature, session_token)
-        access = LimitedAccess(self._state, client, self._request, self._s3_action)
+        access = EnforcedRequestAccess(self._state, client, self._request, self._s3_action)
         access.require_usable_key()
         return access
 
-    def frame_signer(self) -> FrameSigner | None:
+    def frame_signer(self) -> ChunkSignatureVerifier | None:
         return self._state.credentials.frame_signer(self.client)
 
     def presign(
@@ -178,7 +178,7 @@ class LimitedAccess(RequestAccess):
         now = self._state.credentials.wall_clock()
         expires_at = now + seconds
         if client.session is None:
-            expires_at = self._state.credentials.keys.limit_to_secret(
+            expires_at = self._state.credentials.keys.cap_at_secret_expiry(
                 signer_id, client.secret, expires_at
             )
         else:
@@ -260,7 +260,7 @@ class LimitedAccess(RequestAccess):
         self._enforce(operation)
         self._record_for_recheck(operation)
 
-    def reject_denied(self, action: str, bucket: str) -> None:
+    def enforce_explicit_deny(self, action: str, bucket: str) -> None:
         operation = self._build_operation(action, self._state.buckets.get(bucket))
         if decide(self._table, operation).is_explicit_deny:
             raise denial_error(self.client, f"use s3:{action} on this bucket")
@@ -289,7 +289,7 @@ class LimitedAccess(RequestAccess):
         if self._is_operation_allowed(operation):
             return
         if outlasts_session(operation):
-            self.require_permanent("change who has access, or where files and events are sent")
+            self.require_permanent_key("change who has access, or where files and events are sent")
         if expires_beyond_session(operation):
             requirement = (
                 "s3:DeleteObject and s3:DeleteObjectVersion on all files, in the session policy"
@@ -298,7 +298,7 @@ class LimitedAccess(RequestAccess):
         action = ACTIONS.get(operation.action)
         file = operation.bucket.name, operation.key
         if action is not None and action.replaces and self.is_guest_writer(*file):
-            guard = Guard(
+            guard = PermissionGuard(
                 partial(_is_owned_by, self.client.key_id), partial(_foreign_file_error, self.key_id)
             )
             if file not in self._free_keys:
@@ -359,7 +359,7 @@ class LimitedAccess(RequestAccess):
         if action is not None and operation.bucket.exists:
             if action.replaces:
                 await self.load_file_owner(*file)
-            elif action.kind == "object" and not self._is_denied_unread(operation):
+            elif action.kind == "object" and not self._is_denied_before_read(operation):
                 versions = await self._state.find_file(
                     *file, operation.arguments.version_id, _BRIEF_READ
                 )
@@ -370,12 +370,12 @@ class LimitedAccess(RequestAccess):
         self._enforce(operation)
         self._record_for_recheck(operation)
 
-    def _is_denied_unread(self, operation: AccessOperation) -> bool:
+    def _is_denied_before_read(self, operation: AccessOperation) -> bool:
         return decide(self._table, replace(operation, scope="unread")).is_explicit_deny
 
     # Uploads.
 
-    def write_guard(self, bucket: str, key: str) -> Guard | None:
+    def write_guard(self, bucket: str, key: str) -> PermissionGuard | None:
         return self._guards.get((bucket, key))
 
     def is_guest_writer(self, bucket: str, key: str) -> bool:
@@ -423,7 +423,7 @@ class LimitedAccess(RequestAccess):
         self._record_for_recheck(tagging)
         return True
 
-    def can_store(self) -> bool:
+    def can_write_any_bucket(self) -> bool:
         buckets = self._state.buckets.live.values()
         uploads = (self._build_operation("StageUpload", bucket) for bucket in buckets)
         return bool(self.key_id) and any(map(self._is_operation_allowed, uploads))
@@ -437,17 +437,19 @@ class LimitedAccess(RequestAccess):
         if self.session is not None and is_denied_everything(self.session):
             raise denial_error(self.client, "do anything, because their policy denies all actions")
 
-    def require_permanent(self, activity: str) -> None:
+    def require_permanent_key(self, activity: str) -> None:
         if self.session is not None:
             requirement = "a permanent access key" if self.key_id else "the admin token itself"
             raise denial_error(self.client, activity, requirement)
 
-    def require_listing(self) -> None:
+    def require_list_buckets(self) -> None:
         listing = self._build_operation("ListAllMyBuckets", Bucket(""))
-        if not decide_listing(self._table, listing, self._state.buckets.live.values()).is_allowed:
+        if not decide_list_buckets(
+            self._table, listing, self._state.buckets.live.values()
+        ).is_allowed:
             raise denial_error(self.client, "list buckets")
 
-    def can_see(self, bucket: Bucket) -> bool:
+    def can_see_bucket(self, bucket: Bucket) -> bool:
         return self._is_operation_allowed(self._build_operation("SeeBucket", bucket))
 
     def require_create_bucket(self, bucket: str) -> None:
@@ -456,7 +458,7 @@ class LimitedAccess(RequestAccess):
             self.require("configure", bucket)
         elif not self.is_allowed("FindNameTaken" if exists else "CreateBucket", bucket):
             if self.arguments.grantees:
-                self.require_permanent("share a bucket through its ACL")
+                self.require_permanent_key("share a bucket through its ACL")
             raise denial_error(self.client, "create buckets")
 
     def owner_of_new_bucket(self) -> str:

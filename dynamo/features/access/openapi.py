@@ -59,7 +59,7 @@ _SCHEMES_BY_NEED: dict[str, tuple[str, ...]] = {
 
 @attrs.frozen
 class CredentialSchemes:
-    """Implements `dynamo.rest.openapi.document.Security` for access keys and tokens."""
+    """Implements `dynamo.rest.openapi.document.SecurityDescriber` for access keys and tokens."""
 
     is_open: bool
     """True with `access: open`. The schemes are still listed, for generated API clients."""

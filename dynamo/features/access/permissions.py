@@ -17,7 +17,7 @@ from dynamo.features.access.rules.operation import (
     VerifiedSession,
 )
 from dynamo.features.access.rules.people import Person
-from dynamo.features.access.rules.signature_v4 import FrameSigner
+from dynamo.features.access.rules.signature_v4 import ChunkSignatureVerifier
 from dynamo.features.access.rules.statements import Scope
 from dynamo.features.tags.rules import TAGS, decode_tags, tags_of
 from dynamo.http.query import Parameters
@@ -36,7 +36,7 @@ def object_permissions(version: Version) -> ObjectPermissions | None:
     return ObjectPermissions(decode_acl(acl) if acl else None, tags_of(version))
 
 
-def describe_attributes(notes: Mapping[str, str]) -> Arguments:
+def arguments_from_attributes(notes: Mapping[str, str]) -> Arguments:
     """Return the arguments of an upload that would set these stored tags and locks."""
     mode, _, until_ms = notes.get(RETENTION, "").partition(" ")
     return Arguments(
@@ -50,7 +50,8 @@ def describe_attributes(notes: Mapping[str, str]) -> Arguments:
 class RequestAccess(ClientPermissions):
     """Permission checks that allow everything, for `access: open`.
 
-    `dynamo.features.access.limited_access.LimitedAccess` overrides them to enforce permissions.
+    `dynamo.features.access.limited_access.EnforcedRequestAccess` overrides them to enforce
+    permissions.
     """
 
     session: VerifiedSession | None = None
@@ -76,7 +77,7 @@ class RequestAccess(ClientPermissions):
         """
         return urlencode(parameters, quote_via=quote).encode(), None
 
-    def require_permanent(self, activity: str) -> None:
+    def require_permanent_key(self, activity: str) -> None:
         """Reject temporary credentials. `activity` completes "may not" in the error message."""
 
     def require(
@@ -132,7 +133,7 @@ class RequestAccess(ClientPermissions):
         """Return the permissions of the key that signed a POST policy. Raises `AccessDenied`."""
         return self
 
-    def frame_signer(self) -> FrameSigner | None:
+    def frame_signer(self) -> ChunkSignatureVerifier | None:
         """Return the verifier for aws-chunked signatures, or None if none is needed."""
         return None
 
@@ -145,8 +146,9 @@ class RequestAccess(ClientPermissions):
         """True for a key imported from MinIO, whose clients expect `x-amz-acl` to be ignored."""
         return False
 
-    def require_listing(self) -> None:
-        """Require permission to list buckets. The result must still be filtered with `can_see`."""
+    def require_list_buckets(self) -> None:
+        """Require permission to list buckets. The result must still be filtered with
+        `can_see_bucket`."""
 
 
 _OPEN_ACCESS = RequestAccess()

@@ -13,12 +13,12 @@ import msgspec
 from dynamo.errors import AccessDenied, BadRequest, NoSuchBucket, NoSuchFile, UnsupportedFeature
 from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.imported_keys import ImportResult, disable_key, import_key
-from dynamo.features.access.keys import AccessKeys, KeyExists, NewKey, NoSuchKey
+from dynamo.features.access.keys import AccessKeyManager, KeyExists, NewKey, NoSuchKey
 from dynamo.features.access.keys_api import KEY_ID, read_expiry_ms
 from dynamo.features.access.permissions import access_of, object_permissions
 from dynamo.features.access.rules.bucket_policy import POLICY_BYTES_MAX
 from dynamo.features.access.rules.condition_values import find_values
-from dynamo.features.access.rules.decision import Decision, decide, decide_listing
+from dynamo.features.access.rules.decision import Decision, decide, decide_list_buckets
 from dynamo.features.access.rules.entries import KeyPolicy
 from dynamo.features.access.rules.identity_policy import KEY_POLICY_BYTES_MAX
 from dynamo.features.access.rules.operation import AccessOperation, ObjectPermissions
@@ -30,7 +30,7 @@ from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import ResponseSpec, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.formats.versions import is_id
+from dynamo.kernel.model.formats.versions import is_version_id
 from dynamo.kernel.model.names import check_bucket, check_key, decode_path
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
@@ -46,7 +46,7 @@ _ACTION_NAMES = {name.lower(): name for name in (*ACTIONS, *ACCOUNT_ACTIONS)} | 
 _APPLIED_RESPONSE = ResponseSpec(None, "All nodes that are up apply the change.")
 
 
-class _PolicyDocument(msgspec.Struct, rename="pascal"):
+class _PolicyDocumentJson(msgspec.Struct, rename="pascal"):
     """An IAM policy. Its statements have no Principal."""
 
     statement: list[dict[str, Any]]
@@ -54,7 +54,7 @@ class _PolicyDocument(msgspec.Struct, rename="pascal"):
     """Policy variables need 2012-10-17."""
 
 
-class _AccessCheck(msgspec.Struct, forbid_unknown_fields=True):
+class _AccessCheckJson(msgspec.Struct, forbid_unknown_fields=True):
     action: str
     """An S3 action such as `s3:GetObject`, or `read`, `write`, `delete` or `list`."""
 
@@ -66,7 +66,7 @@ class _AccessCheck(msgspec.Struct, forbid_unknown_fields=True):
     """Values of condition keys, such as `aws:SourceIp`."""
 
 
-class _CheckResult(msgspec.Struct):
+class _CheckResultJson(msgspec.Struct):
     """The authorization result."""
 
     allowed: bool
@@ -77,7 +77,7 @@ class _CheckResult(msgspec.Struct):
     """Condition keys that a policy tested but that had no value."""
 
 
-class _KeyImport(msgspec.Struct, forbid_unknown_fields=True):
+class _KeyImportJson(msgspec.Struct, forbid_unknown_fields=True):
     secret: str
     user: Annotated[str, msgspec.Meta(min_length=1, max_length=1024)]
     """The MinIO user that this key is, or belongs to."""
@@ -89,7 +89,7 @@ class _KeyImport(msgspec.Struct, forbid_unknown_fields=True):
     expires: str | None = None
 
 
-class _KeyDisabling(msgspec.Struct, forbid_unknown_fields=True):
+class _KeyDisablingJson(msgspec.Struct, forbid_unknown_fields=True):
     secret: str | None = None
     """Identifies a key that is not marked as imported."""
 
@@ -98,7 +98,7 @@ class _KeyDisabling(msgspec.Struct, forbid_unknown_fields=True):
 class PoliciesApi:
     """The routes for identity policies. `wall_clock()` returns seconds since the epoch."""
 
-    keys: AccessKeys
+    keys: AccessKeyManager
     gate: AccessGate | None
     """The authorization hook, or None on a node with `access: open`."""
 
@@ -110,7 +110,7 @@ class PoliciesApi:
     @describe(
         "Keys",
         path=KEY_ID,
-        body=_PolicyDocument,
+        body=_PolicyDocumentJson,
         responses={204: _APPLIED_RESPONSE},
         errors=(NoSuchKey, UnsupportedFeature, PolicyError),
     )
@@ -141,13 +141,13 @@ class PoliciesApi:
     @describe(
         "Keys",
         path=KEY_ID,
-        body=_KeyImport,
+        body=_KeyImportJson,
         responses={200: ImportResult},
         errors=(KeyExists, UnsupportedFeature, PolicyError),
     )
     async def import_minio_key(self, request: Request, key_id: str) -> HttpResponse:
         """Create or update a key that is enabled in MinIO. Changes made here are kept."""
-        params = await read_json(request, _KeyImport, 2 * KEY_POLICY_BYTES_MAX)
+        params = await read_json(request, _KeyImportJson, 2 * KEY_POLICY_BYTES_MAX)
         expires_ms = (
             None if params.expires is None else read_expiry_ms(params.expires, self.wall_clock())
         )
@@ -162,13 +162,13 @@ class PoliciesApi:
     @describe(
         "Keys",
         path=KEY_ID,
-        body=_KeyDisabling,
+        body=_KeyDisablingJson,
         responses={204: _APPLIED_RESPONSE},
         errors=(KeyExists, NoSuchKey, UnsupportedFeature),
     )
     async def disable_minio_key(self, request: Request, key_id: str) -> HttpResponse:
         """Disable an imported key until it is imported again."""
-        params = await read_json(request, _KeyDisabling)
+        params = await read_json(request, _KeyDisablingJson)
         await disable_key(self.keys, decode_path(key_id.encode()), params.secret)
         return HttpResponse(204, [])
 
@@ -176,13 +176,13 @@ class PoliciesApi:
     @describe(
         "Keys",
         path=KEY_ID,
-        body=_AccessCheck,
-        responses={200: _CheckResult},
+        body=_AccessCheckJson,
+        responses={200: _CheckResultJson},
         errors=(NoSuchKey, NoSuchBucket, PolicyError),
     )
     async def check_access(self, request: Request, key_id: str) -> HttpResponse:
         """Check whether an access key may make a request, and return the reason."""
-        params = await read_json(request, _AccessCheck)
+        params = await read_json(request, _AccessCheckJson)
         access_key_id = decode_path(key_id.encode())
         request.audit_note = AuditNote(target=access_key_id, is_change=False)
         action = _read_action(params)
@@ -191,11 +191,11 @@ class PoliciesApi:
             raise NoSuchKey(access_key_id)
         decision = await self._decide(access_key_id, action, params, missing_keys)
         return json_response(
-            _CheckResult(decision.is_allowed, decision.reason, sorted(missing_keys))
+            _CheckResultJson(decision.is_allowed, decision.reason, sorted(missing_keys))
         )
 
     async def _decide(
-        self, key_id: str, action: str, params: _AccessCheck, missing_keys: set[str]
+        self, key_id: str, action: str, params: _AccessCheckJson, missing_keys: set[str]
     ) -> Decision:
         """Authorize a hypothetical request. Add unresolved condition keys to `missing_keys`."""
         if self.gate is None:
@@ -217,7 +217,7 @@ class PoliciesApi:
         permissions: list[ObjectPermissions | None] = []
         if action in ACTIONS:
             bucket = await self.gate.coordinator.find_bucket(params.bucket)
-            if ACTIONS[action].kind != "bucket" and (not version_id or is_id(version_id)):
+            if ACTIONS[action].kind != "bucket" and (not version_id or is_version_id(version_id)):
                 with suppress(NoSuchFile):
                     versions = await self.gate.state.find_file(bucket.name, params.key, version_id)
                     permissions += map(object_permissions, versions)
@@ -235,14 +235,16 @@ class PoliciesApi:
             assumed=assumed_values,
         )
         if action == "ListAllMyBuckets":
-            decision = decide_listing(self.keys.table, operation, self.gate.buckets.live.values())
+            decision = decide_list_buckets(
+                self.keys.table, operation, self.gate.buckets.live.values()
+            )
         else:
             decision = decide(self.keys.table, operation)
         missing_keys.update(name for name in assumed_values if not find_values(operation, name))
         return decision
 
 
-def _read_action(params: _AccessCheck) -> str:
+def _read_action(params: _AccessCheckJson) -> str:
     """Parse the action to check. Raise `BadRequest` if it does not apply to the path."""
     action = _ACTION_NAMES.get(params.action.lower().removeprefix("s3:"))
     if action is None:

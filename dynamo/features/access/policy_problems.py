@@ -9,14 +9,14 @@ from typing import Protocol
 
 import attrs
 
-from dynamo.features.access.keys import AccessKeys
+from dynamo.features.access.keys import AccessKeyManager
 from dynamo.features.access.rules.bucket_policy import parse_identity_policy, parse_policy
 from dynamo.features.access.rules.bucket_rules import POLICY
-from dynamo.features.access.rules.claim_review import ClaimQualifiers, ClaimReview
+from dynamo.features.access.rules.claim_review import ClaimQualifierLookup, PolicyClaimReviewer
 from dynamo.features.access.rules.entries import KeyPolicy
 from dynamo.features.access.rules.identity_policy import validate_policy
 from dynamo.features.access.rules.policy_conditions import PolicyError
-from dynamo.features.access.rules.policy_review import list_corrections, list_warnings
+from dynamo.features.access.rules.policy_review import list_changed_semantics, list_warnings
 from dynamo.features.access.rules.statements import Policy
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 
@@ -35,20 +35,20 @@ _StoredPolicy = tuple[str, str, str]
 """The kind of a policy's holder ("bucket" or "key"), its name, and the policy's text."""
 
 
-class IssuerNames(Protocol):
+class QualifierIndexSource(Protocol):
     """Implemented by `dynamo.features.identity.registry.IssuerRegistry`."""
 
-    def index_qualifiers(self) -> ClaimQualifiers:
+    def index_qualifiers(self) -> ClaimQualifierLookup:
         """Return the same index until an issuer, a trust rule or an access key changes."""
 
 
 @attrs.define(eq=False)
-class PolicyProblems:
+class PolicyProblemSource:
     """Implements `ProblemSource`. Its problems are notes, which change no exit status."""
 
-    keys: AccessKeys
-    issuers: IssuerNames | None = None
-    _claims: ClaimReview | None = None
+    keys: AccessKeyManager
+    issuers: QualifierIndexSource | None = None
+    _claims: PolicyClaimReviewer | None = None
     _problem_cache: dict[_StoredPolicy, list[Problem]] = attrs.field(factory=dict)
 
     def problems(self) -> Iterator[Problem]:
@@ -69,7 +69,7 @@ class PolicyProblems:
             warning for document in documents for warning in claims.list_warnings(document, key_id)
         ]
 
-    def _update_claims(self) -> ClaimReview | None:
+    def _update_claims(self) -> PolicyClaimReviewer | None:
         if self.issuers is None:
             return None
         qualifiers = self.issuers.index_qualifiers()
@@ -80,7 +80,7 @@ class PolicyProblems:
                 if key.policy is not None
                 for document in _parse_with_claims(key.policy)
             )
-            self._claims = ClaimReview(qualifiers, policies)
+            self._claims = PolicyClaimReviewer(qualifiers, policies)
             self._problem_cache = {}
         return self._claims
 
@@ -102,7 +102,7 @@ def _parse_with_claims(policy: KeyPolicy) -> list[Policy]:
 
 
 def _review_policy(
-    holder_type: str, name: str, text: str, claims: ClaimReview | None
+    holder_type: str, name: str, text: str, claims: PolicyClaimReviewer | None
 ) -> Iterator[Problem]:
     def report(code: str, summary: str, findings: list[str], remedy: Remedy) -> Problem:
         message = f"The policy of the {holder_type} {name!r} {summary}."
@@ -111,7 +111,7 @@ def _review_policy(
     is_bucket_policy = holder_type == "bucket"
     with suppress(PolicyError):  # A later release may have stored it.
         policy = parse_policy(text, name) if is_bucket_policy else parse_identity_policy(text)
-        if corrections := list_corrections(policy, is_bucket_policy=is_bucket_policy):
+        if corrections := list_changed_semantics(policy, is_bucket_policy=is_bucket_policy):
             summary = "matches other clients than before release 0.6.0"
             yield report("policy_corrected", summary, corrections, _REVIEW_REMEDY)
         # S3 cannot return warnings. Those of a key's policy are shown with that policy.

@@ -15,11 +15,11 @@ from dynamo.features.access.rules.operation import NO_ARGUMENTS, Arguments, Auth
 from dynamo.features.access.rules.signature_v4 import ClientSignature
 from dynamo.http.query import parse_query
 from dynamo.http.request import Request
-from dynamo.kernel.model.formats.versions import is_id
+from dynamo.kernel.model.formats.versions import is_version_id
 from dynamo.rest.conditional_requests import WRITE_PRECONDITIONS, quote_etags
 
 
-class LazyContext(msgspec.Struct):
+class LazyClientContext(msgspec.Struct):
     """Parses the context of a request's client at the first call."""
 
     request: weakref.ref[Request]
@@ -85,7 +85,7 @@ def read_rest_arguments(request: Request, *, is_listing: bool) -> Arguments:
     version = query.get(b"version") or query.get(b"version_id") or ""
     conditions = fields if "If-Match" in route.headers else {}
     return Arguments(
-        version_id=version if is_id(version) else None,  # Otherwise it names a sibling.
+        version_id=version if is_version_id(version) else None,  # Otherwise it names a sibling.
         prefix=query.get(b"prefix"),
         delimiter=query.get(b"delimiter"),
         max_keys=normalize_count(query.get(b"limit")),

@@ -9,13 +9,13 @@ from dynamo.config.first_start import Preparation
 from dynamo.features.access.access_api import AccessApi
 from dynamo.features.access.credentials import Credentials
 from dynamo.features.access.gate import AccessGate
-from dynamo.features.access.keys import AccessKeys
+from dynamo.features.access.keys import AccessKeyManager
 from dynamo.features.access.keys_api import KeysApi
 from dynamo.features.access.openapi import CredentialSchemes
 from dynamo.features.access.policies_api import PoliciesApi
-from dynamo.features.access.policy_problems import PolicyProblems
-from dynamo.features.access.setup import AccessSetup
-from dynamo.features.encryption.sealing_keys import SealingKeys
+from dynamo.features.access.policy_problems import PolicyProblemSource
+from dynamo.features.access.setup import AccessBootstrapTask
+from dynamo.features.encryption.sealing_keys import SealingKeyring
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of
@@ -24,7 +24,7 @@ from dynamo.ops.cluster.host_status import host_statuses
 
 
 class AccessControl:
-    def __init__(self, kernel: Kernel, preparation: Preparation, sealing: SealingKeys) -> None:
+    def __init__(self, kernel: Kernel, preparation: Preparation, sealing: SealingKeyring) -> None:
         self._kernel = kernel
         self._config = preparation.config
         config = preparation.config
@@ -36,8 +36,8 @@ class AccessControl:
             and config.is_exposed
             and not kernel.storage.node_state.predates_access_keys
         )
-        self.keys = AccessKeys(coordinator.buckets, sealing, kernel.env.random_bytes)
-        self.setup = AccessSetup(
+        self.keys = AccessKeyManager(coordinator.buckets, sealing, kernel.env.random_bytes)
+        self.setup = AccessBootstrapTask(
             preparation,
             self.keys,
             view,
@@ -45,7 +45,7 @@ class AccessControl:
             self.requires_keys,
             kernel.env.in_thread,
         )
-        self.policy_problems = PolicyProblems(self.keys)
+        self.policy_problems = PolicyProblemSource(self.keys)
         self.security = CredentialSchemes(is_open=not self.requires_keys)
         self.credentials = Credentials(
             self.keys,

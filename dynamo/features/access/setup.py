@@ -32,7 +32,7 @@ from dynamo.config.suggested_commands import (
     list_manual_steps,
 )
 from dynamo.errors import DynamoError
-from dynamo.features.access.keys import AccessKeys, FormerToken, NewKey, token_digest
+from dynamo.features.access.keys import AccessKeyManager, FormerToken, NewKey, token_digest
 from dynamo.features.access.messages import TokenDelivery, TokenReply
 from dynamo.features.access.token_delivery import deliver_token
 from dynamo.kernel.membership.membership import Membership
@@ -60,11 +60,11 @@ log = make_logger()
 
 
 @attrs.define(eq=False)
-class AccessSetup:
+class AccessBootstrapTask:
     """Background task that maintains the first access key and the admin token."""
 
     preparation: Preparation
-    keys: AccessKeys
+    keys: AccessKeyManager
     view: Membership
     clock: IReactorTime
     requires_keys: bool
@@ -156,9 +156,9 @@ class AccessSetup:
                 await deliver_token(self.view, self.clock, token)
 
     def handlers(self) -> dict[Any, Any]:
-        return {TokenDelivery: lambda op: Deferred.fromCoroutine(self._update_file(op.token))}
+        return {TokenDelivery: lambda op: Deferred.fromCoroutine(self._update_token_file(op.token))}
 
-    async def _update_file(self, token: str) -> TokenReply:
+    async def _update_token_file(self, token: str) -> TokenReply:
         """Store the cluster's current token in `secrets/admin`, if this node keeps that file."""
         folder = self.preparation.folder
         if folder is not None and (self._deleted_file or exists(folder.path / "admin")):
@@ -172,7 +172,7 @@ class AccessSetup:
     async def _set_up(self) -> bool:
         """Run the outstanding setup steps. Return False if another run is needed soon."""
         keys = self.keys
-        await keys.rewrap()
+        await keys.rewrap_sealing_keys()
         if not self.requires_keys:
             return True
         if self._joined_at is None:
@@ -182,9 +182,9 @@ class AccessSetup:
         if self._token and not keys.is_admin_token(self._token):
             await self._install_file_token()
         elif self._offers_token or (needs_token and not is_early):
-            await self._install_spare_token()
+            await self._install_generated_token()
         if self._installed_token and not keys.is_admin_token(self.preparation.spare_admin_token):
-            self._withdraw_token()
+            self._delete_superseded_token()
         if keys.needs_first_key and not self.preparation.config.bootstrap.key_id:
             first_key = await keys.make_first_key()
             if first_key is not None:
@@ -202,7 +202,7 @@ class AccessSetup:
             self._logged_key_id = ""
         return not needs_token
 
-    async def _install_spare_token(self) -> None:
+    async def _install_generated_token(self) -> None:
         """Install a generated admin token, unless another node installs one first."""
         token = self.preparation.spare_admin_token
         folder = SecretFolder(self.preparation.config.node.data_dir)
@@ -218,7 +218,7 @@ class AccessSetup:
             # The next start of this node would replace the cluster's token by this one.
             folder.delete("admin")
 
-    def _withdraw_token(self) -> None:
+    def _delete_superseded_token(self) -> None:
         """Delete this node's generated admin token after another one has superseded it."""
         self._installed_token = False
         if self._seen_token == self.preparation.spare_admin_token:

@@ -16,7 +16,7 @@ from dynamo.errors import (
     PeerFault,
 )
 from dynamo.features.aside.messages import AsideDiscard, AsideList, AsidePage, AsideRead
-from dynamo.features.aside.service import find_export_fault
+from dynamo.features.aside.service import unexportable_reason
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
@@ -53,7 +53,7 @@ _NO_FILE = ("no_such_file", "The member has no such set-aside file. List its fil
 _CHANGED = ("aside_changed", "More files were set aside since the listing. Look at them first.")
 
 
-class _Discard(msgspec.Struct, forbid_unknown_fields=True):
+class _DiscardJson(msgspec.Struct, forbid_unknown_fields=True):
     stamp: str
     """The `stamp` of a listing. The request is refused if files were set aside since."""
 
@@ -61,7 +61,7 @@ class _Discard(msgspec.Struct, forbid_unknown_fields=True):
     """By default the one that answers."""
 
 
-class _Discarded(msgspec.Struct):
+class _DiscardedJson(msgspec.Struct):
     """The result of about one second of discarding."""
 
     done: bool
@@ -107,7 +107,7 @@ class AsideApi:
         file = (await self._call_member(member, AsideRead(_parse_id(file_id)))).file
         if file is None:
             raise BadRequest(*_NO_FILE)
-        if reason := find_export_fault(file):
+        if reason := unexportable_reason(file):
             raise OperationRefused("not_exportable", reason)
         size = file.version.size
         if not size:
@@ -136,18 +136,18 @@ class AsideApi:
     @app.route("/v1/aside/discard", methods=["POST"])
     @describe(
         "Cluster",
-        body=_Discard,
-        responses={200: _Discarded},
+        body=_DiscardJson,
+        responses={200: _DiscardedJson},
         errors=(*_MEMBER_ERRORS, OperationRefused(*_CHANGED)),
     )
     async def discard_set_aside(self, request: Request) -> HttpResponse:
         """Permanently delete the set-aside files of a member."""
         read_query(request, NO_PARAMETERS)
-        body = await read_json(request, _Discard)
+        body = await read_json(request, _DiscardJson)
         reply = await self._call_member(body.member, AsideDiscard(body.stamp))
         if reply.has_changed:
             raise OperationRefused(*_CHANGED)
-        return json_response(_Discarded(reply.is_done))
+        return json_response(_DiscardedJson(reply.is_done))
 
     async def _call_member(self, member: str | None, op: PeerRequest[Reply]) -> Reply:
         view = self.kernel.cluster.view

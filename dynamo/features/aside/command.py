@@ -15,13 +15,13 @@ from blake3 import blake3
 
 from dynamo.client.completion import complete_member
 from dynamo.client.failure import EXIT_DENIED, EXIT_NOT_FOUND, EXIT_USAGE, Failure
-from dynamo.client.local_target import DownloadSink, TargetFolder
+from dynamo.client.local_target import DownloadDirectory, DownloadSink
 from dynamo.client.node_client import BLOCK_BYTES, NodeAnswer, NodeClient, read_all
 from dynamo.client.paging import paginate
-from dynamo.client.session import Session, confirm, with_cluster, with_yes
+from dynamo.client.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.client.terminal import ProgressBar
 from dynamo.runtime.paths import exists, has_entries
-from dynamo.text.phrases import format_count, printable, render_names, render_size
+from dynamo.text.phrases import escape_control_chars, format_count, render_names, render_size
 from dynamo.text.timestamps import timestamp
 
 if TYPE_CHECKING:
@@ -52,7 +52,7 @@ def command() -> None:
 @with_cluster
 def list_set_aside(session: Session, name: str, prefix: str) -> None:
     """List the set-aside files of a node. With --json, print one object per line."""
-    node = _NodeFiles(session, name)
+    node = _SetAsideFileLister(session, name)
     count = 0
     for file in node.list_files(prefix):
         count += 1
@@ -63,7 +63,7 @@ def list_set_aside(session: Session, name: str, prefix: str) -> None:
                 f"{timestamp(file['modified_ms'])}  {render_size(file['size']):>9}  "
                 f"{_format_label(file)}"
             )
-            click.echo(printable(f"{line}  {file['fault']}".rstrip()))
+            click.echo(escape_control_chars(f"{line}  {file['fault']}".rstrip()))
     click.echo(f"Listed {format_count(count, 'set-aside file')}.", err=True)
     node.require_complete()
 
@@ -82,11 +82,13 @@ def export(session: Session, name: str, folder: str, prefix: str) -> None:
     The exit status is 0 only if all files were verified and saved.
     """
     if has_entries(folder or ".", if_unknown=True):
-        raise Failure(f"{printable(folder)} is not an empty folder. Name a new one.", EXIT_USAGE)
-    node = _NodeFiles(session, name)
+        raise Failure(
+            f"{escape_control_chars(folder)} is not an empty folder. Name a new one.", EXIT_USAGE
+        )
+    node = _SetAsideFileLister(session, name)
     saved_count = 0
     failed_count = 0
-    with TargetFolder(folder) as target, ProgressBar(session.timing) as bar:
+    with DownloadDirectory(folder) as target, ProgressBar(session.timing) as bar:
         index = target.begin_file(INDEX)
         try:
             for file in node.list_files(prefix):
@@ -100,7 +102,9 @@ def export(session: Session, name: str, folder: str, prefix: str) -> None:
     os.sync()  # The operator may discard the originals next.
     if session.as_json:
         click.echo(json.dumps({"exported": saved_count, "failed": failed_count}))
-    click.echo(f"Exported {format_count(saved_count, 'file')} to {printable(folder)}.", err=True)
+    click.echo(
+        f"Exported {format_count(saved_count, 'file')} to {escape_control_chars(folder)}.", err=True
+    )
     node.require_complete()
     if failed_count:
         raise Failure(f"{format_count(failed_count, 'file')} could not be exported. See {INDEX}.")
@@ -108,11 +112,11 @@ def export(session: Session, name: str, folder: str, prefix: str) -> None:
 
 @command.command()
 @_node_argument
-@with_yes
+@with_yes_option
 @with_cluster
 def discard(session: Session, name: str, yes: bool) -> None:
     """Permanently delete all set-aside files of a node."""
-    node = _NodeFiles(session, name)
+    node = _SetAsideFileLister(session, name)
     pages = {}
     for member in node.members:
         with node.record_outage(member):
@@ -121,7 +125,7 @@ def discard(session: Session, name: str, yes: bool) -> None:
     count = format_count(sum(page["count"] for page in pages.values()), "set-aside file")
     if pages:
         total = render_size(sum(page["size"] for page in pages.values()))
-        warning = f"This deletes {count} ({total}) of {printable(name)} for good."
+        warning = f"This deletes {count} ({total}) of {escape_control_chars(name)} for good."
         confirm(f"{warning} No other node has a copy. Continue?", yes)
     for member, page in pages.items():
         body = {"member": member, "stamp": page["stamp"]}
@@ -131,7 +135,7 @@ def discard(session: Session, name: str, yes: bool) -> None:
     node.require_complete()
 
 
-class _NodeFiles:
+class _SetAsideFileLister:
     """The member processes of one node. One that is down does not hide the files of the others."""
 
     def __init__(self, session: Session, name: str) -> None:
@@ -148,7 +152,7 @@ class _NodeFiles:
         if not self.members:
             member_names = render_names([node["name"] for node in nodes])
             raise Failure(
-                f"There is no node {printable(name)}. The members are {member_names}.",
+                f"There is no node {escape_control_chars(name)}. The members are {member_names}.",
                 EXIT_NOT_FOUND,
             )
 
@@ -173,7 +177,9 @@ class _NodeFiles:
                 raise Failure("This node runs a release before 0.7.0. Use another one.") from None
             if failure.code not in ("not_alive", "not_ready"):
                 raise
-            self._outages.append(f"{printable(member)} could not be asked: {failure.message}")
+            self._outages.append(
+                f"{escape_control_chars(member)} could not be asked: {failure.message}"
+            )
 
     def require_complete(self) -> None:
         if self._outages:
@@ -187,7 +193,7 @@ def _format_label(file: Json) -> str:
     return f"{name} (multipart upload or metadata)" if file["is_internal"] else name
 
 
-def _export_file(client: NodeClient, target: TargetFolder, file: Json) -> None:
+def _export_file(client: NodeClient, target: DownloadDirectory, file: Json) -> None:
     """Save a file and set its `path`, or else set its `fault`."""
     try:
         if not file["fault"]:
@@ -198,10 +204,12 @@ def _export_file(client: NodeClient, target: TargetFolder, file: Json) -> None:
             raise
         file["fault"] = failure.message
     if file["fault"]:
-        click.echo(printable(f"Not exported: {_format_label(file)}. {file['fault']}"), err=True)
+        click.echo(
+            escape_control_chars(f"Not exported: {_format_label(file)}. {file['fault']}"), err=True
+        )
 
 
-def _save_file(client: NodeClient, target: TargetFolder, file: Json) -> str:
+def _save_file(client: NodeClient, target: DownloadDirectory, file: Json) -> str:
     """Download a file to the first of its possible paths that is free and valid, and return it."""
     suffix = blake3(f"{file['member']} {file['id']}".encode()).hexdigest()[:24]
     preferred_path = f"files/{file['bucket']}/{file['key']}"

@@ -5,10 +5,10 @@ from __future__ import annotations
 import msgspec
 
 from dynamo.kernel.storage.records.set_aside import SetAsideFile
-from dynamo.kernel.wire.message import Lane, PeerReply, PeerRequest
+from dynamo.kernel.wire.message import PeerReply, PeerRequest, RequestLane
 from dynamo.kernel.wire.protocol import ASIDE_RECORDS
 
-ASIDES = Lane(2)
+ASIDES = RequestLane(2)
 
 
 class AsideEntry(msgspec.Struct, frozen=True):

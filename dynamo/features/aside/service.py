@@ -106,7 +106,7 @@ class AsideService:
                 return reply
 
 
-def find_export_fault(file: SetAsideFile) -> str:
+def unexportable_reason(file: SetAsideFile) -> str:
     """Return the reason if a file's record shows that it cannot be exported, otherwise ""."""
     if file.is_corrupt:
         return "Its record is corrupt."
@@ -132,5 +132,5 @@ def _make_entry(view: View, file_id: bytes, file: SetAsideFile) -> messages.Asid
         etag=file.version.etag,
         content_type=file.version.content_type,
         meta=visible_meta(file.version.meta),
-        fault=find_export_fault(file),
+        fault=unexportable_reason(file),
     )

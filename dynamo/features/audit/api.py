@@ -26,9 +26,9 @@ from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.hosts import host_of
-from dynamo.ops.cluster.survey import SilentNode, count_members, query_all_members
-from dynamo.rest.parameters import PAGE_LIMIT, Timestamp, read_count, read_query
-from dynamo.text.timestamps import read_moment, timestamp
+from dynamo.ops.cluster.survey import SilentNode, estimate_reply_count, query_all_members
+from dynamo.rest.parameters import PAGE_LIMIT, Timestamp, parse_bounded_int, read_query
+from dynamo.text.timestamps import read_timestamp_range, timestamp
 
 PAGE_MAX = 1000
 ENTRIES_MAX = 10_000
@@ -57,7 +57,7 @@ _PARAMETERS: ParameterTypes = {
 }
 
 
-class _Dropped(msgspec.Struct):
+class _DroppedJson(msgspec.Struct):
     """Old entries that a node has deleted, to stay within `log.audit_bytes`."""
 
     node: str
@@ -65,7 +65,7 @@ class _Dropped(msgspec.Struct):
     before: Timestamp
 
 
-class _AuditPage(msgspec.Struct):
+class _AuditPageJson(msgspec.Struct):
     """Entries of the audit log, the newest first."""
 
     entries: list[AuditEntry]
@@ -73,7 +73,7 @@ class _AuditPage(msgspec.Struct):
     """The `start_after` for the next page, None on the last one. A page may be short, or empty."""
 
     silent: list[SilentNode]
-    dropped: list[_Dropped]
+    dropped: list[_DroppedJson]
 
 
 @attrs.define(eq=False)
@@ -84,16 +84,16 @@ class AuditApi:
     app = ApiRoutes()
 
     @app.route("/v1/audit", methods=["GET"])
-    @describe("Cluster", query=_PARAMETERS, responses={200: _AuditPage})
+    @describe("Cluster", query=_PARAMETERS, responses={200: _AuditPageJson})
     async def search_audit_log(self, request: Request) -> HttpResponse:
         """Search the audit logs of all nodes."""
         params = read_query(request, _PARAMETERS)
         coordinator = self.coordinator
-        limit = min(read_count("limit", params.get("limit", str(PAGE_MAX)), 10**9), PAGE_MAX)
+        limit = min(parse_bounded_int("limit", params.get("limit", str(PAGE_MAX)), 10**9), PAGE_MAX)
         cursor = _read_cursor(params.get("start_after"))
         query = _read_search(params, cursor[0], coordinator.wall_ms() / 1000)
         # Request one extra, because a member's first entry may repeat the previous page.
-        member_limit = max(min(limit, ENTRIES_MAX // count_members(coordinator.view)), 1) + 1
+        member_limit = max(min(limit, ENTRIES_MAX // estimate_reply_count(coordinator.view)), 1) + 1
         replies, silent_nodes = await query_all_members(
             coordinator.view,
             coordinator.clock,
@@ -107,13 +107,13 @@ class AuditApi:
             url = self.find_issuer_url(issuer)
             entries = [entry for entry in entries if entry.has_issuer(issuer, url)]
         evictions = [
-            _Dropped(name, kind, timestamp(number // 1000))
+            _DroppedJson(name, kind, timestamp(number // 1000))
             for name, reply in sorted(replies.items())
             for kind, number in reply.beginnings.items()
             if kind in query.kinds and number > query.least
         ]
         return json_response(
-            _AuditPage(
+            _AuditPageJson(
                 entries,
                 next_cursor and f"{next_cursor[0]}-{next_cursor[1]}",
                 silent_nodes,
@@ -142,7 +142,7 @@ def _read_search(params: Mapping[str, str], max_number: int, now: float) -> Audi
 
 def _read_time(params: Mapping[str, str], name: str, now: float) -> tuple[int, int]:
     try:
-        return read_moment(params[name], now, is_local=False)
+        return read_timestamp_range(params[name], now, is_local=False)
     except ValueError as error:
         raise BadRequest("bad_parameter", f"{name} {error}.") from None
 

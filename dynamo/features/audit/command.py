@@ -15,13 +15,13 @@ from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import print_table
 from dynamo.text.phrases import (
     MISSING,
+    escape_control_chars,
     format_access_key,
     format_count,
-    printable,
+    render_local_time,
     render_names,
-    render_time,
 )
-from dynamo.text.timestamps import read_moment, timestamp
+from dynamo.text.timestamps import read_timestamp_range, timestamp
 
 PAGE_SIZE = 1000
 COLUMNS = ("TIME", "BY", "ACTION", "TARGET", "FROM", "NODE")
@@ -108,22 +108,22 @@ def command(
         for warning in _list_warnings(entries, page, now):
             click.echo(warning, err=True)
     if silent_nodes:
-        raise Failure(_describe_silent_nodes(silent_nodes), EXIT_TEMPFAIL)
+        raise Failure(_describe_missing_nodes(silent_nodes), EXIT_TEMPFAIL)
 
 
-def _describe_silent_nodes(silent_nodes: dict[str, str]) -> str:
+def _describe_missing_nodes(silent_nodes: dict[str, str]) -> str:
     """Name the nodes whose entries are missing, given the reason for each."""
     reasons = "; ".join(
         f"{render_names([node for node in silent_nodes if silent_nodes[node] == reason])}: {reason}"
         for reason in dict.fromkeys(silent_nodes.values())
     )
     message = f"The entries of {render_names(list(silent_nodes))} are missing"
-    return f"{message} ({printable(reasons)})."
+    return f"{message} ({escape_control_chars(reasons)})."
 
 
 def _read_time(option: str, text: str, now: float) -> str:
     try:
-        return timestamp(read_moment(text, now, is_local=True)[option == "until"])
+        return timestamp(read_timestamp_range(text, now, is_local=True)[option == "until"])
     except ValueError as error:
         raise Failure(f"--{option} {text!r} {error}.", EXIT_USAGE) from None
 
@@ -151,7 +151,7 @@ def _format_row(entry: Mapping[str, Any], now: float) -> tuple[str, ...]:
     name = entry.get("name", "")
     if name not in ("", key) and len(key) > 2 * ID_CHARS:
         key = f"{key[:ID_CHARS]}…"
-    time_text = render_time(entry["time"], now, with_seconds=True)
+    time_text = render_local_time(entry["time"], now, with_seconds=True)
     client = format_access_key(key, name)
     if "subject" in entry:
         client = f"{_format_holder(entry)} as {client}"
@@ -189,5 +189,6 @@ def _list_warnings(entries: list[Any], page: Mapping[str, Any], now: float) -> I
         nodes = render_names([eviction["node"] for eviction in evictions])
         cutoff = max(eviction["before"] for eviction in evictions)
         yield (
-            f"The log of {nodes} was full, and lacks {kind} from before {render_time(cutoff, now)}."
+            f"The log of {nodes} was full, and lacks {kind} from before "
+            f"{render_local_time(cutoff, now)}."
         )

@@ -16,9 +16,9 @@ from twisted.internet.interfaces import IDelayedCall
 from dynamo.config import Config, ConfigError
 from dynamo.errors import StorageFault
 from dynamo.features.audit.messages import AuditReply, AuditSearch
-from dynamo.features.audit.requests import entries_of, is_notable
+from dynamo.features.audit.requests import entries_of, is_audit_worthy
 from dynamo.features.audit.rules import AuditEntry, Kind
-from dynamo.features.audit.segments import AuditSegments
+from dynamo.features.audit.segments import AuditSegmentStore
 from dynamo.http.request import Request
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.hosts import host_of
@@ -45,7 +45,7 @@ class AuditLog:
     config: Config
     env: Environment
 
-    _segments: AuditSegments = attrs.field(init=False)
+    _segments: AuditSegmentStore = attrs.field(init=False)
     _external_file: LogFile | None = attrs.field(init=False)
     """The optional file `log.audit`, for external log collectors."""
 
@@ -64,7 +64,7 @@ class AuditLog:
     def __attrs_post_init__(self) -> None:
         log = self.config.log
         node = self.config.node
-        self._segments = AuditSegments(
+        self._segments = AuditSegmentStore(
             self.env.audit_folder, log.audit_bytes, node.name, node.processes
         )
         try:
@@ -77,17 +77,17 @@ class AuditLog:
 
     def record(self, request: Request) -> None:
         """Log a completed request if it is within the audit scope."""
-        if is_notable(request) or self.config.log.audit_scope == "all":
+        if is_audit_worthy(request) or self.config.log.audit_scope == "all":
             for entry in entries_of(request):
                 self._add(entry)
 
     def record_expiry(self, file: str, version_id: str) -> None:
         """Record that a lifecycle rule has deleted `BUCKET/KEY`, or one of its versions."""
-        self.record_automatic(
+        self.record_automatic_change(
             LIFECYCLE_RULE, "Expiration", file, kind="expiry", file=file, version_id=version_id
         )
 
-    def record_automatic(
+    def record_automatic_change(
         self,
         author: str,
         action: str,

@@ -27,7 +27,7 @@ _BUCKET_DELETE_ACTIONS = (
 )
 
 
-def is_notable(request: Request) -> bool:
+def is_audit_worthy(request: Request) -> bool:
     """Return True for deletes, denied requests and configuration changes."""
     if request.deletions or request.code in REFUSED_STATUSES:
         return True
@@ -60,7 +60,7 @@ def describe_request(request: Request) -> AuditEntry:
     note = request.audit_note
     status = request.code if request.startedWriting else 0
     action = (note and note.action) or f"{request.method.decode('ascii')} {request.route}".strip()
-    kind: Kind = "change" if is_notable(request) else "request"
+    kind: Kind = "change" if is_audit_worthy(request) else "request"
     # An anonymous client that disconnects before being denied must not evict real changes.
     is_anonymous_change = request.access.kind == "nobody" and kind == "change"
     if 400 <= status < 500 or (is_anonymous_change and outcome_of(status) != "done"):

@@ -113,7 +113,7 @@ class AuditQuery(msgspec.Struct, frozen=True):
         if self.key and self.key not in (entry.key, entry.name) and not entry.has_subject(self.key):
             return False
         is_bucket_deletion = entry.kind == "delete" and entry.file == self._bucket
-        return is_within(entry.file, self.file) or is_bucket_deletion
+        return matches_file_filter(entry.file, self.file) or is_bucket_deletion
 
     def prefilters(self) -> list[list[bytes]]:
         """Return substrings for prefiltering: a matching line contains one from each list."""
@@ -127,7 +127,7 @@ class AuditQuery(msgspec.Struct, frozen=True):
         return self.file.partition("/")[0] + "/"
 
 
-def is_within(file: str, file_filter: str) -> bool:
+def matches_file_filter(file: str, file_filter: str) -> bool:
     """Return True if `file_filter` is empty, this file, or one of its parent folders."""
     return file.startswith(file_filter) if file_filter.endswith("/") else file_filter in ("", file)
 

@@ -20,7 +20,7 @@ import attrs
 import msgspec
 
 from dynamo.features.audit.rules import SHARES, AuditEntry, AuditQuery, Kind
-from dynamo.kernel.hosts import host_of, index_of, member_name
+from dynamo.kernel.hosts import host_of, member_name, process_index_of
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.runtime.folder import Folder
 
@@ -47,7 +47,7 @@ class _OpenSegment:
 
 
 @attrs.define(eq=False)
-class AuditSegments:
+class AuditSegmentStore:
     """One process's access to the audit segments. All `processes` share `limit` bytes."""
 
     folder: Folder
@@ -109,10 +109,10 @@ class AuditSegments:
 
     @property
     def _is_primary(self) -> bool:
-        return not index_of(self.member)
+        return not process_index_of(self.member)
 
     def _segment_name(self, first_entry: AuditEntry) -> str:
-        process = "" if self._is_primary else f"-{index_of(self.member) + 1}"
+        process = "" if self._is_primary else f"-{process_index_of(self.member) + 1}"
         return f"{first_entry.kind}-{first_entry.number:016d}{process}.log"
 
     def _writer_name(self, name: str) -> str:

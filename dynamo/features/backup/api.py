@@ -18,16 +18,16 @@ from dynamo.errors import (
     TooLarge,
 )
 from dynamo.features.access.permissions import access_of
-from dynamo.features.backup.catalog import ClusterCatalog
-from dynamo.features.backup.export import CONTENT_MISSING, BackupSource
-from dynamo.features.backup.ingest import BodySection, RestoreTarget
+from dynamo.features.backup.catalog import CatalogService
+from dynamo.features.backup.export import CONTENT_MISSING, BucketExporter
+from dynamo.features.backup.ingest import BodySection, RecordImporter
 from dynamo.features.backup.rules import protocol
 from dynamo.features.feed.rules.changes import PositionExpired
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import ResponseSpec, RouteDescription, describe
 from dynamo.http.routes import ApiRoutes
-from dynamo.kernel.model.formats.versions import is_id
+from dynamo.kernel.model.formats.versions import is_version_id
 from dynamo.kernel.model.names import check_key
 from dynamo.rest.object_response import Binary
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
@@ -49,7 +49,7 @@ def _describe_route(*errors: type[PositionExpired] | OperationRefused) -> RouteD
 class BackupApi:
     """Backup and restore routes. Every request can be retried on any node."""
 
-    catalog: ClusterCatalog
+    catalog: CatalogService
 
     app = ApiRoutes()
 
@@ -57,7 +57,7 @@ class BackupApi:
     @describe("Backups", responses=_RESPONSES)
     async def read_catalog(self, request: Request) -> HttpResponse:
         """Export all buckets, settings, access keys and permissions, including secrets."""
-        access_of(request).require_permanent("back up or restore the cluster")
+        access_of(request).require_permanent_key("back up or restore the cluster")
         read_query(request, NO_PARAMETERS)
         return await self._export_catalog(request, None)
 
@@ -201,17 +201,17 @@ class BackupApi:
         await self.catalog.finish_bucket(await _read_params(request, protocol.BucketToFinish))
         return _encode_response(None)
 
-    async def _open_source(self, params: protocol.OfBucket) -> BackupSource:
-        return BackupSource(self.catalog.coordinator, await self.catalog.find_bucket(params))
+    async def _open_source(self, params: protocol.OfBucket) -> BucketExporter:
+        return BucketExporter(self.catalog.coordinator, await self.catalog.find_bucket(params))
 
-    async def _open_target(self, params: protocol.OfBucket) -> RestoreTarget:
+    async def _open_target(self, params: protocol.OfBucket) -> RecordImporter:
         self.catalog.require_restore_support()
-        return RestoreTarget(self.catalog.coordinator, await self.catalog.find_bucket(params))
+        return RecordImporter(self.catalog.coordinator, await self.catalog.find_bucket(params))
 
 
 async def _read_params(request: Request, struct_type: type[T]) -> T:
     """Decode the length-prefixed struct at the start of a request body."""
-    access_of(request).require_permanent("back up or restore the cluster")
+    access_of(request).require_permanent_key("back up or restore the cluster")
     read_query(request, NO_PARAMETERS)
     request.audit_note = AuditNote(is_change=struct_type in _MUTATING_REQUESTS)
     size = int.from_bytes(await request.body.read(protocol.LENGTH_BYTES))
@@ -227,7 +227,7 @@ async def _read_params(request: Request, struct_type: type[T]) -> T:
 
 def _check_name(key: str, version_id: str) -> None:
     check_key(key)
-    if not is_id(version_id):
+    if not is_version_id(version_id):
         raise BadRequest("bad_body", f"{version_id[:60]!r} is not a valid version id.")
 
 

@@ -15,16 +15,20 @@ import msgspec
 from msgspec.structs import fields, replace
 
 from dynamo.errors import BadRequest, BucketExists, NoSuchBucket, OperationRefused
-from dynamo.features.access.rules.entries import FIRST_KEY_ENTRY, key_entry_name, right_of
+from dynamo.features.access.rules.entries import (
+    FIRST_KEY_ENTRY,
+    key_entry_name,
+    parse_grant_entry_name,
+)
 from dynamo.features.backup.permissions.stored import RESTORED
-from dynamo.features.backup.permissions.table import PermissionTable, read_permissions
+from dynamo.features.backup.permissions.table import PermissionChangeApplier, read_permissions
 from dynamo.features.backup.rules.manifest import (
     Catalog,
     SavedBucket,
     SavedEntry,
-    load_documents,
-    save_documents,
-    save_fields,
+    from_saved_documents,
+    non_default_fields,
+    to_saved_documents,
     with_fields,
 )
 from dynamo.features.backup.rules.protocol import (
@@ -38,7 +42,7 @@ from dynamo.features.backup.rules.protocol import (
 from dynamo.features.backup.rules.restoring import ACTIVE_DOCUMENTS, RESTORING
 from dynamo.features.backup.table_reader import read_table
 from dynamo.features.encryption.rules.sealing import SEALING_KEY_BYTES
-from dynamo.features.encryption.sealing_keys import SEALING, SealingKeys
+from dynamo.features.encryption.sealing_keys import SEALING, SealingKeyring
 from dynamo.features.feed.rules.changes import Feed
 from dynamo.features.feed.rules.subscriptions import LISTENED, NOTIFICATION, REPLICATION
 from dynamo.features.identity.rules.trust import IDENTITY_PREFIXES
@@ -72,9 +76,9 @@ _PROPERTIES = [f for f in fields(BucketProperties) if f.name not in ("documents"
 
 
 @attrs.frozen
-class ClusterCatalog:
+class CatalogService:
     coordinator: Coordinator
-    sealing: SealingKeys
+    sealing: SealingKeyring
     feed: Feed
     cluster: str
     requires_keys: bool
@@ -90,14 +94,14 @@ class ClusterCatalog:
         table = coordinator.buckets.table
         export = await read_table(table, coordinator.clock, request)
         states = export.states
-        buckets = [state for state in states if state.exists and not state.is_entry]
-        live_entries = [state for state in states if state.exists and state.is_entry]
-        entries = _group_entries(live_entries)
+        buckets = [state for state in states if state.exists and not state.is_system_entry]
+        live_entries = [state for state in states if state.exists and state.is_system_entry]
+        entries = _group_entries_by_bucket(live_entries)
         totals = await coordinator.totals.count(buckets)
         saved_buckets = []
         for bucket in buckets:
             saved_bucket = replace(
-                _save_bucket(bucket), entries=tuple(entries.pop(bucket.bucket_id, ()))
+                _to_saved_bucket(bucket), entries=tuple(entries.pop(bucket.bucket_id, ()))
             )
             if (total := totals.get(bucket.name)) is not None:
                 versions = total.versions if isinstance(total, VersionedTotal) else total.objects
@@ -141,7 +145,9 @@ class ClusterCatalog:
     def require_restore_support(self) -> None:
         """Raise unless this node has joined and all members run release 0.4 or later."""
         self.coordinator.replicas.require_joined()
-        self.coordinator.buckets.require_version(BACKUP_RESTORES, "A restore needs release 0.4")
+        self.coordinator.buckets.require_protocol_version(
+            BACKUP_RESTORES, "A restore needs release 0.4"
+        )
 
     async def restore_entries(self, request: EntriesToRestore) -> list[Outcome]:
         """Add cluster encryption keys and missing entries, and apply permission changes."""
@@ -150,7 +156,7 @@ class ClusterCatalog:
                 raise BadRequest("bad_body", "A cluster encryption key has an invalid length.")
             await self.sealing.adopt(key)
         bucket = None if request.of is None else await self.find_bucket(request.of)
-        table = PermissionTable(self.coordinator.buckets)
+        table = PermissionChangeApplier(self.coordinator.buckets)
         if request.access is not None:
             if bucket is None:
                 raise BadRequest("bad_body", "Access settings need a bucket.")
@@ -161,7 +167,7 @@ class ClusterCatalog:
         if request.former_token:
             outcomes.append(await table.retire_token(request.former_token))
         if request.source is not None:
-            await table.record_source(*request.source)
+            await table.record_source_snapshot_time(*request.source)
         return outcomes
 
     async def _restore_entry(self, entry: SavedEntry, bucket: Bucket | None) -> Outcome:
@@ -174,8 +180,8 @@ class ClusterCatalog:
             )
         if name.startswith(IDENTITY_PREFIXES):
             return "differs"  # An older `dynamo` sends this without checking the rule's access key.
-        target = _decode_target(name, content)
-        if (right := right_of(name)) is not None:
+        target = _decode_webhook_or_remote(name, content)
+        if (right := parse_grant_entry_name(name)) is not None:
             if not (await buckets.read_latest(key_entry_name(right.key_id))).exists:
                 return "differs"  # A future key with this id must not inherit the permission.
             if bucket is not None:
@@ -209,13 +215,15 @@ class ClusterCatalog:
         buckets = self.coordinator.buckets
         existing = await buckets.read_latest(check_bucket(saved.name))
         if existing.exists and existing.created_ms == saved.created_ms:
-            return _save_bucket(existing)
+            return _to_saved_bucket(existing)
         documents = [
             doc for doc in saved.documents if doc[0] not in ACTIVE_DOCUMENTS + _LOCAL_DOCUMENTS
         ]
         properties = replace(
             with_fields(BucketProperties(), saved.properties),
-            documents=load_documents((*documents, (RESTORING, 0, "true"), (RESTORED, 0, "{}"))),
+            documents=from_saved_documents(
+                (*documents, (RESTORING, 0, "true"), (RESTORED, 0, "{}"))
+            ),
             entry=b"",
         )
         if existing.exists:
@@ -228,7 +236,7 @@ class ClusterCatalog:
         claim = await buckets.create_or_update(
             saved.name, properties, change=False, created_ms=saved.created_ms
         )
-        return _save_bucket(claim.bucket)
+        return _to_saved_bucket(claim.bucket)
 
     async def finish_bucket(self, request: BucketToFinish) -> None:
         """Complete a bucket's restore, and start its webhooks and mirrors as if newly added."""
@@ -262,17 +270,17 @@ class ClusterCatalog:
         await self.coordinator.change_documents(bucket.name, edit)
 
 
-def _save_bucket(bucket: Bucket) -> SavedBucket:
+def _to_saved_bucket(bucket: Bucket) -> SavedBucket:
     return SavedBucket(
         bucket.name,
         bucket.bucket_id,
         bucket.created_ms,
-        save_fields(bucket.properties, _PROPERTIES),
-        save_documents(bucket.properties.documents, _LOCAL_DOCUMENTS),
+        non_default_fields(bucket.properties, _PROPERTIES),
+        to_saved_documents(bucket.properties.documents, _LOCAL_DOCUMENTS),
     )
 
 
-def _group_entries(entries: list[Bucket]) -> dict[bytes, list[SavedEntry]]:
+def _group_entries_by_bucket(entries: list[Bucket]) -> dict[bytes, list[SavedEntry]]:
     """Group the entries to back up by bucket id, with cluster-wide ones first."""
     groups = defaultdict[bytes, list[SavedEntry]](list, {b"": []})
     for entry in entries:
@@ -282,12 +290,12 @@ def _group_entries(entries: list[Bucket]) -> dict[bytes, list[SavedEntry]]:
 
 
 def _bucket_id_of(entry: Bucket) -> bytes:
-    if (target := _decode_target(entry.name, entry.properties.entry)) is not None:
+    if (target := _decode_webhook_or_remote(entry.name, entry.properties.entry)) is not None:
         return target.bucket_id
     return bucket_id_of_permission(entry.name) or b""
 
 
-def _decode_target(name: str, content: bytes) -> Remote | StoredWebhook | None:
+def _decode_webhook_or_remote(name: str, content: bytes) -> Remote | StoredWebhook | None:
     """Decode a webhook or remote entry. Return None for other entries."""
     for prefix, entry_type in _TARGET_TYPES.items():
         if name.startswith(prefix):

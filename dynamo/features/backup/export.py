@@ -12,14 +12,14 @@ from dynamo.features.backup.rules.manifest import (
     SavedRecord,
     SavedVersion,
     StoredPiece,
-    describe_version,
+    to_saved_version,
 )
 from dynamo.features.backup.rules.protocol import ContentWanted, ListedRecords
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult, RequestOptions
 from dynamo.kernel.coordinator.scans import MergedScan
-from dynamo.kernel.coordinator.skipping_scan import TOMBSTONES, SkippingScan
+from dynamo.kernel.coordinator.skipping_scan import TOMBSTONES, DeadKeySkippingScan
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.formats.parts import PARTS_META, encode_parts
@@ -37,7 +37,7 @@ VERIFY_CONCURRENCY = 4
 CONTENT_MISSING = "Some of the file's content is not on any reachable node."
 
 
-def safe_options(coordinator: Coordinator, bucket: Bucket) -> RequestOptions:
+def majority_quorum_options(coordinator: Coordinator, bucket: Bucket) -> RequestOptions:
     """Return strict quorum options with the bucket's R and W, raised to at least a majority."""
     quorum = coordinator.replicas.quorum_for(bucket, STRICT, "read")
     min_replicas = majority(quorum.n)
@@ -49,7 +49,7 @@ def safe_options(coordinator: Coordinator, bucket: Bucket) -> RequestOptions:
 
 
 @attrs.frozen
-class BackupSource:
+class BucketExporter:
     coordinator: Coordinator
     bucket: Bucket
 
@@ -59,7 +59,7 @@ class BackupSource:
         async def collect_records(merge: MergedScan) -> ListedRecords:
             records = list[SavedRecord]()
             scanned_count = 0
-            scan = SkippingScan(merge, TOMBSTONES, True)
+            scan = DeadKeySkippingScan(merge, TOMBSTONES, True)
             while (row := await scan.next()) is not None:
                 name = row[0].decode()
                 record = row[1]
@@ -72,7 +72,7 @@ class BackupSource:
                         problem = "Too few replicas of the file are readable."
                         records.append(SavedRecord(key, version_id, problem=problem))
                     elif siblings := record.siblings():
-                        versions = tuple([describe_version(version) for version in siblings])
+                        versions = tuple([to_saved_version(version) for version in siblings])
                         records.append(SavedRecord(key, version_id, versions))
                 if record.siblings():
                     scan.note_listed()
@@ -82,7 +82,7 @@ class BackupSource:
             return ListedRecords(records, None)
 
         replicas = self.coordinator.replicas
-        options = safe_options(self.coordinator, self.bucket)
+        options = majority_quorum_options(self.coordinator, self.bucket)
         quorum = replicas.quorum_for(self.bucket, options, "listing")
         first_scan = Scan(self.bucket.bucket_id, after.encode(), b"", LISTED_MAX, quorum.strict)
         with replicas.in_flight.track():
@@ -90,7 +90,7 @@ class BackupSource:
 
     async def read_records(self, names: list[tuple[str, str]]) -> list[SavedRecord]:
         """Read records with their inline content or chunk digests."""
-        options = safe_options(self.coordinator, self.bucket)
+        options = majority_quorum_options(self.coordinator, self.bucket)
         return await gather_in_batches(self._read_record(*name, options) for name in names)
 
     async def _read_record(self, key: str, version_id: str, options: RequestOptions) -> SavedRecord:
@@ -103,7 +103,7 @@ class BackupSource:
         return SavedRecord(key, version_id, tuple(versions))
 
     async def _export_version(self, lookup: ReadResult, version: Version) -> SavedVersion:
-        saved = describe_version(version)
+        saved = to_saved_version(version)
         if not version.chunks:
             return replace(saved, body=version.body)
         spans = version.spans(0, version.size)
@@ -115,7 +115,7 @@ class BackupSource:
 
     async def stream(self, request: ContentWanted) -> AsyncIterator[bytes]:
         """Stream a version's stored bytes. Raise `OperationRefused` if it no longer exists."""
-        lookup, stored_version = await self._find_stored(request)
+        lookup, stored_version = await self._find_ciphertext_version(request)
         return self.coordinator.contents.stream(lookup, stored_version, request.start, request.stop)
 
     async def is_readable(self, request: ContentWanted) -> bool:
@@ -123,7 +123,7 @@ class BackupSource:
 
         Reading continues after an error, so that every damaged chunk is queued for repair.
         """
-        lookup, stored_version = await self._find_stored(request)
+        lookup, stored_version = await self._find_ciphertext_version(request)
 
         async def verify_chunk(start: int) -> bool:
             stop = min(start + CHUNK_BYTES, request.stop)
@@ -139,9 +139,9 @@ class BackupSource:
         starts = range(request.start, request.stop, CHUNK_BYTES)
         return all(await gather_in_batches(map(verify_chunk, starts), VERIFY_CONCURRENCY))
 
-    async def _find_stored(self, request: ContentWanted) -> tuple[ReadResult, Version]:
+    async def _find_ciphertext_version(self, request: ContentWanted) -> tuple[ReadResult, Version]:
         """Return a version without its encryption key, so that it is read as ciphertext."""
-        options = safe_options(self.coordinator, self.bucket)
+        options = majority_quorum_options(self.coordinator, self.bucket)
         read = self.coordinator.replicas.read
         lookup = await read(self.bucket, request.key, options, request.version_id)
         for version in lookup.record.siblings():

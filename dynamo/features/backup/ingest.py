@@ -18,12 +18,12 @@ from dynamo.errors import (
     QuorumNotMet,
     StorageFull,
 )
-from dynamo.features.backup.export import safe_options
+from dynamo.features.backup.export import majority_quorum_options
 from dynamo.features.backup.rules.manifest import (
     SavedRecord,
     SavedVersion,
-    describe_version,
-    finish_draft,
+    apply_saved_metadata,
+    to_saved_version,
 )
 from dynamo.features.backup.rules.protocol import (
     SEGMENT_BYTES,
@@ -79,13 +79,13 @@ class BodySection:
 
 
 @attrs.define(eq=False)
-class RestoreTarget:
+class RecordImporter:
     coordinator: Coordinator
     bucket: Bucket
     _options: RequestOptions = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._options = safe_options(self.coordinator, self.bucket)
+        self._options = majority_quorum_options(self.coordinator, self.bucket)
 
     async def restore(self, request: RecordsToRestore, body: ByteSource) -> list[RecordOutcome]:
         """Restore records, reading large content from `body`. Raises `StorageFull`."""
@@ -138,7 +138,7 @@ class RestoreTarget:
         repairs: dict[int, Version] = {}
         context: Context = {}
         indexes = missing_versions(
-            saved.versions, [describe_version(v) for v in existing.siblings()]
+            saved.versions, [to_saved_version(v) for v in existing.siblings()]
         )
         if indexes is None:
             if not request.overwrites:
@@ -219,10 +219,10 @@ class RestoreTarget:
                     "bad_body", "The content length does not match the version's size."
                 )
             if damaged_version is not None:
-                self._check_lock(damaged_version, draft)
-            await target.commit(finish_draft(draft, saved, stamp), context)
+                self._check_locked_repair(damaged_version, draft)
+            await target.commit(apply_saved_metadata(draft, saved, stamp), context)
 
-    def _check_lock(self, damaged_version: Version, draft: Version) -> None:
+    def _check_locked_repair(self, damaged_version: Version, draft: Version) -> None:
         """Reject the repair of a locked version unless its digests match the backup's."""
         reason = lock_reason(damaged_version, self.coordinator.wall_ms(), bypass=False)
         if reason and (draft.chunks, draft.body) != (damaged_version.chunks, damaged_version.body):
@@ -254,7 +254,7 @@ def _plan_repair(
     matches = dict[int, Version]()
     for index, version in enumerate(saved.versions):
         if candidates := [
-            v for v in other_siblings if is_same_version(version, describe_version(v))
+            v for v in other_siblings if is_same_version(version, to_saved_version(v))
         ]:
             matches[index] = candidates[0]
             other_siblings.remove(candidates[0])

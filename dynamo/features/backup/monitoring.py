@@ -31,7 +31,7 @@ class LastBackupApi:
     @describe("Backups", body=LastBackup, responses={200: LastBackup})
     async def record_backup(self, request: Request) -> HttpResponse:
         """Record a complete backup, for `dynamo status` and the metrics."""
-        access_of(request).require_permanent("back up or restore the cluster")
+        access_of(request).require_permanent_key("back up or restore the cluster")
         backup = await read_json(request, LastBackup)
         self.coordinator.replicas.require_joined()
         content = BucketProperties(entry=msgspec.json.encode(backup))
@@ -39,7 +39,7 @@ class LastBackupApi:
         return json_response(backup)
 
 
-def backup_readings(coordinator: Coordinator) -> Iterator[Gauge]:
+def last_backup_gauges(coordinator: Coordinator) -> Iterator[Gauge]:
     """Yield the metrics of the last backup. They have no samples until a backup has completed."""
     backup = read_last_backup(coordinator.buckets.table.get(LAST_BACKUP))
     yield Gauge("backup_age_seconds", {(): backup.age_s(coordinator.wall_ms())} if backup else {})

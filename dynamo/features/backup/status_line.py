@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from dynamo.text.phrases import format_time
+from dynamo.text.phrases import format_seconds
 
 CLOCK_SKEW_S = 600
 """Clocks that differ by more than this are reported."""
@@ -18,4 +18,4 @@ def describe_last_backup(backup: Mapping[str, Any] | None) -> str:
     if backup["age_s"] < -CLOCK_SKEW_S:
         return f"Last backup: dated {backup['time']}, which is in the future. Check the clocks."
     prune_note = " That run could not prune: see `dynamo backup prune`." * backup["pruning_blocked"]
-    return f"Last backup: {format_time(max(backup['age_s'], 0))} ago.{prune_note}"
+    return f"Last backup: {format_seconds(max(backup['age_s'], 0))} ago.{prune_note}"

@@ -47,7 +47,7 @@ async def read_table(
 
     Raises `NotReady` if it discovers corruption, so that the retry gets the state from a peer.
     """
-    reader = _SnapshotReader(table, table.engine.snapshot(), dict(table.uncommitted), clock)
+    reader = _TableSnapshotReader(table, table.engine.snapshot(), dict(table.uncommitted), clock)
     damaged_before = set(table.damaged_names)
     try:
         if request is not None and table.is_indexed and reader.has_many_tombstones():
@@ -63,7 +63,7 @@ async def read_table(
 
 
 @attrs.frozen
-class _SnapshotReader:
+class _TableSnapshotReader:
     table: BucketTable
     view: View
     unstored: dict[str, Bucket]
@@ -86,7 +86,7 @@ class _SnapshotReader:
                 content = msgspec.msgpack.encode(read_permissions(states, self.table))
                 await self._yield_to_reactor()
             segments.append(RevocationSegment(total.digest, content))
-        resident_states = self._look_up_states(index.list_resident(self.view))
+        resident_states = self._look_up_states(index.list_resident_names(self.view))
         return TableExport(await self.read_states(resident_states), tuple(segments))
 
     async def read_states(self, stored_states: Iterable[Bucket]) -> list[Bucket]:

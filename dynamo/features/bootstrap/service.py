@@ -16,7 +16,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.config.schema import BootstrapConfig
 from dynamo.errors import BadRequest, BucketExists, DynamoError, UnsupportedFeature
-from dynamo.features.access.keys import AccessKeys, KeyExists, NoSuchKey
+from dynamo.features.access.keys import AccessKeyManager, KeyExists, NoSuchKey
 from dynamo.features.access.rules.entries import ALL_BUCKETS, Right, key_entry_name
 from dynamo.features.bootstrap.rules import BOOTSTRAP_PREFIX
 from dynamo.kernel.coordinator.coordinator import Coordinator
@@ -34,7 +34,7 @@ log = make_logger()
 @attrs.define(eq=False)
 class Bootstrapper:
     config: BootstrapConfig
-    keys: AccessKeys
+    keys: AccessKeyManager
     coordinator: Coordinator
     clock: IReactorTime
 
@@ -63,7 +63,7 @@ class Bootstrapper:
                 await self._create_key_and_buckets()
             if self.config.key_id:
                 await self._grant_ownership(self.config.key_id)
-                await self._record_key(self.config.key_id)
+                await self._record_bootstrap_key(self.config.key_id)
         except UnsupportedFeature:
             # Report ready, or a rolling upgrade would stall here. The key already owns its buckets.
             self._is_done = True
@@ -85,7 +85,7 @@ class Bootstrapper:
             await self._make_bucket(name)
 
     async def _make_key(self, key_id: str) -> None:
-        if await self._is_new(key_entry_name(key_id)):
+        if await self._has_never_existed(key_entry_name(key_id)):
             with suppress(KeyExists):
                 await self.keys.make(
                     key_id, None, create_buckets=True, key_id=key_id, secret=self.config.key_secret
@@ -95,11 +95,11 @@ class Bootstrapper:
         """Make the key own all buckets. Raise `UnsupportedFeature` during a rolling upgrade."""
         right = Right(ALL_BUCKETS, key_id, "owner")
         # A key with a different secret may belong to another user who chose the same ID.
-        if self._has_configured_key() and await self._is_new(right.entry_name):
+        if self._has_configured_key() and await self._has_never_existed(right.entry_name):
             with suppress(NoSuchKey):
                 await self.keys.allow(right)
 
-    async def _record_key(self, key_id: str) -> None:
+    async def _record_bootstrap_key(self, key_id: str) -> None:
         if self._has_configured_key() and not self._has_recorded_secret(key_id):
             self._is_done = True  # Readiness does not wait for a majority just for this record.
             content = BucketProperties(entry=self.keys.table.keys[key_id].secret)
@@ -120,7 +120,7 @@ class Bootstrapper:
         key = self.keys.table.keys.get(key_id)
         return None if key is None else self.keys.sealing.unseal(key_id, key.secret)
 
-    async def _is_new(self, name: str) -> bool:
+    async def _has_never_existed(self, name: str) -> bool:
         """Return True if an entry has never existed."""
         buckets = self.coordinator.buckets
         return not (
@@ -154,7 +154,9 @@ class Bootstrapper:
             return
         with suppress(DynamoError):
             if key_id and not self._has_configured_key():
-                yield _describe_other_key(node, key_id, key_exists=key_id in self.keys.table.keys)
+                yield _describe_key_mismatch(
+                    node, key_id, key_exists=key_id in self.keys.table.keys
+                )
             for right in self.keys.table.rights(ALL_BUCKETS) if key_id else ():
                 is_other_owner = right.right == "owner" and right.key_id != key_id
                 if is_other_owner and self._has_recorded_secret(right.key_id):
@@ -175,7 +177,7 @@ def _describe_former_key(node: str, key_id: str) -> Problem:
     )
 
 
-def _describe_other_key(node: str, key_id: str, *, key_exists: bool) -> Problem:
+def _describe_key_mismatch(node: str, key_id: str, *, key_exists: bool) -> Problem:
     quoted_id = quote(key_id)
     if key_exists:
         state = "has a different secret in the cluster, which remains valid"

@@ -26,7 +26,13 @@ from dynamo.features.lifecycle.settings import (
 )
 from dynamo.features.versioning.api import Versioning, decode_bucket_name, versioning_state
 from dynamo.features.versioning.rules.file_versions import versioning_of
-from dynamo.features.website.rules import WEBSITE, Website, check_pages, decode_site, encode_site
+from dynamo.features.website.rules import (
+    WEBSITE,
+    Website,
+    decode_site,
+    encode_site,
+    validate_page_names,
+)
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
@@ -34,9 +40,14 @@ from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import DOCUMENTS_BYTES_MAX, Bucket, BucketProperties
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
-from dynamo.kernel.model.formats.versions import VERSIONING, can_lock
+from dynamo.kernel.model.formats.versions import VERSIONING, supports_object_lock
 from dynamo.rest.json_body import read_json
-from dynamo.rest.parameters import IDEMPOTENCY_HEADER, NO_PARAMETERS, read_attempt, read_query
+from dynamo.rest.parameters import (
+    IDEMPOTENCY_HEADER,
+    NO_PARAMETERS,
+    read_idempotent_attempt,
+    read_query,
+)
 from dynamo.rest.permissions import permissions_of
 
 _ACTIONS = {
@@ -80,15 +91,15 @@ class _SettingsChange(msgspec.Struct, forbid_unknown_fields=True):
         """Return the changed configuration entries by name, or raise `BadRequest`."""
         documents = {}
         if self.versioning is not UNSET:
-            documents[VERSIONING] = _versioning_text(self.versioning, properties)
+            documents[VERSIONING] = _encode_versioning(self.versioning, properties)
         if self.old_versions is not UNSET or self.expiry is not UNSET:
             documents |= change_rules(properties, self.old_versions, self.expiry)
         if self.cors is not UNSET:
-            documents[cors.CORS] = _cors_text(self.cors) if self.cors else ""
+            documents[cors.CORS] = _encode_cors(self.cors) if self.cors else ""
         if self.encryption is not UNSET:
             documents[ENCRYPTION] = "AES256" if self.encryption else ""
         if self.website is not UNSET:
-            documents[WEBSITE] = _site_text(self.website, properties) if self.website else ""
+            documents[WEBSITE] = _encode_website(self.website, properties) if self.website else ""
         # Unchanged entries must keep their timestamps, which `latest_null` relies on.
         return {name: text for name, text in documents.items() if text != properties.document(name)}
 
@@ -128,7 +139,7 @@ class SettingsApi:
         bucket_state = await self.coordinator.find_bucket(decode_bucket_name(bucket))
         for name, action in _ACTIONS.items():
             if name in ("versioning", "website"):  # These two need no extra permission.
-                permissions_of(request).reject_denied(f"Get{action}", bucket_state.name)
+                permissions_of(request).enforce_explicit_deny(f"Get{action}", bucket_state.name)
             else:
                 permissions_of(request).require(f"Get{action}", bucket_state.name)
         return json_response(_settings_json(bucket_state))
@@ -153,7 +164,7 @@ class SettingsApi:
         updated_bucket = await self.coordinator.change_documents(
             name,
             changes.documents,
-            attempt=read_attempt(request),
+            attempt=read_idempotent_attempt(request),
             client_left=request.check_client_left,
         )
         settings = _settings_json(updated_bucket)
@@ -174,13 +185,13 @@ def _settings_json(bucket: Bucket) -> _Settings:
         cors=cors.decode_rules(properties.document(cors.CORS)),
         encryption=bool(properties.document(ENCRYPTION)),
         website=decode_site(properties.document(WEBSITE)),
-        locks=can_lock(properties),
+        locks=supports_object_lock(properties),
         public_by_policy=access.is_public,
         public_blocked=access.block.restrict_public_buckets,
     )
 
 
-def _versioning_text(mode: str, properties: BucketProperties) -> str:
+def _encode_versioning(mode: str, properties: BucketProperties) -> str:
     if mode == "on":
         if properties.conflicts != "latest":
             raise _bad_settings(
@@ -189,19 +200,19 @@ def _versioning_text(mode: str, properties: BucketProperties) -> str:
                 "keep only the newest one."
             )
         return "Enabled"
-    if can_lock(properties):
+    if supports_object_lock(properties):
         raise _bad_settings("Versioning cannot be suspended, because the bucket has object lock.")
     # Once enabled, versioning can only be suspended, because old versions remain.
     return "Suspended" if versioning_of(properties) else ""
 
 
-def _site_text(pages: _NewSite, properties: BucketProperties) -> str:
-    check_pages(pages.index, pages.error)
+def _encode_website(pages: _NewSite, properties: BucketProperties) -> str:
+    validate_page_names(pages.index, pages.error)
     current_site = decode_site(properties.document(WEBSITE)) or Website()
     return encode_site(Website(pages.index, pages.error, current_site.rules))
 
 
-def _cors_text(rules: Sequence[CorsRule]) -> str:
+def _encode_cors(rules: Sequence[CorsRule]) -> str:
     cors.check_rules(rules)
     # Unlike XML, JSON can carry control characters, which S3 clients could not read back.
     texts = (text for r in rules for text in (*r.origins, *r.headers, *r.exposed, r.id))

@@ -8,8 +8,8 @@ from __future__ import annotations
 import attrs
 
 from dynamo.errors import CallersFault
-from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotals
-from dynamo.kernel.coordinator.extension_points import CurrentFiles
+from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotalsCollector
+from dynamo.kernel.coordinator.extension_points import CurrentFileReader
 from dynamo.kernel.coordinator.requests import Attempt, RequestOptions
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import keeps_versions
@@ -28,14 +28,14 @@ class BucketFull(CallersFault):
 
 
 @attrs.frozen
-class Quotas:
-    totals: BucketTotals
+class QuotaChecker:
+    totals: BucketTotalsCollector
 
     async def require_capacity(
-        self, files: CurrentFiles, bucket: Bucket, key: str, size: int, attempt: Attempt | None
+        self, files: CurrentFileReader, bucket: Bucket, key: str, size: int, attempt: Attempt | None
     ) -> None:
         """Raise `BucketFull` if a write would exceed the quota, net of the file it replaces."""
-        excess_size = await excess_bytes(self.totals, bucket, size)
+        excess_size = await bytes_over_quota(self.totals, bucket, size)
         if excess_size <= 0:
             return
         record = (await files.get(bucket.name, key, options=RequestOptions())).record
@@ -46,7 +46,7 @@ class Quotas:
             raise BucketFull(bucket.name, bucket.properties.max_bytes or 0)
 
 
-async def excess_bytes(totals: BucketTotals, bucket: Bucket, added_bytes: int) -> int:
+async def bytes_over_quota(totals: BucketTotalsCollector, bucket: Bucket, added_bytes: int) -> int:
     """Return how far `added_bytes` would put a bucket over its quota: 0 or less if they fit."""
     max_bytes = bucket.properties.max_bytes
     if max_bytes is None:

@@ -26,11 +26,11 @@ from dynamo.features.conditional_writes.messages import (
     ProposalsReply,
     TakeOver,
 )
-from dynamo.features.conditional_writes.rules.ballots import BALLOT_MARGIN, Promises
+from dynamo.features.conditional_writes.rules.ballots import BALLOT_MARGIN, PromiseTable
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.formats.proposals import Proposal, decided_ballot
 from dynamo.kernel.model.record import EMPTY, RecordId
-from dynamo.kernel.model.size_limits import RECORD_BYTES_MAX, size_of
+from dynamo.kernel.model.size_limits import RECORD_BYTES_MAX, estimate_record_size
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.facts import read_fact, write_fact
@@ -51,7 +51,7 @@ class Acceptor:
     records: RecordStore
     view: ClusterView
     read_dependencies: ReadDependencies
-    promises: Promises = attrs.field(factory=Promises)
+    promises: PromiseTable = attrs.field(factory=PromiseTable)
     has_lost_promises: bool = False
     """True if the stored ballot bound is corrupt. Voting stops until `stale_proposals` recovers
     it."""
@@ -109,15 +109,15 @@ class Acceptor:
 
     async def _wait_until_ready(self, record_id: RecordId, ballot: int) -> None:
         """Wait until this node can vote on a ballot. Raise `NotReady` if it must not vote."""
-        await self.view.protocol.raise_oldest(CONDITIONAL_WRITES)
-        await self._raise_bound(ballot)
+        await self.view.protocol.raise_min_version(CONDITIONAL_WRITES)
+        await self._raise_ballot_bound(ballot)
         await self.records.wait_until_loaded(*record_id)
         if not self.view.joined:
             raise NotReady(self.view.not_joined_reason())
         if self.has_lost_promises or self.read_dependencies.is_missing_data(*record_id):
             raise NotReady("This node must first copy data from the other owners of the file.")
 
-    async def _raise_bound(self, ballot: int) -> None:
+    async def _raise_ballot_bound(self, ballot: int) -> None:
         """Raise the stored bound if a promise of `ballot` would exceed it."""
         if ballot <= self._bound:
             return
@@ -159,7 +159,7 @@ class Acceptor:
 
     async def promise_all(self, ballot: int) -> None:
         """Promise a ballot for all files, and wait for in-flight votes to commit."""
-        await self._raise_bound(ballot)
+        await self._raise_ballot_bound(ballot)
         self.promises.promise_all(ballot)
         await self._locks.wait_for_all()
 
@@ -188,7 +188,7 @@ class Acceptor:
         for row, proposal in proposal_rows.walk_proposals(self.records.engine.view(), op.after):
             if proposal is None:
                 raise Corrupt("A Paxos proposal on this node is corrupt and awaiting repair.")
-            size += size_of(proposal.record)
+            size += estimate_record_size(proposal.record)
             if proposals and size > RECORD_BYTES_MAX:
                 return ProposalsReply(self.promises.highest, tuple(proposals), last_row)
             proposals.append(proposal)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.model.size_limits import size_of
-from dynamo.kernel.wire.message import VOTES, WRITES, Lane, PeerReply, PeerRequest
+from dynamo.kernel.model.size_limits import estimate_record_size
+from dynamo.kernel.wire.message import VOTES, WRITES, PeerReply, PeerRequest, RequestLane
 from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
 
-PROMISES = Lane(2)
+PROMISES = RequestLane(2)
 
 
 class Promised(PeerReply, frozen=True, tag=60):
@@ -24,7 +24,7 @@ class Promised(PeerReply, frozen=True, tag=60):
     """Members that hold hints for this owner. Their records must be merged with `record`."""
 
     def payload_bytes(self) -> int:
-        return 0 if self.proposal is None else size_of(self.proposal.record)
+        return 0 if self.proposal is None else estimate_record_size(self.proposal.record)
 
 
 class Outbid(PeerReply, frozen=True, tag=63):
@@ -59,7 +59,7 @@ class Accept(PeerRequest[Accepted | Outbid], frozen=True, tag=61):
     proposal: Proposal
 
     def payload_bytes(self) -> int:
-        return len(self.proposal.key) + size_of(self.proposal.record)
+        return len(self.proposal.key) + estimate_record_size(self.proposal.record)
 
 
 class ProposalsReply(PeerReply, frozen=True, tag=62):

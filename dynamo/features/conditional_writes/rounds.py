@@ -20,7 +20,7 @@ from dynamo.kernel.model.formats.proposals import Proposal, decided_ballot
 from dynamo.kernel.model.record import EMPTY, Context, Record
 from dynamo.kernel.quorum.scatter_gather import ScatterGather
 from dynamo.kernel.replica.read_dependencies import may_be_up
-from dynamo.kernel.replica.transfer import store_with_chunks
+from dynamo.kernel.replica.transfer import store_sending_chunks
 from dynamo.kernel.wire.message import PeerReply
 from dynamo.kernel.wire.peer_messages import Read, ReadReply
 
@@ -36,7 +36,7 @@ class RoundLost(Exception):
         self.ballot = ballot
 
 
-class _Vote(MajorityRequest):
+class _BallotRequest(MajorityRequest):
     """A majority request that ends early if any owner replies `Outbid`."""
 
     outbid: Outbid | None = None
@@ -87,7 +87,7 @@ class PaxosRound:
         view = self._replication.view
         op = Prepare(*self.record_id, self.blank_proposal.ballot)
         await self._collect_votes(
-            lambda name: view.replica(name).call(op).addCallback(self._add_hints)
+            lambda name: view.replica(name).call(op).addCallback(self._await_hint_reads)
         )
         accepted_proposals = []
         for name, reply in self._voters.items():
@@ -104,7 +104,7 @@ class PaxosRound:
             raise RoundLost(decided_ballot(self.merged_record))
         return open_proposal(self.merged_record, accepted_proposals)
 
-    def _add_hints(self, reply: PeerReply) -> PeerReply | Deferred[PeerReply]:
+    def _await_hint_reads(self, reply: PeerReply) -> PeerReply | Deferred[PeerReply]:
         """Delay a promise until the members holding hints for its owner have been read.
 
         If one is unreachable, the round is lost unless other owners form a majority first. A later
@@ -115,7 +115,7 @@ class PaxosRound:
         async def read_hints(holders: tuple[str, ...]) -> PeerReply:
             try:
                 for name in holders:
-                    self._hinted_copies[name] = await self._read_hinted(name)
+                    self._hinted_copies[name] = await self._read_hint_holder(name)
             except (PeerUnreachable, NotReady):
                 if clock.seconds() + 2 * HOLDER_RETRY_S >= self._deadline:
                     raise
@@ -127,7 +127,7 @@ class PaxosRound:
             return Deferred.fromCoroutine(read_hints(reply.awaiting))
         return reply
 
-    async def _read_hinted(self, name: str) -> Record:
+    async def _read_hint_holder(self, name: str) -> Record:
         """Return the record of a hint holder. Wait for it only while it is believed to be up."""
         view = self._replication.view
         poll = ScatterGather[str, ReadReply](self._replication.clock)
@@ -150,7 +150,7 @@ class PaxosRound:
             owner = view.replica(name)
             if not has_chunks:
                 return owner.call(op)
-            return Deferred.fromCoroutine(store_with_chunks(view, owner, lambda: owner.call(op)))
+            return Deferred.fromCoroutine(store_sending_chunks(view, owner, lambda: owner.call(op)))
 
         has_chunks = bool(proposal.record.chunk_lists())
         await self._collect_votes(accept)
@@ -166,7 +166,7 @@ class PaxosRound:
         replication = self._replication
         if replication.view.layout != self._layout:
             raise RoundLost(0)
-        votes = _Vote(replication, send, self._owners, self.epoch, preferred=self._voters)
+        votes = _BallotRequest(replication, send, self._owners, self.epoch, preferred=self._voters)
         await votes.run("write", self._deadline)
         if votes.outbid is not None:
             raise RoundLost(votes.outbid.ballot)

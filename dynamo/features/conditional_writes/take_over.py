@@ -29,7 +29,7 @@ from dynamo.kernel.membership.cluster_clock import AgreedClock
 from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.replica.fan_out import query_members
-from dynamo.kernel.replica.transfer import store_with_chunks
+from dynamo.kernel.replica.transfer import store_sending_chunks
 from dynamo.log import make_logger
 from dynamo.runtime.outcomes import gather_outcomes
 
@@ -51,7 +51,7 @@ class ProposalTakeOver:
 
     async def copy_from(self, members: Sequence[str]) -> dict[str, DynamoError]:
         """Copy these members' Paxos state. Return the errors by member."""
-        highest_ballots, failures = await self._read_highest(members)
+        highest_ballots, failures = await self._read_highest_ballots(members)
         ballot = max(highest_ballots.values(), default=0)
         if ballot > 0:
             # Ballots follow the clock, and a higher one may still be in flight.
@@ -66,7 +66,7 @@ class ProposalTakeOver:
                     failures[name] = result.value
         return failures
 
-    async def _read_highest(
+    async def _read_highest_ballots(
         self, members: Sequence[str]
     ) -> tuple[dict[str, int], dict[str, DynamoError]]:
         """Return each member's highest promised ballot, and the errors of those that failed."""
@@ -110,6 +110,8 @@ class ProposalTakeOver:
     async def _store_proposal(self, proposal: Proposal) -> None:
         local_replica = self.view.replica(self.view.name)
         try:
-            await store_with_chunks(self.view, local_replica, lambda: self.acceptor.store(proposal))
+            await store_sending_chunks(
+                self.view, local_replica, lambda: self.acceptor.store(proposal)
+            )
         except (MissingChunks, NoSuchBucket) as error:
             log.debug("Skipping a Paxos proposal that cannot be completed: {why}", why=error)

@@ -28,7 +28,7 @@ from dynamo.features.conditional_writes.key_locks import KeyLocks
 from dynamo.features.conditional_writes.rounds import PaxosRound, RoundLost
 from dynamo.features.conditional_writes.rules import proposals
 from dynamo.features.conditional_writes.rules.ballots import BallotClock
-from dynamo.features.conditional_writes.rules.contention import Contention
+from dynamo.features.conditional_writes.rules.contention import ContentionTracker
 from dynamo.features.versioning.reader import find_attempts, find_newest
 from dynamo.features.versioning.rules.file_versions import (
     FileVersion,
@@ -42,7 +42,7 @@ from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import STRICT, WriteResult
 from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.conditions import Guard, Refusal
+from dynamo.kernel.model.conditions import PermissionGuard, Refusal
 from dynamo.kernel.model.formats.authors import with_author
 from dynamo.kernel.model.formats.proposals import ACTOR, Proposal
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
@@ -121,7 +121,7 @@ class ConditionalWriter:
                 f"Upgrade {outdated_members}."
             )
         if is_large:
-            await self._refuse_by_read(request, bucket, quorum)
+            await self._precheck_condition(request, bucket, quorum)
 
     async def write(self, request: ConditionalRequest, draft: Version | None) -> WriteResult:
         """Store `draft`, or delete the file if it is None, provided that the condition holds.
@@ -136,11 +136,13 @@ class ConditionalWriter:
         record_id = (bucket.bucket_id, request.key.encode())
         deadline = replicas.clock.seconds() + quorum.timeout
         with suppress(StorageFault):  # The acceptors store it too, so this disk may be full.
-            await replicas.view.protocol.raise_oldest(CONDITIONAL_WRITES)
+            await replicas.view.protocol.raise_min_version(CONDITIONAL_WRITES)
         async with self._locks.lock_for(record_id):
             require_client(request.client_left)
-            if replicas.clock.seconds() < deadline and self._fails_locally(request, bucket):
-                await self._refuse_by_read(request, bucket, quorum)
+            if replicas.clock.seconds() < deadline and self._condition_fails_locally(
+                request, bucket
+            ):
+                await self._precheck_condition(request, bucket, quorum)
             return await self._run_rounds(
                 record_id,
                 quorum,
@@ -182,7 +184,7 @@ class ConditionalWriter:
         """Run Paxos rounds until the callback succeeds, completing unfinished proposals first."""
         replicas = self.replicas
         in_flight = replicas.in_flight
-        contention = Contention(self._last_round_s)
+        contention = ContentionTracker(self._last_round_s)
         while (started_at := replicas.clock.seconds()) < deadline:
             blank_proposal = Proposal(*record_id, self._ballots.next(replicas.wall_ms()))
             epoch = in_flight.enter()
@@ -201,7 +203,7 @@ class ConditionalWriter:
             finally:
                 in_flight.leave(epoch)
             now = replicas.clock.seconds()
-            pause_s = contention.draw_pause_s(replicas.rng, now - started_at, deadline - now)
+            pause_s = contention.next_backoff_s(replicas.rng, now - started_at, deadline - now)
             await deferLater(replicas.clock, pause_s)  # type: ignore[arg-type]
         raise NotReady("Too many concurrent writes to this file. Try again.")
 
@@ -262,7 +264,7 @@ class ConditionalWriter:
         replicas = self.replicas
         record = round_.merged_record
         versioning = versioning_of(bucket.properties)
-        if versioning != "Enabled" and not proposals.has_position(record):
+        if versioning != "Enabled" and not proposals.can_order_after(record):
             raise NotReady(
                 "The file was deleted while its bucket kept siblings. Conditional writes work "
                 "once its tombstone is purged, which requires all members to be up. Try again "
@@ -333,7 +335,7 @@ class ConditionalWriter:
 
     # Rejection by a quorum read, which does not preempt other nodes' rounds.
 
-    def _fails_locally(self, request: ConditionalRequest, bucket: Bucket) -> bool:
+    def _condition_fails_locally(self, request: ConditionalRequest, bucket: Bucket) -> bool:
         """Return True if the local replica suggests that the condition will fail."""
         if versioning_of(bucket.properties):
             return True  # Only a quorum read can find the current version.
@@ -347,7 +349,7 @@ class ConditionalWriter:
             and request.condition(next(iter(local_record.siblings()), None)) is not None
         )
 
-    async def _refuse_by_read(
+    async def _precheck_condition(
         self, request: ConditionalRequest, bucket: Bucket, quorum: QuorumOptions
     ) -> None:
         """Raise if a quorum read shows that the condition fails.
@@ -393,7 +395,7 @@ def _live_version(newest: FileVersion | None) -> Version | None:
 
 
 def _refusal_error(refusal: Refusal, bucket: Bucket, request: ConditionalRequest) -> Exception:
-    if isinstance(request.condition, Guard):
+    if isinstance(request.condition, PermissionGuard):
         return request.condition.error()
     if refusal == "missing":
         return NoSuchFile(bucket.name, request.key)

@@ -13,7 +13,7 @@ import msgspec
 from blake3 import blake3
 from msgspec import UNSET, UnsetType
 
-from dynamo.features.console.scripts import join_scripts
+from dynamo.features.console.scripts import bundle_scripts
 from dynamo.http.errors import JSON, HttpResponse, NoSuchRoute, NotForS3, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import ResponseSpec, describe, documented
@@ -100,7 +100,7 @@ class ConsoleApi:
             raise NotForS3
         if _HTML_TYPE in (request.header(b"accept") or ""):
             return self._serve_file(request, "index.html")
-        return self._greet(request)
+        return self._entry_points_response(request)
 
     @app.route("/v1", methods=["GET"])
     @describe(
@@ -117,9 +117,9 @@ class ConsoleApi:
         """Get the API's entry points. A browser is redirected to the API reference."""
         if _HTML_TYPE in (request.header(b"accept") or ""):
             return HttpResponse(303, [(b"Location", _Greeting().reference.encode()), _VARY_HEADER])
-        return self._greet(request)
+        return self._entry_points_response(request)
 
-    def _greet(self, request: Request) -> HttpResponse:
+    def _entry_points_response(self, request: Request) -> HttpResponse:
         is_anonymous = request.access.kind == "nobody"
         content = _Greeting() if is_anonymous else _Greeting(node=self.name, cluster=self.cluster)
         return json_response(content, headers=[_VARY_HEADER])
@@ -177,7 +177,7 @@ def build_responses() -> dict[str, HttpResponse]:
     """Return the responses for all files of the console by path."""
     files = dict(read_files())
     scripts = {name: content.decode() for name, content in files.items() if name.endswith(".js")}
-    files |= {name: text.encode() for name, text in join_scripts(scripts).items()}
+    files |= {name: text.encode() for name, text in bundle_scripts(scripts).items()}
     return {name: _file_response(name, content) for name, content in files.items()}
 
 

@@ -28,7 +28,7 @@ export const $need = name => ($done[name] ??= $bodies[name]());
 _USE_REGISTRY = f'import {{$define, $need}} from "./{ENTRY_MODULE}";\n'
 
 
-def join_scripts(sources: Mapping[str, str]) -> dict[str, str]:
+def bundle_scripts(sources: Mapping[str, str]) -> dict[str, str]:
     """Return the text to serve for `app.js` and for each page. `sources` has all modules by name.
 
     Raise `ValueError` for a module that cannot be joined.

@@ -47,7 +47,7 @@ class DeliveryProgress(msgspec.Struct, kw_only=True, omit_defaults=True):
 
 
 @attrs.frozen
-class ProgressRecord:
+class DeliveryCheckpointStore:
     """Stores one delivery's checkpoint. Methods propagate `Coordinator` errors."""
 
     coordinator: Coordinator

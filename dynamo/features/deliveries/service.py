@@ -15,10 +15,10 @@ from twisted.internet.defer import DeferredList, succeed
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.features.deliveries.coroutine_group import CoroutineGroup
-from dynamo.features.deliveries.http_client.client import HttpClients
+from dynamo.features.deliveries.http_client.client import HttpClientFactory
 from dynamo.features.deliveries.interfaces import TargetKind
 from dynamo.features.deliveries.messages import DeliveriesRead, DeliveriesReply
-from dynamo.features.deliveries.progress import ProgressRecord
+from dynamo.features.deliveries.progress import DeliveryCheckpointStore
 from dynamo.features.deliveries.rules.deliveries import (
     Delivery,
     DeliveryStatus,
@@ -28,9 +28,9 @@ from dynamo.features.deliveries.rules.deliveries import (
 from dynamo.features.deliveries.rules.problems import sort_by_urgency
 from dynamo.features.deliveries.worker import (
     DeliveryWorker,
+    DeliveryWorkerContext,
     TargetScheduler,
-    WorkerContext,
-    identify_delivery,
+    delivery_identity_fields,
 )
 from dynamo.features.feed.rules.changes import PAGE_MAX, Feed
 from dynamo.kernel.coordinator.coordinator import Coordinator
@@ -80,7 +80,7 @@ class DeliveryService:
         self,
         coordinator: Coordinator,
         feed: Feed,
-        http: HttpClients,
+        http: HttpClientFactory,
         kinds: Iterable[TargetKind],
         keep_s: float,
     ) -> None:
@@ -94,7 +94,7 @@ class DeliveryService:
         self._view = coordinator.view
         self._buckets = coordinator.buckets.table
         self._clock: IReactorTime = http.reactor
-        self._context = WorkerContext(feed=feed, clock=self._clock, keep_s=keep_s)
+        self._context = DeliveryWorkerContext(feed=feed, clock=self._clock, keep_s=keep_s)
         self._jobs: dict[str, tuple[_DeliveryJob, ...]] = {}
         """The deliveries of each bucket that has any."""
         self._assignees: dict[_DeliveryJob, str] = {}
@@ -226,9 +226,9 @@ class DeliveryService:
 
     def _on_bucket_changed(self, bucket: Bucket) -> None:
         # A bucket table entry may define a target or its encryption key.
-        for name in list(self._jobs) if bucket.is_entry else [bucket.name]:
+        for name in list(self._jobs) if bucket.is_system_entry else [bucket.name]:
             self._load_deliveries(self._buckets.get(name))
-        if bucket.is_entry and self._jobs:
+        if bucket.is_system_entry and self._jobs:
             self._assigned_revision = None
 
     def _load_deliveries(self, bucket: Bucket) -> None:
@@ -292,7 +292,7 @@ class DeliveryService:
         scheduler = self.schedulers.setdefault(job.target, TargetScheduler(0))
         scheduler.concurrency_limit = kind.concurrency_limits[delivery.target]
         sender = kind.make_sender(self._buckets.get(job.bucket), delivery)
-        record = ProgressRecord(self._coordinator, job.bucket, delivery)
+        record = DeliveryCheckpointStore(self._coordinator, job.bucket, delivery)
         worker = self._workers[job] = DeliveryWorker(self._context, record, sender, scheduler)
         worker.start()
 
@@ -315,5 +315,5 @@ def _index_by_sender(replies: Iterable[DeliveriesReply]) -> dict[tuple[str, ...]
 
 def _placeholder_status(job: _DeliveryJob, member: str) -> DeliveryStatus:
     """Return the status of a delivery that is unassigned or whose member did not respond."""
-    identity = identify_delivery(job.bucket, job.delivery)
+    identity = delivery_identity_fields(job.bucket, job.delivery)
     return DeliveryStatus(**identity, state="unknown" if member else "unserved", member=member)

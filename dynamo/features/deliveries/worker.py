@@ -24,7 +24,7 @@ from dynamo.features.deliveries.interfaces import (
     DeliveryFailed,
     FilesFailed,
 )
-from dynamo.features.deliveries.progress import DeliveryProgress, ProgressRecord
+from dynamo.features.deliveries.progress import DeliveryCheckpointStore, DeliveryProgress
 from dynamo.features.deliveries.rules.backlog import PAUSE_MAX_S, Backlog
 from dynamo.features.deliveries.rules.deliveries import EXAMPLE_KEYS_MAX, Delivery, DeliveryStatus
 from dynamo.features.feed.rules.changes import EVERYTHING, Change, Feed, PositionExpired
@@ -71,7 +71,7 @@ log = make_logger()
 
 
 @attrs.define(kw_only=True)
-class WorkerContext:
+class DeliveryWorkerContext:
     """State shared by all delivery workers of a member."""
 
     feed: Feed
@@ -126,8 +126,8 @@ class DeliveryWorker:
 
     def __init__(
         self,
-        context: WorkerContext,
-        record: ProgressRecord,
+        context: DeliveryWorkerContext,
+        record: DeliveryCheckpointStore,
         sender: ChangeSender,
         scheduler: TargetScheduler,
     ) -> None:
@@ -212,7 +212,7 @@ class DeliveryWorker:
         oldest_ms = max(min(pending_times, default=now_ms), delivery.created_ms)
         is_busy = bool(pending_times) or not backlog.position or self._progress.has_more_refused
         status = DeliveryStatus(
-            **identify_delivery(self.record.bucket, delivery),
+            **delivery_identity_fields(self.record.bucket, delivery),
             state="failing" if fields["failing_since_ms"] else "sending" if is_busy else "current",
             address=self._sender.address,
             member=self.record.coordinator.name,
@@ -264,7 +264,7 @@ class DeliveryWorker:
         context = self._context
         delivery = self.delivery
         backlog = self._backlog
-        while backlog.blocking_checkpoint >= context.page_size:
+        while backlog.checkpoint_blocker_count >= context.page_size:
             self._unread_ms = self._unread_ms or self._wall_ms()
             self._has_capacity = Deferred()
             await self._has_capacity
@@ -306,7 +306,7 @@ class DeliveryWorker:
         log.warn(
             "The {kind} {target} lags behind bucket {bucket!r} by more than events.keep_seconds. "
             "It will receive the changed files, but may miss deletes.",
-            **identify_delivery(self.record.bucket, self.delivery),
+            **delivery_identity_fields(self.record.bucket, self.delivery),
         )
         self._schedule_save()
         return EVERYTHING
@@ -345,7 +345,7 @@ class DeliveryWorker:
         self._scheduler.end_attempt(self)
         if (
             self._has_capacity is not None
-            and self._backlog.blocking_checkpoint < self._context.page_size
+            and self._backlog.checkpoint_blocker_count < self._context.page_size
         ):
             waiter, self._has_capacity = self._has_capacity, None
             if not waiter.called:
@@ -371,7 +371,7 @@ class DeliveryWorker:
         backlog = self._backlog
         reason = self._explain_error(error)
         sizes = {key: failure.refused_bytes for key, failure in error.files.items()}
-        old_state = (backlog.blocking_checkpoint, backlog.unrefused_count, progress.last_error)
+        old_state = (backlog.checkpoint_blocker_count, backlog.unrefused_count, progress.last_error)
         if len(sizes) < len(changes):
             self._count_sent(len(changes) - len(sizes))
         if backlog.refuse(changes, sizes, self._clock.seconds(), self._retry_capacity()):
@@ -379,7 +379,7 @@ class DeliveryWorker:
         self._count_failure(reason)
         since_ms = progress.failing_since_ms or progress.last_error_ms
         progress.failing_since_ms = since_ms if backlog.unrefused_count else 0
-        if old_state != (backlog.blocking_checkpoint, backlog.unrefused_count, reason):
+        if old_state != (backlog.checkpoint_blocker_count, backlog.unrefused_count, reason):
             self._schedule_save()
 
     def _retry_capacity(self) -> int:
@@ -390,13 +390,17 @@ class DeliveryWorker:
         backlog = self._backlog
         reason = self._explain_error(error)
         is_down = isinstance(error, DeliveryFailed) and error.is_down
-        old_state = (backlog.blocking_checkpoint, progress.failing_since_ms, progress.last_error)
+        old_state = (
+            backlog.checkpoint_blocker_count,
+            progress.failing_since_ms,
+            progress.last_error,
+        )
         now = self._clock.seconds()
         capacity = self._retry_capacity()
         self._count_failure(reason)
         if backlog.fail(changes, now, is_down=is_down, capacity=capacity) or is_down:
             progress.failing_since_ms = progress.failing_since_ms or progress.last_error_ms
-        if old_state != (backlog.blocking_checkpoint, progress.failing_since_ms, reason):
+        if old_state != (backlog.checkpoint_blocker_count, progress.failing_since_ms, reason):
             self._schedule_save()
 
     async def _run_probes(self) -> None:
@@ -492,13 +496,13 @@ class DeliveryWorker:
     async def _save_soon(self) -> None:
         try:
             while self._is_changed and not self._is_stopped:
-                retry_count = len(self._backlog) - self._backlog.blocking_checkpoint
+                retry_count = len(self._backlog) - self._backlog.checkpoint_blocker_count
                 await deferLater(self._clock, SAVE_INTERVAL_S * (1 + retry_count // 100))
                 await self.save_checkpoint()
         finally:
             self._is_saving = False
 
 
-def identify_delivery(bucket: str, delivery: Delivery) -> dict[str, Any]:
+def delivery_identity_fields(bucket: str, delivery: Delivery) -> dict[str, Any]:
     fields = ("kind", "target", "title", "id")
     return {"bucket": bucket, **{name: getattr(delivery, name) for name in fields}}

@@ -8,6 +8,6 @@
     salvage           repairs files from a removed disk, which `retired_disk` reads
     command           `dynamo disk`, with `status_table` and `salvage_client`
 
-It plugs into `dynamo.features.multicore` as a `Roster`, and gives the kernel its `HostDisks`.
-docs/internals/features/disks.md explains the design.
+It plugs into `dynamo.features.multicore` as a `WorkerRoster`, and gives the kernel its
+`HostDiskList`. docs/internals/features/disks.md explains the design.
 """

@@ -6,7 +6,7 @@ import attrs
 import msgspec
 
 from dynamo.errors import OperationRefused
-from dynamo.features.disks.salvage import DiskSalvage, SalvageProgress, SalvageRequest
+from dynamo.features.disks.salvage import DiskSalvager, SalvageProgress, SalvageRequest
 from dynamo.features.disks.service import DiskChange, DiskPlan, DiskService
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
@@ -31,7 +31,7 @@ class DisksApi:
     """The routes below `/v1/disks`."""
 
     service: DiskService
-    salvage: DiskSalvage
+    salvage: DiskSalvager
 
     app = ApiRoutes()
 
@@ -64,7 +64,9 @@ class DisksApi:
         async def report(progress: SalvageProgress) -> None:
             require_client(request.check_client_left)
             if not request.startedWriting:
-                request.begin_endless(200, [(b"Content-Type", _NDJSON.encode())], CLIENT_TIMEOUT_S)
+                request.begin_close_delimited(
+                    200, [(b"Content-Type", _NDJSON.encode())], CLIENT_TIMEOUT_S
+                )
             await request.send(msgspec.json.encode(progress) + b"\n")
 
         await self.salvage.run(await read_json(request, SalvageRequest), report)

@@ -13,11 +13,11 @@ from dynamo.client.completion import complete_member
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.option_types import SIZE
-from dynamo.client.session import Session, confirm, with_cluster, with_yes
+from dynamo.client.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.client.terminal import print_text
 from dynamo.features.disks.salvage_client import run_salvage
 from dynamo.features.disks.status_table import Json, list_disks, print_disks
-from dynamo.text.phrases import printable, render_names, render_size
+from dynamo.text.phrases import escape_control_chars, render_names, render_size
 
 # The timeout and interval of polling for a change to appear. The node may restart meanwhile.
 VISIBLE_TIMEOUT_S = 120.0
@@ -71,7 +71,7 @@ def list_all(session: Session) -> None:
 @_size
 @_force
 @_dry_run
-@with_yes
+@with_yes_option
 @with_cluster
 def add(session: Session, name: str, folder: str, yes: bool, **options: Any) -> None:
     """Add an empty directory as a disk. It receives data in proportion to its size.
@@ -89,7 +89,7 @@ def add(session: Session, name: str, folder: str, yes: bool, **options: Any) -> 
 @_force
 @_accept_loss
 @_dry_run
-@with_yes
+@with_yes_option
 @with_cluster
 def replace(
     session: Session, name: str, old: str, new: str | None, yes: bool, **options: Any
@@ -107,7 +107,7 @@ def replace(
 @_force
 @_accept_loss
 @_dry_run
-@with_yes
+@with_yes_option
 @with_cluster
 def remove(session: Session, name: str, folder: str, yes: bool, **options: Any) -> None:
     """Remove a disk. A working disk is drained and then emptied."""
@@ -133,7 +133,7 @@ def _apply_change(session: Session, change: Json, yes: bool) -> None:
     client = _client_of(session, change["node"])
     response = _send_change(client, {**change, "dry_run": True})
     plan = response.json()
-    click.echo("\n".join(map(printable, describe_plan(change, plan))), err=True)
+    click.echo("\n".join(map(escape_control_chars, describe_plan(change, plan))), err=True)
     if change["dry_run"]:
         session.report_result(response, "Nothing was changed.")
         return
@@ -169,8 +169,8 @@ def _wait_until_visible(session: Session, node: str, plan: Json) -> None:
                 return
         session.timing.sleep(POLL_S)
     raise Failure(
-        f"{printable(node)} has stored the change, but does not show it yet. Leave all disks in "
-        "place, and check `dynamo disk list` and the node's log."
+        f"{escape_control_chars(node)} has stored the change, but does not show it yet. Leave "
+        "all disks in place, and check `dynamo disk list` and the node's log."
     )
 
 
@@ -181,10 +181,13 @@ def _client_of(session: Session, name: str) -> NodeClient:
     if name not in members:
         member_names = render_names(list(members))
         raise Failure(
-            f"There is no node {printable(name)}. The members are {member_names}.", EXIT_NOT_FOUND
+            f"There is no node {escape_control_chars(name)}. The members are {member_names}.",
+            EXIT_NOT_FOUND,
         )
     if members[name]["liveness"] in ("dead", "left"):
-        raise Failure(f"{printable(name)} is down. Start it first; it can run with failed disks.")
+        raise Failure(
+            f"{escape_control_chars(name)} is down. Start it first; it can run with failed disks."
+        )
     return session.client_of(members[name]["api"])
 
 
@@ -193,15 +196,17 @@ def _send_change(client: NodeClient, change: Json) -> NodeAnswer:
         "POST", "/v1/disks", body=change, repeat=change["dry_run"], accept=(404, 409)
     )
     if response.status == 404:
-        raise Failure(f"{printable(change['node'])} runs a release without disks. Upgrade it.")
+        raise Failure(
+            f"{escape_control_chars(change['node'])} runs a release without disks. Upgrade it."
+        )
     if response.status == 409:
         failure = client.make_failure(response)
-        message = re.sub(r'send \{"(\w+)": true\}', _as_option, failure.message)
+        message = re.sub(r'send \{"(\w+)": true\}', _field_to_cli_option, failure.message)
         raise failure if message == failure.message else Failure(message, failure.exit_code)
     return response
 
 
-def _as_option(match: re.Match[str]) -> str:
+def _field_to_cli_option(match: re.Match[str]) -> str:
     return f"use --{match[1].replace('_', '-')}"
 
 

@@ -14,10 +14,10 @@ from typing import Protocol
 import msgspec
 
 from dynamo.errors import DynamoError
-from dynamo.features.disks.rules.disk_list import DiskList, DiskProbe, Label
+from dynamo.features.disks.rules.disk_list import DiskList, DiskProbeResult, Label
 from dynamo.kernel.storage.disk.files import disk_space, drop_cache
 from dynamo.kernel.storage.disk.label import read_label
-from dynamo.runtime.atomic_file import is_leftover, replace_file
+from dynamo.runtime.atomic_file import is_leftover_temp_file, replace_file
 
 LABEL = "disk.json"
 """The label file in each disk's directory."""
@@ -30,30 +30,32 @@ FSTAB = "/etc/fstab"
 _NO_DATA = frozenset((LABEL, f"{LABEL}.new", "lost+found"))
 
 
-class DiskFolders(Protocol):
+class DiskFileOperations(Protocol):
     """The file system operations of a disk change, which the simulator replaces."""
 
-    def probe_in_thread(self, folder: str, on_result: Callable[[DiskProbe], object]) -> None: ...
+    def probe_in_thread(
+        self, folder: str, on_result: Callable[[DiskProbeResult], object]
+    ) -> None: ...
 
     def write_label(self, folder: str, label: Label) -> None: ...
 
-    def read_list(self, data_dir: Path) -> DiskList | None: ...
+    def read_disk_list(self, data_dir: Path) -> DiskList | None: ...
 
-    def update_list(
+    def update_disk_list(
         self, data_dir: Path, change: Callable[[DiskList | None], DiskList]
     ) -> DiskList: ...
 
 
-def probe_folder(folder: str, *, is_suspect: bool = False) -> DiskProbe:
+def probe_folder(folder: str, *, is_suspect: bool = False) -> DiskProbeResult:
     """Probe a directory's label, contents and free space. Blocks forever if the disk hangs."""
     if is_suspect:  # The page cache may hold a misread.
         drop_cache(os.path.join(folder, LABEL))
     try:
-        names = {name for name in os.listdir(folder) if not is_leftover(name)}
+        names = {name for name in os.listdir(folder) if not is_leftover_temp_file(name)}
         space = disk_space(folder)
         label = _read_label(Path(folder)) if LABEL in names else None
         chunks_label = read_label(Path(folder)) if label is None else None
-        return DiskProbe(
+        return DiskProbeResult(
             label=label,
             member="" if chunks_label is None else chunks_label.node,
             has_store="store" in names,
@@ -67,11 +69,13 @@ def probe_folder(folder: str, *, is_suspect: bool = False) -> DiskProbe:
         )
     except OSError as error:
         is_missing = error.errno == errno.ENOENT
-        return DiskProbe(fault="is missing" if is_missing else f"cannot be read ({error.strerror})")
+        return DiskProbeResult(
+            fault="is missing" if is_missing else f"cannot be read ({error.strerror})"
+        )
 
 
 def probe_in_thread(
-    folder: str, on_result: Callable[[DiskProbe], object], *, is_suspect: bool = False
+    folder: str, on_result: Callable[[DiskProbeResult], object], *, is_suspect: bool = False
 ) -> None:
     """Probe a directory in a daemon thread, and pass the result to `on_result`."""
     threading.Thread(
@@ -113,7 +117,7 @@ def require_label(folder: Path, disk_id: str) -> None:
         raise DynamoError(f"{folder} does not contain the expected disk. Mount it.")
 
 
-def read_list(data_dir: Path) -> DiskList | None:
+def read_disk_list(data_dir: Path) -> DiskList | None:
     """Return the list of a node's disks, or None if it has none. A damaged one counts as empty."""
     try:
         return msgspec.json.decode((data_dir / LIST).read_bytes(), type=DiskList)
@@ -123,13 +127,13 @@ def read_list(data_dir: Path) -> DiskList | None:
         return DiskList()
 
 
-def update_list(data_dir: Path, change: Callable[[DiskList | None], DiskList]) -> DiskList:
+def update_disk_list(data_dir: Path, change: Callable[[DiskList | None], DiskList]) -> DiskList:
     """Apply `change` to the stored disk list under a file lock, and return the result."""
     fd = os.open(data_dir, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         with suppress(OSError):  # Some network file systems lock files only.
             fcntl.flock(fd, fcntl.LOCK_EX)
-        old_list = read_list(data_dir)
+        old_list = read_disk_list(data_dir)
         if (new_list := change(old_list)) != old_list:
             _write_json(data_dir / LIST, new_list)
         return new_list

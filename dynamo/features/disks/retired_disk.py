@@ -23,12 +23,12 @@ from dynamo.kernel.model.record import Version
 from dynamo.kernel.storage.disk.chunk_files import decode_content
 from dynamo.kernel.storage.disk.chunks import verify_digest
 from dynamo.kernel.storage.disk.files import read_device
-from dynamo.kernel.storage.disk.lmdb_file import LmdbFile, UnreadableRange
+from dynamo.kernel.storage.disk.lmdb_file import LmdbFileParser, UnreadableRange
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE
 from dynamo.kernel.storage.disk.quarantine import QUARANTINE, UNCLAIMED
 from dynamo.kernel.storage.records import record_rows
 from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
-from dynamo.kernel.storage.records.row_keys import BASE_BYTES, NestedRanges
+from dynamo.kernel.storage.records.row_keys import BASE_BYTES, LongKeyRangeResolver
 from dynamo.kernel.storage.records.set_aside import ASIDE, FILE_ROW
 from dynamo.kernel.storage.row_codec import FRAGMENT
 from dynamo.kernel.storage.salvage.inspection import read_catalog
@@ -80,7 +80,7 @@ class RetiredDisk:
         """
         path = self.folder / "store" / DATA_FILE
         gaps = list[UnreadableRange]()
-        with closing(LmdbFile(str(path))) as file:
+        with closing(LmdbFileParser(str(path))) as file:
             trees = next(
                 filter(None, (read_catalog(file, head, gaps) for head in file.meta_pages)), {}
             )
@@ -97,7 +97,7 @@ class RetiredDisk:
                 raise StorageFault(f"{path} is damaged, so some fragments may have been missed.")
 
 
-def find_retired(folder: Path) -> list[RetiredDisk]:
+def find_retired_disks(folder: Path) -> list[RetiredDisk]:
     """Find the member directories in `folder`, including quarantined ones. Raises `OSError`."""
     os.listdir(folder)  # Raises a specific error if the directory is unreadable.
     members = [folder, *(member_directory(folder, index) for index in range(1, PROCESSES_MAX))]
@@ -126,13 +126,13 @@ def _list_records(
     path: Path, table: str, tree: bytes, gaps: list[UnreadableRange]
 ) -> Iterator[StoredFile | None]:
     """Yield a table's files. A first pass collects the rows with the prefixes of long keys."""
-    ranges = NestedRanges()
-    with closing(LmdbFile(str(path))) as file:
+    ranges = LongKeyRangeResolver()
+    with closing(LmdbFileParser(str(path))) as file:
         for row, data in file.read_rows(tree, gaps):
             if not data:
                 ranges.add(row)
             yield None
-    with closing(LmdbFile(str(path))) as file:
+    with closing(LmdbFileParser(str(path))) as file:
         for row, data in file.read_rows(tree, gaps):
             record = record_rows.decode_stored(table, row, data).record
             bucket_id, key_prefix = ranges.resolve_base(row[:BASE_BYTES])

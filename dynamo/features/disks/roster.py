@@ -20,18 +20,18 @@ from dynamo.features.disks import folders
 from dynamo.features.disks.rules.disk_list import (
     TIMED_OUT_PROBE,
     DiskList,
-    DiskProbe,
+    DiskProbeResult,
     ListedDisk,
     find_fault,
-    follow_labels,
     has_label_of,
+    update_paths_from_labels,
 )
 from dynamo.features.multicore.child import WorkerProcess
-from dynamo.features.multicore.roster import Roster
+from dynamo.features.multicore.roster import WorkerRoster
 from dynamo.features.multicore.supervisor_messages import OwnDisk, ProcessStatus
 from dynamo.kernel.hosts import member_name
 from dynamo.kernel.ring.layout.host_disks import HostDisk
-from dynamo.log import FaultLog, make_logger
+from dynamo.log import RetryFailureLogger, make_logger
 from dynamo.runtime.node_reactor import INodeReactor
 from dynamo.runtime.worker_threads import Executor
 
@@ -56,7 +56,7 @@ NOT_STORED = "The list of this node's disks cannot be stored; retrying: {why}"
 log = make_logger()
 
 
-class DiskRoster(Roster):
+class DiskRoster(WorkerRoster):
     """Decides which processes a multi-disk node runs. `probes` has the disk probes from startup."""
 
     stall_timeout_s = 15.0  # Short, because a stall is most likely a disk fault.
@@ -65,7 +65,7 @@ class DiskRoster(Roster):
         self,
         config: Config,
         disk_list: DiskList,
-        probes: Mapping[str, DiskProbe],
+        probes: Mapping[str, DiskProbeResult],
         reactor: INodeReactor,
         in_thread: Executor,
     ) -> None:
@@ -92,7 +92,7 @@ class DiskRoster(Roster):
         """The ids of the disks whose members have left."""
         self._logged_faults: dict[int, str] = {}
         self._is_updating = False
-        self._store_fault = FaultLog(log, NOT_STORED)
+        self._store_fault = RetryFailureLogger(log, NOT_STORED)
 
     def start(self) -> None:
         self._poll_loop.start(POLL_S, now=False)
@@ -226,7 +226,7 @@ class DiskRoster(Roster):
         self._log_faults()
         self.on_change()
 
-    def _on_probe(self, folder: str, probe: DiskProbe) -> None:
+    def _on_probe(self, folder: str, probe: DiskProbeResult) -> None:
         del self._pending_probes[folder]
         previous_probe = self._probes.get(folder)
         self._probes[folder] = probe
@@ -250,7 +250,7 @@ class DiskRoster(Roster):
     def _update_list(
         self,
         current_list: DiskList,
-        probes: Mapping[str, DiskProbe],
+        probes: Mapping[str, DiskProbeResult],
         removed_disks: list[ListedDisk],
         primary: ProcessStatus | None,
     ) -> DiskList:
@@ -263,9 +263,11 @@ class DiskRoster(Roster):
             for disk in primary.ring_disks if primary is not None else ():
                 if all(d.index != disk.index for d in disk_list.disks):
                     disk_list = disk_list.put(self._recover_entry(disk, disk_list))
-            return follow_labels(disk_list.without(removed_disks), self.node.name, probes)
+            return update_paths_from_labels(
+                disk_list.without(removed_disks), self.node.name, probes
+            )
 
-        disk_list = folders.update_list(self.node.data_dir, revise)
+        disk_list = folders.update_disk_list(self.node.data_dir, revise)
         for disk in removed_disks:
             if disk.id in self._emptied_ids and all(d.id != disk.id for d in disk_list.disks):
                 folders.delete_label(disk.folder)

@@ -31,7 +31,12 @@ from dynamo.errors import (
     OperationRefused,
 )
 from dynamo.features.disks.messages import AdoptFragment, ChunksUnused
-from dynamo.features.disks.retired_disk import CHUNK_FOLDERS, RetiredDisk, StoredFile, find_retired
+from dynamo.features.disks.retired_disk import (
+    CHUNK_FOLDERS,
+    RetiredDisk,
+    StoredFile,
+    find_retired_disks,
+)
 from dynamo.features.erasure_coding.messages import FragmentsLost, ListFragments
 from dynamo.features.erasure_coding.rebalance import FragmentRebalance
 from dynamo.kernel.assembly.kernel import Kernel
@@ -109,7 +114,7 @@ class SalvageProgress(msgspec.Struct):
 
 
 @attrs.define(eq=False)
-class DiskSalvage:
+class DiskSalvager:
     """Runs salvages on this node, and handles peers' salvage requests."""
 
     kernel: Kernel
@@ -215,7 +220,7 @@ class _SalvageRun:
 
     async def find_disks(self, folder: str) -> list[RetiredDisk]:
         try:
-            disks = await self._read_disk(partial(find_retired, Path(folder)))
+            disks = await self._read_disk(partial(find_retired_disks, Path(folder)))
         except OSError as error:
             reason = f"cannot be read ({error.strerror}). Mount it, and let the node's user read it"
             raise OperationRefused("bad_folder", f"{folder} {reason}.") from None

@@ -12,7 +12,7 @@ from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient, read_all
 from dynamo.client.session import Session
 from dynamo.client.terminal import ProgressBar
-from dynamo.text.phrases import format_count, printable
+from dynamo.text.phrases import escape_control_chars, format_count
 
 if TYPE_CHECKING:
     from dynamo.client.transport import StreamedResponse
@@ -42,7 +42,9 @@ def run_salvage(session: Session, client: NodeClient, node: str, folder: str) ->
     )
     if refusal is not None:
         if refusal.status == 404:
-            raise Failure(f"{printable(node)} runs a release that cannot salvage. Upgrade it.")
+            raise Failure(
+                f"{escape_control_chars(node)} runs a release that cannot salvage. Upgrade it."
+            )
         raise client.make_failure(refusal)
     if not progress.get("is_done"):
         raise Failure("The salvage was interrupted. Run the command again to finish it.")
@@ -50,10 +52,10 @@ def run_salvage(session: Session, client: NodeClient, node: str, folder: str) ->
         click.echo(json.dumps({**progress, "unlisted_files": list(unlisted_files.values())}))
     else:
         for name in unlisted_files:
-            click.echo(f"Not salvaged: {printable(name)}")
+            click.echo(f"Not salvaged: {escape_control_chars(name)}")
         click.echo(_describe_progress(progress))
     for reason in progress["errors"]:
-        click.echo(printable(reason), err=True)
+        click.echo(escape_control_chars(reason), err=True)
     if progress["errors"]:
         raise Failure("The salvage is incomplete. Keep the disk, fix what you can, and try again.")
     if unlisted_files:

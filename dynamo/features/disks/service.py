@@ -22,7 +22,7 @@ from twisted.internet.task import deferLater
 from dynamo.config.restart_request import request_restart
 from dynamo.errors import BadRequest, NotReady, OperationRefused
 from dynamo.features.disks import folders as local_folders
-from dynamo.features.disks.folders import DiskFolders
+from dynamo.features.disks.folders import DiskFileOperations
 from dynamo.features.disks.rules import plan
 from dynamo.features.disks.rules.changes import (
     SIZE_MIN,
@@ -35,21 +35,21 @@ from dynamo.features.disks.rules.changes import (
 from dynamo.features.disks.rules.disk_list import (
     TIMED_OUT_PROBE,
     DiskList,
-    DiskProbe,
+    DiskProbeResult,
     ListedDisk,
-    follow_labels,
     has_label_of,
+    update_paths_from_labels,
 )
-from dynamo.features.disks.start import PROBE_TIMEOUT_S, list_processes, new_id
-from dynamo.features.erasure_coding.forecasts import Forecasts
+from dynamo.features.disks.start import PROBE_TIMEOUT_S, new_id, process_dirs_as_disks
+from dynamo.features.erasure_coding.forecasts import CodeForecaster
 from dynamo.features.erasure_coding.rules.forecast import CodedFilesForecast
 from dynamo.kernel.assembly.kernel import Kernel
-from dynamo.kernel.hosts import host_of, index_of, member_name
+from dynamo.kernel.hosts import host_of, member_name, process_index_of
 from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.redundancy.rules.survey import Survey
 from dynamo.kernel.ring.layout.change_plan import LIVE_STATES
-from dynamo.kernel.ring.layout.host_disks import list_faulty, members_with_disks
-from dynamo.kernel.ring.layout.layout import on_host, with_host_members
+from dynamo.kernel.ring.layout.host_disks import list_faulty_members, members_with_disks
+from dynamo.kernel.ring.layout.layout import members_on_host, replace_host_members
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.storage.disk.files import suggest_remedy
 from dynamo.kernel.wire.protocol import DISK_SIZES
@@ -126,8 +126,8 @@ class DiskService:
 
     kernel: Kernel
     data_dir: Path
-    codes: Forecasts | None = None
-    folders: DiskFolders = local_folders
+    codes: CodeForecaster | None = None
+    folders: DiskFileOperations = local_folders
 
     _has_checked_list: bool = False
 
@@ -146,9 +146,9 @@ class DiskService:
             with suppress(OSError):  # The self-check reports a disk that cannot be written.
                 if (
                     not self.kernel.env.disks.entries
-                    and self.folders.read_list(self.data_dir) is None
+                    and self.folders.read_disk_list(self.data_dir) is None
                 ):
-                    self.folders.update_list(
+                    self.folders.update_disk_list(
                         self.data_dir, lambda stored_list: stored_list or DiskList()
                     )
                     request_restart(self.data_dir)
@@ -162,7 +162,7 @@ class DiskService:
         forecast = (self.codes and await self.codes.forecast()) or CodedFilesForecast()
         load = await in_thread(partial(forecast.load, view.ring))
         try:
-            stored_list = await in_thread(partial(self.folders.read_list, self.data_dir))
+            stored_list = await in_thread(partial(self.folders.read_disk_list, self.data_dir))
             paths = filter(None, (change.add, "/", str(self.data_dir)))
             probes = {path: await self._probe(path) for path in paths}
             if change.add is not None:
@@ -194,7 +194,9 @@ class DiskService:
         view = self.kernel.cluster.view
         for _ in range(POLLS_MAX):
             with suppress(OSError):
-                stored_list = await env.in_thread(partial(self.folders.read_list, self.data_dir))
+                stored_list = await env.in_thread(
+                    partial(self.folders.read_disk_list, self.data_dir)
+                )
                 expected_disks = (
                     [disk.with_fault("") for disk in stored_list.disks] if stored_list else []
                 )
@@ -235,7 +237,9 @@ class DiskService:
                 "older_members", f"Disks need this release on all nodes. Upgrade {older_members}."
             )
 
-    async def _reject_duplicate(self, folder: str, probe: DiskProbe, disk_list: DiskList) -> None:
+    async def _reject_duplicate(
+        self, folder: str, probe: DiskProbeResult, disk_list: DiskList
+    ) -> None:
         """Raise `OperationRefused` if a directory has the label of a disk mounted elsewhere."""
         for disk in disk_list.disks:
             if not has_label_of(disk, probe) or disk.folder == folder:
@@ -250,9 +254,9 @@ class DiskService:
                     f"use it in its place, unmount {disk.folder} first.",
                 )
 
-    def _probe(self, folder: str) -> Deferred[DiskProbe]:
+    def _probe(self, folder: str) -> Deferred[DiskProbeResult]:
         reactor = self.kernel.env.reactor
-        probe = Deferred[DiskProbe]()
+        probe = Deferred[DiskProbeResult]()
         self.folders.probe_in_thread(folder, partial(reactor.callFromThread, probe.callback))
         return probe.addTimeout(PROBE_TIMEOUT_S, reactor, lambda *_: TIMED_OUT_PROBE)
 
@@ -266,7 +270,7 @@ class _PendingChange:
         data_dir: Path,
         change: DiskChange,
         stored_list: DiskList | None,
-        probes: Mapping[str, DiskProbe],
+        probes: Mapping[str, DiskProbeResult],
         forecast: CodedFilesForecast,
         load: Mapping[str, float],
     ) -> None:
@@ -287,8 +291,8 @@ class _PendingChange:
             for name, m in self._live_members.items()
             if m.disk is not None
         }
-        self._ring_indexes = [index_of(name) for name in view.layout.members_of(self._node)]
-        self._disk_list = self._list_processes() if stored_list is None else stored_list
+        self._ring_indexes = [process_index_of(name) for name in view.layout.members_of(self._node)]
+        self._disk_list = self._initial_disk_list() if stored_list is None else stored_list
         self._unlabelled_indexes = (
             [disk.index for disk in self._disk_list.disks] if stored_list is None else []
         )
@@ -312,13 +316,15 @@ class _PendingChange:
 
     def _measure(self, disk_list: DiskList, *file_systems: str) -> DiskList:
         usages = {
-            index_of(n): usage for n, usage in self._usages.items() if host_of(n) == self._node
+            process_index_of(n): usage
+            for n, usage in self._usages.items()
+            if host_of(n) == self._node
         }
         return measure_disks(
             disk_list, usages, file_systems or {usage.file_system for usage in usages.values()}
         )
 
-    def _list_processes(self) -> DiskList:
+    def _initial_disk_list(self) -> DiskList:
         """Build a node's first disk list from its processes' directories."""
         names = set(self._layout.members_of(self._node))
         is_at_rest = all(self._layout.role(name) == "active" for name in names)
@@ -328,7 +334,7 @@ class _PendingChange:
                 f"All processes of {self._node} must be up and in the ring before its first change "
                 "of disks. `dynamo wait` ends when they are.",
             )
-        return self._measure(list_processes(self._data_dir, self._ring_indexes))
+        return self._measure(process_dirs_as_disks(self._data_dir, self._ring_indexes))
 
     def _remove_disk(self, name: str) -> ListedDisk:
         old_disk = find_disk(self._disk_list, self._node, name)
@@ -343,7 +349,9 @@ class _PendingChange:
     def _add_disk(self, folder: str) -> ListedDisk:
         probe = self._probes[folder]
         old_disk = self._old_disk
-        self._disk_list = disk_list = follow_labels(self._disk_list, self._node, {folder: probe})
+        self._disk_list = disk_list = update_paths_from_labels(
+            self._disk_list, self._node, {folder: probe}
+        )
         existing = next(
             (disk for disk in disk_list.disks if self._is_in_folder(disk, folder)), None
         )
@@ -422,11 +430,13 @@ class _PendingChange:
         old_ring, new_ring = self._build_rings()
         complete_members = self._find_complete_members()
         forecast = self._forecast
-        replicated_bytes = plan.estimate_files(ring, complete_members)
+        replicated_bytes = plan.estimate_logical_bytes(ring, complete_members)
         used_bytes = replicated_bytes + forecast.size
         old_capacity, capacity = (
             plan.find_capacity(
-                candidate, self._usages, plan.find_shares(candidate, replicated_bytes, forecast)
+                candidate,
+                self._usages,
+                plan.compute_storage_shares(candidate, replicated_bytes, forecast),
             )
             for candidate in (old_ring, new_ring)
         )
@@ -468,7 +478,7 @@ class _PendingChange:
         """Return the rings before and after the change. Raises `OperationRefused`."""
         ring = self._ring
         members = self._layout.next_members
-        if not (host_members := on_host(members, self._node)):
+        if not (host_members := members_on_host(members, self._node)):
             raise OperationRefused(
                 "change_under_way", f"{self._node} is not in the ring, or is leaving it."
             )
@@ -483,7 +493,7 @@ class _PendingChange:
         )
         old_ring, new_ring = (
             ring if member_set == ring.members else Ring(member_set, ring.partitions, ring.copies)
-            for member_set in (members, with_host_members(members, *new_members))
+            for member_set in (members, replace_host_members(members, *new_members))
         )
         return old_ring, new_ring
 
@@ -507,7 +517,7 @@ class _PendingChange:
 
     def _find_complete_members(self) -> dict[str, int]:
         """Return the replicated bytes of each member that is healthy and has all its data."""
-        faulty_members = list_faulty(
+        faulty_members = list_faulty_members(
             {name: member.disks for name, member in self._live_members.items()}
         )
         return {
@@ -518,7 +528,7 @@ class _PendingChange:
             and name not in faulty_members
         }
 
-    def store(self, folders: DiskFolders) -> None:
+    def store(self, folders: DiskFileOperations) -> None:
         """Label the new disks, and store the list."""
 
         def replace_list(stored_list: DiskList | None) -> DiskList:
@@ -531,6 +541,6 @@ class _PendingChange:
         for disk in self._disk_list.disks:
             if disk.index and disk.index in self._unlabelled_indexes:
                 folders.write_label(disk.folder, disk.label(self._node))
-        folders.update_list(self._data_dir, replace_list)
+        folders.update_disk_list(self._data_dir, replace_list)
         if self._stored_list is None:
             request_restart(self._data_dir)

@@ -27,10 +27,10 @@ from dynamo.features.disks.rules.changes import (
 from dynamo.features.disks.rules.disk_list import (
     TIMED_OUT_PROBE,
     DiskList,
-    DiskProbe,
+    DiskProbeResult,
     ListedDisk,
-    follow_labels,
     recover_disks,
+    update_paths_from_labels,
 )
 from dynamo.features.multicore.directories import find_used_indexes
 from dynamo.kernel.storage.directory.opening import ACCEPT_LOSS_MARKER
@@ -48,16 +48,16 @@ class StartupDisks:
     disk_list: DiskList | None
     """The node's disk list, or None if it stores everything in its data directory."""
 
-    probes: dict[str, DiskProbe]
+    probes: dict[str, DiskProbeResult]
 
     warnings: tuple[str, ...]
     """Warnings about unusable entries in `node.disks`."""
 
 
-def find_disks(config: Config) -> StartupDisks:
+def prepare_startup_disks(config: Config) -> StartupDisks:
     """Label the new disks of a node, store the list, and return it. Raise `ConfigError`."""
     try:
-        stored_list = folders.read_list(config.node.data_dir)
+        stored_list = folders.read_disk_list(config.node.data_dir)
         if stored_list is None and not config.node.disks:
             return StartupDisks(None, {}, ())
         make_private_directory(str(config.node.data_dir))
@@ -69,7 +69,7 @@ def find_disks(config: Config) -> StartupDisks:
         raise ConfigError("node.disks", problem) from None
 
 
-def list_processes(data_dir: Path, indexes: Iterable[int]) -> DiskList:
+def process_dirs_as_disks(data_dir: Path, indexes: Iterable[int]) -> DiskList:
     """Return the directories of a node's processes as disks without sizes."""
     disks = [
         ListedDisk(i, 0, i, str(member_directory(data_dir, i)), id=new_id() if i else "")
@@ -89,7 +89,7 @@ class _DiskDiscovery:
         self._node = config.node.name
         self._data_dir = config.node.data_dir
         self._configured_folders = [str(folder) for folder in config.node.disks]
-        self._process_disks = list_processes(
+        self._process_disks = process_dirs_as_disks(
             self._data_dir, (0, *find_used_indexes(self._data_dir))
         )
         disks = (*(stored_list.disks if stored_list else ()), *self._process_disks.disks)
@@ -101,7 +101,7 @@ class _DiskDiscovery:
         disk_list = self._stored_list or DiskList()
         if not disk_list.disks:
             disk_list = disk_list.put(*recover_disks(self._node, self._probes).values())
-        disk_list = follow_labels(disk_list, self._node, self._probes)
+        disk_list = update_paths_from_labels(disk_list, self._node, self._probes)
         is_new = self._stored_list is None and not disk_list.disks
         is_first = is_new and not self._has_store
         warnings = []
@@ -126,8 +126,8 @@ class _DiskDiscovery:
         if disk_list is self._process_disks:
             # The list may have been lost, so do not turn the data directory into a disk.
             return StartupDisks(None, {}, tuple(warnings))
-        disk_list = self._label_new(disk_list)
-        folders.update_list(self._data_dir, lambda _: disk_list)
+        disk_list = self._label_new_disks(disk_list)
+        folders.update_disk_list(self._data_dir, lambda _: disk_list)
         return StartupDisks(disk_list, self._probes, tuple(warnings))
 
     def _refuse_lost_directory(self, disk_list: DiskList) -> None:
@@ -168,7 +168,7 @@ class _DiskDiscovery:
             )
         return make_disk(disk_list, folder, new_id(), ())
 
-    def _label_new(self, disk_list: DiskList) -> DiskList:
+    def _label_new_disks(self, disk_list: DiskList) -> DiskList:
         """Measure and label the new disks."""
         probes = {d.index: self._probes[d.folder] for d in disk_list.disks if d.folder}
         new_indexes = [
@@ -188,8 +188,8 @@ class _DiskDiscovery:
         return disk_list
 
 
-def _probe_all(paths: Iterable[str]) -> dict[str, DiskProbe]:
-    probes = {path: Future[DiskProbe]() for path in paths}
+def _probe_all(paths: Iterable[str]) -> dict[str, DiskProbeResult]:
+    probes = {path: Future[DiskProbeResult]() for path in paths}
     for path, probe in probes.items():
         folders.probe_in_thread(path, probe.set_result)
     wait(probes.values(), PROBE_TIMEOUT_S)

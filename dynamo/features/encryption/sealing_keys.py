@@ -33,7 +33,7 @@ log = make_logger()
 
 
 @attrs.define(eq=False)
-class SealingKeys:
+class SealingKeyring:
     buckets: BucketCoordinator
     cluster_secrets: Sequence[str | None]
     """The cluster secrets, current one first. None means no secret."""

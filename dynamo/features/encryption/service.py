@@ -23,7 +23,7 @@ from dynamo.features.encryption.rules.content import (
     unwrap_key,
     wrap_key,
 )
-from dynamo.features.encryption.sealing_keys import SealingKeys
+from dynamo.features.encryption.sealing_keys import SealingKeyring
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.encryption import encrypts_by_default
@@ -43,7 +43,7 @@ CLUSTER_KEY: Final = b""
 class Encryption:
     """Implements the coordinator's `Cipher` extension point."""
 
-    sealing: SealingKeys
+    sealing: SealingKeyring
     random_bytes: Callable[[int], bytes]
 
     async def protect(self, upload: Upload, bucket: Bucket) -> Upload:
@@ -55,7 +55,7 @@ class Encryption:
         key = default_key(bucket) if upload.key is None else upload.key
         if key is None or upload.encrypt is not None or upload.is_plain:
             return upload
-        require_allowed(bucket, key)
+        require_key_allowed(bucket, key)
         content_key = self.random_bytes(CONTENT_KEY_BYTES)
         meta = {**upload.meta, KEY_META: await self.wrap(content_key, key)}
         return replace(upload, meta=meta, encrypt=make_stream_cipher(content_key, NO_NONCE))
@@ -106,7 +106,7 @@ def default_key(bucket: Bucket) -> bytes | None:
     return CLUSTER_KEY if encrypts_by_default(bucket.properties) else None
 
 
-def require_allowed(bucket: Bucket, key: bytes | None) -> None:
+def require_key_allowed(bucket: Bucket, key: bytes | None) -> None:
     """Raise `AccessDenied` if `key` is a customer key and the bucket blocks SSE-C."""
     if kind_of(key) == "customer" and bucket.properties.document(BLOCKED_ENCRYPTION) == "SSE-C":
         raise AccessDenied(

@@ -4,8 +4,8 @@ Writes are replicated as in any bucket. A member frees a replica, or a misplaced
 after all holders have confirmed their fragments (docs/internals/features/erasure-coding.md).
 
 The feature plugs in through a `CommitHook`, four `Task`s, peer messages, routes, and the extension
-points `CodedFiles`, `ChunkRebuilder`, `FragmentSource` and `DrainedData`. The kernel defines the
-format of fragments (`dynamo.kernel.model.formats.fragments`).
+points `ErasureCodedReader`, `ChunkRebuilder`, `FragmentSource` and `DrainParticipant`. The kernel
+defines the format of fragments (`dynamo.kernel.model.formats.fragments`).
 
     service                assembles the feature
     api, status, totals    the routes, and the data that they report

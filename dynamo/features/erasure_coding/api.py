@@ -11,12 +11,12 @@ from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import replace
 
 from dynamo.errors import BadRequest, NotReady, OperationRefused, ResultReplaced, SettingsFull
-from dynamo.features.erasure_coding.forecasts import Forecasts
+from dynamo.features.erasure_coding.forecasts import CodeForecaster
 from dynamo.features.erasure_coding.messages import FragmentsReply
-from dynamo.features.erasure_coding.plans import PlanRegistry
+from dynamo.features.erasure_coding.plans import CodePlanRegistry
 from dynamo.features.erasure_coding.rules.descriptions import (
     describe_code,
-    describe_file,
+    describe_file_storage,
     describe_risk,
 )
 from dynamo.features.erasure_coding.rules.placement import CodePlan
@@ -25,10 +25,10 @@ from dynamo.features.erasure_coding.rules.scheme import (
     CODE,
     OFF,
     CodeSetting,
-    read_code,
-    setting_of,
+    code_setting_of,
+    parse_code_setting,
 )
-from dynamo.features.erasure_coding.status import CodeStatus
+from dynamo.features.erasure_coding.status import CodingStatusCollector
 from dynamo.features.erasure_coding.totals import TIMEOUT_S, CodedTotal
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
@@ -38,13 +38,18 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
-from dynamo.kernel.model.formats.versions import is_id, record_key
+from dynamo.kernel.model.formats.versions import is_version_id, record_key
 from dynamo.kernel.model.names import decode_bucket, decode_key
-from dynamo.kernel.redundancy.rules.shards import Location, count_spare, group_shards
+from dynamo.kernel.redundancy.rules.shards import Location, count_tolerable_failures, group_shards
 from dynamo.kernel.wire.protocol import CODED_FILES
 from dynamo.kernel.wire.redundancy_messages import FileRef
 from dynamo.rest.json_body import read_json
-from dynamo.rest.parameters import IDEMPOTENCY_HEADER, NO_PARAMETERS, read_attempt, read_query
+from dynamo.rest.parameters import (
+    IDEMPOTENCY_HEADER,
+    NO_PARAMETERS,
+    read_idempotent_attempt,
+    read_query,
+)
 from dynamo.rest.permissions import permissions_of
 from dynamo.text.phrases import format_count, format_names
 
@@ -79,10 +84,12 @@ class _CodeChange(msgspec.Struct, forbid_unknown_fields=True):
 
     def apply_to(self, properties: BucketProperties, default_copies: int) -> CodeSetting:
         """Return the new setting. Raises `BadRequest`."""
-        old_setting = setting_of(properties)
+        old_setting = code_setting_of(properties)
         copies = properties.n or default_copies
         after_s = old_setting.after_s if self.after_s is UNSET else self.after_s
-        new_setting = read_code(old_setting.code if self.code is UNSET else self.code, after_s)
+        new_setting = parse_code_setting(
+            old_setting.code if self.code is UNSET else self.code, after_s
+        )
         if new_setting.k == 1 and self.after_s is not UNSET:
             raise BadRequest(
                 "bad_code", "A minimum age needs an erasure coding scheme. Set one too."
@@ -198,9 +205,9 @@ class ErasureCodingApi:
     """The routes `/v1/codes`, and `code` and `fragments` below a bucket."""
 
     coordinator: Coordinator
-    plans: PlanRegistry
-    status: CodeStatus
-    forecasts: Forecasts
+    plans: CodePlanRegistry
+    status: CodingStatusCollector
+    forecasts: CodeForecaster
     app = ApiRoutes()
 
     @app.route("/v1/codes", methods=["GET"])
@@ -209,7 +216,7 @@ class ErasureCodingApi:
         """List the erasure coding scheme and space savings of each bucket that has one."""
         read_query(request, NO_PARAMETERS)
         buckets = [b for b in await self.coordinator.list_buckets() if b.properties.document(CODE)]
-        buckets = list(filter(permissions_of(request).can_see, buckets))
+        buckets = list(filter(permissions_of(request).can_see_bucket, buckets))
         measures = request.header(b"prefer") != "return=minimal"
         return json_response(_Codes(await self._describe_buckets(buckets, measures=measures)))
 
@@ -223,7 +230,7 @@ class ErasureCodingApi:
             return json_response((await self._describe_buckets([bucket_config]))[0])
         plan = self.plans.make_plan(bucket_config)
         # An unescaped plus arrives as a space.
-        setting = read_code(params["code"].replace(" ", "+"), plan.setting.after_s)
+        setting = parse_code_setting(params["code"].replace(" ", "+"), plan.setting.after_s)
         _require_enough_replicas(setting, plan.copies)
         return json_response(_code_json(self._preview_plan(bucket_config, setting)))
 
@@ -244,7 +251,7 @@ class ErasureCodingApi:
         bucket_config = await self.coordinator.find_bucket(name)
         copies = self.plans.records.buckets.default_copies
         setting = change.apply_to(bucket_config.properties, copies)
-        if setting.code != setting_of(bucket_config.properties).code and not change.force:
+        if setting.code != code_setting_of(bucket_config.properties).code and not change.force:
             await self._require_safe(self._preview_plan(bucket_config, setting))
 
         def edit(properties: BucketProperties) -> dict[str, str]:
@@ -262,7 +269,10 @@ class ErasureCodingApi:
             )
 
         updated_bucket = await self.coordinator.change_documents(
-            name, edit, attempt=read_attempt(request), client_left=request.check_client_left
+            name,
+            edit,
+            attempt=read_idempotent_attempt(request),
+            client_left=request.check_client_left,
         )
         return json_response((await self._describe_buckets([updated_bucket]))[0])
 
@@ -273,7 +283,7 @@ class ErasureCodingApi:
         coordinator = self.coordinator
         path = decode_key(key)
         version_id = read_query(request, _VERSION_QUERY).get("version_id", "")
-        if version_id and not is_id(version_id):
+        if version_id and not is_version_id(version_id):
             raise BadRequest("bad_parameter", "version_id must be the id of a version.")
         bucket_config = await coordinator.find_bucket(decode_bucket(bucket))
         await permissions_of(request).require_readable(bucket_config.name, path, version_id)
@@ -344,7 +354,7 @@ def _code_json(plan: CodePlan, total: CodedTotal | None = None) -> _Code:
         in_use=plan.in_use,
         machines=len(plan.ring.hosts),
         survives=plan.survives,
-        disk_per_byte=round(plan.disk_per_byte, 2),
+        disk_per_byte=round(plan.storage_overhead, 2),
         copies=copies,
         needs_force=plan.is_less_safe,
         says=describe_code(plan),
@@ -376,11 +386,11 @@ def _versions_json(
     for (_, content), version in versions.items():
         shards = {(n, k, i) for n, r in replies.items() for c, k, i in r.fragments if c == content}
         replicas = {(name, 1, 0) for name in version.copies}
-        version.spare = count_spare(group_shards(shards | replicas), replies)
+        version.spare = count_tolerable_failures(group_shards(shards | replicas), replies)
         location = locations[content]
         if replies.keys() <= location.holdings.keys():  # Release 0.4.0 reports only rows.
             version.spare = location.spare
-        version.says = describe_file(
+        version.says = describe_file_storage(
             plan, version.spare, [k for _, k, _ in shards], is_coded=version.coded
         )
         for name, index in plan.holders(key).items() if shards or version.coded else ():

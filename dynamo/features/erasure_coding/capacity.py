@@ -14,11 +14,11 @@ from functools import partial
 import attrs
 
 from dynamo.features.erasure_coding.fragment_builder import FragmentBuilder
-from dynamo.features.erasure_coding.plans import PlanRegistry
-from dynamo.features.erasure_coding.rules.forecast import shares_of
+from dynamo.features.erasure_coding.plans import CodePlanRegistry
+from dynamo.features.erasure_coding.rules.forecast import storage_shares
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.totals import CodedTotal, read_totals
-from dynamo.kernel.coordinator.bodies.uploads import BodyTransfer
+from dynamo.kernel.coordinator.bodies.uploads import BodyReplicator
 from dynamo.kernel.hosts import format_member
 from dynamo.kernel.model.formats.fragments import Fragment, content_id
 from dynamo.kernel.storage.records import fragment_rows, record_rows
@@ -42,12 +42,12 @@ def needs_forecast(plan: CodePlan, old_ks: Iterable[int]) -> bool:
 
 
 @attrs.define(eq=False)
-class ConversionCapacity:
+class ConversionSpaceChecker:
     """Checks the free space before a conversion. `bodies` supplies the chunk size."""
 
-    plans: PlanRegistry
+    plans: CodePlanRegistry
     builder: FragmentBuilder
-    bodies: BodyTransfer
+    bodies: BodyReplicator
     _forecast: tuple[list[CodePlan], float, str] = ([], 0.0, "")
     """The plans of the last forecast, its time, and its result."""
 
@@ -83,7 +83,7 @@ class ConversionCapacity:
             if is_unmeasured or not total.is_counted:
                 return f"{format_member(view.name)} is still measuring whether the new scheme fits."
             size = total.content_on_disk
-            for name, share in shares_of(plan).items():
+            for name, share in storage_shares(plan).items():
                 if (usage := total.usages.get(name)) and usage.free is not None:
                     growth[file_systems.get(name, name)] += round(share * size) - usage.stored
                     free_bytes[name] = max(usage.free, free_bytes.get(name, 0))
@@ -104,13 +104,13 @@ class ConversionCapacity:
         """
         return free_bytes is None or 2 * self._required_bytes(fragment.stripes) <= free_bytes
 
-    async def plan_turn(self, plan: CodePlan, fragment: Fragment) -> tuple[bool, bool]:
+    async def check_fragment_fit(self, plan: CodePlan, fragment: Fragment) -> tuple[bool, bool]:
         """Return whether a fragment fits on the disk, and whether it may use the disk reserve."""
         read_local = partial(self._read_local, plan, fragment)
         chunks, free_bytes, uses_reserve = await self.plans.records.preloader.call(read_local)
         fits = free_bytes is None or self._required_bytes(chunks) <= free_bytes
         # This follows a rejected request, whose reason must not have expired in between.
-        is_refused = self.builder.was_refused(uses_reserve=uses_reserve, grace_s=1.0)
+        is_refused = self.builder.was_disk_recently_full(uses_reserve=uses_reserve, grace_s=1.0)
         return fits and not is_refused, uses_reserve
 
     def _read_local(self, plan: CodePlan, fragment: Fragment) -> tuple[int, int | None, bool]:

@@ -11,11 +11,11 @@ from contextlib import suppress
 import attrs
 import msgspec
 
-from dynamo.features.erasure_coding.conversion import Conversion
+from dynamo.features.erasure_coding.conversion import EncodingTask
 from dynamo.features.erasure_coding.garbage_collection import FragmentCollector
 from dynamo.features.erasure_coding.messages import Content
 from dynamo.features.erasure_coding.rebalance import FragmentRebalance
-from dynamo.features.erasure_coding.repair import FragmentRepair
+from dynamo.features.erasure_coding.repair import FragmentRepairTask
 from dynamo.features.erasure_coding.scanner import SavedScan
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.storage.disk.engine import Transaction
@@ -39,12 +39,12 @@ class _State(msgspec.Struct, forbid_unknown_fields=True):
 
 
 @attrs.define(eq=False, slots=False)
-class Checkpoint:
+class CodingCheckpointer:
     """Saves and restores the work queues and totals of one member's erasure coding tasks."""
 
     kernel: Kernel
-    coding: Conversion
-    rebuilding: FragmentRepair
+    coding: EncodingTask
+    rebuilding: FragmentRepairTask
     rebalance: FragmentRebalance
     freeing: FragmentCollector
     _is_saving: bool = False
@@ -63,7 +63,7 @@ class Checkpoint:
         for build in self.rebalance.builder.builds.values():  # These may still commit their rows.
             self.rebalance.enqueue((build.plan.bucket_id, build.row))
         state = _State(
-            self._identify_store(),
+            self._store_fingerprint(),
             self.kernel.env.wall_clock(),
             {task.name: task.save_scans() for task in self._tasks},
             {bucket_id: dict(total) for bucket_id, total in self.coding.totals.items()},
@@ -94,7 +94,7 @@ class Checkpoint:
         engine.commit([frees_space(lambda txn: txn.delete("meta", CHECKPOINT))])
         with suppress(msgspec.DecodeError):  # Another release has written it.
             state = msgspec.msgpack.decode(data, type=_State)
-            if state.store == self._identify_store():
+            if state.store == self._store_fingerprint():
                 self._apply_state(state)
 
     def _apply_state(self, state: _State) -> None:
@@ -109,7 +109,7 @@ class Checkpoint:
         self.rebalance.reminders.update(dict.fromkeys(state.reminders))
         self.rebalance.superseded.update(dict.fromkeys(state.superseded))
 
-    def _identify_store(self) -> tuple[str, int, int, int]:
+    def _store_fingerprint(self) -> tuple[str, int, int, int]:
         """Return a value that changes if any release starts on the store, or it is rebuilt."""
         node = self.kernel.storage.node_state
         return node.store_epoch, node.incarnation, *self._records.totals()

@@ -89,7 +89,7 @@ class ChunkLookup:
         return FragmentsReply(tuple(versions), tuple(map(fragment_rows.parse_row_key, intact_rows)))
 
 
-def find_rows(view: View, content: Content) -> list[bytes]:
+def find_fragment_rows(view: View, content: Content) -> list[bytes]:
     """Return the row keys of a content's local fragments."""
     return list(fragment_rows.scan_row_keys(view, fragment_rows.row_key_prefix(*content)))
 

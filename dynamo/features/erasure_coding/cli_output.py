@@ -29,13 +29,13 @@ _STATE_LABELS = {
 }
 
 
-def _read_code(text: str) -> str:
+def _parse_scheme(text: str) -> str:
     if not re.fullmatch(r"[0-9]+\+[0-9]+", code := "".join(text.split())):
         raise ValueError("is not an erasure coding scheme; write it like 4+2")
     return code
 
 
-def _read_age(text: str) -> int:
+def _parse_age(text: str) -> int:
     return 0 if text == "0" else round(read_duration(text))
 
 
@@ -50,13 +50,13 @@ def with_code_options(command: Callable[..., Any]) -> Callable[..., Any]:
         ),
         click.option(
             "--code-after",
-            type=QuantityType("time", _read_age),
+            type=QuantityType("time", _parse_age),
             metavar="TIME",
             help="Erasure-code files at this age (default: 1h).",
         ),
         click.option(
             "--code",
-            type=QuantityType("code", _read_code, "off"),
+            type=QuantityType("code", _parse_scheme, "off"),
             metavar="K+M",
             help="Erasure-code files above 1 MiB into K+M fragments, of which any M may be "
             "lost, such as 4+2. `off` restores replication.",
@@ -105,7 +105,7 @@ def format_code(code: Json) -> str:
     )
 
 
-def code_sentences(code: Json) -> Iterator[str]:
+def describe_coding_status(code: Json) -> Iterator[str]:
     """Yield sentences on the effect and progress of a bucket's erasure coding."""
     yield code["says"]
     if code["in_use"] != "off":
@@ -138,7 +138,7 @@ def print_codes(codes: Sequence[Json], *, show_all: bool = False) -> None:
         print_text(sentence)
 
 
-def code_facts(code: Json) -> list[tuple[str, str]]:
+def code_summary_fields(code: Json) -> list[tuple[str, str]]:
     """Return (label, value) pairs for a bucket's scheme and sizes."""
     return [
         ("code", format_code(code)),

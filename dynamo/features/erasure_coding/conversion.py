@@ -32,13 +32,13 @@ from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Record, Version
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
-from dynamo.kernel.storage.records.record_rows import mark_coded
+from dynamo.kernel.storage.records.record_rows import mark_erasure_coded
 from dynamo.kernel.wire.protocol import CODED_FILES
 from dynamo.text.phrases import format_names
 
 
 @attrs.define(eq=False, slots=False)
-class Conversion(ScanningTask):
+class EncodingTask(ScanningTask):
     """The task that erasure-codes this member's replicas, and counts encoded and waiting bytes."""
 
     name = "coding"
@@ -108,7 +108,7 @@ class Conversion(ScanningTask):
         keys = [key for key in keys if key not in verdicts]
         if not keys:
             return verdicts
-        await protocol.raise_oldest(CODED_FILES)
+        await protocol.raise_min_version(CODED_FILES)
         records = plans.records
         versions_by_key = await records.preloader.call(
             lambda: read_versions(records.engine.view(), plan.bucket_id, keys)
@@ -177,5 +177,6 @@ def _mark_versions_coded(
     bucket_id: bytes, version_ids: dict[bytes, list[str]], txn: Transaction, effects: CommitEffects
 ) -> list[tuple[bytes, Record, Record]]:
     return [
-        (key, *mark_coded(txn, effects, bucket_id, key, version_ids[key])) for key in version_ids
+        (key, *mark_erasure_coded(txn, effects, bucket_id, key, version_ids[key]))
+        for key in version_ids
     ]

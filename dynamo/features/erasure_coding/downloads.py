@@ -8,7 +8,7 @@ from contextlib import suppress
 import attrs
 
 from dynamo.errors import MissingChunks
-from dynamo.features.erasure_coding.reader import FragmentReader, ReaderContext, RecentChunks
+from dynamo.features.erasure_coding.reader import FragmentReader, ReaderContext, RecentChunkCache
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.rules.scheme import K_MAX
 from dynamo.features.erasure_coding.rules.tail_split import STRIPES_MAX, locate_pieces
@@ -21,11 +21,11 @@ from dynamo.runtime.outcomes import gather_results
 
 
 @attrs.define(eq=False)
-class CodedDownloads:
-    """Chooses replicas or fragments as a download's source. Implements `CodedFiles`."""
+class DownloadSourceSelector:
+    """Chooses replicas or fragments as a download's source. Implements `ErasureCodedReader`."""
 
     readers: ReaderContext
-    recent: RecentChunks | None = None
+    recent: RecentChunkCache | None = None
     is_in_place: Callable[[CodePlan], bool] = lambda plan: False
     """Returns True if no local fragment is misplaced, which suggests that none is elsewhere."""
 
@@ -46,7 +46,7 @@ class CodedDownloads:
         cut_search = None
         if chunk_count <= STRIPES_MAX * K_MAX:
             healthy_holders = self.readers.selector.rank([*filter(plans.view.is_healthy, holders)])
-            cut_search = _CutSearch(
+            cut_search = _TailSplitFinder(
                 reader, healthy_holders[0] if healthy_holders and is_in_place else None
             )
         if plan.k == 1:
@@ -58,7 +58,7 @@ class CodedDownloads:
 
 
 @attrs.frozen
-class _CutSearch:
+class _TailSplitFinder:
     """Looks up whether a file's last stripe is split (`rules.tail_split`)."""
 
     reader: FragmentReader
@@ -67,7 +67,7 @@ class _CutSearch:
 
     async def find(self, digest: bytes) -> list[Cut]:
         """Return how the last stripe of the file that contains this chunk is split, if it is."""
-        await self.reader.find_cuts(digest, self.holder)
+        await self.reader.find_tail_splits(digest, self.holder)
         return list(self.reader.cuts)
 
 
@@ -79,7 +79,7 @@ class _ReplicaOrigin:
     """The replica source. It also finds freed chunks that a download lease still pins."""
 
     reader: FragmentReader
-    cut_search: _CutSearch | None
+    cut_search: _TailSplitFinder | None
     """Finds out whether the last stripe is split into smaller chunks. None if it cannot be."""
 
     async def fetch(self, span: ChunkSpan) -> bytes:
@@ -92,7 +92,7 @@ class _ReplicaOrigin:
             return await self.copies.fetch_chunk(digest)
         return await self.reader.fetch(digest)
 
-    async def find_pieces(self, digests: Sequence[bytes]) -> Mapping[bytes, Sequence[bytes]]:
+    async def find_tail_chunks(self, digests: Sequence[bytes]) -> Mapping[bytes, Sequence[bytes]]:
         pieces: dict[bytes, list[bytes]] = {}
         for cut in await self.cut_search.find(digests[0]) if self.cut_search and digests else ():
             for digest in filter(digests.__contains__, cut.chunks):
@@ -148,6 +148,6 @@ class _FragmentOrigin(_ReplicaOrigin):
         )
         await request.start(CHUNK_HEDGE_DELAY_S)
         if request.pending:
-            self.reader.avoid(name)
+            self.reader.deprioritize_member(name)
         data = request.responses.get(name)
         return data if data is not None and len(data) == span.stop - span.start else None

@@ -7,22 +7,26 @@ from collections.abc import Mapping
 
 import attrs
 
-from dynamo.features.erasure_coding.rules.forecast import CodedFilesForecast, MemberSpace, shares_of
+from dynamo.features.erasure_coding.rules.forecast import (
+    CodedFilesForecast,
+    MemberSpace,
+    storage_shares,
+)
 from dynamo.features.erasure_coding.rules.placement import CodePlan
-from dynamo.features.erasure_coding.status import CodeStatus
-from dynamo.kernel.redundancy.service import Redundancy
+from dynamo.features.erasure_coding.status import CodingStatusCollector
+from dynamo.kernel.redundancy.service import RedundancyService
 from dynamo.ops.capacity.store import usable_bytes
-from dynamo.ops.erasure_coding_forecasts import CodeForecasts
+from dynamo.ops.erasure_coding_forecasts import ErasureCodingForecaster
 from dynamo.runtime.worker_threads import Executor
 
 
 @attrs.define(eq=False)
-class Forecasts(CodeForecasts):
+class CodeForecaster(ErasureCodingForecaster):
     """Builds forecasts from the current cluster status."""
 
-    status: CodeStatus
+    status: CodingStatusCollector
     in_thread: Executor
-    redundancy: Redundancy
+    redundancy: RedundancyService
 
     async def forecast(self) -> CodedFilesForecast | None:
         if not (plans := self._watched_plans()):
@@ -48,12 +52,12 @@ class Forecasts(CodeForecasts):
         }
         return CodedFilesForecast(sizes, owned_bytes, verified_spare, free_space)
 
-    async def shares(self) -> Mapping[str, Mapping[str, float]]:
+    async def storage_shares(self) -> Mapping[str, Mapping[str, float]]:
         plans_by_code = {plan.in_use: plan for plan in self._watched_plans() if plan.k > 1}
         if not plans_by_code:
             return {}
         return await self.in_thread(
-            lambda: {c: shares_of(plans_by_code[c]) for c in sorted(plans_by_code)}
+            lambda: {c: storage_shares(plans_by_code[c]) for c in sorted(plans_by_code)}
         )
 
     def _watched_plans(self) -> list[CodePlan]:

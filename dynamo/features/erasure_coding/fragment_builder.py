@@ -104,7 +104,7 @@ class FragmentBuilder:
     _full_until: dict[bool, float] = attrs.field(factory=dict)
     """When builds may resume after a disk-full error, for those with and without the reserve."""
 
-    def was_refused(self, *, uses_reserve: bool, grace_s: float = 0.0) -> bool:
+    def was_disk_recently_full(self, *, uses_reserve: bool, grace_s: float = 0.0) -> bool:
         """Return True if the disk recently rejected a build as full, for example under a quota."""
         return self.readers.clock.seconds() < self._full_until.get(uses_reserve, -inf) + grace_s
 
@@ -112,7 +112,7 @@ class FragmentBuilder:
         self, plan: CodePlan, row: bytes, fragment: Fragment, *, uses_reserve: bool = False
     ) -> FragmentBuild:
         """Return a new build. Raises `StorageFull` and `NotReady`."""
-        if self.was_refused(uses_reserve=uses_reserve):
+        if self.was_disk_recently_full(uses_reserve=uses_reserve):
             raise StorageFull(f"The disk of {self.readers.plans.view.name} is full.")
         if len(self.builds) >= BUILDS_MAX:
             raise NotReady(f"{self.readers.plans.view.name} is busy with other fragments.")
@@ -187,7 +187,7 @@ class FragmentBuilder:
         for build in list(self.builds.values()):
             plan = plans.plan_for(build.plan.bucket_id)
             fragment = build.fragment
-            is_own = plan is not None and plan.is_own(
+            is_own = plan is not None and plan.is_holder(
                 plans.view.name, fragment.key, fragment.k, fragment.index
             )
             if not build.lock.locked and (build.requested_at < idle_cutoff or not is_own):
@@ -233,7 +233,7 @@ class FragmentBuilder:
             require_chunks(self.records.chunks, effects, EMPTY, record)
             fragment_rows.put_fragment(txn, effects, build.row, fragment)
 
-        await plans.view.protocol.raise_oldest(CODED_FILES)
+        await plans.view.protocol.raise_min_version(CODED_FILES)
         if build.uses_reserve:
             await self.records.flush_queue.wait(fragment.own_chunks)
             await self.records.submit(job, frees_space=True)
@@ -243,7 +243,7 @@ class FragmentBuilder:
             )
         self.built_count += 1
         self.records.free_chunks(
-            self.records.pins.end_upload(build.pinned_digests, build.upload_id)
+            self.records.pins.unpin_aborted_upload(build.pinned_digests, build.upload_id)
         )
         build.pinned_digests = []
         build.is_stored = True
@@ -257,6 +257,6 @@ class FragmentBuilder:
         build.has_ended = True
         if self.builds.get(build.row) is build:
             del self.builds[build.row]
-        self.records.pins.end_upload(build.pinned_digests, build.upload_id)
+        self.records.pins.unpin_aborted_upload(build.pinned_digests, build.upload_id)
         self.records.free_chunks(build.pinned_digests)
         build.pinned_digests = []

@@ -19,7 +19,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import DynamoError, NotReady, Overloaded
-from dynamo.features.erasure_coding.chunk_lookup import find_rows
+from dynamo.features.erasure_coding.chunk_lookup import find_fragment_rows
 from dynamo.features.erasure_coding.holder_client import BATCH_CHUNKS_MAX
 from dynamo.features.erasure_coding.messages import (
     BucketsFreed,
@@ -29,7 +29,7 @@ from dynamo.features.erasure_coding.messages import (
     NameFragments,
     YesReply,
 )
-from dynamo.features.erasure_coding.plans import PlanRegistry
+from dynamo.features.erasure_coding.plans import CodePlanRegistry
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.rules.scheme import large_versions
 from dynamo.features.erasure_coding.scanner import IDLE_POLL_S, QUEUE_MAX
@@ -37,7 +37,7 @@ from dynamo.kernel.background.task import Task
 from dynamo.kernel.model.formats.fragments import content_id
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.repair.purge_rounds import PurgeRounds
-from dynamo.kernel.replica.tombstone_responder import TombstoneResponder
+from dynamo.kernel.replica.tombstone_responder import TombstonePurgeResponder
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import fragment_rows, proposal_rows, record_rows, row_keys
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
@@ -58,9 +58,9 @@ class FragmentCollector(Task):
     name = "freeing"
     wakes_on = ("ring",)
 
-    plans: PlanRegistry
+    plans: CodePlanRegistry
     rounds: PurgeRounds
-    responder: TombstoneResponder
+    responder: TombstonePurgeResponder
     reminders: MutableMapping[Content, None]
     """Files of recent purge rounds, which this member reports again in case the leader crashes."""
 
@@ -143,14 +143,14 @@ class FragmentCollector(Task):
                 raise Overloaded("list of fragments to free")
         records = self.plans.records
         rows = await records.preloader.call(
-            lambda: [find_rows(records.engine.view(), content) for content in op.contents]
+            lambda: [find_fragment_rows(records.engine.view(), content) for content in op.contents]
         )
         return YesReply(tuple(map(bool, rows)))
 
     async def step(self) -> bool:
         self.idle_s = POLL_S if self.plans.watched_buckets else IDLE_POLL_S
         try:
-            has_freed = await self._free_buckets() or await self._free_contents()
+            has_freed = await self._purge_deleted_buckets() or await self._run_purge_round()
         except DynamoError as error:
             self._failure = str(error)
             return False
@@ -184,7 +184,7 @@ class FragmentCollector(Task):
 
         return records.preloader.call(find)
 
-    async def _free_contents(self) -> bool:
+    async def _run_purge_round(self) -> bool:
         """Run one purge round. Return True if any candidate was purged or dismissed."""
         if not self.candidates:
             return False
@@ -219,7 +219,9 @@ class FragmentCollector(Task):
         """Report which purge candidates no local version references, and watch their keys for
         writes."""
         self.reminders.update(dict.fromkeys(op.contents))
-        self.responder.begin_round(op.sender, op.ring, op.number, [c[:2] for c in op.contents])
+        self.responder.begin_purge_round(
+            op.sender, op.ring, op.number, [c[:2] for c in op.contents]
+        )
 
         def job(txn: Transaction, effects: CommitEffects) -> TombstoneCheckReply:
             return TombstoneCheckReply(
@@ -262,7 +264,7 @@ class FragmentCollector(Task):
 
         return records.submit(job, frees_space=True)
 
-    async def _free_buckets(self) -> bool:
+    async def _purge_deleted_buckets(self) -> bool:
         """Delete some fragments of a deleted bucket. Return True if there may be more."""
         plans = self.plans
         records = self.plans.records

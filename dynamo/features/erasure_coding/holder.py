@@ -12,7 +12,7 @@ import attrs
 
 from dynamo.bounds import BoundedMap
 from dynamo.errors import BadRequest, DynamoError, NotReady
-from dynamo.features.erasure_coding.capacity import ConversionCapacity, needs_forecast
+from dynamo.features.erasure_coding.capacity import ConversionSpaceChecker, needs_forecast
 from dynamo.features.erasure_coding.fragment_builder import FragmentBuild, FragmentBuilder
 from dynamo.features.erasure_coding.messages import (
     BuildInTurn,
@@ -21,7 +21,7 @@ from dynamo.features.erasure_coding.messages import (
     KeepFragments,
     KeepReply,
 )
-from dynamo.features.erasure_coding.plans import PlanRegistry
+from dynamo.features.erasure_coding.plans import CodePlanRegistry
 from dynamo.features.erasure_coding.reader import FileLost, FragmentReader
 from dynamo.features.erasure_coding.rebalance import FragmentRebalance
 from dynamo.features.erasure_coding.rules.placement import CodePlan
@@ -44,7 +44,7 @@ ABANDONED_S = 600.0
 
 
 @attrs.define(eq=False)
-class _Verification:
+class _VerificationProgress:
     """The progress in verifying one fragment, since the latest attempt to free data began."""
 
     requested_at: float
@@ -88,12 +88,12 @@ class _FileState:
 class FragmentHolder:
     """Handles `KeepFragments` and `BuildInTurn`."""
 
-    plans: PlanRegistry
+    plans: CodePlanRegistry
     builder: FragmentBuilder
-    capacity: ConversionCapacity
+    capacity: ConversionSpaceChecker
     rebalance: FragmentRebalance
     admission: AdmissionControl
-    _verifications: BoundedMap[bytes, _Verification] = attrs.field(
+    _verifications: BoundedMap[bytes, _VerificationProgress] = attrs.field(
         factory=lambda: BoundedMap(VERIFICATIONS_MAX)
     )
 
@@ -148,7 +148,7 @@ class FragmentHolder:
             return KeepReply(("yes",))
         if state.row not in builds:
             reason = needs_forecast(plan, state.old_ks) and await self.capacity.shortage_reason()
-            fits, uses_reserve = await self.capacity.plan_turn(plan, state.fragment(plan))
+            fits, uses_reserve = await self.capacity.check_fragment_fit(plan, state.fragment(plan))
             if reason or not fits:
                 return KeepReply(("no",), is_full=True)
             if turn.step == "build" and state.row not in builds:
@@ -186,7 +186,7 @@ class FragmentHolder:
             is_tight = is_conversion and has_turns and not is_ample
             # Only a search tells a new holder whether its fragment was lost, or is of a new scheme.
             may_wait = (reason or is_tight) and (
-                op.frees or await reader.has_spare(state.file.chunks[0])
+                op.frees or await reader.has_redundancy(state.file.chunks[0])
             )
             if may_wait and reason and needs_forecast(plan, [*state.old_ks, *reader.ks]):
                 state.reason = reason
@@ -237,10 +237,10 @@ class FragmentHolder:
         file = state.file
         if file.chunks and state.row not in self.builder.builds:
             reader = FragmentReader(self.builder.readers, (op.bucket_id, file.key))
-            if await reader.has_spare(file.chunks[0]):
+            if await reader.has_redundancy(file.chunks[0]):
                 state.response = "waits"
 
-    def _find_verification(self, state: _FileState) -> _Verification:
+    def _find_verification(self, state: _FileState) -> _VerificationProgress:
         """Return the verification that a request continues, or a new one."""
         now = self.builder.readers.clock.seconds()
         verification = self._verifications.get(state.row)
@@ -249,7 +249,7 @@ class FragmentHolder:
             or state.file.is_new_attempt
             or now > verification.requested_at + ABANDONED_S
         ):
-            verification = _Verification(now)
+            verification = _VerificationProgress(now)
         self._verifications[state.row] = verification
         verification.requested_at = now
         state.checks_files = not verification.verified_chunks
@@ -260,7 +260,7 @@ class FragmentHolder:
             self._verifications[build.row].verified_chunks = 0
 
     async def _verify_chunks(
-        self, state: _FileState, verification: _Verification, deadline: float
+        self, state: _FileState, verification: _VerificationProgress, deadline: float
     ) -> None:
         """Verify a stored fragment's chunks until the deadline. Defer the reply if unfinished."""
         view = self.plans.view

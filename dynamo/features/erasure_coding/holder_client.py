@@ -17,7 +17,7 @@ from dynamo.features.erasure_coding.messages import (
     KeepFragments,
     KeepReply,
 )
-from dynamo.features.erasure_coding.plans import PlanRegistry
+from dynamo.features.erasure_coding.plans import CodePlanRegistry
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.kernel.hosts import hosts_of
 from dynamo.runtime.outcomes import gather_results
@@ -54,7 +54,7 @@ def blocked_verdict(down_holders: Sequence[str]) -> Verdict:
 class HolderClient:
     """Sends `KeepFragments` for one background task."""
 
-    plans: PlanRegistry
+    plans: CodePlanRegistry
     share: float = 1.0
     """The lowest background time budget that a holder reported in the last round."""
 

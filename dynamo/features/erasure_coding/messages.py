@@ -10,15 +10,15 @@ from dynamo.features.erasure_coding.rules.placement import Terms
 from dynamo.kernel.model.formats.fragments import Cut
 from dynamo.kernel.storage.disk.chunks import DIGEST_BYTES
 from dynamo.kernel.wire.control_messages import TOMBSTONES, TombstoneCheckReply
-from dynamo.kernel.wire.message import Lane, PeerReply, PeerRequest
+from dynamo.kernel.wire.message import PeerReply, PeerRequest, RequestLane
 from dynamo.kernel.wire.protocol import CODED_FILES, FULL_CLUSTERS
 
-BUILDS = Lane(4)
+BUILDS = RequestLane(4)
 """The request queue for builds, which occupy the peer for about a second."""
 
-STRIPES = Lane(4)
-SEARCHES = Lane(2)
-CHORES = Lane(1)
+STRIPES = RequestLane(4)
+SEARCHES = RequestLane(2)
+CHORES = RequestLane(1)
 
 Content = tuple[bytes, bytes, bytes]
 """Identifies a file's content: bucket id, record key and content id."""

@@ -10,17 +10,17 @@ from functools import cache
 from typing import Any
 
 from dynamo.errors import Corrupt
-from dynamo.features.erasure_coding.rules.parity import compute_plainly
+from dynamo.features.erasure_coding.rules.parity import compute_chunk_in_python
 from dynamo.features.erasure_coding.rules.scheme import M_MAX
 
 
 def compute_chunk(inputs: Mapping[int, bytes], target_index: int) -> bytes:
-    """Return the chunk `target_index` of a stripe, as `compute_plainly` does."""
+    """Return the chunk `target_index` of a stripe, as `compute_chunk_in_python` does."""
     k = len(inputs)
     size = max(map(len, inputs.values()))
     driver = driver_for(k)
     if driver is None:
-        return compute_plainly(inputs, target_index)
+        return compute_chunk_in_python(inputs, target_index)
     padded_size = 1 << max(size - 1, 63).bit_length()  # Rounding up keeps the header cache small.
     headers = _fragment_headers(k, padded_size)
     fragments = [

@@ -11,8 +11,8 @@ from dynamo.features.erasure_coding.rules.scheme import CODE
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.redundancy.locator import CodedBuckets
-from dynamo.kernel.redundancy.rules.shards import Scheme
+from dynamo.kernel.redundancy.locator import ErasureSchemeProvider
+from dynamo.kernel.redundancy.rules.shards import FragmentPlacement
 from dynamo.kernel.storage.records import fragment_rows
 from dynamo.kernel.storage.records.record_store import RecordStore
 
@@ -21,7 +21,7 @@ NEAR_HOSTS = 2
 
 
 @attrs.define(eq=False)
-class PlanRegistry(CodedBuckets):
+class CodePlanRegistry(ErasureSchemeProvider):
     """Computes and caches each bucket's `CodePlan`."""
 
     view: ClusterView
@@ -78,9 +78,11 @@ class PlanRegistry(CodedBuckets):
             cache_entry = self._cache[bucket_id] = layout_key, self.make_plan(bucket)
         return cache_entry[1]
 
-    def schemes(self) -> dict[bytes, Scheme]:
+    def schemes(self) -> dict[bytes, FragmentPlacement]:
         plans = filter(None, map(self.plan_for, self.watched_buckets))
-        return {p.bucket_id: Scheme(p.ring, p.k, p.terms.holders, p.copies) for p in plans}
+        return {
+            p.bucket_id: FragmentPlacement(p.ring, p.k, p.terms.holders, p.copies) for p in plans
+        }
 
     def make_plan(self, bucket: Bucket) -> CodePlan:
         """Return the plan that a bucket in this state would have."""

@@ -17,7 +17,7 @@ from dynamo.errors import Corrupt, MissingChunks, NotReady
 from dynamo.features.erasure_coding.chunk_lookup import WINDOW
 from dynamo.features.erasure_coding.messages import FindChunks, FoundReply, Stripe
 from dynamo.features.erasure_coding.parity import compute_chunk
-from dynamo.features.erasure_coding.plans import PlanRegistry
+from dynamo.features.erasure_coding.plans import CodePlanRegistry
 from dynamo.features.erasure_coding.rules.tail_split import locate_pieces
 from dynamo.kernel.coordinator.bodies.downloads import CHUNK_HEDGE_DELAY_S
 from dynamo.kernel.coordinator.replica_selector import ReplicaSelector
@@ -26,7 +26,7 @@ from dynamo.kernel.model.formats.fragments import Cut
 from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.quorum.scatter_gather import HedgedRequest, ScatterGather
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
-from dynamo.kernel.redundancy.rules.shards import count_spare, group_shards
+from dynamo.kernel.redundancy.rules.shards import count_tolerable_failures, group_shards
 from dynamo.kernel.replica.transfer import FetchChunk
 from dynamo.kernel.storage.disk.chunks import CACHED_END, digest_of
 from dynamo.runtime.locks import Lock, Semaphore
@@ -49,7 +49,7 @@ class FileLost(MissingChunks):
 
 
 @attrs.define(eq=False)
-class RecentChunks:
+class RecentChunkCache:
     """A short-lived chunk cache. Degraded reads need chunks both to send and to decode others."""
 
     clock: IReactorTime
@@ -65,7 +65,9 @@ class RecentChunks:
         """Cache a chunk in spare memory for up to `RECENT_TTL_S`, evicting the oldest if needed."""
         if digest in self._chunks:
             return
-        while self._size >= RECENT_BYTES_MAX or not (memory := self.budget.try_spare(len(data))):
+        while self._size >= RECENT_BYTES_MAX or not (
+            memory := self.budget.try_take_spare(len(data))
+        ):
             if not self._chunks:
                 return
             self._drop_oldest()
@@ -89,7 +91,7 @@ class RecentChunks:
 class ReaderContext:
     """State shared by all `FragmentReader`s of a member. `timeout` applies to each request."""
 
-    plans: PlanRegistry
+    plans: CodePlanRegistry
     clock: IReactorTime
     in_thread: Executor
     timeout: float
@@ -104,7 +106,7 @@ class ReaderContext:
         self.hedge_timeouts = TimeoutQueue(self.clock, CHUNK_HEDGE_DELAY_S)
         self.selector = ReplicaSelector(self.plans.view, self.clock)
 
-    def source_of(self, record_id: RecordId) -> FetchChunk:
+    def chunk_fetcher_for(self, record_id: RecordId) -> FetchChunk:
         """Return a function that gets chunks. It raises `MissingChunks` only if they are lost."""
         reader = FragmentReader(self, record_id)
 
@@ -125,7 +127,7 @@ class FragmentReader:
 
     context: ReaderContext
     record_id: RecordId
-    recent: RecentChunks | None = None
+    recent: RecentChunkCache | None = None
     spare: int | None = None
     """Further host failures that the file survives, as of the last search. None before it."""
 
@@ -147,7 +149,7 @@ class FragmentReader:
     _search_lock: Lock = attrs.field(factory=Lock)
     _fetch_lock: Lock = attrs.field(factory=Lock)
 
-    def avoid(self, name: str) -> None:
+    def deprioritize_member(self, name: str) -> None:
         """Use this member only as a last resort."""
         self._unresponsive.add(name)
 
@@ -193,20 +195,20 @@ class FragmentReader:
         """Return the stripe with these data chunks, once for each parity that is known."""
         return [s for s in self._stripes.get(chunks[0], ()) if (s.k, s.chunks) == (k, chunks)]
 
-    async def find_cuts(self, digest: bytes, holder: str | None) -> None:
+    async def find_tail_splits(self, digest: bytes, holder: str | None) -> None:
         """Find out how the file's last stripe is split. Query `holder` first, then nearby
         members."""
         async with self._search_lock:
             if holder is not None and self.spare is None:
-                await self._search(digest, {holder}, SEARCH_TIMEOUT_S)
+                await self._query_chunk_locations(digest, {holder}, SEARCH_TIMEOUT_S)
             if not (self._holders or self.cuts):
                 await self._search_likely_holders(digest)
 
-    async def has_spare(self, digest: bytes) -> bool:
+    async def has_redundancy(self, digest: bytes) -> bool:
         """Return True if the file with this chunk would survive another failure."""
         plans = self.context.plans
         likely_holders = plans.likely_holders(*self.record_id)
-        await self._search(
+        await self._query_chunk_locations(
             digest,
             set(likely_holders).difference(plans.down_members(likely_holders)),
             SEARCH_TIMEOUT_S,
@@ -217,7 +219,9 @@ class FragmentReader:
         plans = self.context.plans
         likely_holders = plans.likely_holders(*self.record_id)
         self._unresponsive.update(plans.down_members(likely_holders))
-        await self._search(digest, set(likely_holders) - self._unresponsive, SEARCH_TIMEOUT_S)
+        await self._query_chunk_locations(
+            digest, set(likely_holders) - self._unresponsive, SEARCH_TIMEOUT_S
+        )
 
     async def _try_all_members(self, digest: bytes, chunk_data: dict[bytes, bytes]) -> None:
         """Fetch a chunk as a last resort, querying all members with the full timeout. Raises
@@ -227,14 +231,16 @@ class FragmentReader:
         self._unresponsive.clear()
         all_members = set(plans.all_members())
         # Members believed down are queried too, but not awaited.
-        layouts = await self._search(digest, all_members, timeout)
+        layouts = await self._query_chunk_locations(digest, all_members, timeout)
         await self._gather_chunks([digest], chunk_data, timeout)
         if digest not in chunk_data:
             # If layouts differ, a fragment may have moved between two responses.
             is_certain = not self._unresponsive and layouts == {plans.view.layout.version}
             raise (FileLost if is_certain else MissingChunks)((digest,))
 
-    async def _search(self, digest: bytes, names: set[str], timeout_s: float) -> set[int]:
+    async def _query_chunk_locations(
+        self, digest: bytes, names: set[str], timeout_s: float
+    ) -> set[int]:
         """Send `FindChunks` to members and record the results. Return their layout versions."""
         view = self.context.plans.view
         poll = ScatterGather[str, FoundReply](self.context.clock)
@@ -257,7 +263,7 @@ class FragmentReader:
             (name, *fragment) for name, reply in replies.items() for fragment in reply.fragments
         ]
         self.ks = {k for _, k, _ in shards}
-        self.spare = count_spare(group_shards(shards), replies)
+        self.spare = count_tolerable_failures(group_shards(shards), replies)
         return {reply.layout for reply in replies.values()}
 
     async def _gather_chunks(

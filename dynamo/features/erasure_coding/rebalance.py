@@ -16,7 +16,7 @@ import attrs
 
 from dynamo.bounds import BoundedMap
 from dynamo.errors import DynamoError, Overloaded, StorageFault
-from dynamo.features.erasure_coding.chunk_lookup import find_rows
+from dynamo.features.erasure_coding.chunk_lookup import find_fragment_rows
 from dynamo.features.erasure_coding.fragment_builder import FragmentBuild, FragmentBuilder
 from dynamo.features.erasure_coding.holder_client import (
     BATCH_CHUNKS_MAX,
@@ -37,7 +37,7 @@ from dynamo.features.erasure_coding.scanner import (
 from dynamo.features.erasure_coding.usage import UsageMeter
 from dynamo.features.erasure_coding.work_queue import BATCH
 from dynamo.kernel.model.formats.fragments import Fragment
-from dynamo.kernel.redundancy.service import Redundancy
+from dynamo.kernel.redundancy.service import RedundancyService
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import chunk_references, fragment_rows
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
@@ -82,7 +82,7 @@ class FragmentRebalance(ScanningTask):
 
     builder: FragmentBuilder
     meter: UsageMeter
-    redundancy: Redundancy
+    redundancy: RedundancyService
     loss_watchers: list[Callable[[], None]] = attrs.field(factory=list, init=False)
     """Called when a chunk on this disk turns out to be damaged or missing."""
 
@@ -148,7 +148,7 @@ class FragmentRebalance(ScanningTask):
         records = self.plans.records
         contents = list(self.reminders)
         rows = await records.preloader.call(
-            lambda: [find_rows(records.engine.view(), content) for content in contents]
+            lambda: [find_fragment_rows(records.engine.view(), content) for content in contents]
         )
         for content, content_rows in zip(contents, rows, strict=True):
             self.reminders.pop(content, None)
@@ -187,12 +187,8 @@ class FragmentRebalance(ScanningTask):
         return rows[-1] if len(rows) > PAGE_ROWS else None
 
     async def process_batch(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
-        read_batch = partial(
-            self._read_fragments,
-            keys,
-            {row for row in keys if row in self._suspect_rows},
-            set(self._lost_chunks),
-        )
+        suspect_rows = {row for row in keys if row in self._suspect_rows}
+        read_batch = partial(self._read_fragments, keys, suspect_rows, set(self._lost_chunks))
         local_fragments, unread_rows = await self.plans.records.preloader.call(read_batch)
         for local in local_fragments:
             if local.fragment is not None:
@@ -214,7 +210,9 @@ class FragmentRebalance(ScanningTask):
         }
         local_name = self.plans.view.name
         surplus = {
-            r: f for r, f in fragments.items() if not plan.is_own(local_name, f.key, f.k, f.index)
+            r: f
+            for r, f in fragments.items()
+            if not plan.is_holder(local_name, f.key, f.k, f.index)
         }
         verdict_maps = [
             dict.fromkeys(unread_rows, Verdict("later")),

@@ -23,7 +23,7 @@ from dynamo.kernel.model.record import Record
 
 
 @attrs.define(eq=False, slots=False)
-class FragmentRepair(ScanningTask):
+class FragmentRepairTask(ScanningTask):
     """The task that checks the fragments of the files that this member owns."""
 
     name = "rebuilding"

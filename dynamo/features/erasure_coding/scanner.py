@@ -17,10 +17,10 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.bounds import backoff
 from dynamo.features.erasure_coding.holder_client import BATCH_CHUNKS_MAX, HolderClient, Verdict
-from dynamo.features.erasure_coding.plans import PlanRegistry
+from dynamo.features.erasure_coding.plans import CodePlanRegistry
 from dynamo.features.erasure_coding.rules.placement import CodePlan, Terms
 from dynamo.features.erasure_coding.rules.scheme import large_versions
-from dynamo.features.erasure_coding.store_epochs import StoreEpochs
+from dynamo.features.erasure_coding.store_epochs import StoreEpochTracker
 from dynamo.features.erasure_coding.work_queue import WorkItem, WorkQueue
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.model.record import Version
@@ -104,9 +104,9 @@ class ScanningTask(Task):
     busy_s = 0.001
     wakes_on = ("member_up", "member_down", "ring")
 
-    plans: PlanRegistry
+    plans: CodePlanRegistry
     clock: IReactorTime
-    epochs: StoreEpochs
+    epochs: StoreEpochTracker
     done: int = attrs.field(default=0, init=False)
     queue: WorkQueue = attrs.field(factory=WorkQueue, init=False)
     scans: dict[bytes, BucketScan] = attrs.field(factory=dict, init=False)

@@ -7,21 +7,21 @@ from collections.abc import Sequence
 from twisted.internet.defer import Deferred
 
 from dynamo.features.erasure_coding import messages
-from dynamo.features.erasure_coding.capacity import ConversionCapacity
-from dynamo.features.erasure_coding.checkpoint import Checkpoint
+from dynamo.features.erasure_coding.capacity import ConversionSpaceChecker
+from dynamo.features.erasure_coding.checkpoint import CodingCheckpointer
 from dynamo.features.erasure_coding.chunk_lookup import ChunkLookup
-from dynamo.features.erasure_coding.conversion import Conversion
-from dynamo.features.erasure_coding.downloads import CodedDownloads
-from dynamo.features.erasure_coding.forecasts import Forecasts
+from dynamo.features.erasure_coding.conversion import EncodingTask
+from dynamo.features.erasure_coding.downloads import DownloadSourceSelector
+from dynamo.features.erasure_coding.forecasts import CodeForecaster
 from dynamo.features.erasure_coding.fragment_builder import FragmentBuilder
 from dynamo.features.erasure_coding.garbage_collection import FragmentCollector
 from dynamo.features.erasure_coding.holder import FragmentHolder
-from dynamo.features.erasure_coding.plans import PlanRegistry
-from dynamo.features.erasure_coding.reader import ReaderContext, RecentChunks
+from dynamo.features.erasure_coding.plans import CodePlanRegistry
+from dynamo.features.erasure_coding.reader import ReaderContext, RecentChunkCache
 from dynamo.features.erasure_coding.rebalance import FragmentRebalance
-from dynamo.features.erasure_coding.repair import FragmentRepair
-from dynamo.features.erasure_coding.status import CodeStatus
-from dynamo.features.erasure_coding.store_epochs import StoreEpochs
+from dynamo.features.erasure_coding.repair import FragmentRepairTask
+from dynamo.features.erasure_coding.status import CodingStatusCollector
+from dynamo.features.erasure_coding.store_epochs import StoreEpochTracker
 from dynamo.features.erasure_coding.stripes import StripeCoder
 from dynamo.features.erasure_coding.usage import UsageMeter
 from dynamo.kernel.assembly.environment import Environment
@@ -34,21 +34,21 @@ from dynamo.kernel.storage.records.hooks import RecordChange
 from dynamo.kernel.wire.message import AnyRequest
 
 
-def build_downloads(replicas: Replicas, env: Environment) -> CodedDownloads:
+def build_read_path(replicas: Replicas, env: Environment) -> DownloadSourceSelector:
     """Build the read path, which the coordinator needs before the rest of the feature exists."""
-    plans = PlanRegistry(replicas.view, replicas.replication.records)
+    plans = CodePlanRegistry(replicas.view, replicas.replication.records)
     timeout = replicas.buckets.defaults.timeout
     readers = ReaderContext(plans, env.reactor, env.in_thread, timeout)
-    return CodedDownloads(readers)
+    return DownloadSourceSelector(readers)
 
 
-class ErasureCoding:
+class ErasureCodingService:
     """A member's erasure coding components. As a `CommitHook`, it passes changes to the tasks."""
 
     def __init__(self, kernel: Kernel) -> None:
         downloads = kernel.coordinator.extensions.coded
         background = kernel.background
-        assert isinstance(downloads, CodedDownloads)
+        assert isinstance(downloads, DownloadSourceSelector)
         readers = downloads.readers
         replica = kernel.replica
         self.plans = plans = readers.plans
@@ -56,10 +56,10 @@ class ErasureCoding:
         records = kernel.storage.records
         self.builder = FragmentBuilder(readers, StripeCoder(readers), records, replica.local)
         meter = UsageMeter(plans, clock)
-        capacity = ConversionCapacity(plans, self.builder, kernel.coordinator.bodies)
-        epochs = StoreEpochs(kernel.redundancy.locator)
-        self.coding = Conversion(plans, clock, epochs, kernel.cluster.agreed_clock)
-        self.rebuilding = FragmentRepair(plans, clock, epochs)
+        capacity = ConversionSpaceChecker(plans, self.builder, kernel.coordinator.bodies)
+        epochs = StoreEpochTracker(kernel.redundancy.locator)
+        self.coding = EncodingTask(plans, clock, epochs, kernel.cluster.agreed_clock)
+        self.rebuilding = FragmentRepairTask(plans, clock, epochs)
         self.rebalance = FragmentRebalance(
             plans, clock, epochs, self.builder, meter, kernel.redundancy
         )
@@ -74,16 +74,16 @@ class ErasureCoding:
             plans, self.builder, capacity, self.rebalance, replica.admission
         )
         self.tasks = (self.coding, self.rebuilding, self.rebalance, self.freeing)
-        self.status = CodeStatus(
+        self.status = CodingStatusCollector(
             plans, self.coding, self.rebuilding, self.rebalance, self.freeing, self.holder
         )
-        self.forecasts = Forecasts(self.status, kernel.env.in_thread, kernel.redundancy)
+        self.forecasts = CodeForecaster(self.status, kernel.env.in_thread, kernel.redundancy)
         self._inventory = background.inventory
 
         chunk_lookup = ChunkLookup(plans.view, records, self.rebalance)
         replica.local.handlers.update(self._handlers(chunk_lookup))
         records.hooks.append(self)
-        downloads.recent = RecentChunks(clock, kernel.coordinator.bodies.budget)
+        downloads.recent = RecentChunkCache(clock, kernel.coordinator.bodies.budget)
         downloads.is_in_place = self.rebalance.is_finished
         kernel.redundancy.locator.coded = plans
         background.add(*self.tasks)
@@ -92,7 +92,7 @@ class ErasureCoding:
         background.transfer.drained_data.append(self.rebalance)
         kernel.env.metrics.add_gauges(self.status.readings)
         epochs.watchers += self.rebuilding.store_changed, self.rebalance.store_changed
-        self.checkpoint = Checkpoint(kernel, *self.tasks)
+        self.checkpoint = CodingCheckpointer(kernel, *self.tasks)
         self.checkpoint.restore()
         kernel.shutdown_hooks.append(self.checkpoint.save)
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 
 import attrs
 
-from dynamo.features.erasure_coding.conversion import Conversion
+from dynamo.features.erasure_coding.conversion import EncodingTask
 from dynamo.features.erasure_coding.garbage_collection import FragmentCollector
 from dynamo.features.erasure_coding.holder import FragmentHolder
 from dynamo.features.erasure_coding.messages import (
@@ -17,9 +17,9 @@ from dynamo.features.erasure_coding.messages import (
     ListFragments,
     ReadCoding,
 )
-from dynamo.features.erasure_coding.plans import PlanRegistry
+from dynamo.features.erasure_coding.plans import CodePlanRegistry
 from dynamo.features.erasure_coding.rebalance import FragmentRebalance
-from dynamo.features.erasure_coding.repair import FragmentRepair
+from dynamo.features.erasure_coding.repair import FragmentRepairTask
 from dynamo.features.erasure_coding.rules import problems
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.totals import TIMEOUT_S, CodedTotal, read_totals
@@ -30,12 +30,12 @@ from dynamo.ops.problems.rules.snapshot import Problem
 
 
 @attrs.define(eq=False)
-class CodeStatus:
+class CodingStatusCollector:
     """Collects erasure coding status from the local tasks and from peers."""
 
-    plans: PlanRegistry
-    coding: Conversion
-    rebuilding: FragmentRepair
+    plans: CodePlanRegistry
+    coding: EncodingTask
+    rebuilding: FragmentRepairTask
     rebalance: FragmentRebalance
     freeing: FragmentCollector
     holder: FragmentHolder

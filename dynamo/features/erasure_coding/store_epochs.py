@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import attrs
 
-from dynamo.kernel.redundancy.locator import Locator
+from dynamo.kernel.redundancy.locator import ShardLocator
 from dynamo.kernel.wire.protocol import STORE_EPOCHS
 from dynamo.kernel.wire.redundancy_messages import InspectFiles
 
@@ -14,10 +14,10 @@ TIMEOUT_S = 1.0
 
 
 @attrs.define(eq=False)
-class StoreEpochs:
+class StoreEpochTracker:
     """Polls each member's store epoch, an id that changes when its store may have lost data."""
 
-    locator: Locator
+    locator: ShardLocator
     by_member: dict[str, str] = attrs.field(factory=dict)
     watchers: list[Callable[[], None]] = attrs.field(factory=list)
     """Callbacks that run when a member is first seen, or reports a different store epoch."""

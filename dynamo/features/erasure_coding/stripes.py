@@ -19,7 +19,11 @@ from dynamo.features.erasure_coding.messages import ComputeChunk, ComputedReply,
 from dynamo.features.erasure_coding.parity import compute_chunk, make_parity
 from dynamo.features.erasure_coding.reader import FragmentReader, ReaderContext
 from dynamo.features.erasure_coding.rules.scheme import K_MAX, M_MAX
-from dynamo.features.erasure_coding.rules.tail_split import cut_stripe, longest_chunk, may_cut
+from dynamo.features.erasure_coding.rules.tail_split import (
+    can_split_tail,
+    split_tail_stripe,
+    tail_parity_size,
+)
 from dynamo.kernel.coordinator.bodies.downloads import CHUNK_HEDGE_DELAY_S
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.model.formats.fragments import Cut, Fragment
@@ -58,12 +62,14 @@ class StripeCoder:
         k = fragment.k
         index = fragment.index
         digests = fragment.chunks[number * k : (number + 1) * k]
-        may_be_cut = number == fragment.stripes - 1 and may_cut(k, fragment.stripes)
+        may_be_cut = number == fragment.stripes - 1 and can_split_tail(k, fragment.stripes)
         input_digests = digests if may_be_cut or index >= k else digests[index : index + 1]
         if not input_digests:
             return StripeChunk()
         await reader.locate_chunk(input_digests[0])
-        is_known, cut = _find_known_cut(reader, fragment, digests) if may_be_cut else (True, None)
+        is_known, cut = (
+            _find_known_tail_split(reader, fragment, digests) if may_be_cut else (True, None)
+        )
         if is_known and (
             chunk := await self._request_chunk(reader, k, index, cut.pieces if cut else digests)
         ):
@@ -86,7 +92,7 @@ class StripeCoder:
             return StripeChunk(chunks[index], data) if data else None
         view = self.readers.plans.view
         clock = self.readers.clock
-        if (delegation := _find_helper(reader, k, index, chunks)) is None:
+        if (delegation := _choose_computing_peer(reader, k, index, chunks)) is None:
             return None
         helper, op = delegation
         replies, errors = await query_members(view, clock, [helper], op, COMPUTE_TIMEOUT_S)
@@ -95,7 +101,7 @@ class StripeCoder:
             if await self.readers.in_thread(partial(digest_of, reply.data)) == digest:
                 return StripeChunk(digest, reply.data, reply.sizes)
         elif not errors:
-            reader.avoid(helper)
+            reader.deprioritize_member(helper)
         return None
 
     async def compute_for_peer(self, op: ComputeChunk) -> ComputedReply:
@@ -127,14 +133,14 @@ class StripeCoder:
         return await self.readers.plans.view.transfers.take(2 * (k + 1) * CHUNK_BYTES)
 
 
-def _find_known_cut(
+def _find_known_tail_split(
     reader: FragmentReader, fragment: Fragment, last_stripe: tuple[bytes, ...]
 ) -> tuple[bool, Cut | None]:
     """Return whether other fragments reveal the last stripe's layout, and its split if any.
 
     They may belong to another scheme or version, so they are checked against the split rule.
     """
-    parity_length = partial(longest_chunk, fragment.k, fragment.stripes)
+    parity_length = partial(tail_parity_size, fragment.k, fragment.stripes)
     for cut in reader.cuts:
         if cut.chunks == last_stripe and cut.piece_bytes == parity_length(cut.sizes):
             return True, cut
@@ -142,7 +148,7 @@ def _find_known_cut(
     return any(parity_length(stripe.sizes) == max(stripe.sizes) for stripe in stripes), None
 
 
-def _find_helper(
+def _choose_computing_peer(
     reader: FragmentReader, k: int, index: int, chunks: tuple[bytes, ...]
 ) -> tuple[str, ComputeChunk] | None:
     """Return the member with the most inputs of a stripe, and the request to send it.
@@ -186,7 +192,7 @@ def _compute_locally(
     k = fragment.k
     index = fragment.index
     cut = None
-    if may_be_cut and (split := cut_stripe(k, fragment.stripes, digests, chunks)):
+    if may_be_cut and (split := split_tail_stripe(k, fragment.stripes, digests, chunks)):
         cut, chunks = split
         digests = cut.pieces
     if index >= k:

@@ -14,7 +14,7 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.features.erasure_coding.messages import FragmentUsage
-from dynamo.features.erasure_coding.plans import PlanRegistry
+from dynamo.features.erasure_coding.plans import CodePlanRegistry
 from dynamo.features.erasure_coding.rules.placement import CodePlan, Terms
 from dynamo.features.erasure_coding.rules.sampling import ChunkSample
 from dynamo.kernel.model.formats.fragments import Fragment
@@ -119,7 +119,7 @@ class _Measurement:
 class UsageMeter:
     """Runs and caches this member's usage measurements."""
 
-    plans: PlanRegistry
+    plans: CodePlanRegistry
     clock: IReactorTime
     _results: dict[bytes, UsageResult] = attrs.field(factory=dict)
     _validity: dict[bytes, tuple[int, float]] = attrs.field(factory=dict)

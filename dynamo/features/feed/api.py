@@ -22,7 +22,7 @@ from dynamo.rest.parameters import (
     PREFIX_PARAMETER,
     SECONDS,
     Timestamp,
-    read_count,
+    parse_bounded_int,
     read_query,
 )
 from dynamo.rest.permissions import permissions_of
@@ -101,7 +101,9 @@ class ChangesApi:
             name,
             params.get("after"),
             wait_s=min(float(wait), WAIT_S_MAX),
-            limit=min(read_count("limit", params.get("limit", str(PAGE_MAX)), 10**9), PAGE_MAX),
+            limit=min(
+                parse_bounded_int("limit", params.get("limit", str(PAGE_MAX)), 10**9), PAGE_MAX
+            ),
             prefix=prefix,
         )
         # The key or permission may have been revoked during the long poll.

@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import DynamoError
 from dynamo.features.feed.messages import FeedLook
-from dynamo.features.feed.rules.page import FileFinding, PageBuilder
+from dynamo.features.feed.rules.page import FileLookupResult, PageBuilder
 from dynamo.features.feed.rules.position import Scope
 from dynamo.features.feed.rules.replica_states import (
     FileCopy,
@@ -59,7 +59,7 @@ class FileLookup:
     blocked_reason: str = ""
     """Why a file's state could not be read, or ""."""
 
-    async def find_states(self, files: Sequence[bytes]) -> dict[bytes, FileFinding]:
+    async def find_states(self, files: Sequence[bytes]) -> dict[bytes, FileLookupResult]:
         """Return each file's state, omitting files for which no quorum is available."""
         coordinator = self.coordinator
         bucket_id = self.bucket.bucket_id
@@ -68,8 +68,8 @@ class FileLookup:
         )
         preference_list = coordinator.replicas.preferences.preference_list
         owners = {file: preference_list(bucket_id, file, quorum.copies, True) for file in files}
-        findings: dict[bytes, FileFinding] = {}
-        slow_reads: dict[bytes, Deferred[FileFinding | None]] = {}
+        findings: dict[bytes, FileLookupResult] = {}
+        slow_reads: dict[bytes, Deferred[FileLookupResult | None]] = {}
         in_flight = coordinator.replicas.in_flight
         with in_flight.track() as epoch:
             for file, copies in (await self._fetch_copies(owners)).items():
@@ -115,7 +115,7 @@ class FileLookup:
 
     def _find_in_copies(
         self, file: bytes, copies: Mapping[str, FileCopy], owners: PreferenceList, latest: bool
-    ) -> FileFinding | None:
+    ) -> FileLookupResult | None:
         """Derive a file's state from its replicas. Return None if a read repair is needed first."""
         intact_copies = {
             name: copy.records for name, copy in copies.items() if copy.records is not None
@@ -139,17 +139,17 @@ class FileLookup:
         unchanged_members = {
             name for name in up_to_date_members if copies[name].is_unchanged and copies[name].counts
         }
-        is_void = unchanged_members >= set(owners.all_owners) and self.page.is_void(
+        is_void = unchanged_members >= set(owners.all_owners) and self.page.has_only_noop_deletes(
             file, unchanged_members
         )
         if is_void or (
             up_to_date_members and self._is_already_reported(file, state, witnesses, owners)
         ):
-            return FileFinding(None, copies)
+            return FileLookupResult(None, copies)
         is_majority = owners.majorities.is_met
         if not is_majority({name for name in up_to_date_members if copies[name].counts}):
             return None
-        return FileFinding(state, copies)
+        return FileLookupResult(state, copies)
 
     def _is_already_reported(
         self, file: bytes, state: FileState, witnesses: Set[str], owners: PreferenceList
@@ -161,7 +161,9 @@ class FileLookup:
             return any(len(group & names) >= needed for group, needed in owners.majorities.groups)
 
         page = self.page
-        is_known = page.has_only_moved(file, state) or page.is_known(state, witnesses, is_majority)
+        is_known = page.was_only_rebalanced(file, state) or page.is_known(
+            state, witnesses, is_majority
+        )
         return is_known and not self.is_late
 
     async def _find_by_read(
@@ -171,7 +173,7 @@ class FileLookup:
         owners: PreferenceList,
         quorum: QuorumOptions,
         epoch: int,
-    ) -> FileFinding | None:
+    ) -> FileLookupResult | None:
         """Repair the file on a majority of owners, and read it. Return None on failure."""
         if not owners.majorities.is_met(copies.keys()):
             self.blocked_reason = _explain_blockage(copies, owners)
@@ -195,12 +197,14 @@ class FileLookup:
         except DynamoError as error:
             corrupt_members = copies.keys() - intact_copies.keys()
             if not owners.majorities.is_met(set(owners.all_owners) - corrupt_members):
-                return FileFinding(None, copies)  # A repair or later write logs the file again.
+                return FileLookupResult(
+                    None, copies
+                )  # A repair or later write logs the file again.
             self.blocked_reason = _explain_blockage(copies, owners) or str(error)
             return None
         if newest is None:
-            return FileFinding(merged_records.state("", None), copies)
-        return FileFinding(merged_records.state(newest.id, newest.version.strip()), copies)
+            return FileLookupResult(merged_records.state("", None), copies)
+        return FileLookupResult(merged_records.state(newest.id, newest.version.strip()), copies)
 
 
 def _explain_blockage(copies: Mapping[str, FileCopy], owners: PreferenceList) -> str:

@@ -34,7 +34,7 @@ class WakeSignal:
 
 
 @attrs.define(eq=False)
-class LongPollWaiters:
+class LongPollRegistry:
     """The long-polling consumers on this node, by bucket id."""
 
     clock: IReactorTime

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dynamo.features.feed.rules.page import MemberNews
 from dynamo.features.feed.rules.position import Scope
 from dynamo.features.feed.rules.replica_states import FileCopy
-from dynamo.kernel.wire.message import Lane, PeerReply, PeerRequest
+from dynamo.kernel.wire.message import PeerReply, PeerRequest, RequestLane
 from dynamo.kernel.wire.protocol import CHANGE_FEEDS
 
-FEEDS = Lane(2)
+FEEDS = RequestLane(2)
 
 
 class FeedReadReply(PeerReply, frozen=True, tag=70):

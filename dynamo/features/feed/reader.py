@@ -13,7 +13,7 @@ from twisted.internet.task import deferLater
 
 from dynamo.errors import NotReady, UnsupportedFeature
 from dynamo.features.feed.file_lookup import REPLY_TIMEOUT_S, FileLookup
-from dynamo.features.feed.long_polling import LongPollWaiters
+from dynamo.features.feed.long_polling import LongPollRegistry
 from dynamo.features.feed.messages import FeedRead
 from dynamo.features.feed.rules.changes import (
     EVERYTHING,
@@ -42,7 +42,7 @@ from dynamo.kernel.replica.fan_out import gather_replies
 from dynamo.kernel.replica.read_dependencies import may_be_up
 from dynamo.kernel.wire.protocol import CHANGE_FEEDS
 from dynamo.runtime.locks import Semaphore
-from dynamo.text.phrases import format_time
+from dynamo.text.phrases import format_seconds
 
 SETTLE_S = 0.1
 """Delay that lets a write reach all owners before the file is read."""
@@ -84,7 +84,7 @@ class FeedReader:
     keep_ms: int
     """The feed's retention: how long a position stays valid."""
 
-    waiters: LongPollWaiters
+    waiters: LongPollRegistry
     _lookup_slots: Semaphore = attrs.field(factory=lambda: Semaphore(LOOKUPS_MAX), init=False)
 
     @property
@@ -221,7 +221,7 @@ class FeedReader:
         page = PageBuilder(position, reports, set(members), limit, with_minor=scope.with_minor)
         is_late = position.since_ms < requested_ms - self.keep_ms
         if is_late and page.unresumable_members:
-            retention = format_time(self.keep_ms / 1000)
+            retention = format_seconds(self.keep_ms / 1000)
             raise PositionExpired(
                 f"The feed keeps changes for {retention}, and this position is older."
             )
@@ -285,7 +285,7 @@ class FeedReader:
         await self._look_up_files(
             attrs.evolve(lookup, page=page, members=set(reports), sequence=high_water_mark)
         )
-        position, has_more = page.finish_ahead(outcome.position, first_sequence + limit)
+        position, has_more = page.finish_read_ahead(outcome.position, first_sequence + limit)
         ahead_changes = _page_changes(
             page, lookup.bucket, first_sequence, self.coordinator.wall_ms()
         )
@@ -324,7 +324,7 @@ def _page_changes(
             sequence,
             is_minor,
             state.is_deleted and state.is_expired,
-            page.unread_ms,
+            page.unreported_since_ms,
             state.author,
         )
         for sequence, (file, (state, is_minor)) in enumerate(page.reports.items(), first_sequence)

@@ -19,7 +19,7 @@ from dynamo.features.feed.storage.files import VERSIONS_MAX, next_files, read_fi
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.membership.cluster_clock import AgreedClock
 from dynamo.kernel.model.hybrid_clock import HybridClock
-from dynamo.kernel.model.size_limits import size_of
+from dynamo.kernel.model.size_limits import estimate_record_size
 from dynamo.kernel.replica.local import Handler
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.replica.scanning import SCAN_BYTES
@@ -74,7 +74,7 @@ class FeedResponder:
         log = logs.read_log(view, op.bucket_id, op.after, op.scope, limit)
         files: list[bytes] = []
         if log is None:
-            end_offset = logs.intact_end(view, op.bucket_id)
+            end_offset = logs.last_intact_row_number(view, op.bucket_id)
             del view
             log = LogExcerpt(False, end_offset or await self._begin_log(op.bucket_id))
         elif op.passed is not None:
@@ -148,9 +148,9 @@ class FeedResponder:
                     changed_files is not None and file not in changed_files,
                 )
             )
-            size += size_of(records.own)
+            size += estimate_record_size(records.own)
             for _, record in records.versions:
-                size += size_of(record)
+                size += estimate_record_size(record)
             if size > SCAN_BYTES:
                 break
         return FeedLookReply(tuple(copies))

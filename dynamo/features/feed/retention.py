@@ -49,7 +49,7 @@ class LogTrimmer(Task):
         rows = list[bytes]()
         for bucket_id in logs.logged_buckets(view):
             if self._is_log_unused(bucket_id, now_ms):
-                rows += logs.all_rows(view, bucket_id)
+                rows += logs.next_rows_to_drop(view, bucket_id)
             else:
                 rows += logs.old_rows(view, bucket_id, now_ms - self.keep_ms)
             if len(rows) >= logs.DROPPED_MAX:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dynamo.features.feed.long_polling import LongPollWaiters
+from dynamo.features.feed.long_polling import LongPollRegistry
 from dynamo.features.feed.reader import FeedReader
 from dynamo.features.feed.responder import FeedResponder
 from dynamo.features.feed.retention import LogTrimmer
@@ -18,7 +18,7 @@ class FeedComponents:
         keep_ms = round(keep_seconds * 1000)
         clock = cluster.agreed_clock
         dependencies = kernel.replica.read_dependencies
-        self.reader = FeedReader(kernel.coordinator, keep_ms, LongPollWaiters(kernel.env.reactor))
+        self.reader = FeedReader(kernel.coordinator, keep_ms, LongPollRegistry(kernel.env.reactor))
         self.responder = FeedResponder(
             cluster.view, storage.records, dependencies, storage.hybrid, clock
         )

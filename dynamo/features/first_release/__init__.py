@@ -1,6 +1,6 @@
 """Compatibility with members that run the first release (protocol `FORWARDED_WRITES`).
 
-It implements the coordinator's `OlderMembers`. The kernel only detects such members
+It implements the coordinator's `FirstReleaseCompat`. The kernel only detects such members
 (`dynamo.kernel.membership.protocol_versions`).
 
     service       forwards writes to them, and rejects data that they would drop

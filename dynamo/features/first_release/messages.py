@@ -11,11 +11,11 @@ from typing import Literal
 import msgspec
 
 from dynamo.kernel.model.record import Record, Version, make_draft
-from dynamo.kernel.model.size_limits import size_of
-from dynamo.kernel.wire.message import Lane, PeerReply, PeerRequest
+from dynamo.kernel.model.size_limits import estimate_record_size
+from dynamo.kernel.wire.message import PeerReply, PeerRequest, RequestLane
 from dynamo.kernel.wire.peer_messages import BucketClaimReply
 
-FORWARDED = Lane(4)
+FORWARDED = RequestLane(4)
 
 
 class FirstDraft(msgspec.Struct, frozen=True, array_like=True):
@@ -75,7 +75,7 @@ class Coordinate(PeerRequest[CoordinateReply], frozen=True, tag=3):
     def payload_bytes(self) -> int:
         if self.draft is None:
             return 0
-        return len(self.key) + size_of(Record({}, (self.draft.draft(),)))
+        return len(self.key) + estimate_record_size(Record({}, (self.draft.draft(),)))
 
 
 class BucketMake(PeerRequest[BucketClaimReply], frozen=True, tag=8):

@@ -22,7 +22,7 @@ from dynamo.kernel.wire.peer_messages import BucketClaimReply
 
 
 @attrs.frozen
-class FirstReleaseRequests:
+class FirstReleaseResponder:
     """Executes forwarded requests as if they came from this node's own clients."""
 
     writer: WriteCoordinator

@@ -29,14 +29,14 @@ from dynamo.errors import (
 )
 from dynamo.features.first_release.members import first_release_members
 from dynamo.features.first_release.messages import Coordinate, CoordinateReply, FirstDraft
-from dynamo.features.first_release.tokens import CompatibleTokens
+from dynamo.features.first_release.tokens import CompatibleContextTokens
 from dynamo.kernel.coordinator.client_disconnects import require_client
 from dynamo.kernel.coordinator.requests import WriteResult
 from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import CLOSING, DELETION, Bucket
 from dynamo.kernel.model.formats.metadata import KEY_META
-from dynamo.kernel.wire.context_token import ContextTokens
+from dynamo.kernel.wire.context_token import ContextTokenCodec
 from dynamo.kernel.wire.protocol import RESERVED_DOTS
 from dynamo.text.phrases import format_names
 
@@ -48,7 +48,7 @@ T = TypeVar("T")
 
 @attrs.frozen
 class FirstRelease:
-    """Implements `OlderMembers`, which documents the methods."""
+    """Implements `FirstReleaseCompat`, which documents the methods."""
 
     view: ClusterView
     clock: IReactorTime
@@ -67,7 +67,7 @@ class FirstRelease:
                 "Upgrade all members, then try again."
             )
         try:
-            await self.view.protocol.raise_oldest(RESERVED_DOTS)
+            await self.view.protocol.raise_min_version(RESERVED_DOTS)
         except StorageFault as error:
             raise NotReady(
                 f"This node cannot write to its disk. Use another one. {error}"
@@ -115,21 +115,23 @@ class FirstRelease:
             _newer_properties(old_state),
             _NO_NEWER_PROPERTIES,
         ):
-            await self.exclude("access keys" if new_state.is_entry else "this setting of a bucket")
+            await self.exclude(
+                "access keys" if new_state.is_system_entry else "this setting of a bucket"
+            )
         if first_release_members(self.view.protocol):
             # Old members drop this timestamp. Raising it would make their later changes lose.
             created_stamp = old_state.made if new_state.generation == old_state.generation else 0
             return replace(new_state, made=created_stamp)
         return new_state
 
-    def context_tokens(self, secrets: Sequence[str | None]) -> ContextTokens:
-        return CompatibleTokens(secrets, self.view)
+    def context_tokens(self, secrets: Sequence[str | None]) -> ContextTokenCodec:
+        return CompatibleContextTokens(secrets, self.view)
 
 
 def _newer_properties(bucket: Bucket) -> tuple[object, ...]:
     properties = bucket.properties
     documents = [doc for doc in properties.documents if doc.name not in (CLOSING, DELETION)]
-    is_live_entry = bucket.is_entry and bucket.exists
+    is_live_entry = bucket.is_system_entry and bucket.exists
     return (is_live_entry, properties.entry, properties.public, properties.max_bytes, documents)
 
 

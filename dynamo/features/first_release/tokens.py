@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from dynamo.features.first_release.members import first_release_members
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.wire.context_token import ContextTokens, SigningScheme
+from dynamo.kernel.wire.context_token import ContextTokenCodec, SigningScheme
 from dynamo.kernel.wire.protocol import RELEASE_0_1
 
 UNSIGNED_FORMAT = 1
@@ -19,7 +19,7 @@ UNSIGNED_FORMAT = 1
 _UNSIGNED = SigningScheme(UNSIGNED_FORMAT, b"", 8)
 
 
-class CompatibleTokens(ContextTokens):
+class CompatibleContextTokens(ContextTokenCodec):
     """Issues and verifies causal context tokens, including the first release's unsigned ones."""
 
     def __init__(self, secrets: Sequence[str | None], view: ClusterView) -> None:
@@ -33,7 +33,7 @@ class CompatibleTokens(ContextTokens):
         seals = super().accepted_schemes()
         return [*seals, _UNSIGNED] if self._view.protocol.has_had_first_release else seals
 
-    def layout_keys(self) -> list[bytes]:
+    def signing_keys_from_layout(self) -> list[bytes]:
         """Return the token signing keys, with fallbacks for members that lack the random key."""
         layout = self._view.layout
         protocol = self._view.protocol

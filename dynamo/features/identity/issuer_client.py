@@ -11,10 +11,10 @@ import attrs
 import msgspec
 
 from dynamo.errors import CallersFault, NotReady
-from dynamo.features.deliveries.http_client.client import HttpClients
+from dynamo.features.deliveries.http_client.client import HttpClientFactory
 from dynamo.features.deliveries.interfaces import DeliveryFailed
-from dynamo.features.deliveries.rules.addresses import read_ip
-from dynamo.features.encryption.sealing_keys import SealingKeys
+from dynamo.features.deliveries.rules.addresses import parse_ip_literal
+from dynamo.features.encryption.sealing_keys import SealingKeyring
 from dynamo.features.identity.rules.identity_token import SigningKey, parse_key_set, quote_value
 from dynamo.features.identity.rules.trust import Claims, Issuer
 from dynamo.text.urls import TargetUrl, parse_url
@@ -72,8 +72,8 @@ class _OAuthError(msgspec.Struct):
 class IssuerClient:
     """Sends requests with the webhooks' treq client. All methods raise `IssuerFailed`."""
 
-    http: HttpClients
-    sealing: SealingKeys
+    http: HttpClientFactory
+    sealing: SealingKeyring
     trusts_network: bool
 
     def check_url(self, text: str) -> TargetUrl:
@@ -82,7 +82,7 @@ class IssuerClient:
             url = parse_url(text)
         except ValueError as error:
             raise IssuerFailed(f"The URL {quote_value(text)} {error}.") from None
-        address = read_ip(url.host)
+        address = parse_ip_literal(url.host)
         is_local = address.is_loopback if address else url.host == "localhost"
         if url.scheme != "https" and not (is_local or self.trusts_network):
             raise IssuerFailed(

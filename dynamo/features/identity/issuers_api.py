@@ -164,7 +164,7 @@ class IssuersApi:
     )
     async def put_issuer(self, request: Request, issuer: str) -> HttpResponse:
         """Add an issuer, or replace all its settings. The node first fetches its signing keys."""
-        access_of(request).require_permanent("add an issuer")
+        access_of(request).require_permanent_key("add an issuer")
         params = await read_json(request, _NewIssuer, BODY_BYTES_MAX)
         name = _check_name(issuer)
         _check_issuer(params)
@@ -234,7 +234,7 @@ class IssuersApi:
     )
     async def add_trust_rule(self, request: Request) -> HttpResponse:
         """Let tokens with certain claims act as an access key. Repeating this has no effect."""
-        access_of(request).require_permanent("add a trust rule")
+        access_of(request).require_permanent_key("add a trust rule")
         params = await read_json(request, _NewTrustRule)
         _check_rule(params)
         self.registry.require_support()

@@ -34,11 +34,11 @@ class LogoutRegistry:
             if entry.exists:
                 self._entries[entry.name] = entry
 
-    def find_stamp(self, issuer: Issuer, subject: str) -> int:
+    def latest_logout_stamp(self, issuer: Issuer, subject: str) -> int:
         """Return the timestamp of a person's latest logout, or 0."""
         return max((entry.stamp for entry in self._find_entries(issuer, subject)), default=0)
 
-    def find_time_ms(self, issuer: Issuer, subject: str) -> int | None:
+    def latest_logout_ms(self, issuer: Issuer, subject: str) -> int | None:
         """Return the time of a person's latest logout, if there was one."""
         return max(map(_logout_time_ms, self._find_entries(issuer, subject)), default=None)
 
@@ -51,7 +51,7 @@ class LogoutRegistry:
 
         Raises `UnsupportedFeature`, `OperationRefused` and `QuorumNotMet`.
         """
-        self._buckets.require_version(LOGOUTS, "Logging out a person needs release 0.7")
+        self._buckets.require_protocol_version(LOGOUTS, "Logging out a person needs release 0.7")
         for name in _entry_names(issuer, subject):
             await self._store(name, int(now * 1000))
 

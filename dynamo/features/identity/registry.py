@@ -53,7 +53,7 @@ class IssuerRegistry:
         buckets.table.watch_entries(self._update)
 
     def index_qualifiers(self) -> QualifierIndex:
-        """Implement `dynamo.features.access.policy_problems.IssuerNames`."""
+        """Implement `dynamo.features.access.policy_problems.QualifierIndexSource`."""
         if self._qualifiers is None:
             rules = filter(self._is_in_effect, self._rules.values())
             self._qualifiers = QualifierIndex(self.issuers, rules)
@@ -99,7 +99,7 @@ class IssuerRegistry:
         return tuple(map(self._buckets.table.get, names))
 
     def require_support(self) -> None:
-        self._buckets.require_version(ISSUERS, "Issuers need release 0.6")
+        self._buckets.require_protocol_version(ISSUERS, "Issuers need release 0.6")
 
     async def store_issuer(self, name: str, issuer: Issuer) -> Issuer:
         """Add an issuer, or replace its settings and keep its rules. Raises `OperationRefused`."""
@@ -116,7 +116,7 @@ class IssuerRegistry:
 
         if issuer.needs_release_0_7:
             message = "An internal URL or a limit for sessions needs release 0.7"
-            self._buckets.require_version(ISSUER_OPTIONS, message)
+            self._buckets.require_protocol_version(ISSUER_OPTIONS, message)
         if name not in self.issuers and len(self.issuers) >= ISSUERS_MAX:
             raise OperationRefused(
                 "too_many_issuers", f"There are {ISSUERS_MAX} issuers. Remove one first."

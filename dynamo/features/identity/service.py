@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dynamo.features.access.service import AccessControl
-from dynamo.features.deliveries.http_client.client import HttpClients
+from dynamo.features.deliveries.http_client.client import HttpClientFactory
 from dynamo.features.identity.issuer_client import IssuerClient
 from dynamo.features.identity.issuers_api import IssuersApi
 from dynamo.features.identity.registry import IssuerRegistry
@@ -14,7 +14,7 @@ from dynamo.http.routes import ApiRoutes
 
 
 class IdentityService:
-    def __init__(self, access: AccessControl, http: HttpClients) -> None:
+    def __init__(self, access: AccessControl, http: HttpClientFactory) -> None:
         self._access = access
         registry = IssuerRegistry(access.keys.buckets)
         self.sessions = SessionManager(access.credentials, registry)

@@ -76,7 +76,7 @@ class SessionManager:
 
     def require_support(self) -> None:
         """Raise `UnsupportedFeature` while a member would reject temporary credentials."""
-        self._keys.buckets.require_version(
+        self._keys.buckets.require_protocol_version(
             TEMPORARY_CREDENTIALS, "Temporary credentials need release 0.6"
         )
 
@@ -95,7 +95,7 @@ class SessionManager:
         if policy:
             check_policy(policy)
             if parse_session_policy(policy).needs_release_0_7:
-                self._keys.buckets.require_version(
+                self._keys.buckets.require_protocol_version(
                     POLICY_GRAMMAR_0_7, "This policy needs release 0.7"
                 )
         sealing_key = await self._keys.sealing.ensure_key()
@@ -107,7 +107,7 @@ class SessionManager:
         if login.key_id is not None:
             entries.append(self._entries.get(key_entry_name(login.key_id)))
             # Clients refresh their credentials by the announced expiry.
-            expires_s = int(self._keys.limit_to_secret(login.key_id, parent_secret, expires_s))
+            expires_s = int(self._keys.cap_at_secret_expiry(login.key_id, parent_secret, expires_s))
         suffix = base64.b32encode(self._keys.random_bytes(ID_CHARS)).decode()[:ID_CHARS]
         session = StsSession(
             id=SESSION_ID_PREFIX + suffix,
@@ -145,7 +145,9 @@ class SessionManager:
         )
         if session.key_id is not None:
             # A rotation since the login may have brought the end forward.
-            expires_s = self._keys.limit_to_secret(session.key_id, parent_secret, session.expires_s)
+            expires_s = self._keys.cap_at_secret_expiry(
+                session.key_id, parent_secret, session.expires_s
+            )
             key_name = self._keys.table.keys[session.key_id].name
             session = replace(session, key_name=key_name, expires_s=int(expires_s))
         return session, content.secret
@@ -158,7 +160,7 @@ class SessionManager:
             return None
         issuer_name = entry_name.removeprefix(ISSUER_PREFIX)
         issuer = self._registry.issuers[issuer_name]
-        if self._registry.logouts.find_stamp(issuer, session.subject) > facts.logout:
+        if self._registry.logouts.latest_logout_stamp(issuer, session.subject) > facts.logout:
             raise _revoked_error("an administrator has logged out their holder")
         if facts.client and issuer.find_admission(facts.client) != facts.admission:
             raise _revoked_error("their audience was withdrawn from the issuer")

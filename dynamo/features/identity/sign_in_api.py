@@ -18,7 +18,7 @@ from msgspec import Meta
 
 from dynamo.errors import AccessDenied, UnsupportedFeature
 from dynamo.features.access.gate import AccessGate
-from dynamo.features.access.limited_access import LimitedAccess
+from dynamo.features.access.limited_access import EnforcedRequestAccess
 from dynamo.features.access.permissions import access_of
 from dynamo.features.identity.issuer_client import IssuerFailed
 from dynamo.features.identity.issuers_api import ISSUER_NAME
@@ -188,7 +188,7 @@ class SignInApi:
         if self.gate is None:
             raise UnsupportedFeature("This node has `access: open`, so nobody needs to log in.")
         self.sessions.require_support()
-        if not (self.gate.credentials.trusts_network or request.is_private()):
+        if not (self.gate.credentials.trusts_network or request.is_tls_or_loopback()):
             raise AccessDenied("not_private", "Single sign-on needs TLS. Use https.")
         return issuer
 
@@ -207,7 +207,7 @@ class SignInApi:
         }
         response = await client.exchange_code(issuer, discovery, form)
         token = parse_token(response.id_token)
-        token.require_current(self.identity.credentials.wall_clock())
+        token.check_validity_period(self.identity.credentials.wall_clock())
         _require_login_token(token, issuer, params.verifier)
         await cache.verify_signature(token)
         if not (url := discovery.userinfo_endpoint):
@@ -250,7 +250,9 @@ class SignInApi:
             except AccessDenied as error:
                 refusals.append(error)
                 continue
-            request.access = LimitedAccess(self.gate.state, client, request)  # For the audit log.
+            request.access = EnforcedRequestAccess(
+                self.gate.state, client, request
+            )  # For the audit log.
             name = credentials.keys.table.keys[login.key_id].name if login.key_id else "admin"
             sessions.append(_SignInSession(login.key_id, name, issued_credentials.bearer))
         if not sessions:

@@ -10,7 +10,7 @@ import attrs
 from dynamo.errors import AccessDenied, BadRequest, DynamoError, UnsupportedFeature
 from dynamo.features.access.credentials import NOBODY, Principal
 from dynamo.features.access.gate import AccessGate
-from dynamo.features.access.limited_access import LimitedAccess
+from dynamo.features.access.limited_access import EnforcedRequestAccess
 from dynamo.features.access.permissions import access_of
 from dynamo.features.identity.rules.sts_requests import (
     SessionRequest,
@@ -20,13 +20,13 @@ from dynamo.features.identity.rules.sts_requests import (
 )
 from dynamo.features.identity.sessions import SessionManager, VerifiedLogin
 from dynamo.features.identity.web_identity import WebIdentityVerifier
-from dynamo.features.s3.errors import XML_DECLARATION, code_of
+from dynamo.features.s3.errors import XML_DECLARATION, status_and_code_of
 from dynamo.features.s3.xml import element
 from dynamo.http.errors import HttpResponse, error_headers, error_status
 from dynamo.http.query import count_parameters, find_values, parse_query
 from dynamo.http.request import AuditNote, Request
 from dynamo.rest.write_headers import read_small_body
-from dynamo.text.keys import ROLE_ACCOUNT, name_session
+from dynamo.text.keys import ROLE_ACCOUNT, session_arn_and_user_id
 from dynamo.text.timestamps import timestamp
 
 NAMESPACE = "https://sts.amazonaws.com/doc/2011-06-15/"
@@ -89,7 +89,7 @@ class SecurityTokenService:
             return None
         request.extra_headers = (*request.extra_headers, (b"X-Amzn-RequestId", request_id.encode()))
         if self.gate is not None:
-            request.access = LimitedAccess(self.gate.state, NOBODY, request)
+            request.access = EnforcedRequestAccess(self.gate.state, NOBODY, request)
         try:
             parameters = await _read_parameters(request)
             if (action := parameters.get("Action")) is None:
@@ -127,7 +127,7 @@ class SecurityTokenService:
             await gate.view.require_metadata()
         if action == "GetCallerIdentity":
             return _describe_caller(_authenticate(gate, request).client)
-        if not (gate.credentials.trusts_network or request.is_private()):
+        if not (gate.credentials.trusts_network or request.is_tls_or_loopback()):
             raise AccessDenied(
                 "not_private",
                 "Temporary credentials are only issued over TLS. Use https. On a trusted network, "
@@ -142,7 +142,7 @@ class SecurityTokenService:
     ) -> str:
         """Start a session of the caller's own key. Many clients must send a made-up `RoleArn`."""
         access = _authenticate(gate, request)
-        access.require_permanent("request further credentials")
+        access.require_permanent_key("request further credentials")
         access.require_usable_key()
         session_request = read_session_request(parameters)
         keys = gate.credentials.keys.table.keys
@@ -187,7 +187,7 @@ class SecurityTokenService:
         )
         # The audit log attributes the request to the new session.
         client = gate.credentials.open_session(session.id, session.token)
-        request.access = LimitedAccess(gate.state, client, request)
+        request.access = EnforcedRequestAccess(gate.state, client, request)
         request.audit_note = AuditNote(request.operation)
         credentials = _render_elements(
             AccessKeyId=session.id,
@@ -195,7 +195,7 @@ class SecurityTokenService:
             SessionToken=session.token,
             Expiration=timestamp(session.expires_s * 1000).replace(".000Z", "Z"),
         )
-        arn, user_id = _name_caller(client)
+        arn, user_id = _caller_identity(client)
         user = _render_elements(Arn=arn, AssumedRoleId=user_id)
         return element("Credentials", None, credentials) + element("AssumedRoleUser", None, user)
 
@@ -229,7 +229,7 @@ async def _read_parameters(request: Request) -> dict[str, str]:
     return decode_parameters((*parse_query(request.head.query), *parse_query(body)))
 
 
-def _authenticate(gate: AccessGate, request: Request) -> LimitedAccess:
+def _authenticate(gate: AccessGate, request: Request) -> EnforcedRequestAccess:
     """Require an access key. SigV2 is not accepted, because it does not sign the parameters."""
     access = gate.authenticate(request)
     if not access.key_id:
@@ -238,21 +238,21 @@ def _authenticate(gate: AccessGate, request: Request) -> LimitedAccess:
     return access
 
 
-def _name_caller(client: Principal) -> tuple[str, str]:
+def _caller_identity(client: Principal) -> tuple[str, str]:
     """Return a client's ARN and user ID. As in policies, each access key is its own account."""
     key_id = client.key_id or ROLE_ACCOUNT
     if client.session is None:
         return f"arn:aws:iam::{key_id}:user/{key_id}", key_id
-    return name_session(key_id, client.session.name)
+    return session_arn_and_user_id(key_id, client.session.name)
 
 
 def _describe_caller(client: Principal) -> str:
-    arn, user_id = _name_caller(client)
+    arn, user_id = _caller_identity(client)
     return _render_elements(Arn=arn, UserId=user_id, Account=client.key_id or ROLE_ACCOUNT)
 
 
 def _error_response(error: DynamoError, request_id: str) -> HttpResponse:
-    status, code = code_of(error)
+    status, code = status_and_code_of(error)
     status, code = _ERRORS.get(error.code) or _S3_ERRORS.get(code, (status, code))
     fault = "Sender" if status < 500 else "Receiver"
     details = element("Error", None, _render_elements(Type=fault, Code=code, Message=str(error)))

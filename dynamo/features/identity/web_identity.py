@@ -54,7 +54,7 @@ class WebIdentityVerifier:
         Raises `AccessDenied` and `IssuerFailed`.
         """
         token = parse_token(token_text)
-        token.require_current(self.credentials.wall_clock())
+        token.check_validity_period(self.credentials.wall_clock())
         refusals: list[AccessDenied | IssuerFailed] = []
         for name, issuer, audience in self._find_issuers(token):
             try:
@@ -114,7 +114,7 @@ class WebIdentityVerifier:
 
     def _reject_logged_out(self, issuer: Issuer, token: IdentityToken) -> None:
         """Refuse a token that somebody has kept from before their logout."""
-        logout_ms = self.registry.logouts.find_time_ms(issuer, token.registered.sub)
+        logout_ms = self.registry.logouts.latest_logout_ms(issuer, token.registered.sub)
         if logout_ms is None:
             return
         until_ms = logout_ms + CLOCK_SKEW_S * 1000  # The issuer's clock may be ahead.
@@ -165,7 +165,7 @@ class WebIdentityVerifier:
         facts = LoginFacts(
             client,
             issuer.find_admission(client) or "",
-            self.registry.logouts.find_stamp(issuer, person.subject),
+            self.registry.logouts.latest_logout_stamp(issuer, person.subject),
             person.display_name,
             {name: values for name, values in person.claims.items() if name not in ("sub", "iss")},
         )

@@ -24,18 +24,18 @@ from dynamo.features.feed.rules.changes import EXPIRED
 from dynamo.features.lifecycle.rules import (
     LIFECYCLE,
     Action,
-    FileReview,
+    FileExpiryEvaluator,
     decode_rules,
     is_upload_expired,
 )
-from dynamo.features.s3.multipart.outcome import UploadOutcome
+from dynamo.features.s3.multipart.outcome import UploadFinalizer
 from dynamo.features.versioning.reader import VersionScan, read_version_records
 from dynamo.features.versioning.rules.file_versions import (
     SALT_MAX,
     FileVersion,
-    VersionOrder,
-    latest_null,
+    VersionSorter,
     make_delete_marker,
+    max_null_stamp,
     version_id_after,
     versioning_of,
 )
@@ -48,7 +48,7 @@ from dynamo.kernel.coordinator.scans import FETCH_KEYS, MergedScan
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import join_documents, make_documents
 from dynamo.kernel.model.formats.authors import LIFECYCLE_RULE, with_author
-from dynamo.kernel.model.formats.versions import NULL, make_id
+from dynamo.kernel.model.formats.versions import NULL, make_version_id
 from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.model.size_limits import VERSIONS_MAX
 from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
@@ -58,7 +58,7 @@ _Change = tuple[FileVersion, Action]
 
 
 @attrs.define(eq=False)
-class FileExpiry:
+class FileExpirer:
     coordinator: Coordinator
     day_ms: int
 
@@ -123,21 +123,23 @@ class FileExpiry:
             bucket_info = await self.coordinator.find_bucket(bucket)
             rules = decode_rules(bucket_info.properties.document(LIFECYCLE))
             if is_upload_expired(rules, key, initiated_ms, self.coordinator.wall_ms(), self.day_ms):
-                await UploadOutcome(self.coordinator, bucket, key, upload_id).abort()
+                await UploadFinalizer(self.coordinator, bucket, key, upload_id).abort()
         except NoSuchBucket:
             return
 
-    def _start_review(self, bucket: Bucket) -> FileReview:
+    def _start_review(self, bucket: Bucket) -> FileExpiryEvaluator:
         rules = decode_rules(bucket.properties.document(LIFECYCLE))
         versioning = versioning_of(bucket.properties)
-        return FileReview(rules, versioning, self.coordinator.wall_ms(), self.day_ms)
+        return FileExpiryEvaluator(rules, versioning, self.coordinator.wall_ms(), self.day_ms)
 
     async def _review_current(self, bucket: Bucket, key: str) -> _Change | None:
         """Return a file's current version and its action if one is due, from a quorum read."""
 
         async def find_due_change(merge: MergedScan) -> _Change | None:
             review = self._start_review(bucket)
-            versions = VersionScan(merge, VersionOrder(latest_null=latest_null(bucket.properties)))
+            versions = VersionScan(
+                merge, VersionSorter(latest_null=max_null_stamp(bucket.properties))
+            )
             while (file := await versions.next()) is not None:
                 if (action := review.review(file)) is not None:
                     return file, action
@@ -163,7 +165,7 @@ class FileExpiry:
             read_version_records(replicas, bucket.bucket_id, quorum, key, ids) for ids in id_groups
         )
         records = {key_name: record for reply in replies for key_name, record in reply.items()}
-        order = VersionOrder(latest_null=latest_null(bucket.properties))
+        order = VersionSorter(latest_null=max_null_stamp(bucket.properties))
         files = [
             file for key_name in sorted(records) for file in order.add(key_name, records[key_name])
         ]
@@ -176,7 +178,9 @@ class FileExpiry:
         stamp = max(file.stamp, file.version.stamp) + 1
         # The marker must not hide a conditional write that directly follows the version.
         has_conditional_writes = self.coordinator.view.protocol.oldest >= CONDITIONAL_WRITES
-        marker_id = version_id_after(file) if has_conditional_writes else make_id(stamp, SALT_MAX)
+        marker_id = (
+            version_id_after(file) if has_conditional_writes else make_version_id(stamp, SALT_MAX)
+        )
         draft = with_history(make_delete_marker(marker_id.encode()), file)
         draft = with_author(draft, LIFECYCLE_RULE)
         draft = msgspec.structs.replace(draft, meta={**draft.meta, EXPIRED: ""})

@@ -17,7 +17,7 @@ from dynamo.features.tags.rules import tags_of
 from dynamo.features.versioning.rules.file_versions import FileVersion, Versioning
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
-from dynamo.text.cache import TextCache
+from dynamo.text.cache import ParseCache
 
 LIFECYCLE = "lifecycle"
 """The name of the bucket configuration entry with the rules."""
@@ -102,7 +102,7 @@ def decode_rules(text: str) -> tuple[LifecycleRule, ...]:
     return _decode_cached(text) if text else ()
 
 
-@TextCache
+@ParseCache
 def _decode_cached(text: str) -> tuple[LifecycleRule, ...]:
     return _decode(text)
 
@@ -158,7 +158,7 @@ Action = Literal["hide", "delete"]
 
 
 @attrs.define
-class FileReview:
+class FileExpiryEvaluator:
     """Evaluates the rules for one file. Call `review` per version, newest first, then `finish`.
 
     A noncurrent version that is due counts as removed when the older ones are evaluated. Omitting
@@ -199,7 +199,7 @@ class FileReview:
             self._retain(file)
             return None if file.is_delete_marker else self._review_current(file)
         replaced_ms = wall_ms_of(self._last_retained.version.stamp)
-        if self._is_outdated(file, replaced_ms) and not self._is_locked(file):
+        if self._is_noncurrent_expired(file, replaced_ms) and not self._is_locked(file):
             return "delete"
         self._noncurrent_count += 1
         self._retain(file)
@@ -259,7 +259,7 @@ class FileReview:
             return "hide"
         return None if self._is_locked(file) else "delete"
 
-    def _is_outdated(self, file: FileVersion, replaced_ms: int) -> bool:
+    def _is_noncurrent_expired(self, file: FileVersion, replaced_ms: int) -> bool:
         """Return True if a rule removes this version, which was replaced at `replaced_ms`."""
         return any(
             self._noncurrent_count >= (rule.noncurrent_kept or 0)

@@ -33,7 +33,7 @@ from dynamo.features.s3.errors import (
 )
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
-from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.uploads import read_verified_body
 from dynamo.features.s3.xml import child_text, element, parse_xml, read_date, xml_response
 from dynamo.http.errors import HttpResponse
 from dynamo.kernel.model.bucket import BucketProperties
@@ -79,7 +79,7 @@ async def get_lifecycle(store: S3Store, call: S3Call) -> HttpResponse:
 @operations.route("PUT /bucket?lifecycle", "PutLifecycleConfiguration")
 async def put_lifecycle(store: S3Store, call: S3Call) -> HttpResponse:
     call.access.require("configure", call.bucket)
-    body = await read_document(store, call, _BYTES_MAX)
+    body = await read_verified_body(store, call, _BYTES_MAX)
     root = parse_xml(
         body, "LifecycleConfiguration", call, max_items=RULES_MAX * _XML_ITEMS_PER_RULE
     )
@@ -105,7 +105,7 @@ async def delete_lifecycle(store: S3Store, call: S3Call) -> HttpResponse:
     return HttpResponse(204, [])
 
 
-class ExpiryHeaders:
+class ExpiryHeaderHooks:
     """Implements `ExpiryHooks`: adds expiration and abort headers to S3 responses."""
 
     def expiration_headers(

@@ -79,9 +79,13 @@ def describe_rules(
         [
             ExpiryRule(rule.days or 0, rule.filter.prefix or "")
             for rule in rules
-            if _is_expiry(rule)
+            if _is_simple_expiry_rule(rule)
         ],
-        [rule.id for rule in rules if rule is not noncurrent_rule and not _is_expiry(rule)],
+        [
+            rule.id
+            for rule in rules
+            if rule is not noncurrent_rule and not _is_simple_expiry_rule(rule)
+        ],
     )
 
 
@@ -103,21 +107,23 @@ def change_rules(
                 msgspec.structs.replace(base_rule, noncurrent_days=days, noncurrent_kept=keep_count)
             )
     if expiry is not UNSET:
-        _check_count(expiry)
+        _check_rule_count(expiry)
         if not _XML_TEXT.fullmatch("".join(expiry_rule.prefix for expiry_rule in expiry)):
             message = "A prefix has a control character, which S3 clients could not read."
             raise BadRequest("bad_settings", message)
-        rules = [rule for rule in rules if not _is_expiry(rule) or _expiry_of(rule) in expiry]
-        existing_expiries = [_expiry_of(rule) for rule in rules if _is_expiry(rule)]
+        rules = [
+            rule for rule in rules if not _is_simple_expiry_rule(rule) or _expiry_of(rule) in expiry
+        ]
+        existing_expiries = [_expiry_of(rule) for rule in rules if _is_simple_expiry_rule(rule)]
         for expiry_rule in (
             expiry_rule for expiry_rule in expiry if expiry_rule not in existing_expiries
         ):
             rules.append(_new_rule("expiry", rules, expiry_rule.prefix, days=expiry_rule.days))
-    _check_count(rules)
+    _check_rule_count(rules)
     return {LIFECYCLE: encode_rules(rules) if rules else ""}
 
 
-def _check_count(rules: Sequence[object]) -> None:
+def _check_rule_count(rules: Sequence[object]) -> None:
     if len(rules) > RULES_MAX:
         raise BadRequest("bad_settings", f"A bucket has at most {RULES_MAX} rules.")
 
@@ -139,7 +145,7 @@ def _has_only_actions(rule: LifecycleRule, *fields: str) -> bool:
     )
 
 
-def _is_expiry(rule: LifecycleRule) -> bool:
+def _is_simple_expiry_rule(rule: LifecycleRule) -> bool:
     return rule.days is not None and _has_only_actions(rule, "days")
 
 

@@ -24,11 +24,11 @@ from dynamo.bounds import backoff
 from dynamo.errors import DynamoError, NoSuchBucket
 from dynamo.features.audit.recorder import AuditLog
 from dynamo.features.lifecycle.cursors import ScanCursor, read_cursors, rules_digest, write_cursor
-from dynamo.features.lifecycle.expiry import FileExpiry
+from dynamo.features.lifecycle.expiry import FileExpirer
 from dynamo.features.lifecycle.rules import (
     DAY_MS,
     LIFECYCLE,
-    FileReview,
+    FileExpiryEvaluator,
     LifecycleRule,
     decode_rules,
     is_upload_expired,
@@ -36,14 +36,14 @@ from dynamo.features.lifecycle.rules import (
 from dynamo.features.versioning.rules.file_versions import (
     SALT_MAX,
     FileVersion,
-    VersionOrder,
+    VersionSorter,
     versioning_of,
 )
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.upload_names import MARKERS, parse_upload_key
-from dynamo.kernel.model.formats.versions import make_id, record_key
+from dynamo.kernel.model.formats.versions import make_version_id, record_key
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.records.record_store import RecordStore
@@ -70,7 +70,7 @@ STEP_RECORDS = 256
 log = make_logger()
 
 
-class _Candidate(NamedTuple):
+class _ExpiryCandidate(NamedTuple):
     """A version that has expired according to this node's records."""
 
     key: str
@@ -80,7 +80,7 @@ class _Candidate(NamedTuple):
     successors: tuple[str, ...] = ()
 
 
-class _FailedScans(NamedTuple):
+class _ScanFailureStreak(NamedTuple):
     """The consecutive scans of a bucket that had failures."""
 
     streak: int
@@ -99,8 +99,8 @@ class _BucketScan:
     after: bytes = b""
     """The key of the last scanned record."""
 
-    order: VersionOrder = attrs.field(factory=VersionOrder)
-    review: FileReview | None = None
+    order: VersionSorter = attrs.field(factory=VersionSorter)
+    review: FileExpiryEvaluator | None = None
     """The rule evaluation for the current file, or None if another node handles it."""
 
     key: str = ""
@@ -128,7 +128,7 @@ class LifecycleTask(Task):
 
     audit: AuditLog
     handled_count: int = 0
-    """Files, versions and uploads that `FileExpiry` has handled."""
+    """Files, versions and uploads that `FileExpirer` has handled."""
 
     _cursors: dict[bytes, ScanCursor] = attrs.field(init=False)
     _stored_ids: set[bytes] = attrs.field(init=False)
@@ -138,12 +138,12 @@ class LifecycleTask(Task):
     _requested_ids: set[bytes] = attrs.field(factory=set)
     """The ids of the buckets that need a full scan before it is due."""
 
-    _failed_scans: dict[bytes, _FailedScans] = attrs.field(factory=dict)
+    _failed_scans: dict[bytes, _ScanFailureStreak] = attrs.field(factory=dict)
     _current_scan: _BucketScan | None = None
-    _expiry: FileExpiry = attrs.field(init=False)
+    _expiry: FileExpirer = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._expiry = FileExpiry(self.coordinator, max(1, round(self.day_s * 1000)), self.audit)
+        self._expiry = FileExpirer(self.coordinator, max(1, round(self.day_s * 1000)), self.audit)
         self._cursors = read_cursors(self.records.engine.view())
         self._stored_ids = set(self._cursors)
         self.idle_s = min(IDLE_MAX_S, self._expiry.day_ms / 1000 / RETRIES_A_DAY)
@@ -217,8 +217,8 @@ class LifecycleTask(Task):
         is_last = len(page) < STEP_RECORDS
         is_short = is_last and not scan.after
         if is_short or self._expiry.day_ms != DAY_MS:
-            self._repeat_within(scan, inf)
-        candidates, uploads = self._find_due(scan, page, corrupt_keys)
+            self._schedule_rescan(scan, inf)
+        candidates, uploads = self._find_due_expirations(scan, page, corrupt_keys)
         for candidate in candidates:
             if not scan.has_given_up(candidate.key):
                 await self._try_expiration(
@@ -246,7 +246,7 @@ class LifecycleTask(Task):
             )
             (self._stored_ids.discard if cursor is None else self._stored_ids.add)(bucket_id)
 
-    def _expire(self, bucket_name: str, candidate: _Candidate) -> Awaitable[None]:
+    def _expire(self, bucket_name: str, candidate: _ExpiryCandidate) -> Awaitable[None]:
         if candidate.version_id:
             return self._expiry.expire_noncurrent(bucket_name, *candidate)
         return self._expiry.expire_current(bucket_name, candidate.key)
@@ -263,21 +263,21 @@ class LifecycleTask(Task):
             scan.failure_reason = f"{key!r} in bucket {scan.bucket.name!r} cannot expire: {error}"
             scan.failures = scan.failures + 1 if key == scan.failing_key else 1
             scan.failing_key = key
-            self._repeat_within(scan, inf)  # The cursor keeps this if the scan is interrupted.
+            self._schedule_rescan(scan, inf)  # The cursor keeps this if the scan is interrupted.
         else:
             scan.failures = 0
             self.handled_count += 1
 
     def _record_outcome(self, scan: _BucketScan) -> None:
         """Schedule the repetition of a finished scan if it had failures."""
-        failed_scans = self._failed_scans.pop(scan.bucket.bucket_id, _FailedScans(0, ""))
+        failed_scans = self._failed_scans.pop(scan.bucket.bucket_id, _ScanFailureStreak(0, ""))
         if scan.failure_reason:
-            self._failed_scans[scan.bucket.bucket_id] = _FailedScans(
+            self._failed_scans[scan.bucket.bucket_id] = _ScanFailureStreak(
                 failed_scans.streak + 1, scan.failure_reason
             )
-            self._repeat_within(scan, backoff(failed_scans.streak, RETRY_S, DAY_MS / 1000))
+            self._schedule_rescan(scan, backoff(failed_scans.streak, RETRY_S, DAY_MS / 1000))
 
-    def _repeat_within(self, scan: _BucketScan, delay_s: float) -> None:
+    def _schedule_rescan(self, scan: _BucketScan, delay_s: float) -> None:
         """Bring the next scan forward, to at least `RETRIES_A_DAY` scans a day."""
         delay_ms = round(min(delay_s * 1000, self._expiry.day_ms // RETRIES_A_DAY))
         next_ms = min(scan.cursor.next_ms, self.coordinator.wall_ms() + delay_ms)
@@ -292,11 +292,11 @@ class LifecycleTask(Task):
         )
         return list(islice(chain.from_iterable(ranges), STEP_RECORDS))
 
-    def _find_due(
+    def _find_due_expirations(
         self, scan: _BucketScan, page: list[tuple[bytes, Record]], corrupt_keys: set[bytes]
-    ) -> tuple[list[_Candidate], list[tuple[str, str, int]]]:
+    ) -> tuple[list[_ExpiryCandidate], list[tuple[str, str, int]]]:
         """Return the versions to expire and the uploads to abort in a page of records."""
-        candidates: list[_Candidate] = []
+        candidates: list[_ExpiryCandidate] = []
         uploads: dict[tuple[str, str, int], None] = {}
         for raw_key, record in page:
             name = raw_key.decode()
@@ -318,25 +318,27 @@ class LifecycleTask(Task):
             return candidates, list(uploads)
         for version in scan.order.finish():
             candidates += self._review_version(scan, version)
-        return [*candidates, *_close_file(scan)], list(uploads)
+        return [*candidates, *_finish_file_review(scan)], list(uploads)
 
-    def _review_version(self, scan: _BucketScan, version: FileVersion) -> list[_Candidate]:
+    def _review_version(self, scan: _BucketScan, version: FileVersion) -> list[_ExpiryCandidate]:
         """Return a version if it is due, after the previous file's delete marker if that is."""
-        candidates: list[_Candidate] = []
+        candidates: list[_ExpiryCandidate] = []
         if version.key != scan.key:
-            candidates = _close_file(scan)
+            candidates = _finish_file_review(scan)
             scan.key = version.key
             scan.review = None
             if self._is_responsible(scan.bucket, version.key):
                 versioning = versioning_of(scan.bucket.properties)
-                scan.review = FileReview(
+                scan.review = FileExpiryEvaluator(
                     scan.rules, versioning, self.coordinator.wall_ms(), self._expiry.day_ms
                 )
         if scan.review is None:
             return candidates
         successors = scan.review.successors
         if scan.review.review(version) is not None:
-            candidates.append(_Candidate(scan.key, version.id if successors else "", successors))
+            candidates.append(
+                _ExpiryCandidate(scan.key, version.id if successors else "", successors)
+            )
         return candidates
 
     def _should_abort(self, scan: _BucketScan, name: str, upload: tuple[str, str, int]) -> bool:
@@ -356,10 +358,10 @@ class LifecycleTask(Task):
         return next(filter(view.is_healthy, owners), None) == view.name
 
 
-def _close_file(scan: _BucketScan) -> list[_Candidate]:
+def _finish_file_review(scan: _BucketScan) -> list[_ExpiryCandidate]:
     """Finish the current file. Return its delete marker if that is due."""
     is_due = scan.review is not None and scan.review.finish() is not None
-    return [_Candidate(scan.key)] if is_due else []
+    return [_ExpiryCandidate(scan.key)] if is_due else []
 
 
 def _skip_versions(scan: _BucketScan) -> None:
@@ -368,7 +370,7 @@ def _skip_versions(scan: _BucketScan) -> None:
     if scan.review is not None and not scan.has_given_up(scan.key):
         after_ms = scan.review.skippable_after_ms()
     if after_ms is not None and scan.key:
-        last_skipped = make_id((after_ms + 1) << LOGICAL_BITS, SALT_MAX)
+        last_skipped = make_version_id((after_ms + 1) << LOGICAL_BITS, SALT_MAX)
         scan.after = max(scan.after, record_key(scan.key, last_skipped).encode())
 
 

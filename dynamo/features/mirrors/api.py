@@ -25,7 +25,7 @@ from dynamo.features.mirrors.rules.configuration import (
     replace_mirrors,
 )
 from dynamo.features.mirrors.rules.last_copies import Deletes
-from dynamo.features.mirrors.s3_client.bucket_setup import list_limits
+from dynamo.features.mirrors.s3_client.bucket_setup import describe_target_limitations
 from dynamo.features.mirrors.service import Mirrors
 from dynamo.features.mirrors.verify import Depth, verify_page
 from dynamo.features.versioning.rules.file_versions import versioning_of
@@ -216,7 +216,9 @@ class MirrorsApi:
         limits = []
         if capabilities.greeting is None:
             target = mirrors.open_bucket(remote, target_bucket, params.prefix)
-            limits = await list_limits(target, source, has_versions=capabilities.has_versions)
+            limits = await describe_target_limitations(
+                target, source, has_versions=capabilities.has_versions
+            )
         return json_response(_AddedMirror(**fields, loses_versions=loses_versions, limits=limits))
 
     @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>", methods=["DELETE"])

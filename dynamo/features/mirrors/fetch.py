@@ -20,7 +20,7 @@ from dynamo.features.mirrors.s3_client.labels import decoded_headers
 from dynamo.features.mirrors.s3_client.remote_bucket import read_etag
 from dynamo.features.mirrors.s3_client.uploader import Uploader
 from dynamo.features.mirrors.s3_client.workarounds import ENCRYPTION
-from dynamo.features.mirrors.source_bucket import FileToSync, SourceBucket, SourceVersion
+from dynamo.features.mirrors.source_bucket import FileToSync, SourceBucketReader, SourceVersion
 from dynamo.features.tags.rules import TAGS, encode_tags
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.http.request_body import BufferedBody
@@ -29,7 +29,7 @@ from dynamo.kernel.coordinator.requests import STRICT, Upload
 from dynamo.kernel.coordinator.version_import import VersionImport
 from dynamo.kernel.model.formats.authors import MIRROR, with_author
 from dynamo.kernel.model.formats.metadata import HTTP_HEADER_PREFIX
-from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, make_id, record_key
+from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, make_version_id, record_key
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
 from dynamo.kernel.model.names import check_key
 from dynamo.rest.write_headers import STORED_HEADERS
@@ -38,10 +38,10 @@ _ETAG = re.compile(r"[0-9a-f]{1,64}(-[0-9]{1,5})?")
 
 
 @attrs.frozen
-class CopyFetcher:
+class TargetCopyImporter:
     """Imports target copies with their original timestamps and version ids."""
 
-    source: SourceBucket
+    source: SourceBucketReader
     uploader: Uploader
     guard: OverwriteGuard
 
@@ -56,7 +56,7 @@ class CopyFetcher:
             version_id = copy.id if has_versions else NULL
             if has_versions and copy.id == NULL and not copy.is_ours:
                 salt = blake2b(copy.target_version.encode(), digest_size=4).digest()
-                version_id = make_id(stamp, int.from_bytes(salt))
+                version_id = make_version_id(stamp, int.from_bytes(salt))
             imports.append((stamp, version_id, copy))
         # Import newest first, so that an older version never becomes current.
         for stamp, version_id, copy in sorted(imports, reverse=True):

@@ -36,7 +36,7 @@ class Mismatch(NamedTuple):
     """Size of the version that the target rejected, or None for other failures."""
 
 
-def join_mismatches(first: Mismatch | None, second: Mismatch) -> Mismatch:
+def merge_mismatches(first: Mismatch | None, second: Mismatch) -> Mismatch:
     """Merge the mismatches of two versions of a file. Unresolved ones take precedence."""
     if first is None:
         return second
@@ -57,7 +57,7 @@ def join_mismatches(first: Mismatch | None, second: Mismatch) -> Mismatch:
     )
 
 
-def explain_ruling(
+def mismatch_from_ruling(
     ruling: Ruling, risk: Risk, copy: TargetCopy, difference: Difference = "different"
 ) -> Mismatch:
     """Convert a decision of `OverwriteGuard` to a `Mismatch`."""
@@ -83,6 +83,6 @@ def is_outage(error: DynamoError, size: int) -> bool:
     return is_down and not (is_full and size > SMALL_BYTES)
 
 
-def explain_failure(error: DynamoError, size: int) -> Mismatch:
+def mismatch_from_error(error: DynamoError, size: int) -> Mismatch:
     is_refusal = isinstance(error, DeliveryFailed)
     return Mismatch("failed", reason=str(error), refused_bytes=size if is_refusal else None)

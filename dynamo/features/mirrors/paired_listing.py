@@ -23,7 +23,7 @@ from dynamo.kernel.model.names import check_key
 
 
 @attrs.define
-class ListingPair:
+class ListingEntryPair:
     """The source and target listing entries for one key."""
 
     source_versions: list[FileVersion] = attrs.field(factory=list)
@@ -81,10 +81,10 @@ class ListingPair:
         )
 
 
-class PairedPage(NamedTuple):
+class PairedListingPage(NamedTuple):
     """The files in one key range that exist on the source or the target."""
 
-    files: dict[str, ListingPair]
+    files: dict[str, ListingEntryPair]
 
     invalid_keys: list[str]
     """Target keys that are invalid on the source."""
@@ -93,7 +93,7 @@ class PairedPage(NamedTuple):
     """The key after which the next page starts, or None on the last page."""
 
 
-async def read_paired_page(replicator: Replicator, after: str) -> PairedPage:
+async def read_paired_page(replicator: Replicator, after: str) -> PairedListingPage:
     capabilities = await replicator.find_capabilities()
     prefix = replicator.mirror.prefix
     with_versions = replicator.copies_versions(capabilities)
@@ -122,7 +122,7 @@ async def read_paired_page(replicator: Replicator, after: str) -> PairedPage:
             target_keys[-2] if with_versions and len(target_keys) > 1 else target_keys[-1]
         )
     last_key = min(end_keys, default=None)
-    files: dict[str, ListingPair] = defaultdict(ListingPair)
+    files: dict[str, ListingEntryPair] = defaultdict(ListingEntryPair)
     for version in originals.versions:
         files[version.key].source_versions.append(version)
     for copy in copies:
@@ -130,7 +130,7 @@ async def read_paired_page(replicator: Replicator, after: str) -> PairedPage:
             files[copy.key].target_entries.append(copy)
     keys = sorted(key for key in files if last_key is None or key <= last_key)
     valid_files = {key: files[key] for key in keys if _is_valid_key(key)}
-    return PairedPage(valid_files, [key for key in keys if key not in valid_files], last_key)
+    return PairedListingPage(valid_files, [key for key in keys if key not in valid_files], last_key)
 
 
 def _is_valid_key(key: str) -> bool:

@@ -14,12 +14,12 @@ from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.encryption.service import key_kind
 from dynamo.features.mirrors.rules.last_copies import TargetCopy
-from dynamo.features.mirrors.s3_client.labels import read_label, read_sender
+from dynamo.features.mirrors.s3_client.labels import read_label, read_source_bucket_id
 from dynamo.features.mirrors.s3_client.listing import ListingEntry
-from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket, read_etag
-from dynamo.features.mirrors.source_bucket import SourceBucket, SourceVersion
+from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucketClient, read_etag
+from dynamo.features.mirrors.source_bucket import SourceBucketReader, SourceVersion
 from dynamo.kernel.coordinator.bodies.uploads import StreamedBody
-from dynamo.kernel.model.formats.versions import NULL, is_id, stamp_of
+from dynamo.kernel.model.formats.versions import NULL, is_version_id, stamp_of
 
 PIECE_BYTES = 4 * 1024 * 1024
 """Size of each ranged GET to the target."""
@@ -27,13 +27,13 @@ PIECE_BYTES = 4 * 1024 * 1024
 _NULL_LABEL = re.compile(r"([0-9a-f]{1,16})-.*")
 
 
-def describe_head(head: TargetResponse, sender: str) -> TargetCopy:
+def copy_from_head(head: TargetResponse, sender: str) -> TargetCopy:
     """Parse a HEAD response. `sender` is the id that this source bucket writes on its copies."""
     copy = TargetCopy(read_etag(head), 0, read_time_ms(head, b"last-modified"), is_ours=False)
-    return _with_label(copy, (read_label(head), read_sender(head)), sender)
+    return _with_label(copy, (read_label(head), read_source_bucket_id(head)), sender)
 
 
-def describe_entry(entry: ListingEntry, label: tuple[str, str], sender: str) -> TargetCopy:
+def copy_from_listing_entry(entry: ListingEntry, label: tuple[str, str], sender: str) -> TargetCopy:
     """Parse a target listing entry. `label` holds the copy's source version and bucket ids."""
     copy = TargetCopy(entry.etag, 0, modified_ms(entry), False, NULL, entry.id, entry.is_marker)
     return _with_label(copy, label, sender)
@@ -44,7 +44,7 @@ def _with_label(copy: TargetCopy, label: tuple[str, str], sender: str) -> Target
     is_ours = not sender or label[1] in ("", sender)
     if match := _NULL_LABEL.fullmatch(source_id):
         return copy._replace(stamp=int(match[1], 16), is_ours=is_ours)
-    if is_id(source_id) and source_id != NULL:
+    if is_version_id(source_id) and source_id != NULL:
         return copy._replace(stamp=stamp_of(source_id), is_ours=is_ours, id=source_id)
     return copy
 
@@ -73,7 +73,7 @@ def read_size(head: TargetResponse) -> int:
 
 
 async def read_copy(
-    target: RemoteBucket, key: str, target_version: str, head: TargetResponse
+    target: RemoteBucketClient, key: str, target_version: str, head: TargetResponse
 ) -> AsyncGenerator[bytes, None]:
     """Yield the content of the copy that `head` describes. Raise `DeliveryFailed` if it changes."""
     query = {"versionId": target_version} if target_version else {}
@@ -93,8 +93,8 @@ async def read_copy(
 class ContentComparer:
     """Compares source and target content byte by byte."""
 
-    source: SourceBucket
-    target: RemoteBucket
+    source: SourceBucketReader
+    target: RemoteBucketClient
 
     unread: int = 0
     """Number of versions skipped because they use SSE-C."""

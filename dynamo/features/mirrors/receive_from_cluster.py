@@ -9,20 +9,25 @@ import attrs
 from msgspec.structs import replace
 
 from dynamo.errors import DynamoError, NotReady
-from dynamo.features.access.permissions import RequestAccess, describe_attributes
+from dynamo.features.access.permissions import RequestAccess, arguments_from_attributes
 from dynamo.features.access.rules.operation import ObjectPermissions
-from dynamo.features.bucket_settings.quotas import BucketFull, excess_bytes
-from dynamo.features.encryption.service import CLUSTER_KEY, Encryption, default_key, require_allowed
+from dynamo.features.bucket_settings.quotas import BucketFull, bytes_over_quota
+from dynamo.features.encryption.service import (
+    CLUSTER_KEY,
+    Encryption,
+    default_key,
+    require_key_allowed,
+)
 from dynamo.features.mirrors.rules.configuration import mirrors_of
-from dynamo.features.mirrors.rules.offer_checks import bad_offer, check_offer, list_actions
+from dynamo.features.mirrors.rules.offer_checks import bad_offer, check_offer, required_s3_actions
 from dynamo.features.mirrors.rules.offers import (
     Greeting,
     Offer,
     Offers,
     Reply,
+    choose_offer_action,
     choose_stamp,
     describe_local_version,
-    judge_offer,
     make_attributes,
     needs_confirmation,
 )
@@ -39,7 +44,7 @@ from dynamo.features.s3.multipart.stored_parts import (
 from dynamo.features.tags.rules import tags_of
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.rules.history import RESTORED
-from dynamo.http.request import Deletion
+from dynamo.http.request import DeletionAudit
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult, Upload
@@ -49,7 +54,12 @@ from dynamo.kernel.model.documents import Document, Documents, join_documents
 from dynamo.kernel.model.formats.authors import MIRROR, Author, decode_author, encode_author
 from dynamo.kernel.model.formats.merge_attributes import LOCKS, RETENTION
 from dynamo.kernel.model.formats.metadata import AUTHOR_META, KEY_META
-from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, can_lock, record_key
+from dynamo.kernel.model.formats.versions import (
+    DELETE_MARKER,
+    NULL,
+    record_key,
+    supports_object_lock,
+)
 from dynamo.kernel.model.record import Version
 from dynamo.runtime.byte_source import ByteSource
 from dynamo.runtime.outcomes import gather_in_batches
@@ -90,7 +100,7 @@ class OfferReceiver:
     bucket: Bucket
     request: Offers
     access: RequestAccess
-    track_deletion: Callable[[str, str, str], Deletion]
+    track_deletion: Callable[[str, str, str], DeletionAudit]
 
     async def apply_offers(self) -> list[Reply]:
         if self.bucket.properties.conflicts != "latest":
@@ -109,12 +119,12 @@ class OfferReceiver:
         epoch = in_flight.enter()
         try:
             check_offer(offer, self.coordinator.wall_ms())
-            for action in list_actions(offer):
+            for action in required_s3_actions(offer):
                 self.access.require(action, self.bucket.name, offer.key, scope="unread")
             is_version = offer.version_id != NULL or DELETE_MARKER in offer.meta
             if is_version and not versioning_of(self.bucket.properties):
                 raise bad_offer("The target bucket is unversioned.")
-            if not can_lock(self.bucket.properties):
+            if not supports_object_lock(self.bucket.properties):
                 offer = replace(
                     offer, notes=tuple(note for note in offer.notes if note.name not in LOCKS)
                 )
@@ -133,8 +143,8 @@ class OfferReceiver:
         )
         local = next(iter(read_result.record.newest().versions), None)
         site = self.request.site
-        self._authorize(offer, list_actions(offer), local)
-        step = judge_offer(local, offer, site)
+        self._authorize(offer, required_s3_actions(offer), local)
+        step = choose_offer_action(local, offer, site)
         reply = Reply("has") if local is None else describe_local_version(local, offer, site)
         reply = replace(reply, has_mirrors=_has_mirrors(self.bucket))
         if step == "nothing" or (offer.is_deleted and local is None and not offer.stamp):
@@ -172,7 +182,7 @@ class OfferReceiver:
         return replace(reply, verdict="stored")
 
     def _authorize(self, offer: Offer, actions: list[str], local: Version | None) -> None:
-        arguments = describe_attributes({note.name: note.text for note in offer.notes})
+        arguments = arguments_from_attributes({note.name: note.text for note in offer.notes})
         arguments = replace(arguments, version_id=offer.version_id)
         permissions = None if local is None else ObjectPermissions(None, tags_of(local))
         for action in actions:
@@ -216,7 +226,7 @@ class OfferReceiver:
         if offer.content_key:
             meta[KEY_META] = await self.encryption.wrap(offer.content_key, CLUSTER_KEY)
         elif KEY_META in meta:
-            require_allowed(self.bucket, meta[KEY_META].encode())
+            require_key_allowed(self.bucket, meta[KEY_META].encode())
 
         def finish(draft: Version) -> Version:
             if offer.is_deleted and local is not None and stamp == local.stamp:
@@ -251,7 +261,7 @@ class OfferReceiver:
         if (
             limit is not None
             and added_bytes
-            and await excess_bytes(self.coordinator.totals, self.bucket, added_bytes) > 0
+            and await bytes_over_quota(self.coordinator.totals, self.bucket, added_bytes) > 0
         ):
             raise BucketFull(self.bucket.name, limit)
 

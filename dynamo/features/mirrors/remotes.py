@@ -8,7 +8,7 @@ import attrs
 import msgspec
 
 from dynamo.errors import NoSuchBucket, NotReady
-from dynamo.features.encryption.sealing_keys import SealingKeys
+from dynamo.features.encryption.sealing_keys import SealingKeyring
 from dynamo.features.mirrors.rules.configuration import Remote
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import BucketProperties
@@ -35,7 +35,7 @@ def read_remotes(table: BucketTable) -> dict[str, Remote]:
 @attrs.define(eq=False)
 class RemoteRegistry:
     buckets: BucketCoordinator
-    sealing: SealingKeys
+    sealing: SealingKeyring
     _cache: tuple[str, dict[str, Remote]] = ("", {})
     """Cache of the remotes, with the bucket table digest for which it is valid."""
 
@@ -50,7 +50,9 @@ class RemoteRegistry:
         if not secret:
             return remote
         if session_token:
-            self.buckets.require_version(REMOTE_SESSION_TOKENS, "Temporary keys need release 0.4")
+            self.buckets.require_protocol_version(
+                REMOTE_SESSION_TOKENS, "Temporary keys need release 0.4"
+            )
             secret += _TOKEN_SEPARATOR + session_token
         sealed_secret = await self.sealing.seal(remote.url, secret)
         return msgspec.structs.replace(remote, secret=sealed_secret)
@@ -66,7 +68,7 @@ class RemoteRegistry:
 
     async def store(self, name: str, remote: Remote) -> None:
         """Add a remote, or replace the one with this name. Raises `QuorumNotMet`."""
-        self.buckets.require_version(MIRRORS, "Mirrors need release 0.3")
+        self.buckets.require_protocol_version(MIRRORS, "Mirrors need release 0.3")
         properties = BucketProperties(entry=msgspec.msgpack.encode(remote))
         await self.buckets.create_or_update(REMOTE_PREFIX + name, properties, change=True)
 

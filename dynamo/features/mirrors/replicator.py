@@ -11,7 +11,7 @@ import msgspec
 from dynamo.errors import NotReady
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.encryption.service import Encryption, default_key
-from dynamo.features.mirrors.fetch import CopyFetcher
+from dynamo.features.mirrors.fetch import TargetCopyImporter
 from dynamo.features.mirrors.mismatches import Mismatch
 from dynamo.features.mirrors.read_copies import ContentComparer, read_time_ms
 from dynamo.features.mirrors.receive_from_cluster import make_site_id
@@ -30,12 +30,12 @@ from dynamo.features.mirrors.s3_client.bucket_setup import (
     send_handshake,
 )
 from dynamo.features.mirrors.s3_client.errors import StoreRefused
-from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket, read_xml
+from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucketClient, read_xml
 from dynamo.features.mirrors.s3_client.uploader import Uploader
-from dynamo.features.mirrors.source_bucket import FileToSync, SourceBucket, SyncTask
+from dynamo.features.mirrors.source_bucket import FileToSync, SourceBucketReader, SyncTask
 from dynamo.features.mirrors.stored_state import MirrorStateStore
-from dynamo.features.mirrors.sync_to_cluster import ClusterSync, HandshakeOutdated
-from dynamo.features.mirrors.sync_to_s3 import LABELS_MAX, LabelCache, S3Sync
+from dynamo.features.mirrors.sync_to_cluster import ClusterSyncBatch, HandshakeOutdated
+from dynamo.features.mirrors.sync_to_s3 import LABELS_MAX, LabelCache, S3SyncBatch
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
@@ -57,7 +57,7 @@ _greeting_decoder = msgspec.json.Decoder(Greeting)
 
 
 @attrs.frozen(kw_only=True)
-class Capabilities:
+class TargetCapabilities:
     """The features that a target bucket supports."""
 
     site: str
@@ -71,7 +71,7 @@ class Capabilities:
     """The handshake response, or None if the native protocol cannot be used."""
 
 
-async def _probe_target(target: RemoteBucket, source: Bucket) -> Capabilities | None:
+async def _probe_target(target: RemoteBucketClient, source: Bucket) -> TargetCapabilities | None:
     """Probe the target bucket, enabling versioning if needed. Return None if it is missing.
 
     Raise `DeliveryFailed` if it is unusable.
@@ -86,7 +86,7 @@ async def _probe_target(target: RemoteBucket, source: Bucket) -> Capabilities | 
     except (msgspec.MsgspecError, ValueError):
         read_xml(response)
         has_versions = await ensure_versioning(target, source)
-        return Capabilities(
+        return TargetCapabilities(
             site=PLAIN_S3_SITE,
             has_versions=has_versions,
             now_ms=now_ms,
@@ -105,7 +105,7 @@ async def _probe_target(target: RemoteBucket, source: Bucket) -> Capabilities | 
     )
     is_native = can_merge and (greeting.has_mirrors or not has_extra_features)
     now_ms = greeting.now_ms if is_native and greeting.now_ms else now_ms
-    return Capabilities(
+    return TargetCapabilities(
         site=greeting.site[:32],
         now_ms=now_ms,
         offset_ms=now_ms - local_ms,
@@ -126,8 +126,8 @@ def _explain_refusal(greeting: Greeting, bucket_name: str) -> str:
 
 
 async def prepare_target(
-    coordinator: Coordinator, source: Bucket, remote: str, target: RemoteBucket
-) -> Capabilities:
+    coordinator: Coordinator, source: Bucket, remote: str, target: RemoteBucketClient
+) -> TargetCapabilities:
     """Return the target bucket's capabilities, creating the bucket if necessary.
 
     If the bucket was lost or replaced, its mirrors restart with a full scan.
@@ -160,7 +160,7 @@ class Replicator:
     coordinator: Coordinator
     bucket: Bucket
     mirror: MirrorRule
-    target: RemoteBucket
+    target: RemoteBucketClient
     state_store: MirrorStateStore
     encryption: Encryption
 
@@ -171,7 +171,7 @@ class Replicator:
         default=attrs.Factory(lambda self: Uploader(self.target), takes_self=True)
     )
     _labels: LabelCache = attrs.field(factory=lambda: LabelCache(LABELS_MAX))
-    _capabilities: Capabilities | None = None
+    _capabilities: TargetCapabilities | None = None
     _recheck_at: float = 0.0
     _probe_lock: Lock = attrs.field(factory=Lock)
 
@@ -184,11 +184,11 @@ class Replicator:
         """Kinds of metadata that were omitted because the target rejects them."""
         return self._uploader.workarounds.omissions
 
-    def copies_versions(self, capabilities: Capabilities) -> bool:
+    def copies_versions(self, capabilities: TargetCapabilities) -> bool:
         """Return True if both the source and the target bucket are versioned."""
         return capabilities.has_versions and bool(versioning_of(self.bucket.properties))
 
-    async def make_guard(self, findings: AuditFindings) -> OverwriteGuard:
+    async def make_overwrite_guard(self, findings: AuditFindings) -> OverwriteGuard:
         """Build the policy for overwriting target copies, without the per-rule delete settings."""
         capabilities = await self.find_capabilities()
         now_ms = self.coordinator.wall_ms()
@@ -244,13 +244,13 @@ class Replicator:
                 is_two_way=capabilities.greeting is not None and capabilities.greeting.has_mirrors,
             )
             source = self._open_source(rule_guard, sends=task in ("follow", "repair"))
-            sync: ClusterSync | S3Sync
+            sync: ClusterSyncBatch | S3SyncBatch
             if capabilities.greeting is None:
                 arguments = source, self._uploader, self._labels, self.copies_versions(capabilities)
-                sync = S3Sync(*arguments, rule_guard, task, comparer, on_uploaded)
+                sync = S3SyncBatch(*arguments, rule_guard, task, comparer, on_uploaded)
             else:
                 site = make_site_id(self.coordinator, self.bucket)
-                sync = ClusterSync(
+                sync = ClusterSyncBatch(
                     source,
                     self.target,
                     self.encryption,
@@ -271,13 +271,13 @@ class Replicator:
         self, key: str, copies: Sequence[TargetCopy], guard: OverwriteGuard
     ) -> None:
         """Import versions of a file from the target. Raise `DynamoError` if any fails."""
-        fetcher = CopyFetcher(self._open_source(guard, sends=True), self._uploader, guard)
+        fetcher = TargetCopyImporter(self._open_source(guard, sends=True), self._uploader, guard)
         await fetcher.fetch_copies(key, copies)
 
-    def _open_source(self, guard: OverwriteGuard, *, sends: bool) -> SourceBucket:
+    def _open_source(self, guard: OverwriteGuard, *, sends: bool) -> SourceBucketReader:
         site = make_site_id(self.coordinator, self.bucket)
         has_caught_up = guard.caught_up_ms >= guard.deletes_since_ms
-        return SourceBucket(
+        return SourceBucketReader(
             self.coordinator,
             self.bucket,
             state_store=self.state_store if sends else None,
@@ -286,11 +286,11 @@ class Replicator:
             reported_after_ms=guard.caught_up_ms if has_caught_up else None,
         )
 
-    async def find_capabilities(self, *, is_fresh: bool = False) -> Capabilities:
+    async def find_capabilities(self, *, is_fresh: bool = False) -> TargetCapabilities:
         """Return the target's cached capabilities. Raise `DeliveryFailed` if it is unusable."""
         return await self._probe_lock.run(self._refresh_capabilities, is_fresh)
 
-    async def _refresh_capabilities(self, is_fresh: bool) -> Capabilities:
+    async def _refresh_capabilities(self, is_fresh: bool) -> TargetCapabilities:
         bucket = await self.coordinator.find_bucket(self.bucket.name)
         if bucket.bucket_id != self.bucket.bucket_id:
             raise NotReady("The bucket was deleted and recreated.")

@@ -36,7 +36,7 @@ from dynamo.features.s3.errors import (
 )
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
-from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.uploads import read_verified_body
 from dynamo.features.s3.xml import (
     child_text,
     element,
@@ -74,7 +74,7 @@ async def get(store: S3Store, call: S3Call) -> HttpResponse:
 async def put(store: S3Store, call: S3Call) -> HttpResponse:
     """Replace a bucket's mirrors with one mirror per replication rule."""
     call.access.require("configure", call.bucket)
-    root = parse_xml(await read_document(store, call, _BYTES_MAX), _ROOT, call)
+    root = parse_xml(await read_verified_body(store, call, _BYTES_MAX), _ROOT, call)
     remotes = read_remotes(store.coordinator.buckets.table)
     role = child_text(root, "Role") or ""
     mirrors = [_read_rule(rule, role, call.known_bucket, remotes) for rule in root.findall("Rule")]
@@ -229,7 +229,7 @@ async def take_offers(store: S3Store, call: S3Call) -> HttpResponse:
     """Apply a batch of replicated versions and deletes, and return a result for each."""
     access = call.access
     access.require(_OWNER_ACTION, call.bucket)
-    body = await read_document(store, call, REQUEST_BYTES_MAX, needs_digest=True)
+    body = await read_verified_body(store, call, REQUEST_BYTES_MAX, needs_digest=True)
     access.confirm()
     try:
         request = _offers_decoder.decode(body)

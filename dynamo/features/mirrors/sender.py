@@ -19,8 +19,8 @@ from dynamo.features.deliveries.interfaces import (
 from dynamo.features.deliveries.rules.deliveries import EXAMPLE_KEYS_MAX, DeliveryStatus
 from dynamo.features.feed.rules.changes import Change
 from dynamo.features.mirrors.mismatches import Mismatch
-from dynamo.features.mirrors.paired_listing import PairedPage, read_paired_page
-from dynamo.features.mirrors.replicator import Capabilities, Replicator
+from dynamo.features.mirrors.paired_listing import PairedListingPage, read_paired_page
+from dynamo.features.mirrors.replicator import Replicator, TargetCapabilities
 from dynamo.features.mirrors.rules.audit_findings import AuditFindings
 from dynamo.features.mirrors.rules.last_copies import (
     TIME_MARGIN_MS,
@@ -153,7 +153,7 @@ class MirrorSender:
             await self._save_findings()
             self._is_open = True
 
-    def _start_audit(self, capabilities: Capabilities, watermark_ms: int) -> None:
+    def _start_audit(self, capabilities: TargetCapabilities, watermark_ms: int) -> None:
         findings = self._findings
         mirror = self.replicator.mirror
         is_new = not watermark_ms and bool(mirror.deletes_since_ms)
@@ -178,7 +178,7 @@ class MirrorSender:
                 findings.held = {}
                 findings.has_more_held = False
 
-    def _record_protocol(self, capabilities: Capabilities) -> bool:
+    def _record_protocol(self, capabilities: TargetCapabilities) -> bool:
         """Record the replication protocol in use and its start time. Return True if it changed."""
         findings = self._findings
         makes_offers = capabilities.greeting is not None
@@ -218,7 +218,7 @@ class MirrorSender:
         """Replicate or compare files, apply the operator's decision, and record conflicts."""
         replicator = self.replicator
         findings = self._findings
-        guard = await replicator.make_guard(findings)
+        guard = await replicator.make_overwrite_guard(findings)
         mismatches = await replicator.sync_files(
             files, task, guard, on_uploaded=self._check_label_support
         )
@@ -324,7 +324,7 @@ class MirrorSender:
             findings.caught_up_ms = now_ms
         try:
             page = await read_paired_page(replicator, findings.cursor)
-            guard = await replicator.make_guard(findings)
+            guard = await replicator.make_overwrite_guard(findings)
             mismatches = await self._sync_files(
                 self._list_candidates(page, guard, is_waiting), "audit"
             )
@@ -344,7 +344,9 @@ class MirrorSender:
             if not mismatch.is_held and not is_waiting(key)
         ]
         risks: set[Risk] = {mismatch.risk for mismatch in mismatches.values() if mismatch.risk}
-        has_missed = self._record_missing(page, {key: mismatches[key] for key in due_keys}, now_ms)
+        has_missed = self._record_lost_copies(
+            page, {key: mismatches[key] for key in due_keys}, now_ms
+        )
         findings.advance_cursor(page.next, risks)
         self._is_clean &= not risks
         self._schedule_audit(page, guard, has_missed=has_missed)
@@ -360,7 +362,7 @@ class MirrorSender:
         )
 
     def _list_candidates(
-        self, page: PairedPage, guard: OverwriteGuard, is_waiting: Callable[[str], bool]
+        self, page: PairedListingPage, guard: OverwriteGuard, is_waiting: Callable[[str], bool]
     ) -> list[FileToSync]:
         """Return the files on a listing page that need a full comparison."""
         conflicts = self._findings.held
@@ -376,8 +378,8 @@ class MirrorSender:
             FileToSync(key) for key in unlisted_keys if page.next is None or key <= page.next
         ]
 
-    def _record_missing(
-        self, page: PairedPage, due_mismatches: dict[str, Mismatch], now_ms: int
+    def _record_lost_copies(
+        self, page: PairedListingPage, due_mismatches: dict[str, Mismatch], now_ms: int
     ) -> bool:
         """Record if the target has lost files. Return True if any file is overdue for sending."""
         overdue_mismatches = [
@@ -390,7 +392,9 @@ class MirrorSender:
             self._findings.missed_ms = now_ms
         return bool(overdue_mismatches)
 
-    def _schedule_audit(self, page: PairedPage, guard: OverwriteGuard, *, has_missed: bool) -> None:
+    def _schedule_audit(
+        self, page: PairedListingPage, guard: OverwriteGuard, *, has_missed: bool
+    ) -> None:
         findings = self._findings
         now = self.replicator.target.clock.seconds()
         self._urgent_pages = max(0, self._urgent_pages - 1)

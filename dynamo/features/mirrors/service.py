@@ -10,16 +10,16 @@ import msgspec
 
 from dynamo.bounds import BoundedMap
 from dynamo.errors import OperationRefused
-from dynamo.features.deliveries.http_client.client import HttpClients
+from dynamo.features.deliveries.http_client.client import HttpClientFactory
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.deliveries import Delivery, DeliveryStatus, Kind
 from dynamo.features.encryption.service import Encryption
 from dynamo.features.feed.rules.changes import EVERYTHING
 from dynamo.features.mirrors.remotes import RemoteRegistry
-from dynamo.features.mirrors.replicator import Capabilities, Replicator, prepare_target
+from dynamo.features.mirrors.replicator import Replicator, TargetCapabilities, prepare_target
 from dynamo.features.mirrors.rules.configuration import MirrorRule, Remote, mirrors_of
 from dynamo.features.mirrors.rules.problems import mirror_problems
-from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket
+from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucketClient
 from dynamo.features.mirrors.sender import MirrorSender
 from dynamo.features.mirrors.stored_state import MirrorStateStore
 from dynamo.kernel.coordinator.coordinator import Coordinator
@@ -42,7 +42,7 @@ class Mirrors:
 
     coordinator: Coordinator
     encryption: Encryption
-    http: HttpClients
+    http: HttpClientFactory
     keep_s: float
     remotes: RemoteRegistry = attrs.field(init=False)
     _replicators: BoundedMap[tuple[bytes, str, Remote], Replicator] = attrs.field(
@@ -115,7 +115,7 @@ class Mirrors:
 
     async def probe_route(
         self, source: Bucket, route: tuple[str, str, str], remote: Remote
-    ) -> Capabilities:
+    ) -> TargetCapabilities:
         """Probe a mirror's target bucket, creating it if necessary, and return its capabilities."""
         remote_name, target_bucket, prefix = route
         target = self.open_bucket(remote, target_bucket, prefix)
@@ -126,9 +126,9 @@ class Mirrors:
                 "remote_failed", f"{remote.url} cannot be used. {error}"
             ) from None
 
-    def open_bucket(self, remote: Remote, name: str, prefix: str) -> RemoteBucket:
+    def open_bucket(self, remote: Remote, name: str, prefix: str) -> RemoteBucketClient:
         """Return a client for a remote bucket. Raise `ValueError` for an invalid URL or CA."""
-        return RemoteBucket(
+        return RemoteBucketClient(
             client=self.http.make_client(remote.url, ca=remote.ca, timeout_s=TIMEOUT_S),
             remote=remote,
             remotes=self.remotes,

@@ -11,7 +11,7 @@ import msgspec
 from dynamo.errors import NotReady
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.feed.rules.replica_states import last_stamp
-from dynamo.features.mirrors.rules.last_copies import SourceSummary
+from dynamo.features.mirrors.rules.last_copies import SourceRecordSummary
 from dynamo.features.mirrors.stored_state import MirrorStateStore
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.kernel.coordinator.coordinator import Coordinator
@@ -31,7 +31,7 @@ CATCH_UP_MS = 600_000
 ABSENT = Version("", 0, 0, b"", 0, "", deleted=True)
 """Placeholder for a record without versions: a tombstone older than every write."""
 
-NO_RECORD = SourceSummary(None)
+NO_RECORD = SourceRecordSummary(None)
 
 SyncTask = Literal["follow", "audit", "compare", "repair"]
 """Why a file is synchronized: a feed event (`follow`), the background `audit`, or verification
@@ -64,7 +64,7 @@ class SourceVersion:
     read_result: ReadResult | None = None
     """The read result needed to stream the content, or None if the version came from a scan."""
 
-    summary: SourceSummary = NO_RECORD
+    summary: SourceRecordSummary = NO_RECORD
     """The record summary that `OverwriteGuard` compares with the target copy."""
 
     sender: str = ""
@@ -72,7 +72,7 @@ class SourceVersion:
 
 
 @attrs.frozen
-class SourceBucket:
+class SourceBucketReader:
     coordinator: Coordinator
     bucket: Bucket
 
@@ -150,7 +150,7 @@ class SourceBucket:
             live_dots = {(sibling.actor, sibling.counter) for sibling in record.versions}
             has_replaced = any(dot not in live_dots for dot in record.context.items())
             id_stamp = 0 if version_id == NULL else stamp_of(version_id)
-            summary = SourceSummary(
+            summary = SourceRecordSummary(
                 max(last_stamp(Record({}, record.versions)), id_stamp),
                 None if version.deleted else version.etag,
                 may_step_back=DECIDED in record.context if keeps_latest else has_replaced,
@@ -159,7 +159,7 @@ class SourceBucket:
             # Tombstones in sibling buckets have no timestamp, and may be purged immediately.
             after_ms = self.reported_after_ms
             is_reported = after_ms is not None and file.changed_ms >= after_ms
-            summary = SourceSummary(0, may_step_back=True, is_reported=is_reported)
+            summary = SourceRecordSummary(0, may_step_back=True, is_reported=is_reported)
         else:
             summary = NO_RECORD
         return SourceVersion(file.key, version_id, version, summary=summary, sender=self.sender)

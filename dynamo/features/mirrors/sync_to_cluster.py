@@ -26,10 +26,10 @@ from dynamo.features.encryption.service import Encryption, key_kind
 from dynamo.features.mirrors.mismatches import (
     Difference,
     Mismatch,
-    explain_failure,
-    explain_ruling,
     is_outage,
-    join_mismatches,
+    merge_mismatches,
+    mismatch_from_error,
+    mismatch_from_ruling,
 )
 from dynamo.features.mirrors.read_copies import ContentComparer
 from dynamo.features.mirrors.rules.last_copies import OverwriteGuard, TargetCopy
@@ -45,7 +45,7 @@ from dynamo.features.mirrors.rules.offers import (
     make_offer,
 )
 from dynamo.features.mirrors.s3_client.remote_bucket import (
-    RemoteBucket,
+    RemoteBucketClient,
     make_payload,
     piece_bytes,
     read_payload,
@@ -53,14 +53,14 @@ from dynamo.features.mirrors.s3_client.remote_bucket import (
 from dynamo.features.mirrors.source_bucket import (
     ABSENT,
     FileToSync,
-    SourceBucket,
+    SourceBucketReader,
     SourceVersion,
     SyncTask,
 )
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.formats.parts import PARTS_META, encode_parts
-from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, is_id
+from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, is_version_id
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.runtime.outcomes import gather_in_batches
 
@@ -77,7 +77,7 @@ class HandshakeOutdated(DeliveryFailed):
     """The target's mirror configuration has changed, so the handshake must be repeated."""
 
 
-class _Resend(NamedTuple):
+class _PendingResend(NamedTuple):
     """A version to send again, this time with its content."""
 
     file: FileToSync
@@ -89,11 +89,11 @@ class _Resend(NamedTuple):
 
 
 @attrs.define(eq=False)
-class ClusterSync:
+class ClusterSyncBatch:
     """Replicates or compares one batch of files using the native protocol."""
 
-    source: SourceBucket
-    target: RemoteBucket
+    source: SourceBucketReader
+    target: RemoteBucketClient
     encryption: Encryption
     site: str
     """The globally unique id of the source bucket."""
@@ -110,13 +110,13 @@ class ClusterSync:
 
     async def sync_files(self, files: Sequence[FileToSync]) -> dict[str, Mismatch]:
         """Replicate or compare these files, and return the mismatches by key."""
-        histories = await gather_in_batches(self._read_originals(file) for file in files)
+        histories = await gather_in_batches(self._read_versions_to_offer(file) for file in files)
         originals = [
             (file, original)
             for file, history in zip(files, histories, strict=True)
             for original in history
         ]
-        resends: list[_Resend] = []
+        resends: list[_PendingResend] = []
         for start in range(0, len(originals), OFFERS_MAX):
             batch = originals[start : start + OFFERS_MAX]
             replies = await self._send_offers(
@@ -135,7 +135,7 @@ class ClusterSync:
                 resend for resend in outcomes if resend is not None and not self._is_dry_run
             ]
         # Batch small files and send them first, so that large ones do not delay them.
-        resend_batch: list[_Resend] = []
+        resend_batch: list[_PendingResend] = []
         for resend in sorted(resends, key=lambda resend: resend.original.version.size):
             size = sum(pending.original.version.size for pending in (*resend_batch, resend))
             if resend_batch and (size > BODY_BYTES_MAX or len(resend_batch) == OFFERS_MAX):
@@ -145,15 +145,15 @@ class ClusterSync:
         await self._resend_batch(resend_batch)
         return self._mismatches
 
-    async def _read_originals(self, file: FileToSync) -> list[SourceVersion]:
+    async def _read_versions_to_offer(self, file: FileToSync) -> list[SourceVersion]:
         """Return the versions and tombstones of a file to offer to the target."""
         try:
             originals = await self.source.read_versions(file)
         except DynamoError as error:
-            self._record_mismatch(file.key, explain_failure(error, 0))
+            self._record_mismatch(file.key, mismatch_from_error(error, 0))
             return []
         unknown_ids = sorted(
-            filter(is_id, file.target_versions - {original.id for original in originals})
+            filter(is_version_id, file.target_versions - {original.id for original in originals})
         )
         originals += [SourceVersion(file.key, version_id, ABSENT) for version_id in unknown_ids]
         return [original for original in originals if self._is_offered(file, original)]
@@ -181,7 +181,7 @@ class ClusterSync:
 
     async def _handle_reply(
         self, file: FileToSync, original: SourceVersion, reply: Reply
-    ) -> _Resend | None:
+    ) -> _PendingResend | None:
         """Handle the target's first reply: record any mismatch, and return what to send next."""
         if reply.verdict == "has" and self.task in ("compare", "repair"):
             return await self._verify_copy(original, reply)
@@ -197,7 +197,7 @@ class ClusterSync:
                 original.version.place != previous_original.version.place
                 and original.version.stamp >= reply.stamp
             ):
-                return _Resend(file, original)
+                return _PendingResend(file, original)
             if not self._may_overwrite_newer(reply):
                 if reply.has_file:
                     # Client writes on the target replicate back, so they need no operator.
@@ -212,13 +212,13 @@ class ClusterSync:
         if not reply.has_file:
             if not original.version.deleted:
                 self._record_if_dry_run(original, Mismatch("missing", is_due=True))
-            return _Resend(file, original, reply.stamp if reply.verdict == "newer" else None)
+            return _PendingResend(file, original, reply.stamp if reply.verdict == "newer" else None)
         mismatch = self._classify_copy(original, reply)
         if not mismatch.is_due:
             self._record_mismatch(original.key, mismatch)
             return None
         self._record_if_dry_run(original, mismatch)
-        return _Resend(file, original, reply.stamp)
+        return _PendingResend(file, original, reply.stamp)
 
     def _classify_copy(self, original: SourceVersion, reply: Reply) -> Mismatch:
         """Classify a differing target copy, and decide whether it may be overwritten."""
@@ -235,11 +235,11 @@ class ClusterSync:
         difference: Difference = "different"
         if original.version.deleted or (reply.verdict == "newer" and not reply.is_yours):
             difference = "extra" if original.version.deleted else "newer"
-        mismatch = explain_ruling(ruling, risk, copy, difference)
+        mismatch = mismatch_from_ruling(ruling, risk, copy, difference)
         is_unknown_marker = copy.is_marker and original.summary.stamp is None
         return mismatch._replace(copies_at_risk=(copy,)) if is_unknown_marker else mismatch
 
-    async def _verify_copy(self, original: SourceVersion, reply: Reply) -> _Resend | None:
+    async def _verify_copy(self, original: SourceVersion, reply: Reply) -> _PendingResend | None:
         """Compare the tags, locks and optionally content of a version that both sides have."""
         version = original.version
         reason = ""
@@ -257,7 +257,7 @@ class ClusterSync:
         return (
             None
             if skips_repair
-            else _Resend(FileToSync(original.key), original, reply.stamp, is_forced=True)
+            else _PendingResend(FileToSync(original.key), original, reply.stamp, is_forced=True)
         )
 
     def _may_overwrite_newer(self, reply: Reply) -> bool:
@@ -291,7 +291,7 @@ class ClusterSync:
         key = self.encryption.content_key(original.version)
         return replace(offer, meta=meta, content_key=key)
 
-    async def _resend_batch(self, resends: Sequence[_Resend]) -> None:
+    async def _resend_batch(self, resends: Sequence[_PendingResend]) -> None:
         """Send these versions to the target with their content."""
         outcomes = await gather_in_batches(
             self._isolate_failure(resend.original, self._full_offer(resend)) for resend in resends
@@ -320,10 +320,10 @@ class ClusterSync:
         except DynamoError as error:
             if is_outage(error, original.version.size):
                 raise
-            self._record_mismatch(original.key, explain_failure(error, original.version.size))
+            self._record_mismatch(original.key, mismatch_from_error(error, original.version.size))
             return None
 
-    async def _full_offer(self, resend: _Resend) -> tuple[SourceVersion, Offer] | None:
+    async def _full_offer(self, resend: _PendingResend) -> tuple[SourceVersion, Offer] | None:
         """Load a version and build its offer with content. Return None if no longer needed."""
         source = self.source
         original = await self.source.load_version(resend.original)
@@ -381,7 +381,7 @@ class ClusterSync:
         return replies
 
     def _record_mismatch(self, key: str, mismatch: Mismatch) -> None:
-        self._mismatches[key] = join_mismatches(self._mismatches.get(key), mismatch)
+        self._mismatches[key] = merge_mismatches(self._mismatches.get(key), mismatch)
 
     def _record_if_dry_run(self, original: SourceVersion, mismatch: Mismatch) -> None:
         """Record a mismatch only in a dry run. Otherwise it is about to be repaired."""
@@ -393,7 +393,7 @@ class ClusterSync:
         version = original.version
         if reply.verdict == "refused":
             self._record_mismatch(
-                original.key, explain_failure(DeliveryFailed(reply.reason[:500]), version.size)
+                original.key, mismatch_from_error(DeliveryFailed(reply.reason[:500]), version.size)
             )
         elif reply.verdict == "stored" and (reply.has_file or not version.deleted):
             difference: Difference = "extra" if version.deleted else "different"

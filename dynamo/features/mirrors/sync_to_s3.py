@@ -20,19 +20,27 @@ from dynamo.features.encryption.service import key_kind
 from dynamo.features.mirrors.mismatches import (
     Difference,
     Mismatch,
-    explain_failure,
-    explain_ruling,
     is_outage,
-    join_mismatches,
+    merge_mismatches,
+    mismatch_from_error,
+    mismatch_from_ruling,
 )
-from dynamo.features.mirrors.read_copies import ContentComparer, describe_entry, describe_head
-from dynamo.features.mirrors.rules.last_copies import OverwriteGuard, SourceSummary, TargetCopy
+from dynamo.features.mirrors.read_copies import (
+    ContentComparer,
+    copy_from_head,
+    copy_from_listing_entry,
+)
+from dynamo.features.mirrors.rules.last_copies import (
+    OverwriteGuard,
+    SourceRecordSummary,
+    TargetCopy,
+)
 from dynamo.features.mirrors.rules.version_plan import (
     EXPIRY_MIN_MS,
     FOREIGN,
     MARKER,
-    VersionPlan,
-    fit_markers,
+    VersionSyncPlan,
+    omit_dropped_markers,
     plan_versions,
 )
 from dynamo.features.mirrors.s3_client.errors import StoreRefused
@@ -41,17 +49,17 @@ from dynamo.features.mirrors.s3_client.labels import (
     is_copy_of,
     make_label,
     read_label,
-    read_sender,
+    read_source_bucket_id,
 )
 from dynamo.features.mirrors.s3_client.listing import ListingEntry
-from dynamo.features.mirrors.s3_client.remote_bucket import Headers, RemoteBucket, read_etag
+from dynamo.features.mirrors.s3_client.remote_bucket import Headers, RemoteBucketClient, read_etag
 from dynamo.features.mirrors.s3_client.uploader import Uploader
 from dynamo.features.mirrors.s3_client.workarounds import ENCRYPTION
 from dynamo.features.mirrors.source_bucket import (
     NO_RECORD,
     VERSIONS_MAX,
     FileToSync,
-    SourceBucket,
+    SourceBucketReader,
     SourceVersion,
     SyncTask,
 )
@@ -87,10 +95,10 @@ SyncOutcome = tuple[Mismatch | None, bool]
 
 
 @attrs.define(eq=False)
-class S3Sync:
+class S3SyncBatch:
     """Replicates or compares one batch of files using plain S3 requests."""
 
-    source: SourceBucket
+    source: SourceBucketReader
     uploader: Uploader
     labels: LabelCache
     copies_versions: bool
@@ -111,7 +119,7 @@ class S3Sync:
         return self.task in ("audit", "compare")
 
     @property
-    def _target(self) -> RemoteBucket:
+    def _target(self) -> RemoteBucketClient:
         return self.uploader.target
 
     async def sync_files(self, files: Sequence[FileToSync]) -> dict[str, Mismatch]:
@@ -134,7 +142,7 @@ class S3Sync:
                 if self._is_dry_run:
                     return mismatch
                 if is_done and mismatch is not None and not mismatch.is_due:
-                    return join_mismatches(first_mismatch, mismatch)
+                    return merge_mismatches(first_mismatch, mismatch)
                 first_mismatch = first_mismatch or (
                     mismatch and mismatch._replace(is_repaired=True, is_due=False)
                 )
@@ -147,7 +155,7 @@ class S3Sync:
             size = self._sizes.get(file.key, 0)
             if is_outage(error, size):
                 raise
-            return explain_failure(error, size)
+            return mismatch_from_error(error, size)
 
     async def _exists_on_source(self, file: FileToSync) -> bool:
         return _find_current(await self.source.read_versions(file)) is not None
@@ -169,16 +177,18 @@ class S3Sync:
             await self.uploader.abort_pending_upload(key)
         if original is None and not has_copy:
             return None, True
-        if original is not None and has_copy and self._is_current(original, head):
+        if original is not None and has_copy and self._is_copy_up_to_date(original, head):
             mismatch = await self._verify_copy(original, "", head)
             if mismatch is None or self._is_dry_run or attempt:
                 return mismatch or await self._sync_tags(original, {}), True
         elif has_copy:
-            copy = describe_head(head, self.source.sender)
+            copy = copy_from_head(head, self.source.sender)
             ruling, risk = self.guard.decide_overwrite(
                 key, copy, _summarize_source(originals, original)
             )
-            mismatch = explain_ruling(ruling, risk, copy, "different" if original else "extra")
+            mismatch = mismatch_from_ruling(
+                ruling, risk, copy, "different" if original else "extra"
+            )
             if not mismatch.is_due:
                 return mismatch, True
         if original is not None and key_kind(original.version) == "customer":
@@ -197,13 +207,12 @@ class S3Sync:
             if error.store_code == "NoSuchKey" or error.status in (409, 412):
                 return mismatch, False
             raise
-        is_same = _fingerprint(
-            _find_current(await self.source.read_versions(file))
-        ) == _fingerprint(original)
+        current = _find_current(await self.source.read_versions(file))
+        is_same = _fingerprint(current) == _fingerprint(original)
         # A repair verifies its upload in another round.
         return mismatch, is_same and not (self.task == "repair" and original and not attempt)
 
-    def _is_current(self, original: SourceVersion, head: TargetResponse) -> bool:
+    def _is_copy_up_to_date(self, original: SourceVersion, head: TargetResponse) -> bool:
         """Return True if the target has this version or an identical one."""
         has_other_label = read_label(head) != make_label(original)
         return is_copy_of(original, head) and not (
@@ -268,7 +277,7 @@ class S3Sync:
                 if mismatch is not None and not (attempt or self._is_dry_run):
                     labels[index] = _FLAWED
         plan = plan_versions(
-            fit_markers(
+            omit_dropped_markers(
                 [*map(_history_label, copyable_versions)],
                 labels,
                 has_tried=bool(attempt) or self._is_dry_run,
@@ -282,14 +291,14 @@ class S3Sync:
                 await self._apply_plan(key, plan, by_label, listing)
             difference: Difference = "different" if listing else "missing"
             mismatch = flaw or Mismatch(difference if copyable_versions else "extra", is_due=True)
-            return join_mismatches(unresolved, mismatch) if self._is_dry_run else mismatch, False
+            return merge_mismatches(unresolved, mismatch) if self._is_dry_run else mismatch, False
         for entry, label in zip(listing, labels, strict=True):
             if label in by_label and label != MARKER:
                 tag_mismatch = await self._sync_tags(by_label[label], {"versionId": entry.id})
                 flaw = flaw or tag_mismatch
         if len(copyable_versions) < len(live_versions):
             raise DeliveryFailed(CUSTOMER_KEY_MESSAGE)
-        return join_mismatches(unresolved, flaw) if flaw else unresolved, True
+        return merge_mismatches(unresolved, flaw) if flaw else unresolved, True
 
     def _should_backfill(self, originals: Sequence[SourceVersion]) -> bool:
         """Return True to backfill versions older than the target's oldest one."""
@@ -329,7 +338,9 @@ class S3Sync:
                 labels.append(label)
                 continue
             labels.append(FOREIGN)
-            mismatch = explain_ruling("extra" if ruling == "go" else ruling, risk, copy, "extra")
+            mismatch = mismatch_from_ruling(
+                "extra" if ruling == "go" else ruling, risk, copy, "extra"
+            )
             if risk == "foreign" and originals and index > last_live_index:
                 mismatch = mismatch._replace(
                     difference="newer", is_held=True
@@ -340,13 +351,13 @@ class S3Sync:
                     # The marker may have arrived after the next source version was written.
                     marker = marker._replace(stamp=copy.stamp + 1)
                 mismatch = mismatch._replace(copies_at_risk=(copy, marker))
-            unresolved = join_mismatches(unresolved, mismatch)
+            unresolved = merge_mismatches(unresolved, mismatch)
         return labels, unresolved
 
     async def _apply_plan(
         self,
         key: str,
-        plan: VersionPlan,
+        plan: VersionSyncPlan,
         by_label: dict[str, SourceVersion],
         listing: Sequence[ListingEntry],
     ) -> None:
@@ -412,17 +423,17 @@ class S3Sync:
     async def _describe_version(self, entry: ListingEntry) -> tuple[str, TargetCopy]:
         """Return a target version's source version id and metadata, using HEAD unless cached."""
         if entry.is_marker:
-            return MARKER, describe_entry(entry, ("", ""), "")
+            return MARKER, copy_from_listing_entry(entry, ("", ""), "")
         label = self.labels.get((entry.key, entry.id))
         if label is None:
             head = await self._target.request("HEAD", entry.key, {"versionId": entry.id})
             label = (
                 (FOREIGN, "")
                 if read_label(head) == MARKER
-                else (read_label(head), read_sender(head))
+                else (read_label(head), read_source_bucket_id(head))
             )
             self._cache_label(entry.key, entry.id, label)
-        return label[0], describe_entry(entry, label, self.source.sender)
+        return label[0], copy_from_listing_entry(entry, label, self.source.sender)
 
     def _cache_label(self, key: str, version_id: str, label: tuple[str, str]) -> None:
         if version_id and version_id != NULL:  # The version `null` can be replaced.
@@ -459,7 +470,7 @@ def _find_current(originals: Sequence[SourceVersion]) -> SourceVersion | None:
 
 def _summarize_source(
     originals: Sequence[SourceVersion], current: SourceVersion | None
-) -> SourceSummary:
+) -> SourceRecordSummary:
     """Summarize a file's source records for comparison with the target's current version."""
     summary = max(
         (original.summary for original in originals),

@@ -10,7 +10,7 @@ from dynamo.features.mirrors.mismatches import Mismatch
 from dynamo.features.mirrors.paired_listing import read_paired_page
 from dynamo.features.mirrors.read_copies import ContentComparer
 from dynamo.features.mirrors.replicator import Replicator
-from dynamo.features.mirrors.source_bucket import SourceBucket, SyncTask
+from dynamo.features.mirrors.source_bucket import SourceBucketReader, SyncTask
 
 Depth = Literal["listing", "headers", "content"]
 """Verification depth. Each level includes the previous ones."""
@@ -36,7 +36,7 @@ async def verify_page(
 ) -> VerificationPage:
     """Compare the next page of source and target files after the key `after`."""
     page = await read_paired_page(replicator, after)
-    guard = await replicator.make_guard(await replicator.state_store.load_findings())
+    guard = await replicator.make_overwrite_guard(await replicator.state_store.load_findings())
     guard = attrs.evolve(guard, is_repair=repairs)
     is_quick = depth == "listing" and not repairs
     files = [
@@ -45,7 +45,7 @@ async def verify_page(
         if depth != "listing" or pair.may_differ(guard, replicator.target.wall_ms())
     ]
     comparer = ContentComparer(
-        SourceBucket(replicator.coordinator, replicator.bucket), replicator.target
+        SourceBucketReader(replicator.coordinator, replicator.bucket), replicator.target
     )
     task: SyncTask = "repair" if repairs else "audit" if is_quick else "compare"
     mismatches = await replicator.sync_files(

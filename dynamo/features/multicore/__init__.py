@@ -13,6 +13,6 @@
     processes, messages    sends admin requests to all processes
     host_problems          merges the processes' health problems
 
-It implements `HostProcesses` and `KnownProblems` for `dynamo.ops`. Worker settings come from
+It implements `HostProcesses` and `HostProblemProvider` for `dynamo.ops`. Worker settings come from
 `dynamo.config.member_settings`. See docs/internals/features/multicore.md.
 """

@@ -84,13 +84,13 @@ class WorkerProcess(ProcessProtocol):
     @property
     def is_serving(self) -> bool:
         """True if the member has started, and is neither stopping nor stalled."""
-        is_ending = self.is_closed or self.has_command(supervisor_messages.Retire())
+        is_ending = self.is_closed or self.was_last_sent(supervisor_messages.Retire())
         return self.status is not None and not (
             is_ending or self.is_stalled or self.left_report or self.exit_description
         )
 
     @property
-    def has_lanes(self) -> bool:
+    def has_listeners(self) -> bool:
         """True if the process has been assigned listening sockets."""
         command = self._last_commands.get(supervisor_messages.Listen)
         return isinstance(command, supervisor_messages.Listen) and bool(command.lanes)
@@ -105,13 +105,13 @@ class WorkerProcess(ProcessProtocol):
         """True once the process was told to start."""
         return supervisor_messages.Start in self._last_commands
 
-    def has_command(self, command: supervisor_messages.Order) -> bool:
+    def was_last_sent(self, command: supervisor_messages.Order) -> bool:
         """Return True if this is the last command of its type that was sent."""
         return self._last_commands.get(type(command)) == command
 
     def send_command(self, command: supervisor_messages.Order) -> None:
         """Send a command, unless it repeats the last one of its type."""
-        if self._accepts_commands and not (self.has_command(command) or self.exit_description):
+        if self._accepts_commands and not (self.was_last_sent(command) or self.exit_description):
             self._last_commands[type(command)] = command
             self._process.writeToChild(
                 supervisor_messages.ORDERS, supervisor_codec.frame(supervisor_codec.encode(command))

@@ -95,7 +95,7 @@ def _make_preserved_dir(folder: Path) -> Path:
     return preserved_dir
 
 
-def set_aside(folder: Path) -> Path:
+def quarantine_member_data(folder: Path) -> Path:
     """Move a removed member's data into a new subdirectory, and return that path."""
     preserved_dir = _make_preserved_dir(folder)
     for part in _PARTS:

@@ -45,7 +45,7 @@ def maintain_marker(
             write_lock.run(in_thread, partial(write_marker, config, *written_state))
 
     def on_bucket_changed(bucket: Bucket) -> None:
-        if not bucket.is_entry and (written_state[1] or bucket.properties.n == 1):
+        if not bucket.is_system_entry and (written_state[1] or bucket.properties.n == 1):
             update_marker()
 
     view.watch_ring(update_marker)
@@ -67,7 +67,7 @@ def write_marker(config: Config, layout: Layout, has_single_copies: bool = False
             replace_file(node.data_dir / OTHER_PARTS, "\n".join([*other_names, ""]).encode())
 
 
-def is_missed_by_others(config: Config, host_directory: Path | None = None) -> bool:
+def may_hold_only_replica(config: Config, host_directory: Path | None = None) -> bool:
     """Return True if, by the marker files, this process may have had the only replica of a file."""
     node = config.node
     if node.process and _read_marker(node.data_dir) != []:

@@ -10,7 +10,7 @@ import msgspec
 from twisted.internet.defer import Deferred
 
 from dynamo.features.multicore.processes import LocalProcesses
-from dynamo.kernel.hosts import index_of
+from dynamo.kernel.hosts import process_index_of
 from dynamo.log import make_logger
 from dynamo.ops.problems.rules.cluster_rules import urgency_key
 from dynamo.ops.problems.rules.snapshot import FailureTolerance, Partitions, Problem, TimedProblem
@@ -66,7 +66,7 @@ log = make_logger()
 
 
 @attrs.define(eq=False)
-class HostProblems:
+class HostProblemCollector:
     """The problems of all processes of this host, the worst first."""
 
     processes: LocalProcesses
@@ -106,7 +106,9 @@ class HostProblems:
         if not self._peer_problems:
             return self.check.problems()
         by_process = {**self._peer_problems, self.processes.process_name: self.check.problems()}
-        merged = merge_problems(by_process[name] for name in sorted(by_process, key=index_of))
+        merged = merge_problems(
+            by_process[name] for name in sorted(by_process, key=process_index_of)
+        )
         return sorted(merged, key=lambda timed_problem: urgency_key(timed_problem[0]))
 
     def partitions(self) -> Partitions:

@@ -21,16 +21,16 @@ from dynamo.features.multicore.directories import mark_handed_over
 from dynamo.features.multicore.directory_marker import maintain_marker
 from dynamo.features.multicore.forwarding.connection import link_address
 from dynamo.features.multicore.forwarding.owners import OwnerFinder
-from dynamo.features.multicore.forwarding.receiver import RequestReceiver
-from dynamo.features.multicore.forwarding.sender import RequestSender
+from dynamo.features.multicore.forwarding.receiver import ForwardedRequestListener
+from dynamo.features.multicore.forwarding.sender import RequestForwarder
 from dynamo.features.multicore.ports import listen_on_lanes
 from dynamo.features.multicore.supervisor_link import SupervisorLink
 from dynamo.features.multicore.supervisor_messages import Start
 from dynamo.http.client_ports import ClientPorts
 from dynamo.kernel.assembly.kernel import Kernel
-from dynamo.kernel.hosts import host_of, index_of, member_name
+from dynamo.kernel.hosts import host_of, member_name, process_index_of
 from dynamo.kernel.ring.layout.host_disks import HostDisk
-from dynamo.kernel.ring.layout.layout import Layout, on_host
+from dynamo.kernel.ring.layout.layout import Layout, members_on_host
 from dynamo.kernel.storage.directory.identity import OutOfRing
 from dynamo.kernel.storage.records import set_aside
 from dynamo.kernel.storage.records.record_reader import RecordReader
@@ -89,8 +89,8 @@ class SupervisedMember:
         self._is_stopping = self._is_retiring = False
         self._token = start.token
         self._handles = dict(start.lanes)
-        self._sender: RequestSender | None = None
-        self._receiver: RequestReceiver | None = None
+        self._sender: RequestForwarder | None = None
+        self._receiver: ForwardedRequestListener | None = None
 
     def start(self) -> None:
         """Start the node without opening client ports. Exit the process on failure."""
@@ -100,7 +100,7 @@ class SupervisedMember:
             node.start(is_supervised=True)
         except DynamoError as error:
             if self._config.node.process and isinstance(error, OutOfRing):
-                self._report_left(error.layout, error.records, has_handed_over=False)
+                self._report_ring_departure(error.layout, error.records, has_handed_over=False)
                 os._exit(0)
             self._link.refuse_start(str(error))
         if self._config.listen.cluster.port != self._default_port:
@@ -208,13 +208,13 @@ class SupervisedMember:
         by_address = dict(node.client_ports.sites)
         sites = list(by_address.values())
         s3 = config.listen.s3 and by_address[config.listen.s3]
-        self._receiver = RequestReceiver(
+        self._receiver = ForwardedRequestListener(
             link_address(self._token, config.node.process), sites, reactor
         )
         finder = OwnerFinder(
             node.kernel.cluster.view, node.kernel.storage.buckets, config.replication.n
         )
-        self._sender = RequestSender(sites, s3 or None, finder, self._token, reactor)
+        self._sender = RequestForwarder(sites, s3 or None, finder, self._token, reactor)
         self._update_routing()
         for site in sites:
             site.interceptor = self._sender.serve
@@ -222,17 +222,22 @@ class SupervisedMember:
     def _find_ring_indexes(self, layout: Layout) -> frozenset[int]:
         names = layout.names()
         host = self._config.node.host
-        return frozenset(index_of(name) for name in names if host_of(name) == host)
+        return frozenset(process_index_of(name) for name in names if host_of(name) == host)
 
     def _find_disks(self, layout: Layout) -> tuple[HostDisk, ...]:
-        host_members = on_host((*layout.second_members, *layout.members), self._config.node.host)
+        host_members = members_on_host(
+            (*layout.second_members, *layout.members), self._config.node.host
+        )
         disks = [
-            HostDisk(index_of(member.name), member.size, member.place) for member in host_members
+            HostDisk(process_index_of(member.name), member.size, member.place)
+            for member in host_members
         ]
         has_disks = any(disk.size for disk in disks)
         return tuple(disk for disk in disks if disk.size or (disk.index and has_disks))
 
-    def _report_left(self, layout: Layout, records: RecordReader, *, has_handed_over: bool) -> None:
+    def _report_ring_departure(
+        self, layout: Layout, records: RecordReader, *, has_handed_over: bool
+    ) -> None:
         # After a cancelled join nobody has verified that the old owners still have these files.
         is_empty = records.is_empty() and not records.hints.has_any()
         # Set-aside files are never handed over.
@@ -248,7 +253,7 @@ class SupervisedMember:
         storage = self._node.kernel.storage
         view = self._node.kernel.cluster.view
         layout = storage.layout_store.layout
-        self._report_left(layout, storage.records, has_handed_over=view.has_handed_over)
+        self._report_ring_departure(layout, storage.records, has_handed_over=view.has_handed_over)
         self._retire()
 
     def _retire(self) -> None:

@@ -16,7 +16,7 @@ from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IReactorSocket
 
 from dynamo.config import Address, Config
-from dynamo.config.machine_check import is_free
+from dynamo.config.machine_check import is_address_free
 from dynamo.config.member_settings import member_config
 from dynamo.kernel.hosts import PROCESSES_MAX
 
@@ -79,7 +79,7 @@ def _reserve_port(address: Address) -> socket.socket:
 
 
 @attrs.define(eq=False)
-class LanePorts:
+class WorkerListeners:
     """The sockets on which one worker accepts connections for a port."""
 
     ports: list[Any] = attrs.field(factory=list)
@@ -96,9 +96,9 @@ def listen_on_lanes(
     address: tuple[str, int],
     factory: Any,
     backlog: int,
-) -> LanePorts:
+) -> WorkerListeners:
     """Accept connections on the inherited sockets numbered `lanes`. Raises `CannotListenError`."""
-    lane_ports = LanePorts()
+    lane_ports = WorkerListeners()
     try:
         for lane in lanes:
             with socket.socket(fileno=socket.dup(handles[address][lane])) as listener:
@@ -125,6 +125,8 @@ def with_free_port(host: Config, index: int) -> Config:
     for attempt in range(SPARE_PORTS + 1) if index else ():
         config = member_config(host, index, index + attempt * PROCESSES_MAX)
         # A seed that has not started yet will need its port.
-        if config.advertise.cluster not in host.cluster.seeds and is_free(config.listen.cluster):
+        if config.advertise.cluster not in host.cluster.seeds and is_address_free(
+            config.listen.cluster
+        ):
             return config
     return member_config(host, index)

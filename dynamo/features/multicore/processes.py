@@ -16,7 +16,7 @@ from twisted.internet.task import deferLater
 
 from dynamo.errors import BadRequest
 from dynamo.features.multicore.messages import HostAnswer, HostQuestion
-from dynamo.kernel.hosts import host_of, index_of
+from dynamo.kernel.hosts import host_of, process_index_of
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.membership import Membership
@@ -77,7 +77,8 @@ class LocalProcesses(HostProcesses):
     async def query_oldest(self, topic: str, argument: str = "") -> bytes:
         peers = self._other_processes()
         oldest_name = min(
-            (self.process_name, *peers), key=lambda name: (self._start_time(name), index_of(name))
+            (self.process_name, *peers),
+            key=lambda name: (self._start_time(name), process_index_of(name)),
         )
         responses = await self._query(
             [peers[oldest_name]] if oldest_name in peers else (), topic, argument
@@ -86,8 +87,10 @@ class LocalProcesses(HostProcesses):
 
     async def metrics_page(self) -> bytes:
         names = (self.process_name, *self._view.layout.names())
-        if any(index_of(name) and host_of(name) == host_of(self.process_name) for name in names):
-            return join_pages(await self.query_all("metrics"), self.process_name)
+        if any(
+            process_index_of(name) and host_of(name) == host_of(self.process_name) for name in names
+        ):
+            return merge_metrics_pages(await self.query_all("metrics"), self.process_name)
         return await super().metrics_page()
 
     def _other_processes(self) -> dict[str, Replica]:
@@ -115,17 +118,17 @@ class LocalProcesses(HostProcesses):
 
 
 def _sort_by_process(responses: dict[str, bytes]) -> dict[str, bytes]:
-    return {name: responses[name] for name in sorted(responses, key=index_of)}
+    return {name: responses[name] for name in sorted(responses, key=process_index_of)}
 
 
-def join_pages(pages: Mapping[str, bytes], local_name: str) -> bytes:
+def merge_metrics_pages(pages: Mapping[str, bytes], local_name: str) -> bytes:
     """Merge the processes' Prometheus pages, taking cluster-wide metrics from `local_name`.
 
     Other samples get a `process` label. Summing them would hide counter resets from Prometheus.
     """
     families: dict[bytes, list[bytes]] = {}
     for member, page in pages.items():
-        label = b'process="%d"' % (index_of(member) + 1)
+        label = b'process="%d"' % (process_index_of(member) + 1)
         # A line break in the value of a label is escaped, so this only splits between metrics.
         for family in (b"\n" + page.rstrip(b"\n")).split(b"\n# HELP ")[1:]:
             help_line, type_line, *samples = family.split(b"\n")

@@ -13,7 +13,7 @@ from dynamo.features.multicore.supervisor_messages import OwnDisk
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 
 
-class Roster:
+class WorkerRoster:
     """The workers required by `node.processes`, plus surplus ones awaiting decommissioning.
 
     Multi-disk nodes use the subclass in `dynamo.features.disks.roster`.

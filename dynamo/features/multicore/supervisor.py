@@ -24,7 +24,7 @@ from dynamo.config.first_start import Preparation
 from dynamo.features.multicore import directories, ports, supervisor_messages
 from dynamo.features.multicore.child import STALLED_HEARTBEATS, WorkerProcess
 from dynamo.features.multicore.log_relay import LogRelay
-from dynamo.features.multicore.roster import Roster
+from dynamo.features.multicore.roster import WorkerRoster
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.runtime.node_reactor import IRealReactor
 from dynamo.runtime.repeater import Repeater
@@ -65,7 +65,7 @@ class HostSupervisor(Service):
     def __init__(
         self,
         host: Preparation,
-        roster: Roster,
+        roster: WorkerRoster,
         reactor: IRealReactor,
         relay: LogRelay,
         in_thread: Executor,
@@ -191,7 +191,7 @@ class HostSupervisor(Service):
             if child.is_finished and (self.running or is_idle):
                 child.send_command(supervisor_messages.Stop())
         if not self.running:
-            if not any(child.has_lanes and child.is_serving for child in children):
+            if not any(child.has_listeners and child.is_serving for child in children):
                 self._lanes.refuse_connections()
             self._end_if_stopped()
             return
@@ -218,13 +218,13 @@ class HostSupervisor(Service):
                         self._host, index, is_private, self._token, disks, own_disk, lanes
                     )
                 )
-        self._assign_lanes()
+        self._assign_listeners()
         for index in sorted(desired_indexes):
             if self.running and index not in self._children and index not in self._suspended:
                 self._start_process(index)
         self._check_started()
 
-    def _assign_lanes(self) -> None:
+    def _assign_listeners(self) -> None:
         """Distribute the listening sockets among ready workers. If none is ready, one serves
         errors."""
         workers = self._client_workers()
@@ -234,7 +234,7 @@ class HostSupervisor(Service):
             if sum(child.is_ready for child in workers) < len(self._roster.client_processes()):
                 return
             self._is_startup_wait_over = True
-        listeners = [child for child in workers if child.has_lanes]
+        listeners = [child for child in workers if child.has_listeners]
         ready_workers = [child for child in workers if child.is_ready]
         standby_indexes = self._roster.standby_processes()
         acceptors = (
@@ -247,7 +247,7 @@ class HostSupervisor(Service):
             lanes = range(position, self._lanes.count, len(acceptors))
             child.send_command(supervisor_messages.Listen(tuple(lanes)))
         for child in self._children.values() if acceptors else ():
-            if child.has_lanes and child not in acceptors:
+            if child.has_listeners and child not in acceptors:
                 child.send_command(supervisor_messages.Listen(()))
 
     def _end_startup_wait(self) -> None:
@@ -338,7 +338,7 @@ class HostSupervisor(Service):
                 self._roster.record_refusal(index, reason)
                 log.error("{why} This is retried when the node restarts.", why=reason)
 
-        clear = directories.delete if has_handed_over else directories.set_aside
+        clear = directories.delete if has_handed_over else directories.quarantine_member_data
         self._in_thread(partial(clear, folder)).addCallbacks(on_cleared, on_failed)
 
     def _refuse_start(self, reason: str) -> None:
@@ -351,7 +351,7 @@ class HostSupervisor(Service):
             if child.status is None:
                 continue  # Startup has no timeout, since rebuilding a large store is slow.
             self._last_served = self._heartbeats
-            child.send_command(supervisor_messages.LogFault(logging.write_error()))
+            child.send_command(supervisor_messages.LogFault(logging.last_write_error()))
             if not child.missed_heartbeats:
                 child.send_command(supervisor_messages.RollCall(self._heartbeats))
             child.missed_heartbeats += 1
@@ -367,7 +367,7 @@ class HostSupervisor(Service):
         """Kill a hung worker. Per-disk workers time out sooner if another can take their
         clients."""
         stalled_s = child.missed_heartbeats * HEARTBEAT_S
-        if stalled_s == Roster.stall_timeout_s or (
+        if stalled_s == WorkerRoster.stall_timeout_s or (
             stalled_s == self._roster.stall_timeout_s and self._client_workers()
         ):
             message = "{process} has hung for {seconds:g} s, so it is killed."

@@ -43,7 +43,7 @@ def is_pickle(data: bytes) -> bool:
     return data.startswith(pickle.PROTO)
 
 
-class _Fields(dict[str, Any]):
+class _PickledFields(dict[str, Any]):
     """The fields of a pickled object. A subclass has the name of the object's class."""
 
     def __init__(self, *arguments: object) -> None:
@@ -59,7 +59,7 @@ class _FieldUnpickler(pickle.Unpickler):
             return lambda _, fields: fields
         if module.startswith("pathlib"):
             return Path
-        return Address if name == "Address" else type(name, (_Fields,), {})
+        return Address if name == "Address" else type(name, (_PickledFields,), {})
 
 
 def decode(data: bytes) -> Any:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dynamo.errors import CallersFault
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.formats.versions import can_lock
+from dynamo.kernel.model.formats.versions import supports_object_lock
 
 
 class BucketLocked(CallersFault):
@@ -19,8 +19,8 @@ class BucketLocked(CallersFault):
         self.bucket = bucket
 
 
-class BucketLocks:
-    """Implements the coordinator's `DeletionCheck` extension point."""
+class LockedBucketGuard:
+    """Implements the coordinator's `BucketDeletionGuard` extension point."""
 
     def refusal(self, bucket: Bucket) -> BucketLocked | None:
-        return BucketLocked(bucket.name) if can_lock(bucket.properties) else None
+        return BucketLocked(bucket.name) if supports_object_lock(bucket.properties) else None

@@ -51,7 +51,7 @@ class DefaultRetention:
         return Retention(self.mode, now_ms + days * _DAY_MS)
 
 
-def encode_lock(default: DefaultRetention | None) -> str:
+def encode_lock_config(default: DefaultRetention | None) -> str:
     """Encode a bucket's object lock configuration."""
     return _NO_DEFAULT if default is None else default.encode()
 

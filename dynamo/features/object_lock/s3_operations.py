@@ -12,18 +12,18 @@ from dynamo.features.object_lock.rules import (
     Retention,
     can_change_retention,
     default_retention,
-    encode_lock,
+    encode_lock_config,
     lock_reason,
     retention_of,
 )
-from dynamo.features.s3.access.acls import require_on_upload
+from dynamo.features.s3.access.acls import authorize_upload_action
 from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
 from dynamo.features.s3.call import Headers, S3Call
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request, malformed_xml
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, version_headers
 from dynamo.features.s3.stored_objects import find_authorized, update_metadata
-from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.uploads import read_verified_body
 from dynamo.features.s3.xml import (
     child_text,
     element,
@@ -37,7 +37,7 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD, RETENTION
-from dynamo.kernel.model.formats.versions import LOCK, VERSIONING, can_lock
+from dynamo.kernel.model.formats.versions import LOCK, VERSIONING, supports_object_lock
 from dynamo.kernel.model.record import Version
 from dynamo.text.timestamps import timestamp
 
@@ -70,10 +70,10 @@ async def get_lock(store: S3Store, call: S3Call) -> HttpResponse:
 @operations.route("PUT /bucket?object-lock", "PutBucketObjectLockConfiguration")
 async def put_lock(store: S3Store, call: S3Call) -> HttpResponse:
     """Enable object lock and set the default retention. Requires versioning."""
-    root = parse_xml(await read_document(store, call), "ObjectLockConfiguration", call)
+    root = parse_xml(await read_verified_body(store, call), "ObjectLockConfiguration", call)
     if child_text(root, "ObjectLockEnabled") != "Enabled":
         raise malformed_xml("ObjectLockEnabled must be Enabled.")
-    encoded_lock = encode_lock(None)
+    encoded_lock = encode_lock_config(None)
     rule = root.find("Rule")
     if rule is not None:
         default = rule.find("DefaultRetention")
@@ -91,7 +91,9 @@ async def put_lock(store: S3Store, call: S3Call) -> HttpResponse:
                 "InvalidRetentionPeriod",
                 f"The default retention lasts 1 to {DAYS_MAX} days or 1 to {YEARS_MAX} years.",
             )
-        encoded_lock = encode_lock(DefaultRetention(mode, "Days" if is_days else "Years", count))
+        encoded_lock = encode_lock_config(
+            DefaultRetention(mode, "Days" if is_days else "Years", count)
+        )
 
     def edit(properties: BucketProperties) -> dict[str, str]:
         if versioning_of(properties) != "Enabled":
@@ -109,7 +111,7 @@ async def put_lock(store: S3Store, call: S3Call) -> HttpResponse:
 @operations.route("GET /bucket/key?retention", "GetObjectRetention", takes_version=True)
 async def get_retention(store: S3Store, call: S3Call) -> HttpResponse:
     read_result, version = await find_authorized(store, call)
-    _require_lock(read_result.bucket)
+    _require_lock_enabled(read_result.bucket)
     retention = retention_of(version)
     if retention is None:
         raise _no_object_lock_error()
@@ -120,7 +122,7 @@ async def get_retention(store: S3Store, call: S3Call) -> HttpResponse:
 @operations.route("PUT /bucket/key?retention", "PutObjectRetention", takes_version=True)
 async def put_retention(store: S3Store, call: S3Call) -> HttpResponse:
     """Change an object's retention, if its current retention allows that."""
-    root = parse_xml(await read_document(store, call), "Retention", call)
+    root = parse_xml(await read_verified_body(store, call), "Retention", call)
     mode = child_text(root, "Mode")
     retain_until = child_text(root, "RetainUntilDate")
     new_retention = None
@@ -133,11 +135,11 @@ async def put_retention(store: S3Store, call: S3Call) -> HttpResponse:
         )
         call.access.set_arguments(arguments)
     read_result, _ = await find_authorized(store, call)
-    _require_lock(read_result.bucket)
+    _require_lock_enabled(read_result.bucket)
     now_ms = store.coordinator.wall_ms()
     bypass = store.locks.authorize_bypass(call)
     if new_retention is not None:
-        _require_future(new_retention, now_ms)
+        _require_future_retention(new_retention, now_ms)
 
     def edit(version: Version) -> dict[str, str]:
         if not can_change_retention(retention_of(version), new_retention, now_ms, bypass=bypass):
@@ -151,7 +153,7 @@ async def put_retention(store: S3Store, call: S3Call) -> HttpResponse:
 @operations.route("GET /bucket/key?legal-hold", "GetObjectLegalHold", takes_version=True)
 async def get_legal_hold(store: S3Store, call: S3Call) -> HttpResponse:
     read_result, version = await find_authorized(store, call)
-    _require_lock(read_result.bucket)
+    _require_lock_enabled(read_result.bucket)
     status = text_of(version.notes, LEGAL_HOLD)
     if not status:
         raise _no_object_lock_error()
@@ -160,27 +162,27 @@ async def get_legal_hold(store: S3Store, call: S3Call) -> HttpResponse:
 
 @operations.route("PUT /bucket/key?legal-hold", "PutObjectLegalHold", takes_version=True)
 async def put_legal_hold(store: S3Store, call: S3Call) -> HttpResponse:
-    root = parse_xml(await read_document(store, call), "LegalHold", call)
+    root = parse_xml(await read_verified_body(store, call), "LegalHold", call)
     status = child_text(root, "Status")
     if status not in ("ON", "OFF"):
         raise malformed_xml("The Status of a legal hold must be ON or OFF.")
     legal_hold = status
     call.access.set_arguments(replace(call.access.arguments, legal_hold=legal_hold))
     read_result, _ = await find_authorized(store, call)
-    _require_lock(read_result.bucket)
+    _require_lock_enabled(read_result.bucket)
     version_id = await update_metadata(store, call, read_result, lambda _: {LEGAL_HOLD: legal_hold})
     return HttpResponse(200, version_headers(version_id))
 
 
 @attrs.frozen
-class LockHeaders:
+class LockHeaderHooks:
     """Implements `LockHooks`: handles object lock headers in the core S3 operations."""
 
     coordinator: Coordinator
 
     def documents_of_new_bucket(self, call: S3Call) -> dict[str, str]:
         is_requested = (call.header("x-amz-bucket-object-lock-enabled") or "").lower() == "true"
-        return {LOCK: encode_lock(None), VERSIONING: "Enabled"} if is_requested else {}
+        return {LOCK: encode_lock_config(None), VERSIONING: "Enabled"} if is_requested else {}
 
     def attributes_of_new_object(
         self, call: S3Call, properties: BucketProperties
@@ -188,7 +190,7 @@ class LockHeaders:
         mode = call.header(_MODE_HEADER)
         retain_until = call.header(_RETAIN_UNTIL_HEADER)
         legal_hold = call.header(_LEGAL_HOLD_HEADER)
-        if not can_lock(properties):
+        if not supports_object_lock(properties):
             if mode is None and retain_until is None and legal_hold is None:
                 return {}
             raise _no_bucket_lock_error()
@@ -207,13 +209,13 @@ class LockHeaders:
             retention = Retention(
                 _read_mode(mode), read_date(retain_until or "", "InvalidArgument")
             )
-            _require_future(retention, now_ms)
-            require_on_upload(call, "PutObjectRetention")
+            _require_future_retention(retention, now_ms)
+            authorize_upload_action(call, "PutObjectRetention")
             notes[RETENTION] = retention.encode()
         elif default is not None:
             notes[RETENTION] = default.retention_from(now_ms).encode()
         if legal_hold is not None:
-            require_on_upload(call, "PutObjectLegalHold")
+            authorize_upload_action(call, "PutObjectLegalHold")
             notes[LEGAL_HOLD] = legal_hold
         return notes
 
@@ -245,12 +247,12 @@ class LockHeaders:
             raise _locked_error(reason)
 
 
-def _require_lock(bucket: Bucket) -> None:
-    if not can_lock(bucket.properties):
+def _require_lock_enabled(bucket: Bucket) -> None:
+    if not supports_object_lock(bucket.properties):
         raise _no_bucket_lock_error()
 
 
-def _require_future(retention: Retention, now_ms: int) -> None:
+def _require_future_retention(retention: Retention, now_ms: int) -> None:
     if retention.until_ms <= now_ms:
         raise invalid_argument("The retain until date must be in the future!")
 

@@ -8,7 +8,7 @@ from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeAnswer
 from dynamo.client.option_types import DURATION
 from dynamo.client.session import Session, with_cluster
-from dynamo.text.phrases import render_time
+from dynamo.text.phrases import render_local_time
 
 
 @click.group()
@@ -26,7 +26,7 @@ def command() -> None:
 def pause(session: Session, duration: int) -> None:
     """Start no rebuild for TIME, such as 2h. The maximum is a week."""
     response = _set_pause(session, duration)
-    until = render_time(response.json()["until"], session.timing.wall())
+    until = render_local_time(response.json()["until"], session.timing.wall())
     session.report_result(response, f"Automatic rebuilds are paused until {until}.")
 
 

@@ -32,7 +32,7 @@ async def store_pause(coordinator: Coordinator, until_ms: int) -> None:
     await _store_entry(coordinator, PAUSE, StoredPause(until_ms))
 
 
-def read_history(coordinator: Coordinator) -> EvictionHistory:
+def read_eviction_history(coordinator: Coordinator) -> EvictionHistory:
     entry = coordinator.buckets.table.get(HISTORY)
     if not entry.exists:
         return EvictionHistory()
@@ -42,7 +42,7 @@ def read_history(coordinator: Coordinator) -> EvictionHistory:
 
 async def store_evictions(coordinator: Coordinator, units: Iterable[str]) -> None:
     await _store_entry(
-        coordinator, HISTORY, read_history(coordinator).add(units, coordinator.wall_ms())
+        coordinator, HISTORY, read_eviction_history(coordinator).add(units, coordinator.wall_ms())
     )
 
 

@@ -9,18 +9,18 @@ from itertools import filterfalse
 import attrs
 
 from dynamo.features.disks.rules import plan
-from dynamo.features.erasure_coding.forecasts import Forecasts
+from dynamo.features.erasure_coding.forecasts import CodeForecaster
 from dynamo.features.erasure_coding.rules.forecast import CodedFilesForecast
 from dynamo.features.rebuild.messages import EvictionPoll
-from dynamo.features.rebuild.rules.decision import Outage, OutageFindings, compute_headroom
+from dynamo.features.rebuild.rules.decision import EvictionPollResult, Outage, compute_headroom
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.gossip.swim.member import Liveness
-from dynamo.kernel.hosts import belongs_to, is_first
+from dynamo.kernel.hosts import is_first, matches_member_or_host
 from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.replica.fan_out import query_members
-from dynamo.kernel.ring.layout.host_disks import list_faulty
+from dynamo.kernel.ring.layout.host_disks import list_faulty_members
 from dynamo.kernel.ring.layout.layout import without_members
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.wire.protocol import EVICTIONS
@@ -41,7 +41,7 @@ def observe_outage(view: Membership) -> Outage:
     if not identity.node_state.has_all_data:
         recovering_members.add(view.name)
     # A primary process stays in the ring as long as it runs, also with a failing data directory.
-    faulty_disks = filterfalse(is_first, list_faulty(disks))
+    faulty_disks = filterfalse(is_first, list_faulty_members(disks))
     is_mixed = not view.protocol.all_support(EVICTIONS)
     return Outage(
         layout=view.layout,
@@ -54,13 +54,15 @@ def observe_outage(view: Membership) -> Outage:
 
 
 @attrs.frozen
-class FindingsCollector:
+class EvictionPoller:
     """Asks the other members about an eviction."""
 
     _kernel: Kernel
-    _forecasts: Forecasts
+    _forecasts: CodeForecaster
 
-    async def collect(self, outage: Outage, units: Collection[str], reason: str) -> OutageFindings:
+    async def collect(
+        self, outage: Outage, units: Collection[str], reason: str
+    ) -> EvictionPollResult:
         """Collect the votes and, if they suffice, the other findings. Raise `DynamoError`.
 
         `reason` is passed on to the voters, which report it.
@@ -73,7 +75,7 @@ class FindingsCollector:
         )
         votes = sum(set(reply.due).issuperset(units) for reply in replies.values())
         if votes < majority(len(outage.layout.hosts)):
-            return OutageFindings(votes=votes)
+            return EvictionPollResult(votes=votes)
         await view.refresh()
         coded_files = await self._forecasts.forecast() or CodedFilesForecast()
         members = [member for member in view.members() if member.name not in outage.down]
@@ -81,10 +83,12 @@ class FindingsCollector:
             partial(_forecast_usage, outage, units, members, coded_files)
         )
         evicted_members = [
-            m.name for m in outage.ring.members if any(belongs_to(m.name, u) for u in units)
+            m.name
+            for m in outage.ring.members
+            if any(matches_member_or_host(m.name, u) for u in units)
         ]
         survey = await self._kernel.redundancy.survey()
-        return OutageFindings(
+        return EvictionPollResult(
             votes=votes,
             silent=await self._find_silent_hosts(outage),
             loss=survey.describe_loss(evicted_members) if evicted_members else "",
@@ -125,12 +129,12 @@ def _forecast_usage(
         for name, use in disk_uses.items()
         if name not in outage.recovering
     }
-    plain_bytes = plan.estimate_files(old_ring, replicated_bytes)
+    plain_bytes = plan.estimate_logical_bytes(old_ring, replicated_bytes)
     for member in members:
         if member.disk is not None:
             free_bytes = member.disk.free - compute_headroom(member.disk.size)
             disk_uses[member.name] = disk_uses[member.name]._replace(free=free_bytes)
     capacity = plan.find_capacity(
-        new_ring, disk_uses, plan.find_shares(new_ring, plain_bytes, coded_files)
+        new_ring, disk_uses, plan.compute_storage_shares(new_ring, plain_bytes, coded_files)
     )
     return None if capacity is None else (plain_bytes + coded_files.size) / max(capacity.size, 1)

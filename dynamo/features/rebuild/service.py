@@ -13,13 +13,13 @@ from math import inf
 from dynamo.bounds import backoff
 from dynamo.errors import DynamoError
 from dynamo.features.audit.recorder import AuditLog
-from dynamo.features.erasure_coding.forecasts import Forecasts
-from dynamo.features.rebuild.entries import read_history, read_pause_end, store_evictions
-from dynamo.features.rebuild.inquiry import FindingsCollector, observe_outage
+from dynamo.features.erasure_coding.forecasts import CodeForecaster
+from dynamo.features.rebuild.entries import read_eviction_history, read_pause_end, store_evictions
+from dynamo.features.rebuild.inquiry import EvictionPoller, observe_outage
 from dynamo.features.rebuild.messages import EvictionPoll, EvictionPollReply
 from dynamo.features.rebuild.rules import reports
 from dynamo.features.rebuild.rules.decision import Outage, wait_reason
-from dynamo.features.rebuild.rules.downtime import Downtimes, PauseTimer
+from dynamo.features.rebuild.rules.downtime import DowntimeTracker, PauseTimer
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of, is_first
 from dynamo.kernel.interfaces import Liveness
@@ -42,15 +42,15 @@ AUTHOR = "rebuild"
 class AutomaticRebuild:
     """Implements `ProblemSource`."""
 
-    def __init__(self, kernel: Kernel, forecasts: Forecasts, audit: AuditLog) -> None:
+    def __init__(self, kernel: Kernel, forecasts: CodeForecaster, audit: AuditLog) -> None:
         self._kernel = kernel
         self._view = kernel.cluster.view
         self._clock = kernel.env.reactor
         self._audit = audit
-        self._collector = FindingsCollector(kernel, forecasts)
+        self._collector = EvictionPoller(kernel, forecasts)
         after_s = kernel.settings.repair.rebuild_after
         self._is_enabled = after_s is not None
-        self._downtimes = Downtimes(after_s or inf)
+        self._downtimes = DowntimeTracker(after_s or inf)
         self._pause = PauseTimer()
         self._timer = Repeater(self._clock, self._tick)
         self._evicted_members = _list_evicted(self._view.layout)
@@ -63,9 +63,9 @@ class AutomaticRebuild:
         kernel.replica.local.handlers[EvictionPoll] = self._handle_poll
 
     def start(self) -> None:
-        self._view.watch_ring(self._follow_layout)
+        self._view.watch_ring(self._announce_layout_changes)
         if self._is_enabled and is_first(self._view.name):
-            self._view.watch_members(self._follow_member)
+            self._view.watch_members(self._on_liveness_changed)
             self._timer.wake(TICK_S)
 
     def stop(self) -> None:
@@ -75,21 +75,21 @@ class AutomaticRebuild:
         view = self._view
         if not view.joined:
             return
-        if hosts := list(filter(is_first, view.layout.list_rebuilt())):
+        if hosts := list(filter(is_first, view.layout.list_fully_evicted())):
             yield reports.describe_evicted(hosts)
         if pause_s := self._read_pause_s():
             yield reports.describe_pause(pause_s)
         if not is_first(view.name) and self._is_enabled:
             return  # The primary process has the timers.
         outage = observe_outage(view)
-        if not (units := outage.list_units()):
+        if not (units := outage.list_down_units()):
             return
         countdown_s = min(map(self._downtimes.seconds_left, units))
         units = self._downtimes.list_due() or units
         reason = wait_reason(outage, units) or self._wait_reason
         if not self._is_enabled:
             if not reason:
-                yield reports.describe_suggestion(units)
+                yield reports.suggest_eviction(units)
         elif reason:
             yield reports.describe_wait(units, reason)
         else:
@@ -100,8 +100,8 @@ class AutomaticRebuild:
         outage = observe_outage(view)
         timed_units = outage.list_timed_units() if view.joined else ()
         self._downtimes.observe(timed_units, self._clock.seconds())
-        self._downtimes.history = read_history(self._kernel.coordinator)
-        units = self._list_due()
+        self._downtimes.history = read_eviction_history(self._kernel.coordinator)
+        units = self._list_due_units()
         if not units or wait_reason(outage, units):
             self._wait_reason = ""
             self._attempts = 0
@@ -113,7 +113,7 @@ class AutomaticRebuild:
             self._retry_at = self._clock.seconds() + backoff(self._attempts, TICK_S, RETRY_MAX_S)
         return TICK_S
 
-    def _list_due(self) -> tuple[str, ...]:
+    def _list_due_units(self) -> tuple[str, ...]:
         return () if self._read_pause_s() else self._downtimes.list_due()
 
     def _read_pause_s(self) -> float:
@@ -139,7 +139,7 @@ class AutomaticRebuild:
         if poll.sender < self._view.name:
             self._leader = (poll.sender, self._clock.seconds())
             self._wait_reason = poll.reason if self._is_enabled else ""
-        return EvictionPollReply(self._list_due())
+        return EvictionPollReply(self._list_due_units())
 
     async def _attempt_eviction(self, outage: Outage, units: tuple[str, ...]) -> str:
         """Evict `units` if the rule allows it. Otherwise return why not."""
@@ -153,7 +153,7 @@ class AutomaticRebuild:
             layout = await self._view.layouts.propose(evict, PROPOSE_TIMEOUT_S)
             if layout == outage.layout.evict(units):
                 for unit in units:
-                    self._audit.record_automatic(AUTHOR, "Eviction", unit)
+                    self._audit.record_automatic_change(AUTHOR, "Eviction", unit)
                 await store_evictions(self._kernel.coordinator, units)
         except DynamoError as error:
             return str(error)
@@ -167,12 +167,12 @@ class AutomaticRebuild:
         is_paused = self._read_pause_s() > 0
         return base.evict(units) if is_unchanged and not is_paused else None
 
-    def _follow_member(self, name: str, liveness: Liveness) -> None:
+    def _on_liveness_changed(self, name: str, liveness: Liveness) -> None:
         """Give a host that has started the whole time again, to open its disks."""
         if is_first(name) and liveness == "alive":
             self._downtimes.reset(name)
 
-    def _follow_layout(self) -> None:
+    def _announce_layout_changes(self) -> None:
         """Announce the evictions and returns in a new layout."""
         layout = self._view.layout
         previously_evicted = self._evicted_members
@@ -180,15 +180,15 @@ class AutomaticRebuild:
         if self._evicted_members == previously_evicted:
             return
         notify = self._kernel.env.journal.publish
-        for unit in reports.name_units(self._evicted_members - previously_evicted):
-            notify(reports.announce_eviction(unit))
+        for unit in reports.group_into_units(self._evicted_members - previously_evicted):
+            notify(reports.make_eviction_notice(unit))
         returned_members = (previously_evicted - self._evicted_members).intersection(
             m.name for m in layout.next_members
         )
-        for unit in reports.name_units(returned_members):
-            notify(reports.announce_return(unit))
+        for unit in reports.group_into_units(returned_members):
+            notify(reports.make_return_notice(unit))
             if host_of(unit) == self._view.name:
-                self._audit.record_automatic(AUTHOR, "Readmission", unit)
+                self._audit.record_automatic_change(AUTHOR, "Readmission", unit)
 
 
 def _list_evicted(layout: Layout) -> frozenset[str]:

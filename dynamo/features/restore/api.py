@@ -14,7 +14,7 @@ from dynamo.features.restore.rules import VersionRetention
 from dynamo.features.restore.service import (
     RestoredFile,
     Restorer,
-    require_change,
+    authorize_change,
     require_versioning,
 )
 from dynamo.features.versioning.api import decode_bucket_name
@@ -23,17 +23,17 @@ from dynamo.http.request import Request
 from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.model.formats.versions import is_id
+from dynamo.kernel.model.formats.versions import is_version_id
 from dynamo.kernel.model.names import check_key
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import Timestamp
-from dynamo.text.timestamps import read_moment, timestamp
+from dynamo.text.timestamps import read_timestamp_range, timestamp
 
 CLOCK_SKEW_MS = 5000
 """Tolerated client clock skew when `as_of` is in the future."""
 
 
-class _Restore(msgspec.Struct, forbid_unknown_fields=True):
+class _RestoreJson(msgspec.Struct, forbid_unknown_fields=True):
     key: str | None = None
     """The file to restore."""
 
@@ -57,7 +57,7 @@ class _Restore(msgspec.Struct, forbid_unknown_fields=True):
     """The `next` value of the previous response."""
 
 
-class _Restored(msgspec.Struct):
+class _RestoredJson(msgspec.Struct):
     """One page of restore results."""
 
     files: list[RestoredFile]
@@ -87,8 +87,8 @@ class RestoreApi:
     @describe(
         "Versions",
         needs="any key",
-        body=_Restore,
-        responses={200: _Restored},
+        body=_RestoreJson,
+        responses={200: _RestoredJson},
         errors=(NoSuchFile, NoSuchVersion, BadRequest("no_versioning", "Versioning is paused.")),
     )
     async def restore(self, request: Request, bucket: str) -> HttpResponse:
@@ -97,7 +97,7 @@ class RestoreApi:
         A restore only adds versions, and is safe to repeat. A large prefix takes several requests.
         """
         name = decode_bucket_name(bucket)
-        params = await read_json(request, _Restore)
+        params = await read_json(request, _RestoreJson)
         _check_params(params)
         now = self.coordinator.wall_ms() / 1000
         moment = None if params.as_of is None else _parse_as_of(params.as_of, now)
@@ -106,7 +106,7 @@ class RestoreApi:
         if params.version is None:
             access_of(request).require("ListBucketVersions", name, key, None, Arguments(prefix=key))
         else:
-            await require_change(access_of(request), "PutObject", name, key)
+            await authorize_change(access_of(request), "PutObject", name, key)
         require_versioning(bucket_state)
         request.foreground = True
         retention = VersionRetention.from_properties(
@@ -131,11 +131,11 @@ class RestoreApi:
         is_folder = params.key is None
         as_of_ms = restorer.as_of_ms
         complete_since_ms = int(
-            retention.complete_since_ms(key, retention.now_ms, is_folder=is_folder)
+            retention.history_complete_since_ms(key, retention.now_ms, is_folder=is_folder)
         )
         may_have_gaps = is_folder and as_of_ms is not None and as_of_ms < complete_since_ms
         retention_days = retention.noncurrent_days(key, is_folder=is_folder)
-        content = _Restored(
+        content = _RestoredJson(
             files=files,
             next=next_key,
             as_of=None if as_of_ms is None else timestamp(as_of_ms),
@@ -145,35 +145,37 @@ class RestoreApi:
         return json_response(content)
 
 
-def _check_params(params: _Restore) -> None:
+def _check_params(params: _RestoreJson) -> None:
     """Raise `BadRequest` for an invalid combination of restore options."""
     if (params.key is None) == (params.prefix is None):
-        raise _bad_body('Give either key, for one file, or prefix, for a folder such as "photos/".')
+        raise _bad_body_error(
+            'Give either key, for one file, or prefix, for a folder such as "photos/".'
+        )
     if params.key is not None:
         check_key(params.key)
     if "\0" in f"{params.prefix}{params.start_after}":
-        raise _bad_body("Names cannot contain a NUL character.")
+        raise _bad_body_error("Names cannot contain a NUL character.")
     if params.version is not None and (params.key is None or params.as_of is not None):
-        raise _bad_body("version is for one file, and cannot be given with as_of.")
-    if params.version is not None and not is_id(params.version):
+        raise _bad_body_error("version is for one file, and cannot be given with as_of.")
+    if params.version is not None and not is_version_id(params.version):
         raise NoSuchVersion(f"The file has no version {params.version[:60]!r}.")
     if params.delete_newer and params.as_of is None:
-        raise _bad_body("delete_newer needs as_of.")
+        raise _bad_body_error("delete_newer needs as_of.")
 
 
 def _parse_as_of(text: str, now: float) -> tuple[int, int]:
     """Parse `as_of` into a range of milliseconds. Raise `BadRequest` if it is in the future."""
     try:
-        first_ms, last_ms = read_moment(text, now, is_local=False)
+        first_ms, last_ms = read_timestamp_range(text, now, is_local=False)
     except ValueError as error:
-        raise _bad_body(f"as_of {text[:60]!r} {error}.") from None
+        raise _bad_body_error(f"as_of {text[:60]!r} {error}.") from None
     if first_ms > now * 1000 + CLOCK_SKEW_MS:
         cluster_time = timestamp(int(now * 1000))
-        raise _bad_body(
+        raise _bad_body_error(
             f"The time {text[:60]} is in the future. The cluster's time is {cluster_time}."
         )
     return max(first_ms, 0), max(last_ms, 0)
 
 
-def _bad_body(detail: str) -> BadRequest:
+def _bad_body_error(detail: str) -> BadRequest:
     return BadRequest("bad_body", detail)

@@ -17,8 +17,8 @@ from dynamo.client.paging import paginate
 from dynamo.client.paths import STORED_PATH, StoredPath, parse_path
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import ProgressBar
-from dynamo.text.phrases import format_count, printable, render_time
-from dynamo.text.timestamps import read_moment
+from dynamo.text.phrases import escape_control_chars, format_count, render_local_time
+from dynamo.text.timestamps import read_timestamp_range
 
 WARNINGS_MAX = 20
 """Maximum files printed per warning code."""
@@ -58,8 +58,8 @@ def command(
     if flags["delete_newer"] and as_of is None:
         raise Failure("--delete-newer needs --as-of.", EXIT_USAGE)
     body: dict[str, Any] = {"prefix" if location.is_folder else "key": location.key, **flags}
-    body |= {"version": version, "as_of": None if as_of is None else read_time(as_of, now)}
-    report = _RestoreReport(location, body, now, is_quiet=session.as_json)
+    body |= {"version": version, "as_of": None if as_of is None else to_rfc3339(as_of, now)}
+    report = _RestoreReportPrinter(location, body, now, is_quiet=session.as_json)
     with ProgressBar(session.timing, hidden=flags["dry_run"]) as bar:
         for page in _restore_pages(session, location, body):
             report.add(page)
@@ -87,21 +87,21 @@ def _restore_pages(
                 f"{location} does not exist and has no old versions. {advice}", EXIT_NOT_FOUND
             )
         if response.status >= 400:
-            raise _in_local_time(client.make_failure(response), session.timing.wall())
+            raise _localize_error_times(client.make_failure(response), session.timing.wall())
         session.report_result(response, "")
         yield response.json()
 
 
-def _in_local_time(failure: Failure, now: float) -> Failure:
+def _localize_error_times(failure: Failure, now: float) -> Failure:
     """Convert the timestamps in an error message to local time."""
     message = _RFC_3339.sub(
-        lambda time: render_time(time[0], now, with_seconds=True), failure.message
+        lambda time: render_local_time(time[0], now, with_seconds=True), failure.message
     )
     return Failure(message, failure.exit_code, failure.code, document=failure.document)
 
 
 @attrs.define
-class _RestoreReport:
+class _RestoreReportPrinter:
     """Prints per-file restore results and a final summary."""
 
     location: StoredPath
@@ -131,13 +131,13 @@ class _RestoreReport:
                 click.echo(f"{_OUTCOME_VERBS[outcome]} {name}")
             if outcome == "failed" and file["code"] not in _GAP_CODES:
                 self.errors += 1
-                click.echo(f"{name}: {printable(file['detail'])}", err=True)
+                click.echo(f"{name}: {escape_control_chars(file['detail'])}", err=True)
             self._unrecoverable_count += outcome == "unchanged" and "code" in file
             is_gap = outcome == "failed" and file["code"] in _GAP_CODES
             for remark in [file] if is_gap else file.get("remarks", ()):
                 self._warning_counts[remark["code"]] += 1
                 if self._warning_counts[remark["code"]] <= WARNINGS_MAX and not self.is_quiet:
-                    click.echo(f"{name}: {printable(remark['detail'])}", err=True)
+                    click.echo(f"{name}: {escape_control_chars(remark['detail'])}", err=True)
 
     def summarize(self) -> Iterator[str]:
         """Yield the summary lines."""
@@ -154,7 +154,7 @@ class _RestoreReport:
             if outcomes[outcome]
         ]
         if totals or not outcomes["failed"]:
-            restore_point = render_time(self.body["as_of"], self.now, with_seconds=True)
+            restore_point = render_local_time(self.body["as_of"], self.now, with_seconds=True)
             as_of = [f"Restore point: {restore_point}."] if self.body["as_of"] else []
             yield " ".join([*(totals or [self._explain_no_change()]), *as_of])
         if outcomes["newer"]:
@@ -164,7 +164,9 @@ class _RestoreReport:
                 f"No versions remain of {format_count(self._unrecoverable_count, 'deleted file')}."
             )
         if last_page.get("whole_since"):
-            complete_since = render_time(last_page["whole_since"], self.now, with_seconds=True)
+            complete_since = render_local_time(
+                last_page["whole_since"], self.now, with_seconds=True
+            )
             yield f"Files deleted before {complete_since} may be missing from the version history."
         if totals and last_page.get("kept_days") and (self.body["as_of"] or self.body["version"]):
             yield f"Replaced versions are kept for {format_count(last_page['kept_days'], 'day')}."
@@ -177,10 +179,10 @@ class _RestoreReport:
         return "The file is not deleted. Choose an old version with --version or --as-of."
 
 
-def read_time(text: str, now: float) -> str:
+def to_rfc3339(text: str, now: float) -> str:
     """Convert a user-supplied time to RFC 3339. A time without a zone is local."""
     try:
-        first_ms, last_ms = read_moment(text, now, is_local=True)
+        first_ms, last_ms = read_timestamp_range(text, now, is_local=True)
         restore_point = datetime.fromtimestamp(first_ms / 1000, UTC)
     except (ValueError, OverflowError) as error:
         raise Failure(f"--as-of {text[:60]!r} {error}.", EXIT_USAGE) from None

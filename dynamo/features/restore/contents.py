@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from dynamo.features.encryption.service import default_key
 from dynamo.features.restore.rules import FileHistory
 from dynamo.features.versioning.listing import list_file_versions
-from dynamo.features.versioning.rules.history import RESTORED, origin_of
+from dynamo.features.versioning.rules.history import RESTORED, original_version_id
 from dynamo.kernel.coordinator.bodies.uploads import StoredBody, StreamedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult, Upload
@@ -54,7 +54,9 @@ async def read_histories(
         yield history
 
 
-async def check_content(coordinator: Coordinator, lookup: ReadResult, version: Version) -> bool:
+async def verify_chunks_readable(
+    coordinator: Coordinator, lookup: ReadResult, version: Version
+) -> bool:
     """Verify that a version's chunks are readable, since a restore only references them.
 
     Return False on timeout. Raise `StorageFault` if a chunk has no intact replica.
@@ -103,7 +105,7 @@ def make_restore_upload(
     return Upload(
         body=body,
         content_type=version.content_type,
-        meta={**meta, RESTORED: origin_of(lookup.version_id, version)},
+        meta={**meta, RESTORED: original_version_id(lookup.version_id, version)},
         notes=notes,
         is_counted=True,
         is_plain=reuses_bytes,

@@ -9,15 +9,15 @@ import msgspec
 
 from dynamo.features.access.permissions import (
     RequestAccess,
-    describe_attributes,
+    arguments_from_attributes,
     object_permissions,
 )
 from dynamo.features.access.rules.acl import (
     Acl,
     decode_acl,
     encode_acl,
-    name_public_acl,
     private_acl,
+    public_canned_acl_name,
 )
 from dynamo.features.access.rules.bucket_rules import ACL, rules_of
 from dynamo.features.access.rules.operation import Arguments, ObjectPermissions
@@ -48,7 +48,7 @@ class Remark(msgspec.Struct, frozen=True):
 
 
 @attrs.define(eq=False)
-class RestoredMetadata:
+class RestoreMetadataBuilder:
     """Builds the mutable metadata for a restored copy of the version `old_version`.
 
     Copying an attribute requires the S3 permissions to read and to set it.
@@ -67,7 +67,7 @@ class RestoredMetadata:
 
     def collect_attributes(self, now_ms: int) -> None:
         """Collect the attributes and warnings. Raise `AccessDenied` unless it can keep its tags."""
-        self._upload = describe_attributes(
+        self._upload = arguments_from_attributes(
             {note.name: note.text for note in self.old_version.notes}
         )
         self.access.require("PutObject", self.bucket.name, self.key, None, self._upload)
@@ -126,7 +126,7 @@ class RestoredMetadata:
             self.bucket.name,
             self.key,
             object_permissions(self.old_version),
-            self._with_acl(decode_acl(text)),
+            self._arguments_with_acl(decode_acl(text)),
         ):
             self.notes[ACL] = text
             return
@@ -134,9 +134,9 @@ class RestoredMetadata:
             reason = "this key may not change ACLs"
         self.remarks.append(Remark("no_acl", f"The file is private now, because {reason}."))
 
-    def _with_acl(self, acl: Acl) -> Arguments:
+    def _arguments_with_acl(self, acl: Acl) -> Arguments:
         return msgspec.structs.replace(
-            self._upload, canned_acl=name_public_acl(acl), grantees=acl.grantees
+            self._upload, canned_acl=public_canned_acl_name(acl), grantees=acl.grantees
         )
 
     def _can_copy(self, attribute: str) -> bool:

@@ -11,7 +11,12 @@ from dynamo.features.access.rules.bucket_rules import ACL
 from dynamo.features.lifecycle.rules import LIFECYCLE, LifecycleRule, decode_rules
 from dynamo.features.tags.rules import TAGS
 from dynamo.features.versioning.rules.file_versions import FileVersion
-from dynamo.features.versioning.rules.history import RESTORED, origin_of, read_history, written_ms
+from dynamo.features.versioning.rules.history import (
+    RESTORED,
+    original_version_id,
+    read_history_summary,
+    written_ms,
+)
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.formats.merge_attributes import LOCKS
@@ -65,7 +70,9 @@ class VersionRetention:
         rules = (r for r in self.rules if r.is_enabled and matches_prefix(r.filter.prefix or ""))
         return min((r.noncurrent_days for r in rules if r.noncurrent_days is not None), default=inf)
 
-    def complete_since_ms(self, key: str, until_ms: int, *, is_folder: bool = False) -> float:
+    def history_complete_since_ms(
+        self, key: str, until_ms: int, *, is_folder: bool = False
+    ) -> float:
         """Return how far back a file's history was guaranteed to be complete at `until_ms`."""
         rules_limit_ms = until_ms - self.noncurrent_days(key, is_folder=is_folder) * self.day_ms
         old_rules_limit_ms = min(until_ms, self.rules_changed_ms) - self.day_ms
@@ -115,7 +122,7 @@ class FileHistory:
         key = self.newest.key
         if successor is None:
             return finding
-        history = read_history(successor.version)
+        history = read_history_summary(successor.version)
         successor_ms = written_ms(successor)
         target_ms = 0 if self.target is None else written_ms(self.target)
         has_gap = history is not None and history.previous_ms > target_ms
@@ -124,8 +131,8 @@ class FileHistory:
                 return weak_finding if has_gap else finding
             return "not_kept" if has_gap else weak_finding if history is None else finding
         if history is None:
-            has_expired = successor_ms <= retention.complete_since_ms(key, retention.now_ms)
-            is_complete = as_of_ms >= retention.complete_since_ms(key, successor_ms)
+            has_expired = successor_ms <= retention.history_complete_since_ms(key, retention.now_ms)
+            is_complete = as_of_ms >= retention.history_complete_since_ms(key, successor_ms)
             return (
                 weak_finding if has_expired or successor.id == NULL or not is_complete else finding
             )
@@ -137,7 +144,7 @@ class FileHistory:
         first_ms = history.first_ms if has_gap else successor_ms
         return (
             finding
-            if retention.complete_since_ms(key, first_ms) <= as_of_ms < first_ms
+            if retention.history_complete_since_ms(key, first_ms) <= as_of_ms < first_ms
             else weak_finding
         )
 
@@ -160,7 +167,7 @@ class FileHistory:
         ):
             return False
         # An earlier restore may have been unable to copy the ACL, locks or parts.
-        is_restored = current.meta.get(RESTORED) == origin_of(target.id, original)
+        is_restored = current.meta.get(RESTORED) == original_version_id(target.id, original)
         return is_restored or _internal_fields(current) == _internal_fields(original)
 
 

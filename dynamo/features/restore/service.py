@@ -14,19 +14,19 @@ from dynamo.errors import BadRequest, DynamoError, NoSuchFile, NoSuchVersion, No
 from dynamo.features.access.permissions import RequestAccess, access_of, object_permissions
 from dynamo.features.access.rules.bucket_rules import ACL
 from dynamo.features.access.rules.operation import Arguments
-from dynamo.features.encryption.service import key_kind, require_allowed
+from dynamo.features.encryption.service import key_kind, require_key_allowed
 from dynamo.features.lifecycle.rules import expiry_of
 from dynamo.features.restore.contents import (
-    check_content,
     make_restore_upload,
     needs_encryption,
     read_histories,
+    verify_chunks_readable,
 )
-from dynamo.features.restore.metadata import Remark, RestoredMetadata
+from dynamo.features.restore.metadata import Remark, RestoreMetadataBuilder
 from dynamo.features.restore.rules import FileHistory, Finding, VersionRetention
 from dynamo.features.tags.rules import TAGS
 from dynamo.features.versioning.rules.file_versions import FileVersion, versioning_of
-from dynamo.features.versioning.rules.history import RESTORED, origin_of, written_ms
+from dynamo.features.versioning.rules.history import RESTORED, original_version_id, written_ms
 from dynamo.http.request import Request
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, PutRequest, ReadResult
@@ -114,7 +114,7 @@ class Restorer:
         if history.classify(self.retention) == "absent" and not self.deletes_newer:
             when = "before it was deleted" if self.moment is None else "at that time"
             raise NoSuchVersion(f"The file did not exist {when}.")
-        await self._execute(history, result)
+        await self._execute_file_plan(history, result)
         return result
 
     async def restore_folder(
@@ -129,7 +129,7 @@ class Restorer:
         async def run_worker() -> None:
             for history, result in pending_plans:
                 try:
-                    await self._execute(history, result)
+                    await self._execute_file_plan(history, result)
                 except DynamoError as error:
                     result.outcome = "failed"
                     result.code = error.code
@@ -196,13 +196,13 @@ class Restorer:
             if not newest.is_delete_marker:
                 result.outcome = "deleted" if self.deletes_newer else "newer"
         else:
-            result.remarks = [*self._remark_on_time(content, finding)]
+            result.remarks = [*self._warn_of_inexact_version(content, finding)]
             if not history.matches_target:
                 result.outcome = "restored"
                 result.source = content.id
         return result
 
-    def _remark_on_time(self, content: FileVersion, finding: Finding) -> Iterator[Remark]:
+    def _warn_of_inexact_version(self, content: FileVersion, finding: Finding) -> Iterator[Remark]:
         """Yield warnings that a version may differ from the file at the restore point."""
         if finding == "maybe_older":
             reason = "A later version is no longer retained, and may have been the one to restore."
@@ -218,14 +218,14 @@ class Restorer:
                 reason = f"The {subject} changed since, and the earlier state is not kept."
                 yield Remark("changed_since", reason)
 
-    async def _execute(self, history: FileHistory, result: RestoredFile) -> None:
+    async def _execute_file_plan(self, history: FileHistory, result: RestoredFile) -> None:
         if result.outcome not in ("restored", "deleted"):
             return
         access = access_of(self.request)
         name = self.bucket.name
         key = result.key
         is_delete = result.outcome == "deleted"
-        await require_change(access, "DeleteObject" if is_delete else "PutObject", name, key)
+        await authorize_change(access, "DeleteObject" if is_delete else "PutObject", name, key)
         if self.is_dry_run:
             if not is_delete and history.content is not None:
                 self._choose_metadata(
@@ -266,7 +266,7 @@ class Restorer:
         notes = self._choose_metadata(lookup.bucket, result, version, version_id)
         require_versioning(lookup.bucket)
         if not self.is_dry_run:
-            await self._check_content(result, lookup, version)
+            await self._reject_corrupt_version(result, lookup, version)
             upload = make_restore_upload(self.coordinator, lookup, version, notes)
             client_left = self.request.check_client_left
             guard = access.write_guard(name, key)
@@ -283,12 +283,12 @@ class Restorer:
             )
             result.id = write_result.version_id
 
-    async def _check_content(
+    async def _reject_corrupt_version(
         self, result: RestoredFile, lookup: ReadResult, old_version: Version
     ) -> None:
         """Prevent a corrupt version from replacing a readable file."""
         try:
-            if old_version.chunks and not await check_content(
+            if old_version.chunks and not await verify_chunks_readable(
                 self.coordinator, lookup, old_version
             ):
                 reason = "Only the beginning of this large file was checked for corruption."
@@ -312,8 +312,8 @@ class Restorer:
         if is_delete_marker(old_version):
             raise NoSuchVersion("This version is a delete marker. Choose another version.")
         if key_kind(old_version) == "customer":
-            require_allowed(bucket, old_version.meta[KEY_META].encode())
-        metadata = RestoredMetadata(access, bucket, result.key, old_version, source)
+            require_key_allowed(bucket, old_version.meta[KEY_META].encode())
+        metadata = RestoreMetadataBuilder(access, bucket, result.key, old_version, source)
         metadata.collect_attributes(retention.now_ms)
         result.remarks += metadata.remarks
         if PARTS_META in old_version.meta and needs_encryption(bucket, old_version):
@@ -336,11 +336,14 @@ def _is_already_restored(history: FileHistory, lookup: ReadResult) -> bool:
     current = next((v for v in lookup.record.siblings() if not is_delete_marker(v)), None)
     if current is None or history.content is None:
         return current is None and history.content is None
-    return current.meta.get(RESTORED) == origin_of(history.content.id, history.content.version)
+    return current.meta.get(RESTORED) == original_version_id(
+        history.content.id, history.content.version
+    )
 
 
-async def require_change(access: RequestAccess, action: str, bucket: str, key: str) -> None:
-    """Authorize a change. `RestoredMetadata` checks a write again, with the version's tags."""
+async def authorize_change(access: RequestAccess, action: str, bucket: str, key: str) -> None:
+    """Authorize a change. `RestoreMetadataBuilder` checks a write again, with the version's
+    tags."""
     await access.load_file_owner(bucket, key)
     access.require(action, bucket, key, scope="unread" if action == "PutObject" else "one")
 

@@ -8,7 +8,7 @@ import attrs
 import msgspec
 
 from dynamo.features.rollback.messages import ObstaclesRead, ObstaclesReply, RollbackObstacle
-from dynamo.features.rollback.rules import release_order
+from dynamo.features.rollback.rules import release_sort_key
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
@@ -28,7 +28,7 @@ class _ReportedObstacle(RollbackObstacle, frozen=True, kw_only=True):
     nodes: list[str]
 
 
-class _Rollback(msgspec.Struct):
+class _RollbackJson(msgspec.Struct):
     """How far the cluster can be rolled back."""
 
     oldest_release: str | None
@@ -48,7 +48,7 @@ class RollbackApi:
     app = ApiRoutes()
 
     @app.route("/v1/rollback", methods=["GET"])
-    @describe("Cluster", responses={200: _Rollback})
+    @describe("Cluster", responses={200: _RollbackJson})
     async def get_rollback(self, request: Request) -> HttpResponse:
         """Ask all nodes, and get the oldest release that can run the cluster."""
         read_query(request, NO_PARAMETERS)
@@ -68,7 +68,7 @@ class RollbackApi:
                 unchecked[name] = reason
         obstacles = _merge_obstacles(replies)
         return json_response(
-            _Rollback(None if unchecked else obstacles[0].needs, obstacles, unchecked)
+            _RollbackJson(None if unchecked else obstacles[0].needs, obstacles, unchecked)
         )
 
 
@@ -80,6 +80,6 @@ def _merge_obstacles(replies: Mapping[str, ObstaclesReply]) -> list[_ReportedObs
     return [
         _ReportedObstacle(**msgspec.structs.asdict(obstacle), nodes=sorted(hosts[obstacle]))
         for obstacle in sorted(
-            hosts, key=lambda obstacle: release_order(obstacle.needs), reverse=True
+            hosts, key=lambda obstacle: release_sort_key(obstacle.needs), reverse=True
         )
     ]

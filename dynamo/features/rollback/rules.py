@@ -5,7 +5,12 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 
 from dynamo.features.access.rules.bucket_rules import rules_of
-from dynamo.features.access.rules.entries import ALL_BUCKETS, KeyPolicy, StoredKey, right_of
+from dynamo.features.access.rules.entries import (
+    ALL_BUCKETS,
+    KeyPolicy,
+    StoredKey,
+    parse_grant_entry_name,
+)
 from dynamo.features.access.rules.identity_policy import validate_policy
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.access.rules.statements import Policy
@@ -160,7 +165,7 @@ _OBSTACLE_TEMPLATES = {
 """The release, reason and remedy of each obstacle that concerns named things."""
 
 
-def release_order(release: str) -> tuple[int, ...]:
+def release_sort_key(release: str) -> tuple[int, ...]:
     return tuple(map(int, release.split(".")))
 
 
@@ -185,7 +190,7 @@ def bucket_obstacles(states: Collection[Bucket]) -> Iterator[RollbackObstacle]:
     ):
         names = [b.name.removeprefix(prefix) for b in live_states if b.name.startswith(prefix)]
         yield from _obstacle_if_any(code, names)
-    grants = [right_of(entry.name) for entry in live_states]
+    grants = [parse_grant_entry_name(entry.name) for entry in live_states]
     holders = {grant.key_id for grant in grants if grant and grant.bucket_id == ALL_BUCKETS}
     yield from _obstacle_if_any("global_grants", holders)
     stored_buckets = [bucket for state in states for bucket in state.stored_buckets().values()]
@@ -217,7 +222,7 @@ def _policy_obstacles(
     yield from _obstacle_if_any(f"{policy_type}_policy_claims", claim_users)
 
 
-def key_obstacles(keys: Mapping[str, StoredKey]) -> Iterator[RollbackObstacle]:
+def access_key_obstacles(keys: Mapping[str, StoredKey]) -> Iterator[RollbackObstacle]:
     """Yield the obstacles among the access keys, which are given by id."""
     policies = {key_id: key.policy for key_id, key in keys.items() if key.policy}
     yield from _obstacle_if_any("identity_policies", policies)

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from dynamo.config import ConfigError
 from dynamo.config.environment import apply_overrides
 from dynamo.config.first_start import Preparation
-from dynamo.config.inherited_access import AccessMarkers
+from dynamo.config.inherited_access import AccessMarkerFiles
 from dynamo.config.yaml_text import parse_yaml, read_text
 from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.rollback import rules
@@ -35,7 +35,7 @@ class ObstacleFinder:
     async def _find_obstacles(self) -> ObstaclesReply:
         obstacles = list(self._find_in_store())
         try:
-            obstacles += await self._kernel.env.in_thread(self._find_in_files)
+            obstacles += await self._kernel.env.in_thread(self._find_in_config_files)
         except (ConfigError, OSError):
             # The error may quote the file, which can contain secrets.
             return ObstaclesReply(obstacles, "cannot read its configuration or its secrets")
@@ -58,9 +58,9 @@ class ObstacleFinder:
         yield from rules.bucket_obstacles(storage.buckets.states.values())
         now_ms = self._kernel.coordinator.wall_ms()
         yield from rules.identity_obstacles(storage.buckets.states.values(), now_ms)
-        yield from rules.key_obstacles(self._access.keys)
+        yield from rules.access_key_obstacles(self._access.keys)
 
-    def _find_in_files(self) -> list[RollbackObstacle]:
+    def _find_in_config_files(self) -> list[RollbackObstacle]:
         """Read the configuration and secrets as the next start would. This blocks."""
         file = self._preparation.config.file
         if file is not None and not is_file(file):  # A pipe cannot be read a second time.
@@ -75,7 +75,7 @@ class ObstacleFinder:
         folder = self._preparation.folder
         if folder is not None and folder.read_rotated().secrets:
             obstacles.append(rules.ROTATED_SECRET)
-        markers = AccessMarkers(self._preparation.host_directory)
+        markers = AccessMarkerFiles(self._preparation.host_directory)
         if folder is not None and "access" not in names and markers.needs_keys():
             obstacles.append(rules.INHERITED_KEYS)
         return obstacles

@@ -9,7 +9,7 @@ from twisted.internet.defer import CancelledError
 from dynamo.errors import NoSuchBucket
 from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.rules.s3_actions import ACTIONS, VERSION_ACTIONS
-from dynamo.features.access.rules.signature_v2 import require_covered
+from dynamo.features.access.rules.signature_v2 import require_signed_subresources
 from dynamo.features.access.rules.signature_v4 import read_query_headers
 from dynamo.features.s3 import (
     attributes,
@@ -25,7 +25,7 @@ from dynamo.features.s3 import (
 )
 from dynamo.features.s3.access import acls, cors, policies
 from dynamo.features.s3.access.arguments import read_arguments
-from dynamo.features.s3.access.users import require_owner
+from dynamo.features.s3.access.users import check_expected_owner
 from dynamo.features.s3.call import S3Call, read_call
 from dynamo.features.s3.checksums import presigned_checksums
 from dynamo.features.s3.error_responses import xml_error_response
@@ -152,7 +152,7 @@ class S3Api:
         if call.query.get("versionId"):
             action = VERSION_ACTIONS.get(action, action)
         if sub_resources:
-            require_covered(request.head.query, sub_resources)
+            require_signed_subresources(request.head.query, sub_resources)
         creates_bucket = handler is buckets.create_bucket
         request.audit_note = AuditNote(
             "CreateBucket" if creates_bucket else action,
@@ -178,7 +178,7 @@ class S3Api:
                 if handler is buckets.delete_bucket:  # An earlier attempt may have deleted it.
                     return handler
                 raise
-            require_owner(call, call.known_bucket, "x-amz-expected-bucket-owner")
+            check_expected_owner(call, call.known_bucket, "x-amz-expected-bucket-owner")
             is_change = call.key and ACTIONS[action].replaces
             if is_change and call.access.is_guest_writer(call.bucket, call.key):
                 await call.access.load_file_owner(call.bucket, call.key)

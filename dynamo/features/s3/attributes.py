@@ -17,7 +17,7 @@ from dynamo.features.s3.store import S3Store, checksums_of, version_headers
 from dynamo.features.s3.stored_objects import find_authorized
 from dynamo.features.s3.xml import element, xml_response
 from dynamo.http.errors import HttpResponse
-from dynamo.kernel.model.formats.parts import Part, etag_of
+from dynamo.kernel.model.formats.parts import Part, unquoted_s3_etag
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 from dynamo.rest.object_response import http_date
@@ -45,7 +45,7 @@ async def get_object_attributes(store: S3Store, call: S3Call) -> HttpResponse:
     check_customer_key(store, call, version)
     elements = []
     if "ETag" in attribute_names:
-        elements.append(element("ETag", etag_of(version.etag)))
+        elements.append(element("ETag", unquoted_s3_etag(version.etag)))
     checksums = checksums_of(version)
     if "Checksum" in attribute_names and checksums:
         elements.append(_checksum_element(checksums))

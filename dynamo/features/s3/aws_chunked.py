@@ -12,7 +12,7 @@ from __future__ import annotations
 import hashlib
 import re
 
-from dynamo.features.access.rules.signature_v4 import FrameSigner
+from dynamo.features.access.rules.signature_v4 import ChunkSignatureVerifier
 from dynamo.features.s3.errors import S3Error, invalid_request
 from dynamo.runtime.byte_source import ByteSource
 
@@ -26,14 +26,14 @@ _TRAILER_SIGNATURE = re.compile(rb"x-amz-trailer-signature:\s*(\w+)", re.IGNOREC
 _READ_BYTES_MIN = 64 * 1024
 
 
-class FramedBody:
+class AwsChunkedDecoder:
     """A `ByteSource` that decodes `aws-chunked`, and fills `trailers` at the end of the body.
 
     `signer` is None for unsigned frames.
     """
 
     def __init__(
-        self, source: ByteSource, length: int | None, signer: FrameSigner | None = None
+        self, source: ByteSource, length: int | None, signer: ChunkSignatureVerifier | None = None
     ) -> None:
         self.length = length
         self.trailers: dict[str, str] = {}

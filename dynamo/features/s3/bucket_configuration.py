@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.store import S3Store
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.rest.parameters import read_attempt
+from dynamo.rest.parameters import read_idempotent_attempt
 
 
 def read_configuration(call: S3Call, name: str) -> str:
@@ -35,6 +35,6 @@ async def change_configuration(
     await store.coordinator.change_documents(
         call.bucket,
         change,
-        attempt=read_attempt(call.request),
+        attempt=read_idempotent_attempt(call.request),
         client_left=call.request.check_client_left,
     )

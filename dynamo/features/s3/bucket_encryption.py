@@ -10,7 +10,7 @@ from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error, invalid_argument, malformed_xml, not_implemented
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
-from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.uploads import read_verified_body
 from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
 from dynamo.http.errors import HttpResponse
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
@@ -48,7 +48,7 @@ async def get_encryption(store: S3Store, call: S3Call) -> HttpResponse:
 @operations.route("PUT /bucket?encryption", "PutEncryptionConfiguration")
 async def put_encryption(store: S3Store, call: S3Call) -> HttpResponse:
     """Set the default encryption. Existing objects are unchanged."""
-    body = await read_document(store, call)
+    body = await read_verified_body(store, call)
     rules = parse_xml(body, "ServerSideEncryptionConfiguration", call).findall("Rule")
     if len(rules) != 1:
         raise malformed_xml("Send one rule.")

@@ -18,13 +18,13 @@ from dynamo.features.s3.listing import decode_token, encode_token
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.tagging import read_tags
-from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.uploads import read_verified_body
 from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
 from dynamo.features.tags.rules import BUCKET_TAGS_MAX, TAGS
 from dynamo.http.errors import HttpResponse
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.versions import LOCK
-from dynamo.rest.parameters import read_attempt
+from dynamo.rest.parameters import read_idempotent_attempt
 from dynamo.text.timestamps import timestamp
 
 _BUCKET_NAME = re.compile(
@@ -55,7 +55,7 @@ async def list_buckets(store: S3Store, call: S3Call) -> HttpResponse:
     if access.is_limited and not access.key_id:
         raise S3Error(403, "AccessDenied", "You need an access key to list buckets.")
     all_buckets = await store.coordinator.list_buckets()
-    access.require_listing()
+    access.require_list_buckets()
     prefix = call.query.get("prefix", "")
     token = call.query.get("continuation-token")
     start_after = "" if token is None else decode_token(token)
@@ -65,7 +65,9 @@ async def list_buckets(store: S3Store, call: S3Call) -> HttpResponse:
     buckets = [
         bucket
         for bucket in all_buckets
-        if bucket.name.startswith(prefix) and bucket.name > start_after and access.can_see(bucket)
+        if bucket.name.startswith(prefix)
+        and bucket.name > start_after
+        and access.can_see_bucket(bucket)
         if call.query.get("bucket-region", REGION) == REGION
     ]
     bucket_elements = [
@@ -113,7 +115,7 @@ async def create_bucket(store: S3Store, call: S3Call) -> HttpResponse:
         await store.coordinator.create_bucket(
             call.bucket,
             properties.with_documents(0, documents),
-            attempt=read_attempt(call.request),
+            attempt=read_idempotent_attempt(call.request),
             client_left=call.request.check_client_left,
         )
     except BucketExists:
@@ -124,7 +126,7 @@ async def create_bucket(store: S3Store, call: S3Call) -> HttpResponse:
         is_owner = is_creator or is_shared or access.is_allowed("configure", call.bucket)
         if not is_owner or (access.kind == "admin" and not is_creator):
             raise
-        if not is_creator or not _has_settings(existing_bucket.properties, documents):
+        if not is_creator or not _has_requested_settings(existing_bucket.properties, documents):
             raise S3Error(
                 409, "BucketAlreadyOwnedByYou", "The bucket exists already, and is yours."
             ) from None
@@ -137,7 +139,7 @@ async def create_bucket(store: S3Store, call: S3Call) -> HttpResponse:
 
 async def _read_configuration(store: S3Store, call: S3Call) -> dict[str, str]:
     """Parse CreateBucketConfiguration into bucket configuration entries."""
-    body = await read_document(store, call)
+    body = await read_verified_body(store, call)
     if not body:
         return {}
     root = parse_xml(body, "CreateBucketConfiguration", call)
@@ -150,7 +152,7 @@ async def _read_configuration(store: S3Store, call: S3Call) -> dict[str, str]:
     return {} if tags is None else {TAGS: read_tags(tags, BUCKET_TAGS_MAX)}
 
 
-def _has_settings(properties: BucketProperties, documents: Mapping[str, str]) -> bool:
+def _has_requested_settings(properties: BucketProperties, documents: Mapping[str, str]) -> bool:
     """Return True if an existing bucket has the requested lock, ownership and tags."""
     if LOCK in documents and not properties.document(LOCK):
         return False
@@ -177,7 +179,7 @@ async def delete_bucket(store: S3Store, call: S3Call) -> HttpResponse:
         await store.coordinator.delete_empty_bucket(
             call.bucket,
             not_empty_error,
-            attempt=read_attempt(call.request),
+            attempt=read_idempotent_attempt(call.request),
             client_left=call.request.check_client_left,
         )
     return HttpResponse(204, [])

@@ -17,7 +17,7 @@ from dynamo.http.ignored_options import OptionKind
 from dynamo.http.query import CACHED_PARAMETERS_MAX, count_parameters, parse_query
 from dynamo.http.request import Request
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.formats.versions import is_id
+from dynamo.kernel.model.formats.versions import is_version_id
 from dynamo.kernel.model.names import (
     BUCKET_BYTES_MAX,
     KEY_BYTES_MAX,
@@ -74,7 +74,7 @@ class S3Call:
     def is_read(self) -> bool:
         return self.method in ("GET", "HEAD")
 
-    def is_true(self, name: str) -> bool:
+    def read_flag(self, name: str) -> bool:
         """Return a boolean query parameter, which is false by default."""
         return self.query.get(name, "").lower() in ("true", "1", "yes", "on")
 
@@ -116,7 +116,7 @@ def check_version_id(version_id: str) -> str:
     """Validate and return a version ID, or raise `S3Error`."""
     if not version_id:
         raise invalid_argument("Version id cannot be the empty string")
-    if not is_id(version_id):
+    if not is_version_id(version_id):
         raise invalid_argument("Invalid version id specified")
     return version_id
 

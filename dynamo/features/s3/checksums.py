@@ -153,7 +153,7 @@ def checksum_type(checksum: str) -> ChecksumType:
     return "COMPOSITE" if "-" in checksum else "FULL_OBJECT"
 
 
-def can_combine(algorithm: str, checksum_type: ChecksumType) -> bool:
+def is_valid_for_multipart(algorithm: str, checksum_type: ChecksumType) -> bool:
     """Return True if multipart uploads support this checksum algorithm and type."""
     return (
         algorithm in _CRC_COMBINERS

@@ -11,11 +11,11 @@ from msgspec.structs import replace
 from dynamo.errors import AccessDenied, NoSuchFile
 from dynamo.features.access.permissions import object_permissions
 from dynamo.features.access.rules.operation import Arguments
-from dynamo.features.encryption.service import default_key, key_kind, kind_of, require_allowed
-from dynamo.features.s3.access.users import require_owner
+from dynamo.features.encryption.service import default_key, key_kind, kind_of, require_key_allowed
+from dynamo.features.s3.access.users import check_expected_owner
 from dynamo.features.s3.call import Headers, S3Call, check_version_id
 from dynamo.features.s3.checksums import DEFAULT_ALGORITHM, checksum_type, read_algorithm
-from dynamo.features.s3.digests import ObjectBody, SentDigests
+from dynamo.features.s3.digests import ChecksummedBody, DeclaredDigests
 from dynamo.features.s3.encryption import (
     SOURCE_SSE_C_PREFIX,
     check_customer_key,
@@ -28,7 +28,7 @@ from dynamo.features.s3.redirects import redirect_meta
 from dynamo.features.s3.storage_classes import (
     storage_class_meta,
 )
-from dynamo.features.s3.store import S3Store, checksums_of, new_version_headers, stored_meta
+from dynamo.features.s3.store import S3Store, checksums_of, headers_to_meta, new_version_headers
 from dynamo.features.s3.stored_objects import ObjectName, find_authorized
 from dynamo.features.s3.uploads import DEFAULT_TYPE, store_object
 from dynamo.features.s3.xml import element, xml_response
@@ -37,7 +37,7 @@ from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.bodies.uploads import StreamedBody
 from dynamo.kernel.coordinator.requests import ReadResult, Upload
 from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX, KEY_META, visible_meta
-from dynamo.kernel.model.formats.parts import PARTS_META, etag_of
+from dynamo.kernel.model.formats.parts import PARTS_META, unquoted_s3_etag
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.names import check_bucket, check_key, decode_text
 from dynamo.kernel.model.record import Version
@@ -55,9 +55,9 @@ _CONDITIONS = {
 
 async def copy_object(store: S3Store, call: S3Call) -> HttpResponse:
     """Copy an object. Chunks are not transferred to nodes that already store them."""
-    copies_tags = not _is_replaced(call, "x-amz-tagging-directive")
-    source_read, version = await read_source(store, call, copies_tags=copies_tags)
-    replaces_meta = _is_replaced(call, "x-amz-metadata-directive")
+    copies_tags = not _has_replace_directive(call, "x-amz-tagging-directive")
+    source_read, version = await authorize_and_read_source(store, call, copies_tags=copies_tags)
+    replaces_meta = _has_replace_directive(call, "x-amz-metadata-directive")
     encryption_key = read_encryption_key(call)
     redirect = redirect_meta(call)  # The source's redirect is not copied, as on AWS.
     has_changes = (
@@ -74,7 +74,7 @@ async def copy_object(store: S3Store, call: S3Call) -> HttpResponse:
         )
     if replaces_meta:
         content_type = call.header("content-type") or DEFAULT_TYPE
-        meta = stored_meta(call.fields)
+        meta = headers_to_meta(call.fields)
     else:
         content_type = version.content_type
         meta = visible_meta(version.meta)
@@ -83,7 +83,7 @@ async def copy_object(store: S3Store, call: S3Call) -> HttpResponse:
     meta |= store.events.origin_meta(call, version if is_self_copy else None)
     if encryption_key is None:
         encryption_key = default_key(bucket)
-    require_allowed(bucket, encryption_key)
+    require_key_allowed(bucket, encryption_key)
     upload = await _build_copy_upload(
         store, call, source_read, version, content_type, meta, encryption_key
     )
@@ -103,7 +103,7 @@ def copy_response(call: S3Call, root_tag: str, version: Version) -> HttpResponse
     """Build the response to CopyObject or UploadPartCopy."""
     elements = [
         element("LastModified", timestamp(wall_ms_of(version.stamp))),
-        element("ETag", f'"{etag_of(version.etag)}"'),
+        element("ETag", f'"{unquoted_s3_etag(version.etag)}"'),
         *checksum_elements(checksums_of(version)),
     ]
     response = xml_response(root_tag, elements)
@@ -117,7 +117,7 @@ def checksum_elements(checksums: Mapping[str, str]) -> list[str]:
     return [*elements, *(element("ChecksumType", type_name) for type_name in types)]
 
 
-async def read_source(
+async def authorize_and_read_source(
     store: S3Store, call: S3Call, *, copies_tags: bool = False
 ) -> tuple[ReadResult, Version]:
     """Look up the source of a copy, authorize the whole copy, and check its preconditions."""
@@ -127,23 +127,26 @@ async def read_source(
     version_id = check_version_id(raw_version_id.decode("latin-1")) if separator else ""
     try:
         source_read, version = await _find_source(
-            store, call, (*_read_source_name(quoted_name), version_id)
+            store, call, (*_parse_copy_source(quoted_name), version_id)
         )
     except (NoSuchFile, AccessDenied):
         if b"+" not in quoted_name:
             raise
         # Most clients send %2B for a plus. Some send the plus itself, and others mean a space.
-        name_with_spaces = _read_source_name(quoted_name.replace(b"+", b" "))
+        name_with_spaces = _parse_copy_source(quoted_name.replace(b"+", b" "))
         source_read, version = await _find_source(store, call, (*name_with_spaces, version_id))
     _authorize_copy(
         call, (source_read.bucket.name, source_read.key, version_id), version, copies_tags
     )
-    require_owner(call, source_read.bucket, "x-amz-source-expected-bucket-owner")
+    check_expected_owner(call, source_read.bucket, "x-amz-source-expected-bucket-owner")
     conditions = {name: call.header(header) for header, name in _CONDITIONS.items()}
     for name in ("if_match", "if_none_match"):
         conditions[name] = quote_etags(conditions[name])
     modified_s = wall_ms_of(version.stamp) // 1000
-    if evaluate_preconditions(f'"{etag_of(version.etag)}"', modified_s, **conditions) != "serve":
+    if (
+        evaluate_preconditions(f'"{unquoted_s3_etag(version.etag)}"', modified_s, **conditions)
+        != "serve"
+    ):
         raise S3Error(412, "PreconditionFailed", "A condition on the source does not hold.")
     return source_read, version
 
@@ -166,7 +169,7 @@ def _source_arguments(call: S3Call, version_id: str) -> Arguments:
     return Arguments(version_id=version_id or None, customer_algorithm=algorithm)
 
 
-def _read_source_name(quoted_name: bytes) -> tuple[str, str]:
+def _parse_copy_source(quoted_name: bytes) -> tuple[str, str]:
     """Parse `x-amz-copy-source` into a bucket and a key."""
     bucket, _, key = decode_text(unquote_to_bytes(quoted_name)).removeprefix("/").partition("/")
     if not bucket or not key:
@@ -213,11 +216,8 @@ async def _build_copy_upload(
     )
     # If the copy is encrypted in the same way, it has the same chunks and the same ETag.
     has_same_encryption = key_kind(version) == kind_of(encryption_key)
-    if (
-        version.chunks
-        and has_same_encryption
-        and (requested_algorithm is None or algorithm in checksums)
-    ):
+    has_checksum = requested_algorithm is None or algorithm in checksums
+    if version.chunks and has_same_encryption and has_checksum:
         checksum_fields = [CHECKSUM_META_PREFIX + name for name in checksums]
         for name in (PARTS_META, *checksum_fields):
             if name in version.meta:
@@ -226,7 +226,7 @@ async def _build_copy_upload(
             # Reuse the ciphertext, and only rewrap the content key.
             content_key = encryption.content_key(version, customer_key)
             meta[KEY_META] = await encryption.wrap(content_key, encryption_key)
-        etag = etag_of(version.etag)
+        etag = unquoted_s3_etag(version.etag)
         return Upload(
             body=store.coordinator.contents.stored_body(source_read, version),
             content_type=content_type,
@@ -234,7 +234,9 @@ async def _build_copy_upload(
             describe=lambda: {"etag": etag},
         )
     pieces = store.coordinator.stream(source_read, version, 0, version.size, customer_key)
-    body = ObjectBody(StreamedBody(pieces, version.size), SentDigests(), algorithm, store.in_thread)
+    body = ChecksummedBody(
+        StreamedBody(pieces, version.size), DeclaredDigests(), algorithm, store.in_thread
+    )
     return Upload(
         body=body,
         content_type=content_type,
@@ -244,7 +246,7 @@ async def _build_copy_upload(
     )
 
 
-def _is_replaced(call: S3Call, header: str) -> bool:
+def _has_replace_directive(call: S3Call, header: str) -> bool:
     """Return True if a copy directive header is REPLACE."""
     directive = (call.header(header) or "COPY").upper()
     if directive not in ("COPY", "REPLACE"):

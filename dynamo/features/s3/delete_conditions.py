@@ -10,7 +10,7 @@ from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import invalid_argument
 from dynamo.features.s3.xml import child_text, read_date
 from dynamo.kernel.model.conditions import Refusal
-from dynamo.kernel.model.formats.parts import etag_of
+from dynamo.kernel.model.formats.parts import unquoted_s3_etag
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 from dynamo.rest.conditional_requests import (
@@ -46,7 +46,9 @@ class DeletePrecondition:
         if current_version is None:
             return "differs" if self.etags is not None and not has_etags(self.etags) else "missing"
         is_match = (
-            evaluate_preconditions(f'"{etag_of(current_version.etag)}"', None, if_match=self.etags)
+            evaluate_preconditions(
+                f'"{unquoted_s3_etag(current_version.etag)}"', None, if_match=self.etags
+            )
             == "serve"
             and self.size in (None, current_version.size)
             and self.modified_s in (None, wall_ms_of(current_version.stamp) // 1000)

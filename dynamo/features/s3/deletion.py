@@ -22,10 +22,10 @@ from dynamo.features.s3.delete_conditions import (
     parse_condition_element,
     parse_condition_headers,
 )
-from dynamo.features.s3.errors import S3Error, code_of, malformed_xml, not_implemented
+from dynamo.features.s3.errors import S3Error, malformed_xml, not_implemented, status_and_code_of
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, version_headers
-from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.uploads import read_verified_body
 from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.version_changes import remove_version
@@ -34,8 +34,13 @@ from dynamo.kernel.coordinator.client_disconnects import require_recent_read
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult, RequestOptions, WriteResult
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.conditions import Condition, with_guard
-from dynamo.kernel.model.formats.versions import NULL, can_lock, is_delete_marker, is_id
-from dynamo.rest.parameters import read_attempt
+from dynamo.kernel.model.formats.versions import (
+    NULL,
+    is_delete_marker,
+    is_version_id,
+    supports_object_lock,
+)
+from dynamo.rest.parameters import read_idempotent_attempt
 from dynamo.runtime.outcomes import gather_in_batches
 
 DELETE_MAX = 1000
@@ -62,7 +67,7 @@ async def delete_object(store: S3Store, call: S3Call) -> HttpResponse:
     precondition = parse_condition_headers(call)
     bypass = store.locks.authorize_bypass(call)
     with call.request.record_deletion(call.bucket, call.key, call.version_id):
-        deletion = await _Deletion(
+        deletion = await _DeleteOperation(
             store, call, call.key, call.version_id, precondition, bypass
         ).run()
     headers = version_headers(deletion.marker_id or deletion.version_id)
@@ -72,7 +77,7 @@ async def delete_object(store: S3Store, call: S3Call) -> HttpResponse:
 
 
 @attrs.frozen
-class _Deletion:
+class _DeleteOperation:
     """Deletes one object, or one version if `version_id` is set."""
 
     store: S3Store
@@ -111,18 +116,20 @@ class _Deletion:
         call = self.call
         coordinator = self.store.coordinator
         precondition = self.precondition
-        if precondition is not None and self._is_replaceable(call.known_bucket.properties):
+        if precondition is not None and self._is_mutable_null_version(call.known_bucket.properties):
             raise not_implemented(
                 "A conditional delete cannot target the null version, which writes can replace. "
                 "Omit the version ID."
             )
-        attempt = read_attempt(call.request)
+        attempt = read_idempotent_attempt(call.request)
         client_left = require_recent_read(coordinator.clock, call.request.check_client_left)
         try:
             read_result = await self._find_version()
         except QuorumNotMet:
             # The version may be permanently unreadable. Delete it unless it could be locked.
-            if precondition or can_lock((await coordinator.find_bucket(call.bucket)).properties):
+            if precondition or supports_object_lock(
+                (await coordinator.find_bucket(call.bucket)).properties
+            ):
                 raise
             with suppress(ResultReplaced):  # As in `_delete_object`.
                 await self._send_delete(call.request.check_client_left)
@@ -135,8 +142,9 @@ class _Deletion:
         ):
             raise _precondition_failed()
         self.store.locks.require_unlocked(version, bypass=self.bypass)
+        properties = read_result.bucket.properties
         with suppress(ResultReplaced):
-            if precondition is None and self._is_replaceable(read_result.bucket.properties):
+            if precondition is None and self._is_mutable_null_version(properties):
                 # The null version cannot be locked here, but can be overwritten. A delayed attempt
                 # of this request must not delete its replacement.
                 await self._send_delete(client_left)
@@ -151,7 +159,7 @@ class _Deletion:
                 )
         if is_delete_marker(version):
             return DeletionResult(self.version_id, self.version_id)
-        if can_lock(read_result.bucket.properties):
+        if supports_object_lock(properties):
             await self._verify_deleted()
         return DeletionResult(self.version_id)
 
@@ -180,7 +188,7 @@ class _Deletion:
             message = "The lock of this version was changed meanwhile. Try again."
             raise S3Error(409, "OperationAborted", message)
 
-    def _is_replaceable(self, properties: BucketProperties) -> bool:
+    def _is_mutable_null_version(self, properties: BucketProperties) -> bool:
         """Return True if the target is the null version and a write could overwrite it."""
         return self.version_id == NULL and versioning_of(properties) != "Enabled"
 
@@ -197,7 +205,7 @@ class _Deletion:
             options=STRICT,
             version_id=self.version_id,
             condition=condition,
-            attempt=read_attempt(self.call.request),
+            attempt=read_idempotent_attempt(self.call.request),
             client_left=client_left,
             author=self.call.access.author(),
         )
@@ -214,7 +222,7 @@ async def delete_objects(store: S3Store, call: S3Call) -> HttpResponse:
     If any delete misses its quorum, the whole request fails after the others finish. Clients then
     retry, whereas many ignore errors inside a 200 response.
     """
-    body = await read_document(store, call, _DELETE_BYTES_MAX, needs_digest=True)
+    body = await read_verified_body(store, call, _DELETE_BYTES_MAX, needs_digest=True)
     root = parse_xml(body, "Delete", call)
     object_elements = root.findall("Object")
     if not 0 < len(object_elements) <= DELETE_MAX:
@@ -260,13 +268,13 @@ async def _delete_listed_object(
             if bypass:
                 call.access.require("BypassGovernanceRetention", call.bucket, key, None, arguments)
             # An empty id does not mean "no id".
-            if requested_version is not None and not is_id(version_id):
+            if requested_version is not None and not is_version_id(version_id):
                 raise S3Error(404, "NoSuchVersion", "The specified version does not exist.")
-            deletion = await _Deletion(
+            deletion = await _DeleteOperation(
                 store, call, key, version_id, parse_condition_element(object_element), bypass
             ).run()
     except Exception as error:
-        status, code = code_of(error)
+        status, code = status_and_code_of(error)
         if code == "NoSuchBucket" or status == 500:
             raise
         if status in (503, 507):

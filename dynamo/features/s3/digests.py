@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
-from dynamo.features.s3.aws_chunked import FramedBody
+from dynamo.features.s3.aws_chunked import AwsChunkedDecoder
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import (
     CHECKSUM_HEADER_PREFIX,
@@ -21,7 +21,7 @@ from dynamo.features.s3.checksums import (
 )
 from dynamo.features.s3.errors import S3Error, invalid_request
 from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX
-from dynamo.rest.digests import CheckedBody, Checksum, DigestClaim, decode_digest
+from dynamo.rest.digests import Checksum, DigestClaim, DigestVerifyingBody, decode_digest
 from dynamo.runtime.byte_source import ByteSource
 from dynamo.runtime.worker_threads import Executor
 
@@ -29,7 +29,7 @@ _SHA256 = re.compile(rb"[0-9a-f]{64}")
 _MD5_BYTES = 16
 
 
-class SentDigests(msgspec.Struct, frozen=True):
+class DeclaredDigests(msgspec.Struct, frozen=True):
     """The digests declared in an upload's headers and trailers."""
 
     claims: Sequence[DigestClaim] = ()
@@ -42,11 +42,15 @@ class SentDigests(msgspec.Struct, frozen=True):
     """Algorithm of a checksum that follows in a trailer."""
 
 
-class ObjectBody(CheckedBody):
+class ChecksummedBody(DigestVerifyingBody):
     """A verified body stream that also computes the object's ETag and checksums."""
 
     def __init__(
-        self, source: ByteSource, digests: SentDigests, algorithm: str | None, in_thread: Executor
+        self,
+        source: ByteSource,
+        digests: DeclaredDigests,
+        algorithm: str | None,
+        in_thread: Executor,
     ) -> None:
         """`algorithm` selects a checksum to compute even if the client sent none."""
         self._digests = digests
@@ -71,7 +75,7 @@ class ObjectBody(CheckedBody):
         """Return the trailing checksum, if any. Raise `S3Error` unless it matches
         `x-amz-trailer`."""
         trailer_algorithm = self._digests.trailer_algorithm
-        trailers = self._source.trailers if isinstance(self._source, FramedBody) else {}
+        trailers = self._source.trailers if isinstance(self._source, AwsChunkedDecoder) else {}
         if not trailers and (
             trailer_algorithm is None or trailer_algorithm in self._digests.checksums
         ):
@@ -104,10 +108,10 @@ class ObjectBody(CheckedBody):
         return meta
 
 
-def read_digests(call: S3Call, *, has_checksum: bool = True) -> SentDigests:
+def read_digests(call: S3Call, *, has_checksum: bool = True) -> DeclaredDigests:
     """Parse digest headers. `has_checksum` is False if `x-amz-checksum-*` is not about the body."""
     if not has_checksum:
-        return SentDigests(_read_claims(call))
+        return DeclaredDigests(_read_digest_claims(call))
     checksums = claimed_checksums(call.fields)
     trailer_algorithm = _read_trailer_algorithm(call)
     sdk_algorithm = call.header("x-amz-sdk-checksum-algorithm")
@@ -120,7 +124,7 @@ def read_digests(call: S3Call, *, has_checksum: bool = True) -> SentDigests:
             "BadDigest" if checksums else "InvalidRequest",
             f"The request names the checksum algorithm {sdk_algorithm}, but has no such checksum.",
         )
-    return SentDigests(_read_claims(call), checksums, trailer_algorithm)
+    return DeclaredDigests(_read_digest_claims(call), checksums, trailer_algorithm)
 
 
 def _read_trailer_algorithm(call: S3Call) -> str | None:
@@ -134,7 +138,7 @@ def _read_trailer_algorithm(call: S3Call) -> str | None:
     return read_algorithm(name.removeprefix(CHECKSUM_HEADER_PREFIX))
 
 
-def _read_claims(call: S3Call) -> list[DigestClaim]:
+def _read_digest_claims(call: S3Call) -> list[DigestClaim]:
     """Return the digests in Content-MD5 and in the signature."""
     claims = []
     content_md5 = call.header("content-md5")

@@ -49,7 +49,7 @@ def read_customer_key(call: S3Call, prefix: str = SSE_C_PREFIX) -> bytes | None:
     algorithm, encoded_key, digest = (
         call.header(prefix + name) for name in ("algorithm", "key", "key-md5")
     )
-    if not (call.request.is_private() or call.request.source.is_secure):
+    if not (call.request.is_tls_or_loopback() or call.request.source.is_secure):
         raise invalid_request("Customer keys are only accepted over a secure connection (TLS).")
     if algorithm is None:
         raise invalid_argument(

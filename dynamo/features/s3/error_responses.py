@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from dynamo.errors import NoSuchBucket, NoSuchFile, PreconditionFailed
 from dynamo.features.access.credentials import WrongSignature
-from dynamo.features.s3.errors import XML_CONTENT_TYPE, XML_DECLARATION, S3Error, code_of
+from dynamo.features.s3.errors import XML_CONTENT_TYPE, XML_DECLARATION, S3Error, status_and_code_of
 from dynamo.features.s3.xml import element
 from dynamo.http.errors import (
     UNEXPECTED_DETAIL,
@@ -15,7 +15,7 @@ from dynamo.http.errors import (
     error_headers,
     error_status,
 )
-from dynamo.http.errors import error_response as answer_in_json
+from dynamo.http.errors import error_response as json_error_response
 from dynamo.rest.ranges import RangeNotSatisfiable
 
 
@@ -26,7 +26,7 @@ def xml_error_response(
     fields: Mapping[bytes, bytes] = {},
 ) -> HttpResponse:
     """Return the response for an error. `fields` are the headers of the request."""
-    status, code = code_of(error)
+    status, code = status_and_code_of(error)
     detail = UNEXPECTED_DETAIL if error_status(error) is None else str(error)
     headers = [XML_CONTENT_TYPE, *(error.headers if isinstance(error, S3Error) else ())]
     headers += error_headers(error, status)
@@ -50,7 +50,7 @@ def describe_error(error: BaseException, path: bytes) -> HttpResponse:
 def describe_api_port_error(error: BaseException, path: bytes, node: str) -> HttpResponse:
     """Build an error response for the API port: JSON, or XML for a misdirected S3 client."""
     is_for_s3 = isinstance(error, NotForS3)
-    return describe_error(error, path) if is_for_s3 else answer_in_json(error, path, node)
+    return describe_error(error, path) if is_for_s3 else json_error_response(error, path, node)
 
 
 def _detail_elements(error: BaseException, fields: Mapping[bytes, bytes]) -> str:

@@ -110,7 +110,7 @@ _CODES: dict[type[BaseException], str] = {
 }
 
 
-def code_of(error: BaseException) -> tuple[int, str]:
+def status_and_code_of(error: BaseException) -> tuple[int, str]:
     """Return the status and the S3 code of an error. Bugs in this program are `InternalError`."""
     if isinstance(error, S3Error):
         return error.status, error.code

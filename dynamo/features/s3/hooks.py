@@ -15,7 +15,7 @@ from dynamo.kernel.model.record import Version
 
 
 class LockHooks(Protocol):
-    """Object lock. Implemented by `dynamo.features.object_lock.s3_operations.LockHeaders`."""
+    """Object lock. Implemented by `dynamo.features.object_lock.s3_operations.LockHeaderHooks`."""
 
     def documents_of_new_bucket(self, call: S3Call) -> dict[str, str]:
         """Return the object lock configuration requested by CreateBucket's headers."""
@@ -39,7 +39,8 @@ class LockHooks(Protocol):
 
 
 class ExpiryHooks(Protocol):
-    """Lifecycle rules. Implemented by `dynamo.features.lifecycle.s3_operations.ExpiryHeaders`."""
+    """Lifecycle rules. Implemented by
+    `dynamo.features.lifecycle.s3_operations.ExpiryHeaderHooks`."""
 
     def expiration_headers(
         self, properties: BucketProperties, key: str, version: Version

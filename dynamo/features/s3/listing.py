@@ -21,7 +21,7 @@ from dynamo.features.s3.xml import ListedKey, element, escape_text, xml_response
 from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.requests import STRICT, ListEntry, Page
 from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX
-from dynamo.kernel.model.formats.parts import etag_of
+from dynamo.kernel.model.formats.parts import unquoted_s3_etag
 from dynamo.text.timestamps import timestamp
 
 KEYS_MAX = 1000
@@ -38,7 +38,7 @@ async def list_objects(store: S3Store, call: S3Call) -> HttpResponse:
     prefix = query.get("prefix", "")
     delimiter = query.get("delimiter", "")
     call.access.require("list", call.bucket, prefix)
-    encode = name_encoder(call)
+    encode = select_key_encoder(call)
     limit = call.read_number("max-keys", KEYS_MAX, KEYS_MAX)
     is_v2 = query.get("list-type") == "2"
     start_after = _read_v2_start(call) if is_v2 else _read_v1_start(call)
@@ -61,8 +61,8 @@ async def list_objects(store: S3Store, call: S3Call) -> HttpResponse:
     ]
     elements += _v2_elements(call, page, encode) if is_v2 else _v1_elements(call, page, encode)
     render_owner = make_owner_renderer(store, call.known_bucket)
-    include_owner = call.is_true("fetch-owner") or not is_v2
-    include_metadata = call.is_true("metadata")
+    include_owner = call.read_flag("fetch-owner") or not is_v2
+    include_metadata = call.read_flag("metadata")
     for entry in page.objects:
         extra_elements = render_owner(entry.notes) if include_owner else ""
         if include_metadata:
@@ -109,7 +109,7 @@ def _v2_elements(call: S3Call, page: Page, encode: KeyEncoder) -> list[str]:
     return elements
 
 
-def name_encoder(call: S3Call) -> KeyEncoder:
+def select_key_encoder(call: S3Call) -> KeyEncoder:
     """Return the key encoder selected by `encoding-type`."""
     encoding_type = call.query.get("encoding-type")
     if encoding_type not in (None, "url"):
@@ -163,6 +163,6 @@ def _contents_element(entry: ListEntry, name: str, extra_elements: str) -> str:
     return (
         f"<Contents><Key>{escape_text(name)}</Key>"
         f"<LastModified>{timestamp(entry.modified_ms)}</LastModified>"
-        f"<ETag>&quot;{etag_of(entry.etag)}&quot;</ETag>{checksum_type_elements(entry.meta)}<Size>{entry.size}</Size>"
+        f"<ETag>&quot;{unquoted_s3_etag(entry.etag)}&quot;</ETag>{checksum_type_elements(entry.meta)}<Size>{entry.size}</Size>"
         f"<StorageClass>{storage_class_of(entry.meta)}</StorageClass>{extra_elements}</Contents>"
     )

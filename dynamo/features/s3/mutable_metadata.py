@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from dynamo.features.s3.access.acls import acl_attribute, require_on_upload
+from dynamo.features.s3.access.acls import authorize_upload_action, upload_acl_attribute
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.tagging import read_tagging_header
@@ -21,10 +21,10 @@ def read_upload_attributes(
 
     Tags are copied from `source` if it is given, and otherwise read from the request.
     """
-    notes = store.locks.attributes_of_new_object(call, bucket.properties) | acl_attribute(
+    notes = store.locks.attributes_of_new_object(call, bucket.properties) | upload_acl_attribute(
         store, call, bucket
     )
     if tags := read_tagging_header(call) if source is None else text_of(source.notes, TAGS):
-        require_on_upload(call, "PutObjectTagging")
+        authorize_upload_action(call, "PutObjectTagging")
         notes[TAGS] = tags
     return notes

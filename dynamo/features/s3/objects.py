@@ -35,16 +35,20 @@ from dynamo.features.s3.tagging import tagging_headers
 from dynamo.features.s3.uploads import DEFAULT_TYPE, read_upload, store_object
 from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.requests import ReadResult
-from dynamo.kernel.model.formats.parts import PARTS_META, Part, etag_of, parts_count
+from dynamo.kernel.model.formats.parts import PARTS_META, Part, parts_count, unquoted_s3_etag
 from dynamo.kernel.model.record import Version
-from dynamo.rest.conditional_requests import WRITE_PRECONDITIONS, authorize_comparison, quote_etags
+from dynamo.rest.conditional_requests import (
+    WRITE_PRECONDITIONS,
+    authorize_etag_comparison,
+    quote_etags,
+)
 from dynamo.rest.object_response import (
     ObjectReplaced,
     ResponseOverrides,
-    header_value,
+    encode_header_value,
     meta_headers,
+    serve_retrying_overwrites,
     serve_version,
-    serve_with_retries,
 )
 
 _OVERRIDDEN_HEADERS = {
@@ -66,7 +70,7 @@ async def put_object(store: S3Store, call: S3Call) -> HttpResponse:
     is_copy = b"x-amz-copy-source" in call.fields
     call.access.require("write", call.bucket, call.key, scope="unread" if is_copy else "one")
     if not WRITE_PRECONDITIONS.isdisjoint(call.fields):
-        await authorize_comparison(call.request, call.bucket, call.key)
+        await authorize_etag_comparison(call.request, call.bucket, call.key)
     if is_copy:
         return await copy_object(store, call)
     upload = read_upload(store, call, read_encryption_key(call))
@@ -84,7 +88,7 @@ async def put_object(store: S3Store, call: S3Call) -> HttpResponse:
 def write_response_headers(call: S3Call, version: Version) -> Headers:
     """Return the ETag, checksum and encryption headers of a write response."""
     return [
-        (b"ETag", b'"%s"' % etag_of(version.etag).encode()),
+        (b"ETag", b'"%s"' % unquoted_s3_etag(version.etag).encode()),
         *checksum_headers(version),
         *encryption_headers(call, version),
     ]
@@ -104,7 +108,7 @@ async def get_object(store: S3Store, call: S3Call) -> HttpResponse | None:
         read_result, version = await find_authorized(store, call, brief=True)
         return await _serve_object(store, call, read_result, version)
 
-    return await serve_with_retries(read_and_serve)
+    return await serve_retrying_overwrites(read_and_serve)
 
 
 async def _serve_object(
@@ -134,7 +138,7 @@ async def _serve_object(
     if not _OVERRIDE_PARAMETERS.isdisjoint(call.query):
         headers, content_type = _apply_overrides(call, headers, content_type)
     overrides = ResponseOverrides(
-        etag=etag_of(version.etag),
+        etag=unquoted_s3_etag(version.etag),
         stored_headers=headers,
         part=part_range,
         head_has_ranges=True,
@@ -185,7 +189,7 @@ def _apply_overrides(
     headers = dict(stored_headers)
     for parameter, name in _OVERRIDDEN_HEADERS.items():
         if parameter in call.query:
-            headers[name] = header_value(call.query[parameter])
+            headers[name] = encode_header_value(call.query[parameter])
     return list(headers.items()), call.query.get(_CONTENT_TYPE) or content_type
 
 

@@ -30,7 +30,12 @@ from dynamo.http.errors import HttpResponse
 from dynamo.http.request import AuditNote
 from dynamo.kernel.model.names import decode_text
 from dynamo.rest.conditional_requests import WRITE_PRECONDITIONS
-from dynamo.rest.forms.multipart import FormPart, MultipartForm, multipart_boundary, read_field
+from dynamo.rest.forms.multipart import (
+    FormPart,
+    MultipartFormReader,
+    multipart_boundary,
+    read_field,
+)
 from dynamo.runtime.byte_source import ByteSource
 
 FORM_FIELDS_MAX = 100
@@ -64,7 +69,7 @@ async def post_object(store: S3Store, call: S3Call) -> HttpResponse:
             412, "PreconditionFailed", "A POST to a bucket must have the type multipart/form-data."
         )
     fields, file = await _read_fields(
-        MultipartForm(request.body, boundary, FORM_FIELDS_MAX, frozenset())
+        MultipartFormReader(request.body, boundary, FORM_FIELDS_MAX, frozenset())
     )
     request.audit_note = AuditNote("PutObject", f"{call.bucket}/{fields['key']}")
     policy = _authenticate(call, fields)
@@ -93,7 +98,7 @@ async def post_object(store: S3Store, call: S3Call) -> HttpResponse:
     return _form_response(form_call, fields, await objects.put_object(store, form_call))
 
 
-async def _read_fields(form: MultipartForm) -> tuple[dict[str, str], FormPart]:
+async def _read_fields(form: MultipartFormReader) -> tuple[dict[str, str], FormPart]:
     """Return the fields that precede the file, by lowercase name, and the file part."""
     fields: dict[str, str] = {}
     async for part in form.parts():

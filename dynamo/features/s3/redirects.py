@@ -6,7 +6,7 @@ from dynamo.features.s3.call import Headers, S3Call
 from dynamo.features.s3.errors import S3Error
 from dynamo.kernel.model.formats.metadata import SYSTEM_META_PREFIX
 from dynamo.kernel.model.record import Version
-from dynamo.rest.object_response import header_value
+from dynamo.rest.object_response import encode_header_value
 
 REDIRECT_META = SYSTEM_META_PREFIX + "redirect"
 REDIRECT_HEADER = "X-Amz-Website-Redirect-Location"
@@ -29,4 +29,4 @@ def redirect_meta(call: S3Call) -> dict[str, str]:
 
 def redirect_headers(version: Version) -> Headers:
     location = version.meta.get(REDIRECT_META)
-    return [(REDIRECT_HEADER.encode(), header_value(location))] if location else []
+    return [(REDIRECT_HEADER.encode(), encode_header_value(location))] if location else []

@@ -15,7 +15,6 @@ from dynamo.features.s3.hooks import EventHooks, ExpiryHooks, LockHooks
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult, RequestOptions
 from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX
-from dynamo.kernel.model.formats.parts import etag_of as etag_of
 from dynamo.kernel.model.formats.versions import NULL, is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
@@ -95,7 +94,7 @@ def new_version_headers(version_id: str) -> Headers:
     return [] if version_id == NULL else version_headers(version_id)
 
 
-def stored_meta(fields: Mapping[bytes, bytes]) -> dict[str, str]:
+def headers_to_meta(fields: Mapping[bytes, bytes]) -> dict[str, str]:
     """Return the headers that are stored with an object, in the form of `Version.meta`."""
     meta, size = read_meta(fields, META_HEADER_PREFIX, _decode_header)
     if size > META_BYTES_MAX:

@@ -13,7 +13,7 @@ from dynamo.features.s3.store import S3Store
 from dynamo.features.versioning.version_changes import update_attributes
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult
 from dynamo.kernel.model.record import Version
-from dynamo.rest.parameters import read_attempt
+from dynamo.rest.parameters import read_idempotent_attempt
 
 ObjectName = tuple[str, str, str]
 """(bucket, key, version ID). An empty ID means the current version."""
@@ -65,6 +65,6 @@ async def update_metadata(
         options=STRICT,
         version_id=call.version_id and read_result.version_id,
         current_id=read_result.version_id,
-        attempt=read_attempt(call.request),
+        attempt=read_idempotent_attempt(call.request),
         client_left=call.request.check_client_left,
     )

@@ -13,7 +13,7 @@ from dynamo.features.s3.errors import S3Error, invalid_argument, malformed_xml
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, version_headers
 from dynamo.features.s3.stored_objects import find_authorized, update_metadata
-from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.uploads import read_verified_body
 from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
 from dynamo.features.tags.rules import (
     BUCKET_TAGS_MAX,
@@ -103,7 +103,7 @@ def tagging_headers(version: Version) -> Headers:
 
 async def _read_tagging_body(store: S3Store, call: S3Call, max_tags: int) -> str:
     """Parse a Tagging body into the stored tag format."""
-    root = parse_xml(await read_document(store, call), "Tagging", call)
+    root = parse_xml(await read_verified_body(store, call), "Tagging", call)
     tag_set = root.find("TagSet")
     if tag_set is None:
         raise malformed_xml("The body must have a TagSet.")

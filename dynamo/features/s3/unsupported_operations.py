@@ -10,7 +10,7 @@ from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import XML_CONTENT_TYPE, XML_DECLARATION, S3Error, not_implemented
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
-from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.uploads import read_verified_body
 from dynamo.features.s3.xml import element, parse_xml, xml_response
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request_head import RequestHead
@@ -80,7 +80,7 @@ async def put_unsupported(store: S3Store, call: S3Call) -> HttpResponse:
     call.access.require("configure", call.bucket)
     name = _setting_name(call)
     root, content = _DEFAULT_DOCUMENTS[name]
-    document = parse_xml(await read_document(store, call), root, call)
+    document = parse_xml(await read_verified_body(store, call), root, call)
     if "".join(element(child.tag, child.text) for child in document) != content:
         raise not_implemented(f"?{name} is not supported, and cannot be enabled.")
     return HttpResponse(200, [])

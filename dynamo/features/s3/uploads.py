@@ -8,27 +8,27 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from dynamo.features.access.rules.signature_v4 import FrameSigner
-from dynamo.features.s3.aws_chunked import FramedBody
+from dynamo.features.access.rules.signature_v4 import ChunkSignatureVerifier
+from dynamo.features.s3.aws_chunked import AwsChunkedDecoder
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import DEFAULT_ALGORITHM
-from dynamo.features.s3.digests import ObjectBody, read_digests
+from dynamo.features.s3.digests import ChecksummedBody, read_digests
 from dynamo.features.s3.errors import S3Error, invalid_request, not_implemented
 from dynamo.features.s3.redirects import redirect_meta
 from dynamo.features.s3.storage_classes import (
     storage_class_meta,
 )
-from dynamo.features.s3.store import S3Store, stored_meta
+from dynamo.features.s3.store import S3Store, headers_to_meta
 from dynamo.http.request_body import read_all
 from dynamo.kernel.coordinator.requests import STRICT, PutRequest, Upload, WriteResult
 from dynamo.kernel.model.conditions import Condition
-from dynamo.kernel.model.formats.parts import etag_of
+from dynamo.kernel.model.formats.parts import unquoted_s3_etag
 from dynamo.rest.conditional_requests import (
     WRITE_PRECONDITIONS,
     build_guarded_condition,
     quote_etags,
 )
-from dynamo.rest.parameters import read_attempt
+from dynamo.rest.parameters import read_idempotent_attempt
 from dynamo.runtime.byte_source import ByteSource
 
 DEFAULT_TYPE = "binary/octet-stream"
@@ -51,11 +51,11 @@ def read_upload(
     digests = read_digests(call)
     if not (algorithm or digests.checksums or digests.trailer_algorithm):
         algorithm = DEFAULT_ALGORITHM
-    body = ObjectBody(content, digests, algorithm, store.in_thread)
+    body = ChecksummedBody(content, digests, algorithm, store.in_thread)
     return Upload(
         body=body,
         content_type=call.header("content-type") or DEFAULT_TYPE,
-        meta=stored_meta(call.fields) | redirect_meta(call) | storage_class_meta(call),
+        meta=headers_to_meta(call.fields) | redirect_meta(call) | storage_class_meta(call),
         key=encryption_key,
         describe=partial(body.describe, encryption_key),
     )
@@ -72,7 +72,7 @@ def store_object(
             replace(upload, notes=notes) if notes else upload,
             options=STRICT,
             condition=read_condition(call),
-            attempt=read_attempt(call.request),
+            attempt=read_idempotent_attempt(call.request),
             client_left=call.request.check_client_left,
             author=call.access.author(),
         )
@@ -84,10 +84,10 @@ def read_condition(call: S3Call) -> Condition | None:
     if WRITE_PRECONDITIONS.isdisjoint(call.fields):
         return call.access.write_guard(call.bucket, call.key)
     tags = quote_etags(call.header("if-match")), quote_etags(call.header("if-none-match"))
-    return build_guarded_condition(call.request, call.bucket, call.key, *tags, etag_of)
+    return build_guarded_condition(call.request, call.bucket, call.key, *tags, unquoted_s3_etag)
 
 
-async def read_document(
+async def read_verified_body(
     store: S3Store,
     call: S3Call,
     limit: int = DOCUMENT_BYTES_MAX,
@@ -104,7 +104,7 @@ async def read_document(
         b"content-md5" in call.fields or digests.checksums or digests.trailer_algorithm
     ):
         raise invalid_request("Send the Content-MD5 or an x-amz-checksum header of the body.")
-    return await read_all(ObjectBody(_open_body(call), digests, None, store.in_thread), limit)
+    return await read_all(ChecksummedBody(_open_body(call), digests, None, store.in_thread), limit)
 
 
 def _open_body(call: S3Call, *, needs_length: bool = False) -> ByteSource:
@@ -129,7 +129,7 @@ def _open_body(call: S3Call, *, needs_length: bool = False) -> ByteSource:
         raise S3Error(
             411, "MissingContentLength", "X-Amz-Decoded-Content-Length is missing or invalid."
         )
-    signer: FrameSigner | None = None
+    signer: ChunkSignatureVerifier | None = None
     if payload_hash.startswith(b"STREAMING-AWS4-HMAC-SHA256"):
         signer = call.access.frame_signer()
-    return FramedBody(call.body, int(length), signer)
+    return AwsChunkedDecoder(call.body, int(length), signer)

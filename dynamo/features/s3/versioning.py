@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dynamo.features.s3.access.users import author_element, make_owner_renderer
+from dynamo.features.s3.access.users import make_owner_renderer, marker_owner_element
 from dynamo.features.s3.bucket_configuration import change_configuration
 from dynamo.features.s3.call import S3Call, check_version_id
 from dynamo.features.s3.errors import S3Error, invalid_argument, malformed_xml, not_implemented
@@ -10,9 +10,9 @@ from dynamo.features.s3.listing import (
     KEYS_MAX,
     KeyEncoder,
     checksum_type_elements,
-    name_encoder,
     page_elements,
     prefix_elements,
+    select_key_encoder,
 )
 from dynamo.features.s3.minio.listing_metadata import metadata_elements
 from dynamo.features.s3.operations import Operations
@@ -20,7 +20,7 @@ from dynamo.features.s3.storage_classes import (
     storage_class_of,
 )
 from dynamo.features.s3.store import S3Store
-from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.uploads import read_verified_body
 from dynamo.features.s3.validation.documents import is_disabled
 from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
 from dynamo.features.versioning.listing import VersionPage, list_file_versions
@@ -29,8 +29,8 @@ from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.authors import author_of
-from dynamo.kernel.model.formats.parts import etag_of
-from dynamo.kernel.model.formats.versions import VERSIONING, can_lock
+from dynamo.kernel.model.formats.parts import unquoted_s3_etag
+from dynamo.kernel.model.formats.versions import VERSIONING, supports_object_lock
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.text.timestamps import timestamp
 
@@ -53,7 +53,7 @@ async def get_versioning(store: S3Store, call: S3Call) -> HttpResponse:
 @operations.route("PUT /bucket?versioning", "PutBucketVersioning")
 async def put_versioning(store: S3Store, call: S3Call) -> HttpResponse:
     """Enable or suspend versioning. Existing versions are retained."""
-    root = parse_xml(await read_document(store, call), "VersioningConfiguration", call)
+    root = parse_xml(await read_verified_body(store, call), "VersioningConfiguration", call)
     mfa_switches = [child for child in root if child.tag.lower() == "mfadelete"]
     if not all(map(is_disabled, mfa_switches)):
         raise not_implemented("MfaDelete in VersioningConfiguration is not supported.")
@@ -69,7 +69,7 @@ async def put_versioning(store: S3Store, call: S3Call) -> HttpResponse:
     documents = {VERSIONING: status} | ({_MFA_DELETE: "Disabled"} if mfa_switches else {})
 
     def edit(properties: BucketProperties) -> dict[str, str]:
-        if status == "Suspended" and can_lock(properties):
+        if status == "Suspended" and supports_object_lock(properties):
             raise S3Error(
                 409,
                 "InvalidBucketState",
@@ -103,7 +103,7 @@ async def list_versions(store: S3Store, call: S3Call) -> HttpResponse:
         check_version_id(version_id)
         if not key:
             raise invalid_argument("A version-id marker cannot be specified without a key marker.")
-    encode = name_encoder(call)
+    encode = select_key_encoder(call)
     limit = call.read_number("max-keys", KEYS_MAX, KEYS_MAX)
     page = VersionPage(versions=(), prefixes=(), next=None)
     if limit:
@@ -130,7 +130,7 @@ async def list_versions(store: S3Store, call: S3Call) -> HttpResponse:
         if page.next[1]:
             elements.append(element("NextVersionIdMarker", page.next[1]))
     render_owner = make_owner_renderer(store, call.known_bucket)
-    include_metadata = call.is_true("metadata")
+    include_metadata = call.read_flag("metadata")
     for file_version in page.versions:
         version = file_version.version
         metadata = ""
@@ -148,7 +148,7 @@ def _version_element(
 ) -> str:
     version = file_version.version
     if file_version.is_delete_marker and (author := author_of(version)):
-        owner = author_element(author)
+        owner = marker_owner_element(author)
     elements = [
         element("Key", encode(file_version.key)),
         element("VersionId", file_version.id),
@@ -159,7 +159,7 @@ def _version_element(
     if file_version.is_delete_marker:
         return element("DeleteMarker", None, *elements)
     elements += [
-        element("ETag", f'"{etag_of(version.etag)}"'),
+        element("ETag", f'"{unquoted_s3_etag(version.etag)}"'),
         checksum_type_elements(version.meta),
         element("Size", version.size),
         element("StorageClass", storage_class_of(version.meta)),

@@ -10,9 +10,9 @@ from xml.etree import ElementTree
 from xml.sax.saxutils import escape
 
 from dynamo.features.s3.errors import XML_CONTENT_TYPE, XML_DECLARATION, S3Error
-from dynamo.features.s3.validation.documents import check_document
+from dynamo.features.s3.validation.documents import strip_unknown_elements
 from dynamo.http.errors import HttpResponse
-from dynamo.text.xml_tree import read_tree
+from dynamo.text.xml_tree import parse_xml_tree
 
 if TYPE_CHECKING:  # Error responses load this module also on nodes without an S3 port.
     from dynamo.features.s3.call import S3Call
@@ -86,12 +86,12 @@ def parse_xml(
     if body.count(b"<") + min(body.count(b"="), quotes // 2) > max_items:
         raise S3Error(400, error_code, "The body has too many elements.")
     try:
-        root = read_tree(body)
+        root = parse_xml_tree(body)
     except ValueError as parse_error:
         raise S3Error(400, error_code, f"The body is not valid XML. It {parse_error}.") from None
     if root.tag != root_tag:
         raise S3Error(400, error_code, f"The body must be a {root_tag} element.")
-    ignored_tags = check_document(root, error_code)
+    ignored_tags = strip_unknown_elements(root, error_code)
     if call is not None:
         for name in ignored_tags:
             call.record_ignored("element", name)

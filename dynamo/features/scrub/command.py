@@ -26,7 +26,7 @@ from dynamo.client.paths import BUCKET_NAME
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import ProgressBar
 from dynamo.client.threads import run_in_threads
-from dynamo.text.phrases import format_count, printable, render_names, render_size
+from dynamo.text.phrases import escape_control_chars, format_count, render_names, render_size
 
 Json = Mapping[str, Any]
 
@@ -92,7 +92,7 @@ def _list_members(client: NodeClient, name: str | None) -> list[str]:
     ]
     if not members:
         raise Failure(
-            f"There is no node {printable(name or '')}. The members are "
+            f"There is no node {escape_control_chars(name or '')}. The members are "
             f"{render_names([node['name'] for node in nodes])}. For a bucket, use --bucket.",
             EXIT_NOT_FOUND,
         )
@@ -205,19 +205,19 @@ def _exit_status(result: Json) -> int:
 
 def _print_result(result: Json) -> None:
     for file in result["files"]:
-        click.echo(printable(_describe_file(file)))
+        click.echo(escape_control_chars(_describe_file(file)))
     for table in result["tables"]:
         advice = "If the next scrub reports this again, replace that disk."
         if table["table"] == "aside":
             advice = "Export its set-aside files with `dynamo aside export`, and discard them."
         click.echo(
-            printable(
+            escape_control_chars(
                 f"{table['member']} has {format_count(table['corrupt_rows'], 'corrupt row')} in "
                 f"table {table['table']}. {advice}"
             )
         )
     for member, reason in result["unverified"].items():
-        click.echo(printable(f"{member} was not fully verified. {reason}"))
+        click.echo(escape_control_chars(f"{member} was not fully verified. {reason}"))
     states = Counter(file["state"] for file in result["files"])
     counts = ", ".join(f"{count} {state}" for state, count in sorted(states.items()))
     click.echo(
@@ -226,7 +226,9 @@ def _print_result(result: Json) -> None:
     )
     if redundancy := result.get("redundancy"):
         click.echo(
-            printable(" ".join([f"Redundancy: {redundancy['state']}.", *redundancy["reasons"]]))
+            escape_control_chars(
+                " ".join([f"Redundancy: {redundancy['state']}.", *redundancy["reasons"]])
+            )
         )
     for state, advice in _ADVICE.items():
         if state in states:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import msgspec
 
-from dynamo.kernel.wire.message import Lane, PeerReply, PeerRequest
+from dynamo.kernel.wire.message import PeerReply, PeerRequest, RequestLane
 from dynamo.kernel.wire.protocol import ON_DEMAND_SCRUBS
 from dynamo.kernel.wire.redundancy_messages import FileRef
 
-SCRUBS = Lane(2)
+SCRUBS = RequestLane(2)
 
 
 class ScrubCursor(msgspec.Struct, frozen=True, array_like=True):

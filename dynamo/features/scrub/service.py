@@ -8,7 +8,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest, Corrupt, MissingChunks, NotReady, StorageFault
-from dynamo.features.erasure_coding.service import ErasureCoding
+from dynamo.features.erasure_coding.service import ErasureCodingService
 from dynamo.features.scrub.messages import ScrubCursor, ScrubSlice, SliceReply
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.redundancy.holdings import FILE_TABLES, ReferencedFile, read_page
@@ -27,7 +27,9 @@ FILES_MAX = 500
 """A slice ends early after this many damaged files."""
 
 
-def handle_slice(kernel: Kernel, codes: ErasureCoding, op: ScrubSlice) -> Deferred[SliceReply]:
+def handle_slice(
+    kernel: Kernel, codes: ErasureCodingService, op: ScrubSlice
+) -> Deferred[SliceReply]:
     deadline = kernel.env.reactor.seconds() + SLICE_S
     return Deferred.fromCoroutine(
         _SliceScrubber(kernel, codes, op.bucket_id, deadline).run(op.cursor)
@@ -37,7 +39,7 @@ def handle_slice(kernel: Kernel, codes: ErasureCoding, op: ScrubSlice) -> Deferr
 @attrs.define(eq=False, slots=False)
 class _SliceScrubber:
     kernel: Kernel
-    codes: ErasureCoding
+    codes: ErasureCodingService
     bucket_id: bytes
     deadline: float
     rows: int = 0
@@ -93,7 +95,9 @@ class _SliceScrubber:
         page = await read_from_device(
             records, lambda view: read_page(view, table, bucket_id, cursor.row, True)
         )
-        await self._verify_placement([f.file for _, row in page.rows for f in row if f.is_coded])
+        await self._find_missing_fragments(
+            [f.file for _, row in page.rows for f in row if f.is_coded]
+        )
         for row, files in page.rows:
             chunks = [
                 (reference.file, digest) for reference in files for digest in reference.chunks
@@ -124,9 +128,9 @@ class _SliceScrubber:
         try:
             data = await self._records.chunks.read(digest)
         except StorageFault as error:
-            if not count_references(self._records.engine.view(), digest) and await self._is_freed(
-                file
-            ):
+            if not count_references(
+                self._records.engine.view(), digest
+            ) and await self._are_chunks_freed(file):
                 return True
             self._repair.chunk_corrupt(digest, error)
             self.files.setdefault(file, _describe_fault(error))
@@ -135,12 +139,12 @@ class _SliceScrubber:
         self._repair.chunk_intact(digest)
         return True
 
-    async def _is_freed(self, file: FileRef) -> bool:
+    async def _are_chunks_freed(self, file: FileRef) -> bool:
         """Return True if a file was deleted, moved or erasure-coded since its row was read."""
         reply = await self.kernel.redundancy.locator.handle_inspect(InspectFiles((file,)))
         return not any(shard.damaged for shard in reply.holdings[0].shards)
 
-    async def _verify_placement(self, files: list[FileRef]) -> None:
+    async def _find_missing_fragments(self, files: list[FileRef]) -> None:
         """Find erasure-coded files with missing fragments, which no local check can detect."""
         locator = self.kernel.redundancy.locator
         misplaced_files, _ = await locator.find_misplaced(files, SLICE_S)

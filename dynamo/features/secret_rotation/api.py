@@ -7,7 +7,7 @@ from typing import Annotated
 import attrs
 import msgspec
 
-from dynamo.config.client_certificates import client_authorities
+from dynamo.config.client_certificates import derive_client_ca_pems
 from dynamo.errors import OperationRefused
 from dynamo.features.secret_rotation.rules import DROP
 from dynamo.features.secret_rotation.service import SecretRotator
@@ -22,12 +22,12 @@ from dynamo.rest.parameters import NO_PARAMETERS, read_query
 _NOT_CHANGED = OperationRefused("secret_not_changed", "The secret cannot be changed now.")
 
 
-class _SecretRotation(msgspec.Struct, forbid_unknown_fields=True):
+class _SecretRotationJson(msgspec.Struct, forbid_unknown_fields=True):
     without: Annotated[list[str], msgspec.Meta(max_length=100)] = []
     """Down nodes to exclude. They can rejoin only after you install the new secret on them."""
 
 
-class _SecretState(msgspec.Struct):
+class _SecretStateJson(msgspec.Struct):
     """The state of the latest rotation of the cluster secret."""
 
     step: int
@@ -49,7 +49,7 @@ class _SecretState(msgspec.Struct):
     """True if the new secret is withheld from the nodes in `without`. Release 0.4 cannot do so."""
 
 
-class _ClusterAuthority(msgspec.Struct):
+class _ClusterAuthorityJson(msgspec.Struct):
     ca: str
     """The CA certificates (PEM) of secrets/ca.pem, or "" if this node generates no certificate."""
 
@@ -62,7 +62,7 @@ class SecretApi:
     app = ApiRoutes()
 
     @app.route("/v1/secret", methods=["GET"])
-    @describe("Cluster", responses={200: _SecretState})
+    @describe("Cluster", responses={200: _SecretStateJson})
     async def get_secret_change(self, request: Request) -> HttpResponse:
         """Get the state of the latest rotation of the cluster secret."""
         read_query(request, NO_PARAMETERS)
@@ -70,34 +70,37 @@ class SecretApi:
 
     @app.route("/v1/secret/rotate", methods=["POST"])
     @describe(
-        "Cluster", body=_SecretRotation, responses={200: _SecretState}, errors=(_NOT_CHANGED,)
+        "Cluster",
+        body=_SecretRotationJson,
+        responses={200: _SecretStateJson},
+        errors=(_NOT_CHANGED,),
     )
     async def rotate_secret(self, request: Request) -> HttpResponse:
         """Start rotating the cluster secret in the background, unless a rotation is running."""
-        await self.changes.start_rotation((await read_json(request, _SecretRotation)).without)
+        await self.changes.start_rotation((await read_json(request, _SecretRotationJson)).without)
         return await self._describe()
 
     @app.route("/v1/secret/ca", methods=["GET"])
-    @describe("Cluster", responses={200: _ClusterAuthority})
+    @describe("Cluster", responses={200: _ClusterAuthorityJson})
     async def get_ca(self, request: Request) -> HttpResponse:
         """Get the CA with which a client of a load balancer can verify the nodes behind it."""
         read_query(request, NO_PARAMETERS)
-        ca = client_authorities(self.changes.local_secrets.certificate_secrets, self.cluster)
-        return json_response(_ClusterAuthority(ca.decode()))
+        ca = derive_client_ca_pems(self.changes.local_secrets.certificate_secrets, self.cluster)
+        return json_response(_ClusterAuthorityJson(ca.decode()))
 
     @app.route("/v1/secret/ca", methods=["DELETE"])
-    @describe("Cluster", responses={200: _SecretState}, errors=(_NOT_CHANGED,))
+    @describe("Cluster", responses={200: _SecretStateJson}, errors=(_NOT_CHANGED,))
     async def drop_former_ca(self, request: Request) -> HttpResponse:
         """Retire the CA of an earlier secret. Clients must already trust `next_ca`."""
         read_query(request, NO_PARAMETERS)
-        await self.changes.drop_authority()
+        await self.changes.retire_former_ca()
         return await self._describe()
 
     async def _describe(self) -> HttpResponse:
         change = self.changes.latest
         local_secrets = self.changes.local_secrets
         if change is None:
-            return json_response(_SecretState(0, {}, (), [], None))
+            return json_response(_SecretStateJson(0, {}, (), [], None))
         excluded_hosts = self.changes.excluded_hosts(change)
         replies = await self.changes.query_members(excluded_hosts)
         waits_for = {
@@ -110,8 +113,10 @@ class SecretApi:
         }
         next_ca = None
         if change.step == DROP and change.sealed_for_clients and local_secrets.certificate_secrets:
-            next_ca = client_authorities(local_secrets.current.secrets[:1], self.cluster).decode()
-        state = _SecretState(
+            next_ca = derive_client_ca_pems(
+                local_secrets.current.secrets[:1], self.cluster
+            ).decode()
+        state = _SecretStateJson(
             change.step,
             waits_for,
             excluded_hosts,

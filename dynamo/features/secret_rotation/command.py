@@ -11,8 +11,8 @@ from dynamo.client.command_aliases import AliasGroup
 from dynamo.client.failure import Failure
 from dynamo.client.login import read_login, store_login
 from dynamo.client.option_types import SECONDS
-from dynamo.client.session import Session, confirm, with_cluster, with_yes
-from dynamo.text.phrases import printable, render_names
+from dynamo.client.session import Session, confirm, with_cluster, with_yes_option
+from dynamo.text.phrases import escape_control_chars, render_names
 
 Json = Mapping[str, Any]
 
@@ -33,7 +33,7 @@ def command() -> None:
     help="Exclude this down node. It can rejoin only after you install the new secret on it.",
 )
 @click.option("--timeout", type=SECONDS, default=60.0, help="Seconds to wait.  [default: 60]")
-@with_yes
+@with_yes_option
 @with_cluster
 def rotate(session: Session, without: tuple[str, ...], timeout: float, yes: bool) -> None:
     """Replace the cluster secret on all nodes, without downtime.
@@ -66,15 +66,15 @@ def rotate(session: Session, without: tuple[str, ...], timeout: float, yes: bool
     session.report_result(response, _explain_completion(state))
     if state["without"] and not state.get("is_withheld"):
         raise Failure(
-            f"{printable(render_names(state['without']))} may have the new secret, because a "
-            "node with release 0.4 handled the rotation. Upgrade the other nodes, and run "
-            "the command again."
+            f"{escape_control_chars(render_names(state['without']))} may have the new secret, "
+            "because a node with release 0.4 handled the rotation. Upgrade the other nodes, "
+            "and run the command again."
         )
 
 
 def _explain_wait(state: Json) -> str:
     waits = (f"Waiting for {node}. {reason}".strip() for node, reason in state["waits_for"].items())
-    message = printable(
+    message = escape_control_chars(
         " ".join(["The rotation is incomplete, and the old secret is still valid.", *waits])
     )
     if state["step"] == 3:
@@ -92,14 +92,14 @@ def _explain_completion(state: Json) -> str:
     ]
     if state["configured"]:
         lines.append(
-            f"Also update the configuration of {printable(render_names(state['configured']))}. No "
-            "restart is needed, but a node with an empty data directory cannot join with the old "
-            "secret."
+            "Also update the configuration of "
+            f"{escape_control_chars(render_names(state['configured']))}. No restart is "
+            "needed, but a node with an empty data directory cannot join with the old secret."
         )
     if state["without"]:
         lines.append(
-            f"Before {printable(render_names(state['without']))} can rejoin, replace the old "
-            "secret there, in secrets/cluster or in the configuration."
+            f"Before {escape_control_chars(render_names(state['without']))} can rejoin, "
+            "replace the old secret there, in secrets/cluster or in the configuration."
         )
     if state["next_ca"]:
         lines.append(
@@ -111,7 +111,7 @@ def _explain_completion(state: Json) -> str:
 
 
 @command.command("drop-ca")
-@with_yes
+@with_yes_option
 @with_cluster
 def drop_ca(session: Session, yes: bool) -> None:
     """Retire the CA of an earlier secret, and print the current CA.
@@ -132,10 +132,10 @@ def drop_ca(session: Session, yes: bool) -> None:
     client.request("DELETE", "/v1/secret/ca")
     if is_saved_ca:
         # Imported lazily, so that help starts without the cryptography package.
-        from dynamo.config.client_certificates import other_authorities
+        from dynamo.config.client_certificates import filter_external_ca_pems
 
         store_login(
-            saved_login._replace(ca=other_authorities(saved_login.ca.encode()).decode() + ca)
+            saved_login._replace(ca=filter_external_ca_pems(saved_login.ca.encode()).decode() + ca)
         )
     click.echo(ca, nl=False)
     click.echo(

@@ -6,10 +6,10 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from dynamo.config.client_certificates import client_authorities
+from dynamo.config.client_certificates import derive_client_ca_pems
 from dynamo.config.first_start import Preparation, store_member_authorities
 from dynamo.config.rotated_secrets import RotatedSecrets
-from dynamo.features.encryption.sealing_keys import SealingKeys
+from dynamo.features.encryption.sealing_keys import SealingKeyring
 from dynamo.features.secret_rotation.messages import SecretsReply
 from dynamo.features.secret_rotation.rules import fingerprint
 from dynamo.kernel.assembly.kernel import Kernel
@@ -18,7 +18,7 @@ from dynamo.kernel.assembly.kernel import Kernel
 class MemberSecrets:
     """This member's current cluster secrets, which may differ from those it started with."""
 
-    def __init__(self, kernel: Kernel, preparation: Preparation, sealing: SealingKeys) -> None:
+    def __init__(self, kernel: Kernel, preparation: Preparation, sealing: SealingKeyring) -> None:
         self._kernel = kernel
         self._preparation = preparation
         self._sealing = sealing
@@ -64,7 +64,7 @@ class MemberSecrets:
             folder.write_rotated(new_secrets)
             store_member_authorities(folder, new_secrets.secrets, name)
             if client_secrets:
-                folder.write("ca.pem", client_authorities(client_secrets, name).decode())
+                folder.write("ca.pem", derive_client_ca_pems(client_secrets, name).decode())
         previous = self.current
         self.current = new_secrets
         self.certificate_secrets = client_secrets

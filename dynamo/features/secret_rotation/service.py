@@ -19,7 +19,7 @@ from twisted.internet.defer import maybeDeferred, succeed
 
 from dynamo.config.secret_folder import new_secret
 from dynamo.errors import BucketExists, DynamoError, NotReady, OperationRefused, marking_rejections
-from dynamo.features.encryption.sealing_keys import SealingKeys
+from dynamo.features.encryption.sealing_keys import SealingKeyring
 from dynamo.features.secret_rotation.member import MemberSecrets
 from dynamo.features.secret_rotation.messages import SecretDelivery, SecretsRead, SecretsReply
 from dynamo.features.secret_rotation.rules import (
@@ -57,7 +57,9 @@ log = make_logger()
 class SecretRotator:
     """Runs secret rotations on one member."""
 
-    def __init__(self, kernel: Kernel, local_secrets: MemberSecrets, sealing: SealingKeys) -> None:
+    def __init__(
+        self, kernel: Kernel, local_secrets: MemberSecrets, sealing: SealingKeyring
+    ) -> None:
         self.local_secrets = local_secrets
         self._sealing = sealing
         self._buckets = kernel.coordinator.buckets
@@ -70,7 +72,7 @@ class SecretRotator:
     def handlers(self) -> dict[Any, Any]:
         return {
             SecretsRead: lambda op: succeed(self.local_secrets.describe()),
-            SecretDelivery: lambda op: maybeDeferred(self._receive, op),
+            SecretDelivery: lambda op: maybeDeferred(self._receive_secret, op),
         }
 
     def start(self) -> None:
@@ -135,13 +137,13 @@ class SecretRotator:
                 raise _rotation_refused("That would exclude every node.")
             return msgspec.msgpack.encode(change)
 
-        await self._buckets.change_entry(SECRET_CHANGE, edit)
+        await self._buckets.change_system_entry(SECRET_CHANGE, edit)
 
     def excluded_hosts(self, change: SecretChange) -> tuple[str, ...]:
         """Return the hosts that a rotation neither waits for nor gives the new secret."""
         return change.list_excluded(self._hosts())
 
-    async def drop_authority(self) -> None:
+    async def retire_former_ca(self) -> None:
         """Switch client-facing certificates to the CA of the current secret."""
         change = _decode_change(await self._buckets.read_latest(SECRET_CHANGE))
         if change is not None:
@@ -233,7 +235,7 @@ class SecretRotator:
             return content
 
         if expected is not None:
-            await self._buckets.change_entry(SECRET_CHANGE, edit)
+            await self._buckets.change_system_entry(SECRET_CHANGE, edit)
             return
         try:
             await self._buckets.create_or_update(
@@ -262,7 +264,7 @@ class SecretRotator:
             await self._advance_as_leader(change)
         return POLL_S
 
-    def _receive(self, delivery: SecretDelivery) -> SecretsReply:
+    def _receive_secret(self, delivery: SecretDelivery) -> SecretsReply:
         self._delivered_secret = self._unseal(delivery.sealed)
         self._poller.wake()
         return self.local_secrets.describe()

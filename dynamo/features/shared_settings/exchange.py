@@ -77,7 +77,7 @@ class SettingsExchange:
             self.refresh()
         return succeed(self.reporter.build())
 
-    def list_hosts(self) -> dict[str, PeerState]:
+    def list_live_primaries(self) -> dict[str, PeerState]:
         """Return the primary processes of the other hosts that are up and compatible."""
         own_host = host_of(self.view.name)
         return {
@@ -97,7 +97,7 @@ class SettingsExchange:
     def collect_values(self) -> dict[str, dict[str, Any]]:
         """Return the reported values by host, this one's included."""
         own_values = self.reporter.build().values
-        reports = {name: self.report_of(peer) for name, peer in self.list_hosts().items()}
+        reports = {name: self.report_of(peer) for name, peer in self.list_live_primaries().items()}
         values = {name: report.values for name, report in reports.items() if report is not None}
         return values | {host_of(self.view.name): own_values}
 
@@ -105,7 +105,7 @@ class SettingsExchange:
         boot = "" if peer.info is None else peer.info.boot
         return self._boots.get(peer.member.name, boot), peer.member.incarnation
 
-    def _is_due(self, peer: PeerState, own_values: dict[str, Any]) -> bool:
+    def _needs_fetch(self, peer: PeerState, own_values: dict[str, Any]) -> bool:
         fetched = self._reports.get(peer.member.name)
         if fetched is None or fetched.process != self._process_of(peer):
             return True
@@ -114,13 +114,17 @@ class SettingsExchange:
             return age_s >= RETRY_S
         return age_s >= RECHECK_S and fetched.report.values != own_values
 
-    def _list_due(self) -> list[PeerState]:
+    def _list_peers_to_fetch(self) -> list[PeerState]:
         own_values = self.reporter.build().values
-        peers = (peer for _, peer in sorted(self.list_hosts().items()) if peer.health.has_handshake)
-        return [peer for peer in peers if self._is_due(peer, own_values)]
+        peers = (
+            peer
+            for _, peer in sorted(self.list_live_primaries().items())
+            if peer.health.has_handshake
+        )
+        return [peer for peer in peers if self._needs_fetch(peer, own_values)]
 
     async def _fetch(self) -> float | None:
-        due_peers = self._list_due()
+        due_peers = self._list_peers_to_fetch()
         for start in range(0, len(due_peers), CONCURRENCY):
             await self._fetch_from(due_peers[start : start + CONCURRENCY])
         known_peers = self.view.peers.by_name
@@ -128,8 +132,8 @@ class SettingsExchange:
             name: report for name, report in self._reports.items() if name in known_peers
         }
         self._boots = {name: boot for name, boot in self._boots.items() if name in known_peers}
-        reports = filter(None, map(self.report_of, self.list_hosts().values()))
-        is_done = all(report.is_complete for report in reports) and not self._list_due()
+        reports = filter(None, map(self.report_of, self.list_live_primaries().values()))
+        is_done = all(report.is_complete for report in reports) and not self._list_peers_to_fetch()
         return None if is_done else RETRY_S
 
     async def _fetch_from(self, peers: list[PeerState]) -> None:

@@ -16,7 +16,7 @@ from typing import Literal
 from twisted.internet.task import deferLater
 
 from dynamo.config import Address
-from dynamo.config.inherited_access import AccessMarkers
+from dynamo.config.inherited_access import AccessMarkerFiles
 from dynamo.config.restart_request import request_restart
 from dynamo.config.seed_inquiry import probe_access
 from dynamo.errors import NotReady
@@ -45,7 +45,7 @@ _SET_ACCESS = Remedy("If this persists, set `access` as on the other nodes, and 
 log = make_logger()
 
 
-class InheritedAccess:
+class UndecidedAccessGate:
     """Implements `dynamo.http.gate.Gate` and `ProblemSource` for an undecided node.
 
     `own_birth` identifies the cluster that the node has bootstrapped alone, or is 0.
@@ -54,7 +54,7 @@ class InheritedAccess:
     def __init__(
         self,
         exchange: SettingsExchange,
-        markers: AccessMarkers,
+        markers: AccessMarkerFiles,
         own_birth: int,
         in_thread: Executor,
     ) -> None:
@@ -69,7 +69,7 @@ class InheritedAccess:
         self._has_own_credentials = False
         """True if the node had keys before it met any member."""
         self._fault = ""
-        self._decider = Repeater(exchange.clock, self._decide)
+        self._decider = Repeater(exchange.clock, self._decide_access_mode)
         exchange.reporter.is_access_known = bool(own_birth)
 
     def start(self) -> None:
@@ -120,11 +120,13 @@ class InheritedAccess:
 
     def _evaluate_peers(self) -> Verdict:
         """Return what follows from the members that this node has met so far."""
-        peers = self._exchange.list_hosts()
+        peers = self._exchange.list_live_primaries()
         if not self._view.peers.by_name:
             self._has_own_credentials = self._has_credentials()
         modes = {
-            name: self._mode_of(peer) for name, peer in peers.items() if self._is_relevant(peer)
+            name: self._access_mode_of(peer)
+            for name, peer in peers.items()
+            if self._is_relevant(peer)
         }
         if "keys" in modes.values():
             # Meeting another cluster does not mean that this node will join it.
@@ -152,7 +154,7 @@ class InheritedAccess:
             return self._has_credentials() and not self._has_own_credentials
         return info.birth not in (0, self._own_birth)
 
-    def _mode_of(self, peer: PeerState) -> str | None:
+    def _access_mode_of(self, peer: PeerState) -> str | None:
         """Return a member's `access`, "" if it is undecided too, or None if that is unknown."""
         report = self._exchange.report_of(peer)
         if report is None or peer.info is None:
@@ -164,15 +166,17 @@ class InheritedAccess:
         )
 
     async def _probe_older_members(self) -> None:
-        for peer in self._exchange.list_hosts().values():
-            is_older = self._exchange.report_of(peer) is not None and self._mode_of(peer) is None
+        for peer in self._exchange.list_live_primaries().values():
+            is_older = (
+                self._exchange.report_of(peer) is not None and self._access_mode_of(peer) is None
+            )
             if is_older and (info := peer.info) is not None and self._is_relevant(peer):
-                mode = await self._in_thread(partial(_probe_member, info))
+                mode = await self._in_thread(partial(_probe_access_mode, info))
                 self._probed_modes[info.boot] = mode or (
                     "keys" if self._has_credentials() else "open"
                 )
 
-    async def _decide(self) -> float | None:
+    async def _decide_access_mode(self) -> float | None:
         if self._decision == "open":
             return None
         await self._probe_older_members()
@@ -195,7 +199,7 @@ class InheritedAccess:
                 "restarts, and then requires keys too. Add `access: keys` to its configuration."
             )
         self._decision = "keys"
-        await self._in_thread(self._markers.write_keys)
+        await self._in_thread(self._markers.write_keys_marker)
         await self._in_thread(partial(request_restart, self._markers.data_dir))
 
     async def _stay_open(self) -> None:
@@ -213,7 +217,7 @@ class InheritedAccess:
             await self._in_thread(change)
 
 
-def _probe_member(info: NodeInfo) -> str:
+def _probe_access_mode(info: NodeInfo) -> str:
     """Return the `access` of a member that does not report it, or "" if it cannot be reached."""
     try:
         api = Address.parse(info.api)

@@ -17,7 +17,7 @@ import msgspec
 
 from dynamo.config import Address, Config
 from dynamo.config.secret_strength import is_weak
-from dynamo.config.shared_settings import read_shared
+from dynamo.config.shared_settings import read_shared_settings
 from dynamo.config.validation import is_secret
 from dynamo.config.webhooks import SECTION as WEBHOOKS
 from dynamo.features.access.service import AccessControl
@@ -48,7 +48,7 @@ class SettingsReporter:
     def __attrs_post_init__(self) -> None:
         self._plain_values = {
             key: _normalize_value(key, value)
-            for key, value in read_shared(self.config).items()
+            for key, value in read_shared_settings(self.config).items()
             # A private key is set together with its certificate.
             if key not in (*_NOT_REPORTED, "access")
             and not (is_secret(key) or key.endswith(".key"))

@@ -48,8 +48,8 @@ def find_differences(
         return
     for key in sorted({key for values in reports.values() for key in values}):
         by_node = {node: reports[node][key] for node in nodes if key in reports[node]}
-        if len(groups := _group_nodes(by_node)) > 1:
-            is_harmful = key in critical_keys and not _is_deliberate(by_node)
+        if len(groups := _group_nodes_by_value(by_node)) > 1:
+            is_harmful = key in critical_keys and not _has_per_node_entries(by_node)
             yield Problem(
                 "setting_differs",
                 "warn" if is_harmful else "note",
@@ -60,7 +60,7 @@ def find_differences(
             )
 
 
-def _group_nodes(by_node: Mapping[str, Any]) -> dict[str, list[str]]:
+def _group_nodes_by_value(by_node: Mapping[str, Any]) -> dict[str, list[str]]:
     """Return the nodes by the description of their value, the largest group first."""
     secrets = [value for value in by_node.values() if isinstance(value, dict)]
     key_ids = sorted(set.intersection(*map(set, secrets))) if secrets else []
@@ -93,7 +93,7 @@ def _describe_groups(groups: Mapping[str, list[str]]) -> str:
     return "; ".join(parts)
 
 
-def _is_deliberate(by_node: Mapping[str, Any]) -> bool:
+def _has_per_node_entries(by_node: Mapping[str, Any]) -> bool:
     """Return True for lists with entries for single nodes or sites, such as n1.example.com.
 
     It is an omission if a node lacks an entry that most have, or has nothing in its place.

@@ -20,7 +20,12 @@ from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.model.record import Version
 from dynamo.rest.json_body import read_json
-from dynamo.rest.parameters import IDEMPOTENCY_HEADER, NO_PARAMETERS, read_attempt, read_query
+from dynamo.rest.parameters import (
+    IDEMPOTENCY_HEADER,
+    NO_PARAMETERS,
+    read_idempotent_attempt,
+    read_query,
+)
 
 BODY_BYTES_MAX = 64 * 1024
 
@@ -98,7 +103,7 @@ class FileTagsApi:
             path,
             edit,
             options=STRICT,
-            attempt=read_attempt(request, b"tags "),
+            attempt=read_idempotent_attempt(request, b"tags "),
             client_left=request.check_client_left,
         )
         return HttpResponse(204, [])

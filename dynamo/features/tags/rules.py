@@ -41,14 +41,14 @@ def encode_tags(tags: Iterable[tuple[str, str]], max_tags: int = OBJECT_TAGS_MAX
     for name, value in pairs:
         if (
             not 0 < len(name) <= _NAME_MAX
-            or not _is_allowed(name)
+            or not _has_valid_characters(name)
             or name.startswith(_RESERVED_PREFIX)
         ):
             raise InvalidTags(
                 f"A tag key must have 1 to {_NAME_MAX} letters, digits, spaces or the characters "
                 "_.:/=+-@, and must not begin with aws:."
             )
-        if len(value) > _VALUE_MAX or not _is_allowed(value):
+        if len(value) > _VALUE_MAX or not _has_valid_characters(value):
             raise InvalidTags(
                 f"A tag value can have at most {_VALUE_MAX} letters, digits, spaces or the "
                 "characters _.:/=+-@."
@@ -65,7 +65,7 @@ def tags_of(version: Version) -> dict[str, str]:
     return decode_tags(text_of(version.notes, TAGS)) if version.notes else {}
 
 
-def _is_allowed(text: str) -> bool:
+def _has_valid_characters(text: str) -> bool:
     return all(
         char.isalnum() or char in _ALLOWED_PUNCTUATION or unicodedata.category(char)[0] in "LNZ"
         for char in text

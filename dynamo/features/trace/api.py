@@ -16,7 +16,7 @@ from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.ops.cluster.survey import SilentNode, count_members, query_all_members
+from dynamo.ops.cluster.survey import SilentNode, estimate_reply_count, query_all_members
 from dynamo.rest.parameters import SECONDS, read_query
 
 REQUESTS_MAX = 3000
@@ -34,7 +34,7 @@ _PARAMETERS: ParameterTypes = {
 }
 
 
-class _Trace(msgspec.Struct):
+class _TraceJson(msgspec.Struct):
     """Client requests, oldest first."""
 
     requests: list[TracedRequest]
@@ -51,7 +51,7 @@ class TraceApi:
     app = ApiRoutes()
 
     @app.route("/v1/trace", methods=["GET"])
-    @describe("Cluster", query=_PARAMETERS, responses={200: _Trace})
+    @describe("Cluster", query=_PARAMETERS, responses={200: _TraceJson})
     async def trace_requests(self, request: Request) -> HttpResponse:
         """List the running and recent slow requests of all nodes, with a latency breakdown.
 
@@ -62,7 +62,7 @@ class TraceApi:
         trace_filter = TraceFilter(
             read_file_filter(params), params.get("key", ""), _parse_seconds(params, "slower", 0.0)
         )
-        limit = max(REQUESTS_MAX // count_members(view), 1)
+        limit = max(REQUESTS_MAX // estimate_reply_count(view), 1)
         trace_read = TraceRead(trace_filter, _parse_seconds(params, "past", PAST_S), limit)
         replies, silent_nodes = await query_all_members(
             view, self.coordinator.clock, trace_read, REPLY_TIMEOUT_S
@@ -70,7 +70,7 @@ class TraceApi:
         traces = [trace for reply in replies.values() for trace in reply.requests]
         traces.sort(key=attrgetter("began", "node", "number"))
         return json_response(
-            _Trace(traces, any(reply.is_cut for reply in replies.values()), silent_nodes)
+            _TraceJson(traces, any(reply.is_cut for reply in replies.values()), silent_nodes)
         )
 
 

@@ -13,7 +13,7 @@ from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.option_types import SECONDS
 from dynamo.client.paths import STORED_PATH, parse_path
 from dynamo.client.session import Session, with_cluster
-from dynamo.text.phrases import printable, render_latency, render_time
+from dynamo.text.phrases import escape_control_chars, render_latency, render_local_time
 
 POLL_S = 1.0
 OVERLAP_S = 3.0
@@ -102,17 +102,19 @@ class _TracePrinter:
         if trace["cut"]:
             remarks.add("There are too many requests, so the fastest are omitted. Try --slower.")
         for remark in sorted(remarks - self._remarks):
-            click.echo(printable(remark), err=True)
+            click.echo(escape_control_chars(remark), err=True)
         self._remarks = remarks
 
     def _format_line(self, request: Json) -> str:
-        started_at = render_time(request["began"], self.session.timing.wall(), with_seconds=True)
+        started_at = render_local_time(
+            request["began"], self.session.timing.wall(), with_seconds=True
+        )
         status = {None: "runs", 0: "left"}.get(request["status"], request["status"])
         timings = list(request["spent"].items())[:BREAKDOWN_MAX]
         breakdown = ", ".join(f"{label} {render_latency(seconds)}" for label, seconds in timings)
         if request["waits_for"] not in (None, "work"):
             breakdown += f"; waits for {request['waits_for']}"
-        return printable(
+        return escape_control_chars(
             f"{started_at.removeprefix('today ')}  {request['node']}  {status:>4}  "
             f"{render_latency(request['seconds']):>7}  {request['name'] or request['key']}  "
             f"{request['operation']} {request['file']}  ({breakdown})"

@@ -11,7 +11,7 @@ import attrs
 
 from dynamo.bounds import BoundedMap
 from dynamo.features.audit.requests import describe_request
-from dynamo.features.audit.rules import is_within
+from dynamo.features.audit.rules import matches_file_filter
 from dynamo.features.trace.messages import TracedRequest, TraceFilter, TraceRead, TraceReply
 from dynamo.http.request import Request
 from dynamo.kernel.assembly.environment import Environment
@@ -103,14 +103,14 @@ class Tracer:
             status=entry.status if has_ended else None,
             seconds=round(duration_s, 6),
             spent={
-                self._spent_key(label): round(seconds, 6)
+                self._label_to_timing_key(label): round(seconds, 6)
                 for label, seconds in timings
                 if seconds > 0
             },
-            waits_for=None if has_ended else self._spent_key(timeline.category),
+            waits_for=None if has_ended else self._label_to_timing_key(timeline.category),
         )
 
-    def _spent_key(self, label: str) -> str:
+    def _label_to_timing_key(self, label: str) -> str:
         """Convert a timeline label into a key of `TracedRequest.spent`."""
         if label.startswith(":"):
             return label[1:]
@@ -122,5 +122,5 @@ def _matches_filter(request: TracedRequest, trace_filter: TraceFilter) -> bool:
     return (
         has_key
         and request.seconds >= trace_filter.slower_s
-        and is_within(request.file, trace_filter.file)
+        and matches_file_filter(request.file, trace_filter.file)
     )

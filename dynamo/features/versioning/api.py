@@ -19,9 +19,9 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.authors import Author, author_of
-from dynamo.kernel.model.formats.versions import is_id
+from dynamo.kernel.model.formats.versions import is_version_id
 from dynamo.kernel.model.names import check_bucket, check_key, decode_path
-from dynamo.rest.parameters import PAGE_LIMIT, Timestamp, read_count, read_query
+from dynamo.rest.parameters import PAGE_LIMIT, Timestamp, parse_bounded_int, read_query
 from dynamo.text.timestamps import timestamp
 
 Versioning = Literal["off", "on", "paused"]
@@ -44,7 +44,7 @@ _DELETED_QUERY: ParameterTypes = {
 }
 
 
-class _Version(msgspec.Struct):
+class _VersionJson(msgspec.Struct):
     id: str
     modified: Timestamp
     latest: bool
@@ -61,7 +61,7 @@ class _VersionPage(msgspec.Struct):
     """Versions of a file, the newest first."""
 
     versioning: Versioning
-    versions: list[_Version]
+    versions: list[_VersionJson]
     next: str | None
     """The `start_after` for the next page, None on the last one."""
 
@@ -72,7 +72,7 @@ class _DeletedFile(msgspec.Struct):
     author: Author | None
 
 
-class _DeletedPage(msgspec.Struct):
+class _DeletedPageJson(msgspec.Struct):
     """Deleted files and folders that can be restored."""
 
     versioning: Versioning
@@ -102,10 +102,12 @@ class VersionsApi:
         path = check_key(decode_path(key.encode()))
         params = read_query(request, _VERSIONS_QUERY)
         start_after = params.get("start_after", "")
-        if start_after and not is_id(start_after):
+        if start_after and not is_version_id(start_after):
             raise BadRequest("bad_parameter", "start_after must be the id of a version.")
         bucket_info = await self.coordinator.find_bucket(name)
-        limit = min(read_count("limit", params.get("limit", str(PAGE_SIZE)), 10**9), PAGE_SIZE)
+        limit = min(
+            parse_bounded_int("limit", params.get("limit", str(PAGE_SIZE)), 10**9), PAGE_SIZE
+        )
         page = await list_file_versions(
             self.coordinator,
             name,
@@ -127,7 +129,10 @@ class VersionsApi:
 
     @app.route("/v1/buckets/<bucket>/deleted", methods=["GET"])
     @describe(
-        "Versions", needs="ListBucketVersions", query=_DELETED_QUERY, responses={200: _DeletedPage}
+        "Versions",
+        needs="ListBucketVersions",
+        query=_DELETED_QUERY,
+        responses={200: _DeletedPageJson},
     )
     async def list_deleted(self, request: Request, bucket: str) -> HttpResponse:
         """List the deleted files and folders in one folder."""
@@ -135,11 +140,13 @@ class VersionsApi:
         params = read_query(request, _DELETED_QUERY)
         prefix = params.get("prefix", "")
         start_after = params.get("start_after", "")
-        scan_limit = read_count("scan_limit", params.get("scan_limit", str(SCAN_MAX)), SCAN_MAX)
+        scan_limit = parse_bounded_int(
+            "scan_limit", params.get("scan_limit", str(SCAN_MAX)), SCAN_MAX
+        )
         bucket_info = await self.coordinator.find_bucket(name)
         state = versioning_state(bucket_info.properties)
         if state == "off":
-            return json_response(_DeletedPage(state, [], [], None))
+            return json_response(_DeletedPageJson(state, [], [], None))
         clock = self.coordinator.clock
         # Live versions cannot be skipped, so only a cursor lets a retry get further.
         deadline = clock.seconds() + self.coordinator.buckets.defaults.timeout
@@ -152,7 +159,7 @@ class VersionsApi:
 
     async def _find_deleted(
         self, name: str, state: Versioning, prefix: str, start_after: str
-    ) -> _DeletedPage:
+    ) -> _DeletedPageJson:
         """Return the deleted files and folders among the next `PAGE_SIZE` versions."""
         list_args: dict[str, Any] = {"prefix": prefix, "delimiter": "/", "options": STRICT}
         page = await list_file_versions(
@@ -175,7 +182,7 @@ class VersionsApi:
             for file in page.versions
             if file.is_latest and file.is_delete_marker and file.key in restorable_keys
         ]
-        return _DeletedPage(state, objects, deleted_prefixes, next_key or None)
+        return _DeletedPageJson(state, objects, deleted_prefixes, next_key or None)
 
 
 def decode_bucket_name(path_segment: str) -> str:
@@ -186,9 +193,9 @@ def versioning_state(properties: BucketProperties) -> Versioning:
     return _STATES[versioning_of(properties)]
 
 
-def _version_json(file_version: FileVersion) -> _Version:
+def _version_json(file_version: FileVersion) -> _VersionJson:
     has_content = file_version.version.is_readable and not file_version.is_delete_marker
-    return _Version(
+    return _VersionJson(
         id=file_version.id,
         modified=timestamp(written_ms(file_version)),
         latest=file_version.is_latest,

@@ -15,7 +15,13 @@ from dynamo.client.paging import paginate
 from dynamo.client.paths import STORED_PATH, StoredPath, parse_path
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import print_table
-from dynamo.text.phrases import MISSING, format_author, printable, render_size, render_time
+from dynamo.text.phrases import (
+    MISSING,
+    escape_control_chars,
+    format_author,
+    render_local_time,
+    render_size,
+)
 
 
 @click.command()
@@ -57,7 +63,8 @@ def command(session: Session, file: str) -> None:
     if pages[0]["versioning"] != "on":
         click.echo(
             f"Versioning is {pages[0]['versioning']}, so changes leave no old versions. "
-            f"`dynamo bucket set {printable(stored_path.bucket)} --versioning on` switches it on.",
+            f"`dynamo bucket set {escape_control_chars(stored_path.bucket)} --versioning on` "
+            "switches it on.",
             err=True,
         )
 
@@ -73,7 +80,11 @@ def _print_siblings(client: NodeClient, stored_path: StoredPath, now: float) -> 
         )
         siblings = response.json()["versions"]
         rows = [
-            (sibling["id"], render_time(sibling["modified"], now), render_size(sibling["size"]))
+            (
+                sibling["id"],
+                render_local_time(sibling["modified"], now),
+                render_size(sibling["size"]),
+            )
             for sibling in siblings
         ]
         print_table(("SIBLING", "WRITTEN", "SIZE"), rows, right="SIZE")
@@ -97,7 +108,7 @@ def _not_found_failure(client: NodeClient, response: NodeAnswer) -> Failure:
 
 def _format_row(version: Mapping[str, Any], now: float, shares_second: bool) -> tuple[str, ...]:
     """Format a version as a table row, with a time precise enough for `restore --as-of`."""
-    modified_at = render_time(version["modified"], now, with_seconds=True)
+    modified_at = render_local_time(version["modified"], now, with_seconds=True)
     if shares_second:
         modified_at = re.sub(r":\d\d:\d\d", rf"\g<0>{version['modified'][19:23]}", modified_at)
     state = "deleted" if version["deleted"] else "current" if version["latest"] else "old"
@@ -108,7 +119,7 @@ def _format_row(version: Mapping[str, Any], now: float, shares_second: bool) -> 
 def _print_deleted(folder: StoredPath, pages: list[Any], now: float) -> None:
     rows = [(name, "", "") for page in pages for name in page["prefixes"]]
     for file in (file for page in pages for file in page["objects"]):
-        deleted_at = render_time(file["deleted"], now, with_seconds=True)
+        deleted_at = render_local_time(file["deleted"], now, with_seconds=True)
         rows.append((file["key"], deleted_at, format_author(file.get("author"))))
     if rows:
         full_rows = [(f"{folder.bucket}/{key}", *columns) for key, *columns in rows]

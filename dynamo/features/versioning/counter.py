@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 
 from dynamo.features.versioning import restored_bytes, version_counts
-from dynamo.features.versioning.deleted_runs import DeletedRuns
+from dynamo.features.versioning.deleted_runs import TombstoneRangeIndex
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.version_counts import VersionCount
 from dynamo.kernel.model.formats.versions import version_id_of
@@ -21,7 +21,7 @@ IDLE_STEPS = 10
 
 @attrs.define(eq=False)
 class VersionCounter:
-    """Implements the storage layer's `FileCounter`. The `census` task calls `step`."""
+    """Implements the storage layer's `VersionedFileCounter`. The `census` task calls `step`."""
 
     records: RecordStore
     _scan_queue: list[tuple[bytes, bool]] = attrs.field(factory=list)
@@ -31,7 +31,7 @@ class VersionCounter:
     """Buckets already rescanned after a count mismatch, so that a lasting one causes no loop."""
 
     _idle_steps_left: int = 0
-    _runs: DeletedRuns = attrs.field(factory=DeletedRuns)
+    _runs: TombstoneRangeIndex = attrs.field(factory=TombstoneRangeIndex)
 
     def count_change(
         self, txn: Transaction, bucket_id: bytes, key: bytes, old: Record, new: Record
@@ -42,20 +42,20 @@ class VersionCounter:
         if (count is None and not is_companion) or not name:
             return
         if version_id := version_id_of(key.decode()):
-            file = version_counts.OwnedVersions(txn, bucket_id, name)
+            file = version_counts.LocalVersionReader(txn, bucket_id, name)
             version_counts.update_counts(txn, count, file, version_id, old, new, self._runs)
             restored_bytes.update_counts(txn, file, version_id, old, new)
 
-    def repeated_bytes(self, view: View) -> dict[bytes, int]:
-        bucket_ids = version_counts.list_counted(view)
+    def double_counted_bytes(self, view: View) -> dict[bytes, int]:
+        bucket_ids = version_counts.list_counted_buckets(view)
         return {
             bucket_id: restored_bytes.repeated_bytes(view, bucket_id) for bucket_id in bucket_ids
         }
 
-    def hidden_records(self, view: View) -> tuple[tuple[bytes, int, bool], ...]:
+    def count_hidden_versions(self, view: View) -> tuple[tuple[bytes, int, bool], ...]:
         return tuple(
             (bucket_id, max(count.hidden, count.passed_hidden), count.passed is None)
-            for bucket_id in version_counts.list_counted(view)
+            for bucket_id in version_counts.list_counted_buckets(view)
             if (count := version_counts.read_count(view, bucket_id)) is not None
         )
 
@@ -86,7 +86,7 @@ class VersionCounter:
         versioned_ids = {
             bucket_id for bucket_id, bucket in buckets.items() if versioning_of(bucket.properties)
         }
-        bucket_ids = versioned_ids.union(version_counts.list_counted(view))
+        bucket_ids = versioned_ids.union(version_counts.list_counted_buckets(view))
         sizes = self.records.bucket_sizes() if bucket_ids else {}
         for bucket_id in sorted(bucket_ids):
             count = version_counts.read_count(view, bucket_id)

@@ -6,18 +6,18 @@ import attrs
 
 from dynamo.kernel.model.dead_keys import DeadRule
 from dynamo.kernel.storage.disk.engine import Transaction
-from dynamo.kernel.storage.records.dead_ranges import DeadRanges
+from dynamo.kernel.storage.records.dead_ranges import DeadRangeCache
 from dynamo.kernel.storage.records.hooks import RecordChange
 
 
 @attrs.define(eq=False)
-class DeletedRuns:
+class TombstoneRangeIndex:
     """Key ranges in which this node owns only tombstones. Only commit jobs may use it.
 
     A job or its commit may still fail, so no range covers a version that the commit has changed.
     """
 
-    _ranges: DeadRanges = attrs.field(factory=DeadRanges)
+    _ranges: DeadRangeCache = attrs.field(factory=DeadRangeCache)
     _txn: Transaction | None = None
     _changed_files: set[tuple[bytes, bytes]] = attrs.field(factory=set)
 

@@ -9,9 +9,9 @@ from dynamo.features.versioning.reader import NEWEST_FETCH, VersionScan
 from dynamo.features.versioning.rules.file_versions import (
     SALT_MAX,
     FileVersion,
-    VersionOrder,
-    latest_null,
-    null_position,
+    VersionSorter,
+    max_null_stamp,
+    null_order_stamp,
 )
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.file_scan import FileScan
@@ -20,9 +20,9 @@ from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.coordinator.scans import MergedScan
-from dynamo.kernel.coordinator.skipping_scan import TOMBSTONES, SkippingScan
+from dynamo.kernel.coordinator.skipping_scan import TOMBSTONES, DeadKeySkippingScan
 from dynamo.kernel.model.folders import AFTER_COLOCATED, common_prefix_of
-from dynamo.kernel.model.formats.versions import NULL, make_id, record_key, stamp_of
+from dynamo.kernel.model.formats.versions import NULL, make_version_id, record_key, stamp_of
 from dynamo.kernel.model.record import Version
 
 
@@ -71,16 +71,18 @@ async def list_file_versions(
     bucket_info = await replicas.find_bucket(bucket)
     quorum = replicas.quorum_for(bucket_info, options, "listing")
     query = PageQuery(prefix, delimiter, key, limit, bounded)
-    null_stamp_max = latest_null(bucket_info.properties)
+    null_stamp_max = max_null_stamp(bucket_info.properties)
 
     async def collect_page(merge: MergedScan) -> VersionPage:
-        order = VersionOrder(
+        order = VersionSorter(
             resume_point.key,
             resume_point.null,
             is_latest=resume_point.is_latest,
             latest_null=null_stamp_max,
         )
-        return await _collect_versions(SkippingScan(merge, TOMBSTONES, bounded), order, query)
+        return await _collect_versions(
+            DeadKeySkippingScan(merge, TOMBSTONES, bounded), order, query
+        )
 
     with replicas.in_flight.track():
         resume_point = _ResumePoint(key.encode() + AFTER_COLOCATED if key else b"")
@@ -106,7 +108,7 @@ async def _find_resume_point(
 
     async def find_null_and_newest(merge: MergedScan) -> tuple[Version | None, FileVersion | None]:
         """Return the version `null` and the newest version."""
-        order = VersionOrder(latest_null=null_stamp_max)
+        order = VersionSorter(latest_null=null_stamp_max)
         null_version = None
         versions = list[FileVersion]()
         records = FileScan(merge)
@@ -123,9 +125,11 @@ async def _find_resume_point(
             # The null version was deleted since the last page. Restart at the file's newest
             # version, because duplicates are safer than omissions.
             return _ResumePoint(key.encode())
-        after = record_key(key, make_id(null_position(null_version, null_stamp_max), SALT_MAX))
+        after = record_key(
+            key, make_version_id(null_order_stamp(null_version, null_stamp_max), SALT_MAX)
+        )
         return _ResumePoint(after.encode(), key, is_latest=False)
-    if null_version is not None and null_position(null_version, null_stamp_max) > stamp_of(
+    if null_version is not None and null_order_stamp(null_version, null_stamp_max) > stamp_of(
         version_id
     ):
         null_version = None  # It was listed before.
@@ -136,7 +140,7 @@ async def _find_resume_point(
 
 
 async def _collect_versions(
-    scan: SkippingScan, order: VersionOrder, query: PageQuery
+    scan: DeadKeySkippingScan, order: VersionSorter, query: PageQuery
 ) -> VersionPage:
     prefix, delimiter, start_key, limit, _ = query
     version_scan = VersionScan(scan, order)

@@ -13,8 +13,8 @@ import attrs
 from dynamo.features.versioning.rules.file_versions import (
     SALT_MAX,
     FileVersion,
-    VersionOrder,
-    latest_null,
+    VersionSorter,
+    max_null_stamp,
 )
 from dynamo.kernel.coordinator.file_scan import FileScan
 from dynamo.kernel.coordinator.listing import RecordScan
@@ -26,7 +26,7 @@ from dynamo.kernel.model.folders import position_before
 from dynamo.kernel.model.formats.versions import (
     NULL,
     VERSION_PREFIX,
-    make_id,
+    make_version_id,
     record_key,
     version_id_of,
 )
@@ -48,9 +48,9 @@ AttemptRecord = tuple[str, Record]
 class VersionScan:
     """Iterates over versions by file name, newest first within each file."""
 
-    def __init__(self, records: RecordScan, order: VersionOrder | None = None) -> None:
+    def __init__(self, records: RecordScan, order: VersionSorter | None = None) -> None:
         self._records = records
-        self._order = order or VersionOrder()
+        self._order = order or VersionSorter()
         self._ready: deque[FileVersion] = deque()
         self._ended = False
 
@@ -111,11 +111,13 @@ async def find_newest(
     (`quorum.is_exact`), the records used are first confirmed on a majority. Raises `QuorumNotMet`,
     also if too few owners can read a version that may be the newest. Older ones may be unreadable.
     """
-    null_stamp_max = latest_null(bucket.properties)
+    null_stamp_max = max_null_stamp(bucket.properties)
 
     async def scan_newest(merge: MergedScan) -> tuple[FileVersion | None, tuple[str, ...]]:
         merge.copies = [] if quorum.is_exact else None
-        newest = await VersionScan(FileScan(merge), VersionOrder(latest_null=null_stamp_max)).next()
+        newest = await VersionScan(
+            FileScan(merge), VersionSorter(latest_null=null_stamp_max)
+        ).next()
         if newest is not None and not newest.version.is_readable:
             merge.require_readable(record_key(key, newest.id).encode())
         for raw_key, record, copies in merge.copies or ():
@@ -168,7 +170,7 @@ async def find_attempts(
 
     async def scan_attempts(merge: MergedScan) -> tuple[FileVersion | None, list[AttemptRecord]]:
         # The tombstone of an earlier attempt must be found, or the retry would revive it.
-        window_end = record_key(key, make_id(max(oldest_stamp, 0), SALT_MAX)).encode()
+        window_end = record_key(key, make_version_id(max(oldest_stamp, 0), SALT_MAX)).encode()
         scan = _AttemptScan(FileScan(merge, window_end), write_id)
         versions = VersionScan(scan)
         newest = None

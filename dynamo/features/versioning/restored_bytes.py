@@ -11,7 +11,7 @@ import struct
 from hashlib import blake2b
 
 from dynamo.features.versioning.rules.history import RESTORED
-from dynamo.features.versioning.version_counts import OwnedVersions
+from dynamo.features.versioning.version_counts import LocalVersionReader
 from dynamo.kernel.model.record import Record, Version
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
@@ -27,7 +27,7 @@ def repeated_bytes(view: View, bucket_id: bytes) -> int:
 
 
 def update_counts(
-    txn: Transaction, file: OwnedVersions, version_id: str, old: Record, new: Record
+    txn: Transaction, file: LocalVersionReader, version_id: str, old: Record, new: Record
 ) -> None:
     """Update the duplicate byte count after a version record was stored."""
     old_version = _live_version(old)
@@ -37,11 +37,13 @@ def update_counts(
             continue
         origin = version.meta.get(RESTORED)
         if origin or _read_counts(txn, _BUCKET_ROW_PREFIX + file.bucket_id)[0]:
-            _count_origin(txn, file, origin or version_id, version.size, delta if origin else 0)
+            _adjust_origin_counts(
+                txn, file, origin or version_id, version.size, delta if origin else 0
+            )
 
 
-def _count_origin(
-    txn: Transaction, file: OwnedVersions, origin: str, size: int, delta: int
+def _adjust_origin_counts(
+    txn: Transaction, file: LocalVersionReader, origin: str, size: int, delta: int
 ) -> None:
     """Adjust the number of versions restored from one original, and their duplicate bytes."""
     origin_digest = blake2b(

@@ -22,9 +22,9 @@ from dynamo.features.versioning.reader import (
 )
 from dynamo.features.versioning.rules.file_versions import (
     FileVersion,
-    VersionOrder,
-    latest_null,
+    VersionSorter,
     make_delete_marker,
+    max_null_stamp,
     versioning_of,
 )
 from dynamo.features.versioning.rules.history import with_history
@@ -38,7 +38,7 @@ from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.folders import AFTER_COLOCATED
 from dynamo.kernel.model.formats.authors import with_author
-from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, make_id, record_key
+from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, make_version_id, record_key
 from dynamo.kernel.model.record import EMPTY, Record, Version
 
 
@@ -72,7 +72,7 @@ class VersionedFiles:
             )
         newest_stamp = 0 if newest is None else max(newest.stamp, newest.version.stamp)
         if is_enabled and not attempts:
-            version_id = make_id(replicas.stamp(newest_stamp), replicas.rng.getrandbits(32))
+            version_id = make_version_id(replicas.stamp(newest_stamp), replicas.rng.getrandbits(32))
             request = replace(request, context={}, attempt=None, is_new_key=True)
         else:
             version_id = attempts[0][0] if attempts else NULL
@@ -136,9 +136,9 @@ class VersionedFiles:
 
     async def list(self, bucket: Bucket, query: PageQuery, quorum: QuorumOptions) -> Page:
         async def collect_current(merge: MergedScan) -> Page:
-            order = VersionOrder(latest_null=latest_null(bucket.properties))
+            order = VersionSorter(latest_null=max_null_stamp(bucket.properties))
             return await collect_page(
-                merge, query, lambda scan: _CurrentFiles(VersionScan(scan, order))
+                merge, query, lambda scan: _CurrentVersionScan(VersionScan(scan, order))
             )
 
         after = query.start_after.encode() + AFTER_COLOCATED if query.start_after else b""
@@ -147,7 +147,7 @@ class VersionedFiles:
 
 
 @attrs.define(eq=False)
-class _CurrentFiles:
+class _CurrentVersionScan:
     """Iterates over the current version of each file."""
 
     versions: VersionScan

@@ -23,7 +23,7 @@ from dynamo.kernel.coordinator.requests import (
 )
 from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.model.documents import Document, Documents, join_documents
-from dynamo.kernel.model.formats.merge_attributes import least_stamp
+from dynamo.kernel.model.formats.merge_attributes import min_attribute_stamp
 from dynamo.kernel.model.formats.versions import NULL, has_versions, record_key
 from dynamo.kernel.model.record import Record, Version
 
@@ -89,14 +89,16 @@ async def _write_change(
     write_id = coordinator.replicas.write_id(attempt)
     with coordinator.replicas.in_flight.track():
         read_at = clock.seconds()
-        read_result, draft = await _read_change(coordinator, version_ref, edit, write_id, options)
+        read_result, draft = await _read_and_edit_version(
+            coordinator, version_ref, edit, write_id, options
+        )
         pinned_body = await _pin_chunks(coordinator, read_result, draft, options)
         try:
             if clock.seconds() > read_at + READ_AGE_MAX_S / 2:
                 # Pinning the chunks was slow, so reread the version in case it changed.
                 read_at = clock.seconds()
                 version_ref = (*version_ref[:2], read_result.version_id)
-                read_result, draft = await _read_change(
+                read_result, draft = await _read_and_edit_version(
                     coordinator, version_ref, edit, write_id, options
                 )
                 if draft.chunks != pinned_body.draft.chunks:
@@ -119,7 +121,7 @@ async def _write_change(
     return read_result.version_id
 
 
-async def _read_change(
+async def _read_and_edit_version(
     coordinator: Coordinator,
     version_ref: tuple[str, str, str],
     edit: Callable[[Version], Mapping[str, str]],
@@ -169,7 +171,9 @@ def _updated_attributes(version: Version, new_values: Mapping[str, str], stamp: 
     """Return updated attributes, each with a higher timestamp than the value it replaces."""
     old_stamps = {note.name: note.stamp for note in version.notes}
     return join_documents(
-        Document(name, max(stamp, old_stamps.get(name, 0) + 1, least_stamp(name, text)), text)
+        Document(
+            name, max(stamp, old_stamps.get(name, 0) + 1, min_attribute_stamp(name, text)), text
+        )
         for name, text in new_values.items()
     )
 

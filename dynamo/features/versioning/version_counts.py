@@ -12,10 +12,10 @@ from collections.abc import Iterator
 import attrs
 import msgspec
 
-from dynamo.features.versioning.deleted_runs import DeletedRuns
+from dynamo.features.versioning.deleted_runs import TombstoneRangeIndex
 from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, record_key, stamp_of
 from dynamo.kernel.model.record import EMPTY, Record
-from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
+from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.records.record_rows import RECORDS, decode_owned
@@ -48,7 +48,7 @@ _decode = msgspec.msgpack.Decoder(VersionCount).decode
 
 
 @attrs.frozen
-class OwnedVersions:
+class LocalVersionReader:
     """Reads one file's version records from local storage."""
 
     view: View
@@ -81,21 +81,21 @@ def read_count(view: View, bucket_id: bytes) -> VersionCount | None:
     return _decode(encoded_count) if encoded_count else None
 
 
-def list_counted(view: View) -> list[bytes]:
+def list_counted_buckets(view: View) -> list[bytes]:
     return [
         row.removeprefix(_ROW_PREFIX)
-        for row, _ in view.scan("meta", _ROW_PREFIX, after_prefix(_ROW_PREFIX))
+        for row, _ in view.scan("meta", _ROW_PREFIX, prefix_upper_bound(_ROW_PREFIX))
     ]
 
 
 def update_counts(
     txn: Transaction,
     count: VersionCount | None,
-    file: OwnedVersions,
+    file: LocalVersionReader,
     version_id: str,
     old: Record,
     new: Record,
-    runs: DeletedRuns,
+    runs: TombstoneRangeIndex,
 ) -> None:
     """Update the hidden record count after a version record was stored."""
     if not (old.siblings() or new.siblings()):
@@ -126,7 +126,7 @@ def update_counts(
 
 
 def _find_newest_other(
-    file: OwnedVersions, version_id: str, runs: DeletedRuns
+    file: LocalVersionReader, version_id: str, runs: TombstoneRangeIndex
 ) -> tuple[list[tuple[str, Record]], bytes, int]:
     """Search for the newest live version other than `version_id` and `null`.
 
@@ -158,7 +158,7 @@ def advance_scan(txn: Transaction, bucket_id: bytes, count: VersionCount) -> Non
             count.hidden = count.passed_hidden
             break
         count.passed = key.partition(b"\0")[0]
-        file = OwnedVersions(txn, bucket_id, count.passed)
+        file = LocalVersionReader(txn, bucket_id, count.passed)
         newest_versions = [(NULL, file.read(NULL))]
         record_count = len(newest_versions[0][1].siblings()[:1])
         for version_id, record in file.walk():

@@ -15,10 +15,10 @@ from dynamo.client.login import read_ca
 from dynamo.client.node_client import NodeClient, quote_segment
 from dynamo.client.option_types import SECONDS
 from dynamo.client.paths import BUCKET_NAME, STORED_PATH, parse_path
-from dynamo.client.session import Session, confirm, with_cluster, with_yes
+from dynamo.client.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.client.terminal import print_table
 from dynamo.features.deliveries.status_table import print_deliveries
-from dynamo.text.phrases import printable, render_names
+from dynamo.text.phrases import escape_control_chars, render_names
 
 Json = Mapping[str, Any]
 
@@ -99,7 +99,7 @@ def add(
 def list_webhooks(session: Session, bucket: str) -> None:
     """List webhooks and their delivery lag. Omitting BUCKET requires the admin token."""
     client = session.client()
-    states = _read_states(client, bucket)
+    states = _fetch_delivery_states(client, bucket)
     rules = [
         {"bucket": name, **rule}
         for name in sorted({state["bucket"] for state in states})
@@ -137,7 +137,7 @@ def _describe_rule(rule: Json) -> tuple[str, str, str, str]:
 @command.command("rm")
 @click.argument("bucket", type=BUCKET_NAME)
 @click.argument("name", default="")
-@with_yes
+@with_yes_option
 @with_cluster
 def remove(session: Session, bucket: str, name: str, yes: bool) -> None:
     """Stop sending a bucket's events to a webhook. NAME is required if it has several."""
@@ -146,17 +146,22 @@ def remove(session: Session, bucket: str, name: str, yes: bool) -> None:
         {rule["webhook"] for rule in client.request("GET", _rules_path(bucket)).json()["rules"]}
     )
     if not used_names or name not in ("", *used_names):
-        raise Failure(printable(f"{bucket} has no webhook {name}".strip() + "."), EXIT_NOT_FOUND)
+        raise Failure(
+            escape_control_chars(f"{bucket} has no webhook {name}".strip() + "."), EXIT_NOT_FOUND
+        )
     if not name and len(used_names) > 1:
         raise Failure(
-            f"{printable(bucket)} has several webhooks: {render_names(used_names)}. Name one."
+            f"{escape_control_chars(bucket)} has several webhooks: "
+            f"{render_names(used_names)}. Name one."
         )
     name = name or used_names[0]
-    states = (state for state in _read_states(client, bucket) if state["target"] == name)
+    states = (state for state in _fetch_delivery_states(client, bucket) if state["target"] == name)
     if any(state["state"] != "current" for state in states):
         confirm(f"Any undelivered events for {name} will be discarded. Remove the webhook?", yes)
     response = client.request("DELETE", f"{_rules_path(bucket)}/{quote_segment(name)}")
-    session.report_result(response, f"{name} no longer receives events for {printable(bucket)}.")
+    session.report_result(
+        response, f"{name} no longer receives events for {escape_control_chars(bucket)}."
+    )
 
 
 @command.command("allow")
@@ -180,7 +185,7 @@ def allow(session: Session, name: str, url: str, **options: Any) -> None:
 
 @command.command("forget")
 @click.argument("name")
-@with_yes
+@with_yes_option
 @with_cluster
 def forget(session: Session, name: str, yes: bool) -> None:
     """Delete a registered webhook and its token."""
@@ -189,12 +194,13 @@ def forget(session: Session, name: str, yes: bool) -> None:
         webhook["name"] != name
         for webhook in client.request("GET", "/v1/webhooks").json()["webhooks"]
     ):
-        raise Failure(f"There is no webhook {printable(name)}.", EXIT_NOT_FOUND)
+        raise Failure(f"There is no webhook {escape_control_chars(name)}.", EXIT_NOT_FOUND)
     if buckets := sorted(
-        {state["bucket"] for state in _read_states(client, "") if state["target"] == name}
+        {state["bucket"] for state in _fetch_delivery_states(client, "") if state["target"] == name}
     ):
         confirm(
-            f"Event delivery for {printable(render_names(buckets))} will stop. Delete the webhook?",
+            f"Event delivery for {escape_control_chars(render_names(buckets))} will stop. "
+            "Delete the webhook?",
             yes,
         )
     client.request("DELETE", f"/v1/webhooks/{quote_segment(name)}")
@@ -204,7 +210,7 @@ def _rules_path(bucket: str) -> str:
     return f"/v1/buckets/{quote_segment(bucket)}/webhooks"
 
 
-def _read_states(client: NodeClient, bucket: str) -> list[Json]:
+def _fetch_delivery_states(client: NodeClient, bucket: str) -> list[Json]:
     path = f"/v1/buckets/{quote_segment(bucket)}/deliveries" if bucket else "/v1/deliveries"
     return [
         delivery

@@ -11,7 +11,7 @@ import msgspec
 
 from dynamo.config.schema import Webhook
 from dynamo.errors import NoSuchBucket, NotReady
-from dynamo.features.encryption.sealing_keys import SealingKeys
+from dynamo.features.encryption.sealing_keys import SealingKeyring
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import WEBHOOK_PREFIX
@@ -47,7 +47,7 @@ class WebhookRegistry:
     """Webhooks from the node's configuration. They override stored ones of the same name."""
 
     buckets: BucketCoordinator
-    sealing: SealingKeys
+    sealing: SealingKeyring
 
     _entries: dict[str, bytes] = attrs.field(factory=dict, init=False)
     _cache: dict[str, AllowedWebhook] | None = attrs.field(default=None, init=False)
@@ -96,7 +96,7 @@ class WebhookRegistry:
 
     async def store(self, name: str, registration: AllowedWebhook) -> None:
         """Add or replace the named webhook. Raises `UnsupportedFeature`, `QuorumNotMet`."""
-        self.buckets.require_version(STORED_WEBHOOKS, "Stored webhooks need release 0.4")
+        self.buckets.require_protocol_version(STORED_WEBHOOKS, "Stored webhooks need release 0.4")
         plaintext = msgspec.json.encode(registration.webhook).decode()
         ciphertext = await self.sealing.seal(WEBHOOK_PREFIX + name, plaintext)
         content = msgspec.msgpack.encode(StoredWebhook(ciphertext, registration.bucket_id))

@@ -34,7 +34,7 @@ from dynamo.text.urls import parse_url
 _EVENTS = {"created": "s3:ObjectCreated:*", "deleted": "s3:ObjectRemoved:*"}
 
 
-class _NewRule(msgspec.Struct, forbid_unknown_fields=True):
+class _NewRuleJson(msgspec.Struct, forbid_unknown_fields=True):
     """A notification rule. It replaces any rule with the same webhook, prefix and suffix."""
 
     webhook: str
@@ -47,7 +47,7 @@ class _NewRule(msgspec.Struct, forbid_unknown_fields=True):
     """The event types to send. Defaults to both."""
 
 
-class _Rule(msgspec.Struct):
+class _RuleJson(msgspec.Struct):
     """A bucket notification rule."""
 
     webhook: str
@@ -62,10 +62,10 @@ class _Rule(msgspec.Struct):
     """S3 event names, such as `s3:ObjectCreated:*`."""
 
 
-class _Rules(msgspec.Struct):
+class _RulesJson(msgspec.Struct):
     """A bucket's notification rules."""
 
-    rules: list[_Rule]
+    rules: list[_RuleJson]
 
     allowed: list[str]
     """The names of the webhooks that the bucket may use."""
@@ -81,7 +81,7 @@ class WebhookRulesApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/webhooks", methods=["GET"])
-    @describe("Changes", needs="GetBucketNotification", responses={200: _Rules})
+    @describe("Changes", needs="GetBucketNotification", responses={200: _RulesJson})
     async def list_webhook_rules(self, request: Request, bucket: str) -> HttpResponse:
         """List a bucket's notification rules."""
         read_query(request, NO_PARAMETERS)
@@ -91,13 +91,13 @@ class WebhookRulesApi:
     @describe(
         "Changes",
         needs="PutBucketNotification",
-        body=_NewRule,
-        responses={200: _Rules},
+        body=_NewRuleJson,
+        responses={200: _RulesJson},
         errors=(SettingsFull,),
     )
     async def add_webhook_rule(self, request: Request, bucket: str) -> HttpResponse:
         """Add a notification rule. A new webhook receives all changes made after the response."""
-        params = await read_json(request, _NewRule)
+        params = await read_json(request, _NewRuleJson)
         source = await self.coordinator.find_bucket(decode_bucket(bucket))
         if not self.registry.is_allowed(params.webhook, source):
             raise bad_webhook(
@@ -179,10 +179,12 @@ class WebhookRulesApi:
             for name, registration in webhooks.items()
         }
         rules = [
-            _Rule(rule.target, addresses.get(rule.target), *_rule_identity(rule)[1:], rule.events)
+            _RuleJson(
+                rule.target, addresses.get(rule.target), *_rule_identity(rule)[1:], rule.events
+            )
             for rule in Notification.decode(bucket.properties.document(NOTIFICATION)).rules
         ]
-        return json_response(_Rules(rules, [*webhooks]))
+        return json_response(_RulesJson(rules, [*webhooks]))
 
 
 def _encode_filter(text: str) -> str:

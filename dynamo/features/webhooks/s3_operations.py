@@ -17,7 +17,7 @@ from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import invalid_argument
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
-from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.uploads import read_verified_body
 from dynamo.features.s3.xml import (
     child_text,
     element,
@@ -34,7 +34,7 @@ from dynamo.features.webhooks.rules.notification import (
     EventRule,
     Notification,
     WebhookStart,
-    describe_upload,
+    encode_upload_event,
 )
 from dynamo.http.errors import HttpResponse
 from dynamo.kernel.model.bucket import BucketProperties
@@ -74,19 +74,19 @@ class NotificationOperations:
 
     async def get(self, store: S3Store, call: S3Call) -> HttpResponse:
         notification = Notification.decode(read_configuration(call, NOTIFICATION))
-        return xml_response(_ROOT, map(_write_rule, notification.rules))
+        return xml_response(_ROOT, map(_rule_xml, notification.rules))
 
     async def put(self, store: S3Store, call: S3Call) -> HttpResponse:
         """Replace a bucket's rules. A new webhook receives all changes made after the response."""
         call.access.require("configure", call.bucket)
-        root = parse_xml(await read_document(store, call, _BYTES_MAX), _ROOT, call)
+        root = parse_xml(await read_verified_body(store, call, _BYTES_MAX), _ROOT, call)
         if len(root) > RULES_MAX:
             raise invalid_argument(f"A bucket can have at most {RULES_MAX} notification rules.")
         rules = [_read_rule(entry, store.new_id()) for entry in root]
         if len({rule.id for rule in rules}) < len(rules):
             raise invalid_argument("Two rules have the same Id. Ids must be unique.")
         if call.known_bucket.properties.conflicts != "latest":
-            _refuse_expiries(rules)
+            _reject_expiry_only_rules(rules)
         position = ""
         if rules:
             used_names = Notification.decode(
@@ -113,7 +113,7 @@ class NotificationOperations:
             return {}
         # Store the operation in the metadata, since the feed cannot otherwise tell it from a PUT.
         meta = {MADE_BY: "Copy" if call.method == "PUT" else "Post"}
-        return meta if replaced is None else {UPLOADED: describe_upload(replaced), **meta}
+        return meta if replaced is None else {UPLOADED: encode_upload_event(replaced), **meta}
 
 
 def _require_webhooks(rules: list[EventRule], webhook_names: Collection[str]) -> None:
@@ -125,7 +125,7 @@ def _require_webhooks(rules: list[EventRule], webhook_names: Collection[str]) ->
             )
 
 
-def _refuse_expiries(rules: list[EventRule]) -> None:
+def _reject_expiry_only_rules(rules: list[EventRule]) -> None:
     """Reject expiration-only rules, since sibling buckets report expirations as deletes."""
     for rule in rules:
         if not any(rule.matches_event(event) for event in EVENTS if event not in EXPIRIES.values()):
@@ -175,7 +175,7 @@ def _read_filter(entry: ElementTree.Element) -> dict[str, str]:
     return filters
 
 
-def _write_rule(rule: EventRule) -> str:
+def _rule_xml(rule: EventRule) -> str:
     parts = [element("Id", rule.id), element(rule.form, rule.arn)]
     parts += [element("Event", event) for event in rule.events]
     filters = [

@@ -16,17 +16,17 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.web.http import stringToDatetime
 
 from dynamo.config.schema import Webhook
-from dynamo.features.deliveries.http_client.client import HttpClients
+from dynamo.features.deliveries.http_client.client import HttpClientFactory
 from dynamo.features.deliveries.http_client.limits import ResponseTimeout, TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.deliveries import Delivery, DeliveryStatus, Kind
 from dynamo.features.feed.rules.changes import Change
 from dynamo.features.feed.rules.subscriptions import NOTIFICATION
 from dynamo.features.webhooks.registry import WebhookRegistry
-from dynamo.features.webhooks.rules.concurrency_limit import ConcurrencyLimit, RequestTicket
+from dynamo.features.webhooks.rules.concurrency_limit import AdaptiveConcurrencyLimit, RequestTicket
 from dynamo.features.webhooks.rules.notification import EventRule, Notification
 from dynamo.features.webhooks.rules.problems import webhook_problems
-from dynamo.features.webhooks.rules.s3_events import EventWriter, SentUploads
+from dynamo.features.webhooks.rules.s3_events import ReportedUploadCache, S3EventEncoder
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.ops.problems.rules.snapshot import Problem
 
@@ -36,11 +36,11 @@ _RECEIVER_ERRORS = frozenset((401, 403, 404, 405, 408, 429, 502, 503, 504))
 _OVERLOADED = frozenset((429, 503, 504))
 
 
-class Webhooks:
+class WebhookFeedConsumer:
     kind: Kind = "webhook"
 
     def __init__(
-        self, registry: WebhookRegistry, http: HttpClients, wall_ms: Callable[[], int]
+        self, registry: WebhookRegistry, http: HttpClientFactory, wall_ms: Callable[[], int]
     ) -> None:
         self.registry = registry
         self._http = http
@@ -85,19 +85,21 @@ class Webhooks:
         receiver = self._receivers[delivery.target]
         rules_json = delivery.rules[delivery.rules.index("[") :]
         rules = msgspec.json.decode(rules_json, type=list[EventRule])
-        return WebhookSender(receiver, EventWriter(bucket, rules, receiver.uploads))
+        return WebhookSender(receiver, S3EventEncoder(bucket, rules, receiver.uploads))
 
 
 class WebhookClient:
-    """Posts to one webhook for all buckets, as fast as its `ConcurrencyLimit` allows."""
+    """Posts to one webhook for all buckets, as fast as its `AdaptiveConcurrencyLimit` allows."""
 
-    def __init__(self, webhook: Webhook, http: HttpClients, wall_ms: Callable[[], int]) -> None:
+    def __init__(
+        self, webhook: Webhook, http: HttpClientFactory, wall_ms: Callable[[], int]
+    ) -> None:
         self.webhook = webhook
-        self.uploads = SentUploads()
+        self.uploads = ReportedUploadCache()
         self.client = http.make_client(webhook.url, ca=webhook.ca, timeout_s=webhook.timeout)
         self._clock = http.reactor
         self._wall_ms = wall_ms
-        self._limit = ConcurrencyLimit(webhook.requests_at_once, webhook.timeout)
+        self._limit = AdaptiveConcurrencyLimit(webhook.requests_at_once, webhook.timeout)
         self._waiters: deque[Deferred[RequestTicket]] = deque()
         self._admission_timer: IDelayedCall | None = None
         self._stall_timer: IDelayedCall | None = None
@@ -187,7 +189,7 @@ class WebhookClient:
 class WebhookSender:
     """Posts the events of one bucket to one webhook. This is a `ChangeSender`."""
 
-    def __init__(self, receiver: WebhookClient, writer: EventWriter) -> None:
+    def __init__(self, receiver: WebhookClient, writer: S3EventEncoder) -> None:
         self.address = receiver.client.url.origin
         self.batch_max = receiver.webhook.records_per_request
         self.batched_bytes_max = inf

@@ -32,7 +32,7 @@ BODY_BYTES_MAX = 32 * 1024
 WEBHOOK_NAME: ParameterTypes = {"name": documented(str, "The name of a webhook.")}
 
 
-class _NewWebhook(msgspec.Struct, forbid_unknown_fields=True):
+class _NewWebhookJson(msgspec.Struct, forbid_unknown_fields=True):
     """A webhook endpoint. When updating a webhook, omitted fields are unchanged."""
 
     url: Annotated[str, Meta(max_length=2000)]
@@ -69,7 +69,7 @@ class WebhookJson(msgspec.Struct):
     """True if the webhook is defined in this node's configuration."""
 
 
-class _Webhooks(msgspec.Struct):
+class _WebhooksJson(msgspec.Struct):
     """All webhooks that this node knows, by name."""
 
     webhooks: list[WebhookJson]
@@ -83,25 +83,25 @@ class WebhooksApi:
     app = ApiRoutes()
 
     @app.route("/v1/webhooks", methods=["GET"])
-    @describe("Changes", responses={200: _Webhooks})
+    @describe("Changes", responses={200: _WebhooksJson})
     def list_webhooks(self, request: Request) -> HttpResponse:
         """List the webhooks to which buckets may send their events."""
         read_query(request, NO_PARAMETERS)
         webhooks = sorted(self.registry.all().items())
         return json_response(
-            _Webhooks([self._describe_webhook(*named_webhook) for named_webhook in webhooks])
+            _WebhooksJson([self._describe_webhook(*named_webhook) for named_webhook in webhooks])
         )
 
     @app.route("/v1/webhooks", methods=["POST"])
     @describe(
         "Changes",
-        body=_NewWebhook,
+        body=_NewWebhookJson,
         responses={200: WebhookJson},
         errors=(NoSuchBucket, UnsupportedFeature),
     )
     async def post_webhook(self, request: Request) -> HttpResponse:
         """Register a webhook with a name derived from `url` and `only_for`."""
-        params = await read_json(request, _NewWebhook, BODY_BYTES_MAX)
+        params = await read_json(request, _NewWebhookJson, BODY_BYTES_MAX)
         return await self._store_webhook(
             make_target_name(params.url, params.only_for or ""), params
         )
@@ -110,13 +110,13 @@ class WebhooksApi:
     @describe(
         "Changes",
         path=WEBHOOK_NAME,
-        body=_NewWebhook,
+        body=_NewWebhookJson,
         responses={200: WebhookJson},
         errors=(NoSuchBucket, UnsupportedFeature),
     )
     async def put_webhook(self, request: Request, name: str) -> HttpResponse:
         """Register or update a webhook. Pending events go to the new URL."""
-        params = await read_json(request, _NewWebhook, BODY_BYTES_MAX)
+        params = await read_json(request, _NewWebhookJson, BODY_BYTES_MAX)
         return await self._store_webhook(decode_path(name.encode()), params)
 
     @app.route("/v1/webhooks/<name>", methods=["DELETE"])
@@ -141,7 +141,7 @@ class WebhooksApi:
             )
         return name
 
-    async def _store_webhook(self, name: str, params: _NewWebhook) -> HttpResponse:
+    async def _store_webhook(self, name: str, params: _NewWebhookJson) -> HttpResponse:
         existing = self.registry.all().get(self._check_name(name))
         bucket_id = existing.bucket_id if existing else b""
         if params.only_for is not None:
@@ -160,7 +160,7 @@ class WebhooksApi:
         return WebhookJson(name, address, only_for, name in self.registry.configured)
 
 
-def _make_webhook(params: _NewWebhook, existing: Webhook | None) -> Webhook:
+def _make_webhook(params: _NewWebhookJson, existing: Webhook | None) -> Webhook:
     """Validate the request, and return a new webhook or an updated copy of `existing`."""
     try:
         origin = parse_url(params.url).origin

@@ -39,7 +39,7 @@ class HostedSite(NamedTuple):
 
 
 @attrs.frozen
-class SiteHosts:
+class WebsiteHostResolver:
     """Maps Host headers to website buckets. `names` are the node's lowercase host names."""
 
     buckets: BucketTable

@@ -64,7 +64,7 @@ class RequestUrl(msgspec.Struct, frozen=True):
     query: str = ""
 
 
-def check_pages(index: str, error: str) -> None:
+def validate_page_names(index: str, error: str) -> None:
     """Raise `BadRequest` if the index or error document name is invalid."""
     if not index or "/" in index:
         raise BadRequest(
@@ -110,25 +110,25 @@ def redirect_location(rule: RedirectRule, url: RequestUrl) -> str:
     """
     target = rule.redirect
     if target.key is not None:
-        path = quote_address(target.key)
+        path = quote_url(target.key)
     elif target.prefix is not None:
-        path = quote_address(target.prefix) + quote(url.key.removeprefix(rule.prefix or ""))
+        path = quote_url(target.prefix) + quote(url.key.removeprefix(rule.prefix or ""))
     else:
         path = quote(url.key)
     if url.query and not {"?", "#"} & set(path):
-        path += "?" + quote_address(url.query)
+        path += "?" + quote_url(url.query)
     path = "/" + path.lstrip("/")  # A leading // would be an open redirect.
     if not (target.host or target.protocol):
         return path
-    return f"{target.protocol or url.scheme}://{quote_address(target.host or url.host)}{path}"
+    return f"{target.protocol or url.scheme}://{quote_url(target.host or url.host)}{path}"
 
 
-def folder_location(url: RequestUrl) -> str:
+def trailing_slash_location(url: RequestUrl) -> str:
     """Return the Location that adds a trailing slash to the requested path."""
     folder = msgspec.structs.replace(url, key=url.key + "/")
     return redirect_location(RedirectRule(Redirect()), folder)
 
 
-def quote_address(text: str) -> str:
+def quote_url(text: str) -> str:
     """Percent-encode a URL for a header, preserving reserved characters."""
     return quote(text, safe=_URL_RESERVED)

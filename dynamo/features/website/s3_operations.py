@@ -11,7 +11,7 @@ from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request, malformed_xml
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
-from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.uploads import read_verified_body
 from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
 from dynamo.features.website.rules import (
     REDIRECT_STATUSES,
@@ -20,9 +20,9 @@ from dynamo.features.website.rules import (
     Redirect,
     RedirectRule,
     Website,
-    check_pages,
     decode_site,
     encode_site,
+    validate_page_names,
 )
 from dynamo.http.errors import HttpResponse
 
@@ -51,7 +51,9 @@ async def get_website(store: S3Store, call: S3Call) -> HttpResponse:
 @operations.route("PUT /bucket?website", "PutBucketWebsite")
 async def put_website(store: S3Store, call: S3Call) -> HttpResponse:
     call.access.require("configure", call.bucket)
-    site = _read_site(parse_xml(await read_document(store, call), "WebsiteConfiguration", call))
+    site = _read_site(
+        parse_xml(await read_verified_body(store, call), "WebsiteConfiguration", call)
+    )
     await change_configuration(store, call, {WEBSITE: encode_site(site)})
     return HttpResponse(200, [])
 
@@ -72,7 +74,7 @@ def _read_site(root: ElementTree.Element) -> Website:
         return Website(moved=redirect)
     index_page = _read_page_name(root, "IndexDocument", "Suffix")
     error_page = _read_page_name(root, "ErrorDocument", "Key")
-    check_pages(index_page, error_page)
+    validate_page_names(index_page, error_page)
     routing_rules = root.find("RoutingRules")
     if routing_rules is None:
         return Website(index_page, error_page)

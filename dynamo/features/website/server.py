@@ -13,25 +13,25 @@ from dynamo.features.access.permissions import object_permissions
 from dynamo.features.s3.access.cors import apply_cors, handle_preflight
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.encryption import check_customer_key
-from dynamo.features.s3.errors import S3Error, code_of
+from dynamo.features.s3.errors import S3Error, status_and_code_of
 from dynamo.features.s3.redirects import REDIRECT_META
 from dynamo.features.s3.store import META_HEADER_PREFIX, S3Store
 from dynamo.features.s3.uploads import DEFAULT_TYPE
 from dynamo.features.website import rules
-from dynamo.features.website.hosts import SiteHosts, is_presigned
+from dynamo.features.website.hosts import WebsiteHostResolver, is_presigned
 from dynamo.features.website.rules import RequestUrl, Website
 from dynamo.http.errors import HttpResponse, error_headers
 from dynamo.http.request import AuditNote, Request
 from dynamo.kernel.coordinator.requests import ReadResult
-from dynamo.kernel.model.formats.parts import etag_of
+from dynamo.kernel.model.formats.parts import unquoted_s3_etag
 from dynamo.kernel.model.names import check_key, decode_path
 from dynamo.kernel.model.record import Version
 from dynamo.rest.conditional_requests import READ_PRECONDITIONS
 from dynamo.rest.object_response import (
     ResponseOverrides,
     meta_headers,
+    serve_retrying_overwrites,
     serve_version,
-    serve_with_retries,
 )
 
 _HTML = (b"Content-Type", b"text/html; charset=utf-8")
@@ -50,15 +50,15 @@ class WebsiteServer:
 
     store: S3Store
     gate: AccessGate | None
-    hosts: SiteHosts
+    hosts: WebsiteHostResolver
 
     def is_website_request(self, request: Request) -> bool:
         hosted_site = self.hosts.find(request.head)
         return hosted_site is not None and (
-            hosted_site.is_custom_domain or not self._is_logged_in(request)
+            hosted_site.is_custom_domain or not self._has_valid_credentials(request)
         )
 
-    def _is_logged_in(self, request: Request) -> bool:
+    def _has_valid_credentials(self, request: Request) -> bool:
         """Return True if the request has valid credentials. Invalid ones may be for a proxy."""
         if self.gate is None or b"authorization" not in request.head.fields:
             return False
@@ -85,11 +85,11 @@ class WebsiteServer:
             if call.method == "OPTIONS":
                 return await handle_preflight(self.store, call)
             await apply_cors(self.store, call, is_open=self.gate is None)
-            return await serve_with_retries(partial(self._serve_site, call, site))
+            return await serve_retrying_overwrites(partial(self._serve_site, call, site))
         except DynamoError as error:
             if request.startedWriting:
                 raise
-            status, _ = code_of(error)
+            status, _ = status_and_code_of(error)
             return _default_error_page(status, error_headers(error, status))
 
     async def _serve_site(self, call: S3Call, site: Website) -> HttpResponse | None:
@@ -102,12 +102,12 @@ class WebsiteServer:
         page = await self._find_page(call, key)
         if not isinstance(page, int):
             if location := page[1].meta.get(REDIRECT_META):
-                return _redirect(rules.MOVED_PERMANENTLY, rules.quote_address(location))
+                return _redirect(rules.MOVED_PERMANENTLY, rules.quote_url(location))
             return await self._send_page(call, page, 200)
         if key == call.key and not isinstance(
             await self._find_page(call, f"{key}/{site.index}"), int
         ):
-            return _redirect(rules.FOUND, rules.folder_location(url))
+            return _redirect(rules.FOUND, rules.trailing_slash_location(url))
         if redirect := rules.find_redirect(site, url, page):
             return _redirect(*redirect)
         error_page = await self._find_page(call, site.error) if site.error else page
@@ -135,7 +135,7 @@ class WebsiteServer:
     async def _send_page(self, call: S3Call, page: Page, status: int) -> HttpResponse | None:
         read_result, version = page
         overrides = ResponseOverrides(
-            etag=etag_of(version.etag),
+            etag=unquoted_s3_etag(version.etag),
             stored_headers=meta_headers(version, META_HEADER_PREFIX),
             is_sandboxed=False,
             status=status,

@@ -21,7 +21,7 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.names import check_key, check_prefix, decode_bucket, encode_segment
 from dynamo.log import make_logger
 from dynamo.rest.object_response import Binary
-from dynamo.rest.parameters import read_pairs, read_query
+from dynamo.rest.parameters import parse_urlencoded, read_query
 from dynamo.rest.write_headers import read_small_body
 
 ZIPS_MAX = 32
@@ -40,7 +40,7 @@ _ZIP = ResponseSpec({"application/zip": Binary}, "The zip file, with chunked tra
 log = make_logger()
 
 
-class _ZipChoice(msgspec.Struct):
+class _ZipChoiceJson(msgspec.Struct):
     names: str = ""
     """A JSON list of names relative to the prefix, such as `["a.txt", "may/"]`. A trailing slash
     selects a folder. By default, everything is included."""
@@ -75,7 +75,7 @@ class ZipsApi:
         "Files",
         needs="list",
         query=_FOLDER,
-        body={"application/x-www-form-urlencoded": _ZipChoice},
+        body={"application/x-www-form-urlencoded": _ZipChoiceJson},
         responses={200: _ZIP},
         errors=(NoSuchFile,),
     )
@@ -130,7 +130,7 @@ def _read_prefix(request: Request) -> str:
 
 def _read_names(form: bytes, prefix: str) -> list[str] | None:
     """Parse the selected names, or return None for all. JSON stops browsers altering newlines."""
-    fields = list(read_pairs(form, "bad_form"))
+    fields = list(parse_urlencoded(form, "bad_form"))
     if fields in ([], [(b"names", b"")]):
         return None
     try:

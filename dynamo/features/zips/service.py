@@ -14,7 +14,7 @@ from twisted.internet.task import deferLater
 from dynamo.errors import MissingChunks, NoSuchFile, QuorumNotMet
 from dynamo.features.access.permissions import access_of, object_permissions
 from dynamo.features.encryption.service import key_kind
-from dynamo.features.zips.rules.paths import ZipPaths, safe_name
+from dynamo.features.zips.rules.paths import ZipPathMapper, safe_name
 from dynamo.features.zips.rules.records import ZipEntry, end_of_directory
 from dynamo.features.zips.spooled_bytes import SpooledBytes
 from dynamo.http.chunked_response import ChunkedResponse
@@ -53,7 +53,7 @@ class ZipStreamer:
         self._prefix = prefix
         self._access = access_of(response.request)
         self._folder = folder_name(bucket, prefix)
-        self._paths = ZipPaths()
+        self._paths = ZipPathMapper()
         self._directory = SpooledBytes(response.request.site.spool)
         self._notes = SpooledBytes(response.request.site.spool)
         self._entry_count = 0
@@ -176,7 +176,7 @@ class ZipStreamer:
             assert isinstance(pieces, AsyncGenerator)
             async with aclosing(pieces):
                 async for piece in pieces:
-                    await response.write(header + entry.pack(piece))
+                    await response.write(header + entry.frame_stored_blocks(piece))
                     header = b""
         if entry.content_bytes != version.size:
             raise QuorumNotMet("read", 0, 1, "the data read does not match the file's size")
@@ -190,7 +190,7 @@ class ZipStreamer:
         response = self._response
         entry = ZipEntry(NOTES_NAME, self._notes.size, now_s, response.size)
         await response.write(entry.header())
-        await self._notes.write_to(lambda piece: response.write(entry.pack(piece)))
+        await self._notes.write_to(lambda piece: response.write(entry.frame_stored_blocks(piece)))
         await self._end_entry(entry)
 
     async def _end_entry(self, entry: ZipEntry) -> None:

@@ -9,7 +9,7 @@ from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.replica import ReplicaParts
 from dynamo.kernel.assembly.storage import StorageParts
-from dynamo.kernel.background.moved_state import MovedState, StateSources
+from dynamo.kernel.background.moved_state import PartitionState, StateCopyTracker
 from dynamo.kernel.background.runner import Runner
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
@@ -20,16 +20,16 @@ from dynamo.kernel.rebalance.hint_transfer import HintTransfer
 from dynamo.kernel.rebalance.ownership_transfer import OwnershipTransfer
 from dynamo.kernel.rebalance.partition_pull import PartitionPuller
 from dynamo.kernel.redundancy.inventory import Inventory
-from dynamo.kernel.redundancy.locator import Locator
+from dynamo.kernel.redundancy.locator import ShardLocator
 from dynamo.kernel.repair.anti_entropy import AntiEntropy
-from dynamo.kernel.repair.bucket_cleanup import BucketCleanup
-from dynamo.kernel.repair.bucket_expiry import BucketExpiry
-from dynamo.kernel.repair.chunk_sweep import ChunkSweep
+from dynamo.kernel.repair.bucket_cleanup import PurgedBucketCleaner
+from dynamo.kernel.repair.bucket_expiry import RetainedBucketPurger
+from dynamo.kernel.repair.chunk_sweep import OrphanChunkSweeper
 from dynamo.kernel.repair.compaction import Compaction
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
 from dynamo.kernel.repair.hinted_handoff import HintedHandoff
 from dynamo.kernel.repair.index_maintenance import IndexMaintenance
-from dynamo.kernel.repair.index_retention import IndexRetention
+from dynamo.kernel.repair.index_retention import IndexCacheWarmer
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
 from dynamo.kernel.repair.partition_sync import RepairContext
 from dynamo.kernel.repair.purge_rounds import PurgeRounds
@@ -37,7 +37,7 @@ from dynamo.kernel.repair.scrub import Scrubber
 from dynamo.kernel.repair.scrub_schedule import ScrubSchedule
 from dynamo.kernel.repair.tombstone_collector import TombstoneCollector, TombstoneKeeper
 from dynamo.kernel.ring.layout.data_requirements import TransferReport
-from dynamo.kernel.ring.recovery import RecoveryProgress
+from dynamo.kernel.ring.recovery import PartitionPullTracker
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.wire.control_messages import TombstoneCandidates
 from dynamo.kernel.wire.peer_messages import PullAgain
@@ -62,7 +62,7 @@ class BackgroundTasks:
         self._cluster = cluster
         self._feature_tasks: list[Task] = []
         self._tombstone_keepers: list[TombstoneKeeper] = []
-        self._moved_state: list[MovedState] = []
+        self._moved_state: list[PartitionState] = []
         self.admission = replica.admission
         self.runner = Runner(env.reactor, replica.admission, self)
         view = cluster.view
@@ -86,8 +86,8 @@ class BackgroundTasks:
             context, repair.interval, poll_s, clock, rng, new_owners, self._make_state_sources()
         )
         self.index_maintenance = IndexMaintenance(records, poll_s)
-        expiry = BucketExpiry(bucket_changes, records, storage.disk.health)
-        self.bucket_cleanup = BucketCleanup(records, isolated_files, expiry)
+        expiry = RetainedBucketPurger(bucket_changes, records, storage.disk.health)
+        self.bucket_cleanup = PurgedBucketCleaner(records, isolated_files, expiry)
         self.purge_rounds = PurgeRounds(view, clock, Random(rng.randbytes(16)))
         self.tombstone_collector = TombstoneCollector(
             view, records, self.purge_rounds, cluster.agreed_clock, self._tombstone_keepers
@@ -96,7 +96,7 @@ class BackgroundTasks:
 
         self._build_rebalancing(context, replica, isolated_files, poll_s)
         self._build_disk_repair(settings, env, bucket_changes.defaults)
-        locator = Locator(view, self.corruption_repair, cluster.identity.boot, node_state)
+        locator = ShardLocator(view, self.corruption_repair, cluster.identity.boot, node_state)
         self.inventory = Inventory(locator, node_state, self.sweep)
 
     def _build_rebalancing(
@@ -116,7 +116,7 @@ class BackgroundTasks:
         )
         self.disk_recovery = DiskRecovery(recovery_puller, node_state, poll_s)
         transfer_puller = PartitionPuller(
-            context, RecoveryProgress(view.name), clock, self._make_state_sources(), True
+            context, PartitionPullTracker(view.name), clock, self._make_state_sources(), True
         )
         self.transfer = OwnershipTransfer(
             transfer_puller,
@@ -125,14 +125,14 @@ class BackgroundTasks:
             replica.read_dependencies,
             isolated_files,
         )
-        replica.local.handlers[PullAgain] = self.transfer.promise_pull
+        replica.local.handlers[PullAgain] = self.transfer.handle_pull_again
         self.cleanup = Cleanup(context, node_state, clock)
 
     def add(
         self,
         *tasks: Task,
         tombstone_keepers: Iterable[TombstoneKeeper] = (),
-        moved_state: Iterable[MovedState] = (),
+        moved_state: Iterable[PartitionState] = (),
     ) -> None:
         """Register the background tasks and hooks of a feature. Call before `start`."""
         self._feature_tasks += tasks
@@ -146,7 +146,7 @@ class BackgroundTasks:
             self.index_maintenance,
             self.sweep,
             Compaction(self._storage.records),
-            IndexRetention(self._storage.records),
+            IndexCacheWarmer(self._storage.records),
             self.anti_entropy,
             self.disk_recovery,
             self.transfer,
@@ -212,9 +212,9 @@ class BackgroundTasks:
         rate = settings.repair.scrub_bytes_per_second
         interval = settings.repair.scrub_interval
         self.corruption_repair = repair_task
-        self.sweep = ChunkSweep(records, repair_task)
+        self.sweep = OrphanChunkSweeper(records, repair_task)
         schedule = ScrubSchedule(clock, env.wall_clock, interval, rate)
         self.scrub = Scrubber(records, repair_task, clock, env.metrics, schedule)
 
-    def _make_state_sources(self) -> StateSources:
-        return StateSources(self._cluster.view, self._moved_state)
+    def _make_state_sources(self) -> StateCopyTracker:
+        return StateCopyTracker(self._cluster.view, self._moved_state)

@@ -7,22 +7,22 @@ from functools import partial
 
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.extension_points import ExtensionPoints
-from dynamo.kernel.assembly.memory import MemoryParts
+from dynamo.kernel.assembly.memory import MemoryBudgets
 from dynamo.kernel.assembly.storage import StorageParts
 from dynamo.kernel.gossip.datagram_codec import NONCE_BYTES, GossipCodec
 from dynamo.kernel.gossip.swim.machine import SwimMachine
 from dynamo.kernel.gossip.swim.member import IDENTITY_MAX
 from dynamo.kernel.membership.cluster_clock import AgreedClock
 from dynamo.kernel.membership.identity import NodeIdentity
-from dynamo.kernel.membership.layout.ring_changes import RingChanges
+from dynamo.kernel.membership.layout.ring_changes import HostRemovalService
 from dynamo.kernel.membership.membership import Membership
-from dynamo.kernel.membership.protocol_versions import ProtocolVersions
+from dynamo.kernel.membership.protocol_versions import ProtocolVersionTracker
 from dynamo.kernel.peers.member_tls import MemberTls, member_certificate
 from dynamo.kernel.peers.treq_client import PeerClient, peer_client
-from dynamo.kernel.ring.recovery import RecoveryProgress
+from dynamo.kernel.ring.recovery import PartitionPullTracker
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.directory.identity import detect_copied_directory
-from dynamo.kernel.storage.state.protocol_store import ProtocolStore
+from dynamo.kernel.storage.state.protocol_store import ProtocolVersionStore
 from dynamo.kernel.wire.protocol import RELEASE_0_1, SPEAKS
 from dynamo.kernel.wire.request_signing import Signer
 
@@ -50,9 +50,9 @@ class ClusterParts:
         self._settings = settings
         self._env = env
         self._storage = storage
-        self.refilling = RecoveryProgress(settings.node.name)
+        self.refilling = PartitionPullTracker(settings.node.name)
         """Progress of rebuilding a lost disk from the other replicas."""
-        self.memory = MemoryParts(settings.limits, env.reactor)
+        self.memory = MemoryBudgets(settings.limits, env.reactor)
         cluster = settings.cluster
         plaintext_options = {"sends_open": cluster.sends_open, "accepts_open": cluster.accepts_open}
         self.signer = Signer(cluster.secrets, **plaintext_options)
@@ -81,7 +81,7 @@ class ClusterParts:
         self.older = None if make_older is None else make_older(self.view, env.reactor)
         self.agreed_clock = AgreedClock(self.view.peers, env.reactor, env.wall_clock)
         detect_copied_directory(storage.engine, settings.node.data_dir, env.rng)
-        self.ring_changes = RingChanges(self.view.layouts, self.view, storage.buckets)
+        self.ring_changes = HostRemovalService(self.view.layouts, self.view, storage.buckets)
 
     def use_secrets(self, secrets: Sequence[str]) -> None:
         """Switch cluster secrets: sign with the first, and accept any."""
@@ -99,7 +99,7 @@ class ClusterParts:
             oldest if extensions.older_members else max(oldest, RELEASE_0_1),
             newest,
         )
-        protocol_store = ProtocolStore(storage.engine, storage.committer)
+        protocol_store = ProtocolVersionStore(storage.engine, storage.committer)
         return NodeIdentity(
             config=settings,
             node_state=storage.node_state,
@@ -117,7 +117,7 @@ class ClusterParts:
             journal=env.journal,
             disk_health=storage.disk.health,
             disks=env.disks,
-            protocol=ProtocolVersions(
+            protocol=ProtocolVersionTracker(
                 settings.node.name,
                 protocol_range,
                 protocol_store,

@@ -12,7 +12,7 @@ from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.extension_points import ExtensionPoints
 from dynamo.kernel.assembly.replica import ReplicaParts
 from dynamo.kernel.assembly.storage import StorageParts
-from dynamo.kernel.coordinator.bodies.uploads import FILE_BYTES_MAX, BodyTransfer
+from dynamo.kernel.coordinator.bodies.uploads import FILE_BYTES_MAX, BodyReplicator
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.dot_issuer import DotIssuer
@@ -23,7 +23,7 @@ from dynamo.kernel.coordinator.writes import WriteCoordinator
 from dynamo.kernel.model.bucket_limits import BucketLimits
 from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.settings import Settings
-from dynamo.kernel.wire.context_token import ContextTokens
+from dynamo.kernel.wire.context_token import ContextTokenCodec
 from dynamo.kernel.wire.peer_messages import Reserve
 from dynamo.runtime.memory_budget import MemoryBudget
 
@@ -64,11 +64,11 @@ def build_coordinator(
     replica.local.handlers.update(buckets.handlers())
     replicas = Replicas(buckets, writer, rng)
     size_limit = min(limits.max_object_bytes, FILE_BYTES_MAX)
-    bodies = BodyTransfer(view, clock, rng, size_limit, timeout, budget, env.in_thread)
+    bodies = BodyReplicator(view, clock, rng, size_limit, timeout, budget, env.in_thread)
     secrets = settings.cluster.listed_secrets
     older_members = cluster.older
     tokens = (
-        ContextTokens(secrets, view)
+        ContextTokenCodec(secrets, view)
         if older_members is None
         else older_members.context_tokens(secrets)
     )

@@ -8,9 +8,9 @@ from random import Random
 import attrs
 
 from dynamo.http.spool import Spool
-from dynamo.kernel.journal import Journal
+from dynamo.kernel.journal import EventJournal
 from dynamo.kernel.metrics import Metrics
-from dynamo.kernel.ring.layout.host_disks import HostDisks
+from dynamo.kernel.ring.layout.host_disks import HostDiskList
 from dynamo.kernel.storage.disk.disk import OpenDisk
 from dynamo.runtime.cpu_times import CpuTimes
 from dynamo.runtime.folder import Folder, MemoryFolder
@@ -35,7 +35,7 @@ class Environment:
 
     open_disk: OpenDisk
 
-    disks: HostDisks = attrs.field(factory=HostDisks)
+    disks: HostDiskList = attrs.field(factory=HostDiskList)
     """The host's data disks. If there are none, its members share partitions equally."""
 
     in_thread: Executor = run_inline
@@ -56,11 +56,11 @@ class Environment:
     """The files at the top of the data directory, where the operator leaves markers."""
 
     pauses: PauseDetector = attrs.Factory(lambda env: PauseDetector(env.reactor), takes_self=True)
-    journal: Journal = attrs.field(init=False)
+    journal: EventJournal = attrs.field(init=False)
     metrics: Metrics = attrs.field(init=False, factory=Metrics)
 
     def __attrs_post_init__(self) -> None:
-        self.journal = Journal(self.wall_clock)
+        self.journal = EventJournal(self.wall_clock)
 
     def fork_rng(self) -> Random:
         """Return an independent random generator for one component.

@@ -9,11 +9,11 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.http.site import Audit
 from dynamo.kernel.coordinator.extension_points import CoordinatorExtensions
-from dynamo.kernel.coordinator.older_members import OlderMembers
+from dynamo.kernel.coordinator.older_members import FirstReleaseCompat
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.kernel.peers.message_table import KERNEL_MESSAGES, MessageTable
+from dynamo.kernel.peers.message_table import KERNEL_MESSAGES, MessageDecoderTable
 
 
 @attrs.frozen(kw_only=True)
@@ -23,10 +23,10 @@ class ExtensionPoints:
     audit: Audit | None = None
     """Called after each client request has completed."""
 
-    messages: MessageTable = KERNEL_MESSAGES
+    messages: MessageDecoderTable = KERNEL_MESSAGES
     """The registry of inter-node message types."""
 
-    older_members: Callable[[ClusterView, IReactorTime], OlderMembers] | None = None
+    older_members: Callable[[ClusterView, IReactorTime], FirstReleaseCompat] | None = None
     """Factory of the compatibility layer for members that run the first release."""
 
     coordinator: Callable[[Replicas], CoordinatorExtensions] = lambda replicas: (

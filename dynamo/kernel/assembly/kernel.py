@@ -18,9 +18,9 @@ from dynamo.kernel.assembly.limits import SharedLimits
 from dynamo.kernel.assembly.peer_port import PeerPort
 from dynamo.kernel.assembly.replica import ReplicaParts
 from dynamo.kernel.assembly.storage import StorageParts
-from dynamo.kernel.rebalance.outdated_recovery import OutdatedRecovery
-from dynamo.kernel.redundancy.comparison import ReplicaComparison
-from dynamo.kernel.redundancy.service import Redundancy
+from dynamo.kernel.rebalance.outdated_recovery import OutdatedNodeRecovery
+from dynamo.kernel.redundancy.comparison import ReplicaComparisonTracker
+from dynamo.kernel.redundancy.service import RedundancyService
 from dynamo.kernel.settings import Settings
 
 ANNOUNCE_STOP_S = 5.0
@@ -62,12 +62,12 @@ class Kernel:
         self.background = BackgroundTasks(
             settings, env, storage, cluster, replica, self.coordinator.buckets
         )
-        self.redundancy = Redundancy(
+        self.redundancy = RedundancyService(
             cluster.view,
             self.background.inventory,
             replica.read_dependencies,
             storage.disk.health,
-            ReplicaComparison(self.background.anti_entropy, storage.disk.health),
+            ReplicaComparisonTracker(self.background.anti_entropy, storage.disk.health),
         )
         replica.local.handlers.update(self.redundancy.handlers())
         self.shutdown_hooks: list[Callable[[], Awaitable[None]]] = []
@@ -84,7 +84,7 @@ class Kernel:
         self._prepare_reservations()
         self.env.pauses.start()
         self.background.start()
-        self._outdated_recovery = OutdatedRecovery(
+        self._outdated_recovery = OutdatedNodeRecovery(
             self.cluster.view, self.storage.decisions, self.env.rng
         )
         self._outdated_recovery.start()
@@ -93,7 +93,7 @@ class Kernel:
         """Do the disk write that reserving dots requires now, so a later stall cannot block it."""
         if len(self.cluster.view.ring.hosts) > 1:
             # The self-check reports a disk that cannot be written.
-            self.replica.reserver.persist_marker().addErrback(
+            self.replica.reserver.persist_crash_marker().addErrback(
                 lambda failure: failure.trap(DynamoError)
             )
 

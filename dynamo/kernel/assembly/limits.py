@@ -11,16 +11,16 @@ from typing import Any
 
 from dynamo.http.admission_queue import AdmissionQueue
 from dynamo.http.browser_guard import Guard, guard_peer_port
-from dynamo.http.connections import Connections
+from dynamo.http.connections import ConnectionTracker
 from dynamo.http.errors import error_response
 from dynamo.http.gate import Gate
-from dynamo.http.ignored_options import IgnoredOptions
+from dynamo.http.ignored_options import IgnoredOptionCounter
 from dynamo.http.request import Request
 from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import ErrorFormat, Site, site
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.extension_points import ExtensionPoints
-from dynamo.kernel.assembly.memory import MemoryParts
+from dynamo.kernel.assembly.memory import MemoryBudgets
 from dynamo.kernel.background.admission import AdmissionControl
 from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.settings import LimitsConfig
@@ -47,7 +47,7 @@ class SharedLimits:
         limits: LimitsConfig,
         env: Environment,
         extensions: ExtensionPoints,
-        memory: MemoryParts,
+        memory: MemoryBudgets,
         admission: AdmissionControl,
         congestion_s: Callable[[], float],
     ) -> None:
@@ -72,13 +72,13 @@ class SharedLimits:
             congestion_s,
             env.pauses.check_time_since_pause,
         )
-        self._ignored_options = IgnoredOptions(reactor)
+        self._ignored_options = IgnoredOptionCounter(reactor)
         self._connections = {
-            "api": Connections(reactor, min(limits.connections, open_files - reserved_files)),
-            "cluster": Connections(reactor, reserved_files // 2),
+            "api": ConnectionTracker(reactor, min(limits.connections, open_files - reserved_files)),
+            "cluster": ConnectionTracker(reactor, reserved_files // 2),
         }
 
-    def serve_clients(
+    def build_client_site(
         self,
         apps: Iterable[ApiRoutes],
         guard: Guard,
@@ -101,7 +101,7 @@ class SharedLimits:
             ignored=self._ignored_options,
         )
 
-    def serve_peers(self, app: ApiRoutes) -> Site:
+    def build_peer_site(self, app: ApiRoutes) -> Site:
         """Build the HTTP server for inter-node requests."""
         return self._serve(
             [app],

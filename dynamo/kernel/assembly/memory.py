@@ -23,7 +23,7 @@ TRANSFER_TIMEOUT_FACTOR = 3
 out."""
 
 
-class MemoryParts:
+class MemoryBudgets:
     """The memory budgets for clients, peers and background transfers."""
 
     def __init__(self, limits: LimitsConfig, clock: IReactorTime) -> None:

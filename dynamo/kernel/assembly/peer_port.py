@@ -6,7 +6,7 @@ from typing import Any
 
 from twisted.internet.defer import maybeDeferred
 
-from dynamo.http.listening import BACKLOG, finish_site, listen_exclusively
+from dynamo.http.listening import BACKLOG, drain_site, listen_exclusively
 from dynamo.http.optional_tls import OptionalTlsFactory
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
@@ -38,7 +38,7 @@ class PeerPort:
         api = PeerApi(
             replica.local, cluster.view, cluster.signer, env.wall_clock, extensions.messages, fences
         )
-        self.site = limits.serve_peers(api.app)
+        self.site = limits.build_peer_site(api.app)
 
     def open(self) -> None:
         """Start listening. Raise `CannotListenError` if the port is in use."""
@@ -56,7 +56,7 @@ class PeerPort:
     async def close(self) -> None:
         """Stop listening and drain in-flight requests."""
         await maybeDeferred(self._port.stopListening)
-        await finish_site(self.site, PEER_GRACE_S, self._reactor)
+        await drain_site(self.site, PEER_GRACE_S, self._reactor)
 
     def _accepts_plaintext(self) -> bool:
         """Return True if members may still talk to this node without TLS."""

@@ -6,14 +6,14 @@ from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.storage import StorageParts
 from dynamo.kernel.background.admission import AdmissionControl
-from dynamo.kernel.replica.chunk_leases import ChunkLeases
+from dynamo.kernel.replica.chunk_leases import ChunkLeaseHandler
 from dynamo.kernel.replica.local import LocalReplica
-from dynamo.kernel.replica.new_owners import NewOwnerTracker
+from dynamo.kernel.replica.new_owners import RereplicationTracker
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
-from dynamo.kernel.replica.tombstone_responder import TombstoneResponder
-from dynamo.kernel.replica.tree_responder import TreeResponder
+from dynamo.kernel.replica.tombstone_responder import TombstonePurgeResponder
+from dynamo.kernel.replica.tree_responder import MerkleTreeResponder
 from dynamo.kernel.replica.write_barrier import LayoutWriteBarrier
-from dynamo.kernel.ring.recovery import ExchangeHistory
+from dynamo.kernel.ring.recovery import MerkleComparisonHistory
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
 
@@ -27,15 +27,15 @@ class ReplicaParts:
         records = storage.records
         buckets = storage.buckets
         view = cluster.view
-        leases = ChunkLeases(records, env.reactor, storage.disk.health)
+        leases = ChunkLeaseHandler(records, env.reactor, storage.disk.health)
         self.admission = AdmissionControl(settings.limits.background_latency, leases)
         """Throttles background work when client latency rises."""
-        exchanges = ExchangeHistory()
-        new_owners = NewOwnerTracker(view, buckets, storage.merkle_index, exchanges)
+        exchanges = MerkleComparisonHistory()
+        new_owners = RereplicationTracker(view, buckets, storage.merkle_index, exchanges)
         self.read_dependencies = ReadDependencies(
             view, storage.merkle_index, storage.node_state, cluster.refilling, new_owners
         )
-        self.tree_responder = TreeResponder(
+        self.tree_responder = MerkleTreeResponder(
             records,
             storage.merkle_index,
             buckets,
@@ -55,7 +55,7 @@ class ReplicaParts:
             reserver=self.reserver,
             hybrid=storage.hybrid,
         )
-        self.tombstone_responder = TombstoneResponder(
+        self.tombstone_responder = TombstonePurgeResponder(
             records, view, storage.node_state, storage.standing, cluster.agreed_clock.wall_ms
         )
         for responder in (self.tombstone_responder, view.layouts, self.tree_responder, leases):

@@ -12,7 +12,7 @@ from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.bucket_table import BucketTable
-from dynamo.kernel.storage.directory.decisions import RECLAIM_NAME, DecisionMarkers
+from dynamo.kernel.storage.directory.decisions import RECLAIM_NAME, DecisionMarkerFiles
 from dynamo.kernel.storage.directory.identity import check_directory, describe_replacement
 from dynamo.kernel.storage.disk.chunk_files import HAS_ZSTD
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
@@ -21,8 +21,8 @@ from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.storage.state.node_state import NodeState
-from dynamo.kernel.storage.state.standing_store import StandingStore
-from dynamo.kernel.storage.state.store_format import COMPRESSED_CHUNKS, raise_format
+from dynamo.kernel.storage.state.standing_store import PurgeStandingStore
+from dynamo.kernel.storage.state.store_format import COMPRESSED_CHUNKS, raise_format_version
 from dynamo.log import make_logger
 
 log = make_logger()
@@ -80,8 +80,8 @@ class StorageParts:
         )
         self.records.resume()
         check_directory(settings, self.node_state, self.layout_store, self.records)
-        self.standing = StandingStore(self.layout_store)
-        self.decisions = DecisionMarkers(env.data_folder, env.in_thread)
+        self.standing = PurgeStandingStore(self.layout_store)
+        self.decisions = DecisionMarkerFiles(env.data_folder, env.in_thread)
         self.reclaims_name = self.decisions.consume(RECLAIM_NAME)
         """True if the operator lets this directory take its name back from a successor."""
         if self.reclaims_name:
@@ -90,4 +90,6 @@ class StorageParts:
             raise DynamoError(describe_replacement(settings, self.standing.successor))
 
     def _require_compressed_format(self) -> Deferred[None]:
-        return self.committer.submit(frees_space(lambda txn: raise_format(txn, COMPRESSED_CHUNKS)))
+        return self.committer.submit(
+            frees_space(lambda txn: raise_format_version(txn, COMPRESSED_CHUNKS))
+        )

@@ -80,15 +80,15 @@ DOUBLINGS_BELOW = 6
 DOUBLINGS_ABOVE = 8
 
 
-class Streams(Protocol):
-    """Reports whether large client transfers are active. `ChunkLeases` implements it."""
+class TransferActivity(Protocol):
+    """Reports whether large client transfers are active. `ChunkLeaseHandler` implements it."""
 
     def is_streaming(self) -> bool:
         """Return True if a client uploads or downloads chunks of this node."""
 
 
 @attrs.define
-class _Slot:
+class _OneSecondStats:
     """Latency and load statistics for one second."""
 
     counts: list[int]
@@ -107,7 +107,9 @@ class _Slot:
 class AdmissionControl:
     """Computes the fraction of time that a node's background work may use. Times are in seconds."""
 
-    def __init__(self, target: float = TARGET_LATENCY_S, streams: Streams | None = None) -> None:
+    def __init__(
+        self, target: float = TARGET_LATENCY_S, streams: TransferActivity | None = None
+    ) -> None:
         self._streams = streams
         # `limit` is the effective p99 latency limit, at most `target`.
         self.target = self.limit = target
@@ -126,7 +128,7 @@ class AdmissionControl:
     def record_latency(self, now: float, latency_s: float) -> None:
         """Record the latency of a client request."""
         if not self._slot_start <= now < self._slot_end:
-            self._advance(now)
+            self._close_elapsed_slots(now)
         slot = self._slots[-1]
         bounds = self._bounds
         slot.counts[bisect_left(bounds, latency_s, 0, len(bounds) - 1)] += 1
@@ -135,12 +137,12 @@ class AdmissionControl:
 
     def record_overflow(self, now: float) -> None:
         """Record that a queue holds more than one batch of work."""
-        self._advance(now)
+        self._close_elapsed_slots(now)
         self._slots[-1].has_overflowed = True
 
     def share(self, now: float) -> float:
         """Return the fraction of time that all background work may use, from `SHARE_MIN` to 1."""
-        self._advance(now)
+        self._close_elapsed_slots(now)
         if self._streams is not None and self._streams.is_streaming():
             return min(self._share, STREAMING_SHARE_MAX)
         return self._share
@@ -184,7 +186,7 @@ class AdmissionControl:
 
     def p99(self, now: float) -> float | None:
         """Return the recent p99 latency in seconds (up to 10 % high), or None without requests."""
-        self._advance(now)
+        self._close_elapsed_slots(now)
         return self._recent_p99()
 
     def _compute_p99(self, histograms: Iterable[list[int]], min_requests: int = 1) -> float | None:
@@ -203,7 +205,7 @@ class AdmissionControl:
     def _recent_p99(self) -> float | None:
         return self._compute_p99(slot.counts for slot in self._slots)
 
-    def _advance(self, now: float) -> None:
+    def _close_elapsed_slots(self, now: float) -> None:
         """Close the one-second slots that have elapsed, adjusting the time budget after each."""
         second = int(now // SLOT_S)
         if self._second is None:
@@ -264,8 +266,8 @@ class AdmissionControl:
             self._slots.popleft()
         self._slots.append(self._make_slot())
 
-    def _make_slot(self) -> _Slot:
-        return _Slot([0] * len(self._bounds))
+    def _make_slot(self) -> _OneSecondStats:
+        return _OneSecondStats([0] * len(self._bounds))
 
 
 WINDOW_S = 60.0

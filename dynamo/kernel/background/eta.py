@@ -1,7 +1,7 @@
 """Estimates the completion time of a throttled background task.
 
-Elapsed time is a poor predictor, because pauses vary with client load. `WorkEstimate` therefore
-predicts the remaining active time, and `seconds_until` adds the expected pauses.
+Elapsed time is a poor predictor, because pauses vary with client load. `EtaEstimator` therefore
+predicts the remaining active time, and `estimate_wall_time` adds the expected pauses.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ SPACING_S = 0.05
 """The least active time between the older samples, which limits their number."""
 
 
-class WorkEstimate:
+class EtaEstimator:
     """Extrapolates a task's remaining active time, excluding pauses, from its progress."""
 
     def __init__(self, units_done: int = 0) -> None:
@@ -53,7 +53,7 @@ class WorkEstimate:
         return max(units * (last_time - first_time) / (last_units - first_units) - spent_s, spent_s)
 
 
-def seconds_until(work_s: float, waited_s: float, tasks: float, share: float) -> float:
+def estimate_wall_time(work_s: float, waited_s: float, tasks: float, share: float) -> float:
     """Estimate the wall time for `work_s` seconds of work at the duty cycle `share`.
 
     `waited_s` and `tasks` are the arguments of `guaranteed_share`, which may raise the duty cycle.

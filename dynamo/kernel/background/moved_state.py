@@ -11,7 +11,7 @@ from dynamo.errors import DynamoError
 from dynamo.kernel.interfaces import ClusterView
 
 
-class MovedState(Protocol):
+class PartitionState(Protocol):
     """Per-partition state that is transferred along with the partition's records.
 
     Implemented by `dynamo.features.conditional_writes.take_over.ProposalTakeOver`.
@@ -22,11 +22,11 @@ class MovedState(Protocol):
 
 
 @attrs.define(eq=False)
-class StateSources:
-    """Tracks from which members `MovedState` was copied during one recovery or ring change."""
+class StateCopyTracker:
+    """Tracks from which members `PartitionState` was copied during one recovery or ring change."""
 
     view: ClusterView
-    states: Sequence[MovedState]
+    states: Sequence[PartitionState]
     copied: set[str] = attrs.field(factory=set)
 
     def restart_from_scratch(self) -> None:

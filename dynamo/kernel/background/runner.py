@@ -26,7 +26,7 @@ from dynamo.bounds import backoff
 from dynamo.errors import DynamoError
 from dynamo.kernel.background.admission import PAUSE_MAX_S as THROTTLE_MAX_S
 from dynamo.kernel.background.admission import AdmissionControl, RateMeter, guaranteed_share
-from dynamo.kernel.background.eta import WorkEstimate, seconds_until
+from dynamo.kernel.background.eta import EtaEstimator, estimate_wall_time
 from dynamo.kernel.background.task import Task, WakeUp
 from dynamo.kernel.interfaces import Liveness
 from dynamo.log import make_logger
@@ -49,12 +49,12 @@ log = make_logger()
 
 
 @attrs.define(eq=False)
-class TaskRun:
+class ScheduledTask:
     """The state of a task in the runner."""
 
     task: Task
     rate: RateMeter
-    eta: WorkEstimate
+    eta: EtaEstimator
     restoring_since: float | None = None
     hurried: bool = False
     """True if an operator has disabled throttling for this task."""
@@ -128,7 +128,7 @@ class TaskStatus:
 
 
 @attrs.frozen
-class UnfinishedWork:
+class UnfinishedTask:
     """A task that is in a step or has failed. It is stalled while `progress` stays the same."""
 
     name: str
@@ -151,7 +151,7 @@ class ThrottleStatus:
     """The p99 latency above which background work is throttled."""
 
 
-class NodeCondition(Protocol):
+class NodeReadiness(Protocol):
     """The state of the node that decides when its tasks may run.
 
     Implemented by `dynamo.kernel.assembly.background.BackgroundTasks`.
@@ -168,18 +168,20 @@ class Runner:
     """Schedules background tasks within the time budget that `admission` sets."""
 
     def __init__(
-        self, clock: IReactorTime, admission: AdmissionControl, node: NodeCondition
+        self, clock: IReactorTime, admission: AdmissionControl, node: NodeReadiness
     ) -> None:
         self._clock = clock
         self._admission = admission
         self._node = node
-        self._runs: dict[str, TaskRun] = {}
+        self._runs: dict[str, ScheduledTask] = {}
         self._stopping = False
         self._started_at = clock.seconds()
 
-    def add(self, task: Task) -> TaskRun:
+    def add(self, task: Task) -> ScheduledTask:
         units_done, _ = task.progress() or (0, None)
-        run = TaskRun(task, RateMeter(self._clock.seconds(), units_done), WorkEstimate(units_done))
+        run = ScheduledTask(
+            task, RateMeter(self._clock.seconds(), units_done), EtaEstimator(units_done)
+        )
         self._runs[task.name] = run
         task.runner = self
         self._schedule(run, task.busy_s)
@@ -222,7 +224,7 @@ class Runner:
         if now - run.working_since >= SLICE_S:
             # Ring changes wait for running steps, so a long step must not starve.
             self._set_pause(
-                run, now, guaranteed_share(now - run.started_at, self._count_restoring(run))
+                run, now, guaranteed_share(now - run.started_at, self._count_restoring_tasks(run))
             )
         if pause_s := self._remaining_pause(run):
             await deferLater(self._clock, pause_s)  # type: ignore[arg-type]
@@ -314,8 +316,8 @@ class Runner:
         share = self._admission.effective_share(
             now, run.task.granted_share()
         ) * self._weighted_fraction(run)
-        tasks = self._count_restoring(run) if run.task.is_restoring() else inf
-        return round(seconds_until(work_s, waited_s, tasks, share), 1)
+        tasks = self._count_restoring_tasks(run) if run.task.is_restoring() else inf
+        return round(estimate_wall_time(work_s, waited_s, tasks, share), 1)
 
     def throttle_status(self) -> ThrottleStatus:
         now = self._clock.seconds()
@@ -326,7 +328,7 @@ class Runner:
         """Return the number of steps of each task, including those that failed."""
         return {run.task.name: run.steps for run in self._runs.values()}
 
-    def list_unfinished(self) -> list[UnfinishedWork]:
+    def list_unfinished(self) -> list[UnfinishedTask]:
         """Return the tasks that are in a step or have failed, except those that may not run."""
         unfinished = []
         for name, run in self._runs.items():
@@ -337,23 +339,23 @@ class Runner:
                 and self._may_run(run.task)
             ):
                 units_done, _ = run.task.progress() or (0, None)
-                unfinished.append(UnfinishedWork(name, (run.advances, units_done), reason))
+                unfinished.append(UnfinishedTask(name, (run.advances, units_done), reason))
         return unfinished
 
     # Scheduling.
 
-    def _schedule(self, run: TaskRun, delay_s: float) -> None:
+    def _schedule(self, run: ScheduledTask, delay_s: float) -> None:
         if run.timer is not None and run.timer.active():
             run.timer.cancel()
         if not run.paused:
             run.timer = self._clock.callLater(delay_s, self._begin, run)
 
-    def _remaining_pause(self, run: TaskRun) -> float:
+    def _remaining_pause(self, run: ScheduledTask) -> float:
         """Return the remaining seconds of a task's throttling pause."""
         # The bound matters if the clock is set back during a pause.
         return min(max(0.0, run.not_before - self._clock.seconds()), THROTTLE_MAX_S)
 
-    def _idle_delay(self, run: TaskRun) -> float:
+    def _idle_delay(self, run: ScheduledTask) -> float:
         """Return an idle task's polling delay, rounded down to the common tick."""
         if run.task.idle_s < IDLE_TICK_S:
             return run.task.idle_s
@@ -362,11 +364,11 @@ class Runner:
         return run.task.idle_s - past_tick_s if past_tick_s < IDLE_TICK_S * 0.9 else run.task.idle_s
 
     @timed
-    def _begin(self, run: TaskRun) -> None:
+    def _begin(self, run: ScheduledTask) -> None:
         run.woken = False
         rename_current_call(run.task.name)  # Attributes a slow reactor iteration to this task.
         # `run.running` is set before the step starts, because a step may wake its own task.
-        start: Deferred[TaskRun] = Deferred()
+        start: Deferred[ScheduledTask] = Deferred()
         run.current_step = start.addCallback(
             lambda run: Deferred.fromCoroutine(self._run_step(run))
         )
@@ -375,7 +377,7 @@ class Runner:
         )
         start.callback(run)
 
-    async def _run_step(self, run: TaskRun) -> bool:
+    async def _run_step(self, run: ScheduledTask) -> bool:
         """Run and time one step, then compute its throttling pause."""
         started_at = run.started_at = run.working_since = self._clock.seconds()
         run.active_s = 0.0
@@ -396,7 +398,7 @@ class Runner:
             self._set_pause(run, now)
         return has_more
 
-    def _set_pause(self, run: TaskRun, now: float, min_share: float = 0.0) -> None:
+    def _set_pause(self, run: ScheduledTask, now: float, min_share: float = 0.0) -> None:
         """Compute a task's next throttling pause. `min_share` is its minimum duty cycle."""
         if self._node.is_crowded():
             self._admission.record_overflow(now)
@@ -416,15 +418,15 @@ class Runner:
         """
         return not task.needs_membership or self._node.is_member()
 
-    def _guaranteed_share(self, run: TaskRun, now: float) -> float:
+    def _guaranteed_share(self, run: ScheduledTask, now: float) -> float:
         """Return the fraction of time that a task gets regardless of client latency."""
         if run.hurried:
             return 1.0
         if run.restoring_since is None:
             return 0.0
-        return guaranteed_share(now - run.restoring_since, self._count_restoring(run))
+        return guaranteed_share(now - run.restoring_since, self._count_restoring_tasks(run))
 
-    def _count_restoring(self, run: TaskRun) -> int:
+    def _count_restoring_tasks(self, run: ScheduledTask) -> int:
         """Count the busy tasks that restore redundancy or capacity, including `run`."""
         return 1 + sum(
             other_run.restoring_since is not None and other_run.busy and not other_run.paused
@@ -432,7 +434,7 @@ class Runner:
             if other_run is not run
         )
 
-    def _weighted_fraction(self, run: TaskRun) -> float:
+    def _weighted_fraction(self, run: ScheduledTask) -> float:
         """Return the task's weighted fraction of the background time budget."""
         busy_weight = sum(
             other_run.task.weight
@@ -441,7 +443,7 @@ class Runner:
         )
         return run.task.weight / busy_weight
 
-    def _step_succeeded(self, has_more: bool, run: TaskRun) -> None:
+    def _step_succeeded(self, has_more: bool, run: ScheduledTask) -> None:
         run.current_step = None
         run.faults = 0
         run.busy = has_more
@@ -455,7 +457,7 @@ class Runner:
         else:
             self._schedule(run, run.task.busy_s if run.woken else self._idle_delay(run))
 
-    def _step_failed(self, failure: Failure, run: TaskRun) -> None:
+    def _step_failed(self, failure: Failure, run: ScheduledTask) -> None:
         run.current_step = None
         run.busy = False
         run.woken = False

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from dynamo.errors import QuorumNotMet
 from dynamo.kernel.coordinator.reads import ReadCoordinator, ReplicaResponses
 from dynamo.kernel.coordinator.replication import ReplicaFanOut, ReplicationContext
-from dynamo.kernel.coordinator.requests import WriteResult, report_replaced
+from dynamo.kernel.coordinator.requests import WriteResult, reject_replaced_retry
 from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.model.actors import node_of
 from dynamo.kernel.model.record import Record
@@ -49,7 +49,7 @@ class RetryDeduplicator:
         records = self.replication.records
         if records.preloader.is_needed or self.replication.read_dependencies.has_missed_writes:
             return False
-        record, _ = records.read_replaced(request.bucket_id, request.key, with_body=False)
+        record, _ = records.read_before_overwrite(request.bucket_id, request.key, with_body=False)
         return not record.has_write(request.write_id)
 
     async def read_majority(
@@ -58,7 +58,7 @@ class RetryDeduplicator:
         """Read the key's metadata from a majority of replicas, or from those that respond in
         time."""
         majority_quorum = attrs.evolve(request.quorum, r=majority(len(preference.owners)))
-        return await self.reader.read_versions(request.bucket_id, request.key, majority_quorum)
+        return await self.reader.read_before_retry(request.bucket_id, request.key, majority_quorum)
 
     async def earlier_result(
         self,
@@ -98,7 +98,8 @@ class RetryDeduplicator:
 
 
 def _require_newest(request: WriteRequest, record: Record) -> None:
-    """Call `report_replaced` if the earlier attempt's version has been overwritten or deleted."""
+    """Call `reject_replaced_retry` if the earlier attempt's version has been overwritten or
+    deleted."""
     version = record.version_of(request.write_id)
     is_delete = request.draft is None or request.draft.deleted
     if version is not None and (is_delete or not version.deleted):
@@ -108,4 +109,4 @@ def _require_newest(request: WriteRequest, record: Record) -> None:
     if request.draft is not None or any(
         sibling.stamp > replaced_stamp for sibling in record.siblings()
     ):
-        report_replaced(request.attempt)
+        reject_replaced_retry(request.attempt)

@@ -1,8 +1,8 @@
 """The client operations that the HTTP APIs call (Dynamo §4.5).
 
 Any node can coordinate any request. It looks up the bucket, resolves N, R and W, transfers the body
-(`FileContents`), and reads or writes the record with a quorum (`Replicas`). Features hook in only
-through `extension_points`.
+(`FileContentService`), and reads or writes the record with a quorum (`Replicas`). Features hook in
+only through `extension_points`.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from msgspec.structs import replace
 
 from dynamo.errors import FileExists, NoSuchFile
 from dynamo.kernel.coordinator.bodies.chunk_fan_out import ChunkFanOut
-from dynamo.kernel.coordinator.bodies.contents import FileContents
-from dynamo.kernel.coordinator.bodies.uploads import INLINE_MAX, BodyTransfer
+from dynamo.kernel.coordinator.bodies.contents import FileContentService
+from dynamo.kernel.coordinator.bodies.uploads import INLINE_MAX, BodyReplicator
 from dynamo.kernel.coordinator.buckets.operations import BucketOperations
 from dynamo.kernel.coordinator.client_disconnects import run_shielded
 from dynamo.kernel.coordinator.extension_points import (
@@ -41,11 +41,11 @@ from dynamo.kernel.coordinator.requests import (
 from dynamo.kernel.coordinator.unversioned_files import UnversionedFiles
 from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.conditions import Condition, Guard
+from dynamo.kernel.model.conditions import Condition, PermissionGuard
 from dynamo.kernel.model.formats.authors import with_author
 from dynamo.kernel.model.formats.versions import NULL, keeps_versions, record_key
 from dynamo.kernel.model.record import IDEMPOTENT_ID_BYTES, Context, Version
-from dynamo.kernel.wire.context_token import ContextTokens
+from dynamo.kernel.wire.context_token import ContextTokenCodec
 
 
 class Coordinator(BucketOperations):
@@ -59,8 +59,8 @@ class Coordinator(BucketOperations):
     def __init__(
         self,
         replicas: Replicas,
-        bodies: BodyTransfer,
-        tokens: ContextTokens,
+        bodies: BodyReplicator,
+        tokens: ContextTokenCodec,
         extensions: CoordinatorExtensions,
     ) -> None:
         super().__init__(replicas, extensions.locks)
@@ -70,7 +70,7 @@ class Coordinator(BucketOperations):
         self.bodies = bodies
         self.tokens = tokens
         self.extensions = extensions
-        self.contents = FileContents(replicas, bodies, extensions.cipher, extensions.coded)
+        self.contents = FileContentService(replicas, bodies, extensions.cipher, extensions.coded)
         self._unversioned_files = UnversionedFiles(replicas)
 
     async def put(self, request: PutRequest) -> WriteResult:
@@ -91,7 +91,9 @@ class Coordinator(BucketOperations):
         if has_quota:
             await self._require_capacity(bucket, request, length or 1)
         if request.expect != "any":
-            await self._check_expectation(bucket, key, options, request.expect, request.attempt)
+            await self._check_expected_existence(
+                bucket, key, options, request.expect, request.attempt
+            )
         conditional = self._make_conditional(
             bucket, key, options, request.condition, request.attempt, request.client_left
         )
@@ -116,7 +118,7 @@ class Coordinator(BucketOperations):
         except BaseException:
             self.bodies.discard(body)
             raise
-        self.contents.end_upload(body, result, bucket, encoded_key, write.quorum)
+        self.contents.release_unneeded_chunks(body, result, bucket, encoded_key, write.quorum)
         await self.closer.require_open(bucket)
         return result
 
@@ -145,7 +147,7 @@ class Coordinator(BucketOperations):
         stop: int,
         customer_key: bytes | None = None,
     ) -> AsyncIterator[bytes]:
-        """Yield bytes of one version, as `FileContents.stream` does."""
+        """Yield bytes of one version, as `FileContentService.stream` does."""
         return self.contents.stream(read_result, version, start, stop, customer_key)
 
     async def delete(
@@ -170,8 +172,9 @@ class Coordinator(BucketOperations):
         bucket = await self.replicas.find_bucket(bucket_name)
         quorum = self.replicas.quorum_for(bucket, options, "delete")
         if expect != "any":
-            await self._check_expectation(bucket, key, options, expect, attempt)
-        # Only a `Guard` can accompany a context, and the context already protects newer versions.
+            await self._check_expected_existence(bucket, key, options, expect, attempt)
+        # Only a `PermissionGuard` can accompany a context, and the context already protects newer
+        # versions.
         condition = condition if context is None else None
         conditional = self._make_conditional(bucket, key, options, condition, attempt, client_left)
         if conditional is not None:
@@ -278,7 +281,7 @@ class Coordinator(BucketOperations):
             return run_shielded(self._conditional_writer.write(conditional, request.draft))
         return self.files_of(bucket, key).write(bucket, key, request)
 
-    async def _check_expectation(
+    async def _check_expected_existence(
         self,
         bucket: Bucket,
         key: str,
@@ -315,12 +318,12 @@ class Coordinator(BucketOperations):
     ) -> ConditionalRequest | None:
         """Build the parameters of a conditional write, or return None if a plain write will do.
 
-        An implicit condition (`Guard`) is dropped if the bucket does not support conditional
-        writes.
+        An implicit condition (`PermissionGuard`) is dropped if the bucket does not support
+        conditional writes.
         """
         writer = self.extensions.conditional
         if condition is None or (
-            isinstance(condition, Guard) and not (writer and writer.is_supported(bucket))
+            isinstance(condition, PermissionGuard) and not (writer and writer.is_supported(bucket))
         ):
             return None
         # Records remember write ids of this length even after their version is superseded.

@@ -33,7 +33,7 @@ class DotIssuer:
         replication = self.replication
         if not replication.view.joined:
             raise NotReady(replication.view.not_joined_reason())
-        await self.reserver.persist_marker()
+        await self.reserver.persist_crash_marker()
         await replication.records.wait_until_loaded(op.bucket_id, op.key)
         missed_record = await self._read_missed_writes(op)
         try:

@@ -86,7 +86,7 @@ class ConditionalWrites(Protocol):
         """Store `draft`, or delete the file, if the condition holds."""
 
 
-class CurrentFiles(Protocol):
+class CurrentFileReader(Protocol):
     """The subset of `Coordinator` that a `QuotaCheck` needs."""
 
     async def get(self, bucket: str, key: str, *, options: RequestOptions) -> ReadResult: ...
@@ -96,12 +96,12 @@ class QuotaCheck(Protocol):
     """Enforces a bucket's `max_bytes`. Implemented by `dynamo.features.bucket_settings`."""
 
     async def require_capacity(
-        self, files: CurrentFiles, bucket: Bucket, key: str, size: int, attempt: Attempt | None
+        self, files: CurrentFileReader, bucket: Bucket, key: str, size: int, attempt: Attempt | None
     ) -> None:
         """Raise `BucketFull` if a file of `size` bytes would exceed the bucket's quota."""
 
 
-class DeletionCheck(Protocol):
+class BucketDeletionGuard(Protocol):
     """Can veto the deletion of a bucket. Implemented by `dynamo.features.object_lock`."""
 
     def refusal(self, bucket: Bucket) -> Exception | None:
@@ -124,7 +124,7 @@ class Cipher(Protocol):
         """Return a function that decrypts consecutive bytes of a file from offset `start`."""
 
 
-class CodedFiles(Protocol):
+class ErasureCodedReader(Protocol):
     """Reads erasure-coded content. Implemented by `dynamo.features.erasure_coding`."""
 
     def origin(
@@ -143,9 +143,9 @@ class CoordinatorExtensions:
     versioned: Files | None = None
     conditional: ConditionalWrites | None = None
     quotas: QuotaCheck | None = None
-    locks: DeletionCheck | None = None
+    locks: BucketDeletionGuard | None = None
     cipher: Cipher | None = None
-    coded: CodedFiles | None = None
+    coded: ErasureCodedReader | None = None
 
 
 def require_extension(feature: T | None, name: str) -> T:

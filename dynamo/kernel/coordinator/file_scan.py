@@ -47,14 +47,14 @@ class FileScan:
         may_skip = self._last_key >= self._complete_until and not self._has_failed
         if self._tombstone_count >= RUN_MIN and may_skip:
             self._tombstone_count = 0
-            self._scan.skip_dead(await self._find_range_end())
+            self._scan.skip_dead(await self._find_dead_range_end())
         entry = await self._scan.next()
         if entry is not None:
             self._last_key = entry[0]
             self._tombstone_count = 0 if entry[1].siblings() else self._tombstone_count + 1
         return entry
 
-    async def _find_range_end(self) -> bytes:
+    async def _find_dead_range_end(self) -> bytes:
         """Return the position up to which the next versions are known to be deleted."""
         scan = self._scan
         first_request = scan.first_request

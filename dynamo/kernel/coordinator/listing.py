@@ -12,7 +12,7 @@ from dynamo.kernel.coordinator.skipping_scan import (
     DELETED_FILES,
     TOMBSTONES,
     UNLISTED_MIN,
-    SkippingScan,
+    DeadKeySkippingScan,
 )
 from dynamo.kernel.model.folders import AFTER_ALL, common_prefix_of
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
@@ -65,7 +65,7 @@ async def collect_page(
 
     Internal records, which have a NUL in their key, are omitted unless the prefix has one too.
     """
-    skipping_scan = SkippingScan(
+    skipping_scan = DeadKeySkippingScan(
         scan, TOMBSTONES if files_of is None else DELETED_FILES, query.bounded
     )
     records = skipping_scan if files_of is None else files_of(skipping_scan)

@@ -8,12 +8,12 @@ from typing import Protocol, TypeVar
 from dynamo.kernel.coordinator.requests import WriteResult
 from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.wire.context_token import ContextTokens
+from dynamo.kernel.wire.context_token import ContextTokenCodec
 
 T = TypeVar("T")
 
 
-class OlderMembers(Protocol):
+class FirstReleaseCompat(Protocol):
     """Compatibility with first-release members, implemented by `dynamo.features.first_release`.
 
     Without an implementation, the handshake rejects those members.
@@ -47,5 +47,5 @@ class OlderMembers(Protocol):
         Raises `NotReady` if that is impossible.
         """
 
-    def context_tokens(self, secrets: Sequence[str | None]) -> ContextTokens:
+    def context_tokens(self, secrets: Sequence[str | None]) -> ContextTokenCodec:
         """Return a signer whose context tokens all members can verify."""

@@ -76,7 +76,7 @@ class ReadCoordinator:
                     responses.record,
                     responses.records,
                     quorum,
-                    spare_nodes=read.silent_replicas(),
+                    spare_nodes=read.unresponsive_replicas(),
                     select_versions=Record.siblings,
                 )
                 are_equal = responses.are_equal and record.has_same_versions(responses.record)
@@ -89,7 +89,7 @@ class ReadCoordinator:
         await read.start()
         return (await read.repeat_while_blocked()).result().record
 
-    async def read_versions(
+    async def read_before_retry(
         self, bucket_id: bytes, key: bytes, quorum: QuorumOptions
     ) -> ReplicaResponses:
         """Read a key's metadata before a retried write, and return all timely responses.
@@ -99,7 +99,9 @@ class ReadCoordinator:
         read = await self._read_for_write(bucket_id, key, quorum)
         return read.result(needs_quorum=quorum.strict)
 
-    async def read_visible(self, bucket_id: bytes, key: bytes, quorum: QuorumOptions) -> Record:
+    async def read_versions_to_delete(
+        self, bucket_id: bytes, key: bytes, quorum: QuorumOptions
+    ) -> Record:
         """Read the metadata of the versions that a delete without a context must remove.
 
         A single replica might have missed the last write. Without R responses, return `EMPTY`, or
@@ -243,7 +245,7 @@ class QuorumRead(ScatterGather[str, peer_messages.ReadReply]):
             are_equal = are_equal and (copy is record or copy.has_same_versions(record))
         return ReplicaResponses(record, counted_names, dict(tally.records), are_equal)
 
-    def silent_replicas(self) -> list[str]:
+    def unresponsive_replicas(self) -> list[str]:
         """Return the candidate replicas that have not returned a record."""
         return [name for name in self._all_replicas if name not in self.tally.records]
 

@@ -17,7 +17,7 @@ from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.quorum.hedging import JITTER_S, overdue_after_s
 
 
-class Tier(IntEnum):
+class PreferenceTier(IntEnum):
     LOCAL = 0
     SAME_ZONE = 1
     OTHER_ZONE = 2
@@ -31,7 +31,7 @@ class ReplicaSelector:
     _clock: IReactorTime
 
     def rank(self, names: Collection[str]) -> list[str]:
-        """Return each node once, by `Tier`. Equal nodes keep their order.
+        """Return each node once, by `PreferenceTier`. Equal nodes keep their order.
 
         Slow peers are sorted by latency. Among the others, those with a pending batch come first.
         Unhealthy nodes stay, because one may be up after all, and the only one with the file.
@@ -41,14 +41,21 @@ class ReplicaSelector:
         limit_s = overdue_after_s(min(latencies.values())) if latencies else 0.0
         zones = view.ring.zone_by_member
         zone = zones.get(view.name)
-        ranks: dict[str, tuple[Tier, float]] = {}
+        ranks: dict[str, tuple[PreferenceTier, float]] = {}
         for name in names:
             if name not in latencies:
-                ranks[name] = (Tier.LOCAL if name == view.name else Tier.UNHEALTHY, 0)
+                ranks[name] = (
+                    PreferenceTier.LOCAL if name == view.name else PreferenceTier.UNHEALTHY,
+                    0,
+                )
             elif latencies[name] > limit_s:
-                ranks[name] = (Tier.SLOW, latencies[name])
+                ranks[name] = (PreferenceTier.SLOW, latencies[name])
             else:
-                tier = Tier.SAME_ZONE if zones.get(name) == zone else Tier.OTHER_ZONE
+                tier = (
+                    PreferenceTier.SAME_ZONE
+                    if zones.get(name) == zone
+                    else PreferenceTier.OTHER_ZONE
+                )
                 ranks[name] = (tier, not view.replica(name).is_batching)
         return sorted(ranks, key=ranks.__getitem__)
 
@@ -62,7 +69,7 @@ class ReplicaSelector:
         limit_s = overdue_after_s(min(latencies.values(), default=0.0))
         return [name for name, latency_s in latencies.items() if latency_s > limit_s]
 
-    def find_outlier(self, names: Iterable[str]) -> Collection[str]:
+    def find_slow_host(self, names: Iterable[str]) -> Collection[str]:
         """Return the members of the one host that is slow compared with all others, if any."""
         latencies = self._expected_latencies(names)
         slowest = max(latencies, key=latencies.__getitem__, default=None)
@@ -83,7 +90,9 @@ class ReplicaSelector:
         view = self._view
         now = self._clock.seconds()
         peers = [name for name in names if name != view.name and view.is_healthy(name)]
-        return min([view.replica(name).latency.recent_s(now, cost) for name in peers], default=0.0)
+        return min(
+            [view.replica(name).latency.recent_peak_s(now, cost) for name in peers], default=0.0
+        )
 
     def _expected_latencies(self, names: Iterable[str]) -> dict[str, float]:
         view = self._view

@@ -12,13 +12,13 @@ from typing import TypeVar
 
 from dynamo.errors import NotReady
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
-from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotals
+from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotalsCollector
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions, max_replicas, resolve_options
 from dynamo.kernel.coordinator.read_repair import ReadRepair
 from dynamo.kernel.coordinator.reads import ReplicaResponses
 from dynamo.kernel.coordinator.requests import Attempt, ReadResult, RequestOptions, WriteResult
 from dynamo.kernel.coordinator.scans import MergedScan, Scanner
-from dynamo.kernel.coordinator.write_back import WriteBack
+from dynamo.kernel.coordinator.write_back import MajorityWriteBack
 from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.coordinator.writes import WriteCoordinator
 from dynamo.kernel.model.bucket import Bucket
@@ -42,10 +42,10 @@ class Replicas:
         self.clock = replication.clock
         self.preferences = replication.preferences
         self.in_flight = replication.in_flight
-        self.totals = BucketTotals(self.view, self.clock, buckets.defaults)
+        self.totals = BucketTotalsCollector(self.view, self.clock, buckets.defaults)
         self.scanner = Scanner(self.view, self.clock, self.reader)
         self.repairer = ReadRepair(replication)
-        self.write_back = WriteBack(replication)
+        self.write_back = MajorityWriteBack(replication)
 
     def wall_ms(self) -> int:
         """Return the Unix time in milliseconds."""

@@ -107,7 +107,7 @@ class ReplicationContext:
         return min(max(WRITE_HEDGE_DELAY_S, overdue_after_s(median_s)), DELAY_MAX_S)
 
 
-class RingWrite:
+class RingWriteState:
     """The quorum and fallback state of a write in one ring."""
 
     def __init__(self, preference: PreferenceList, w: int) -> None:
@@ -166,10 +166,10 @@ class ReplicaFanOut(ScatterGather[Target, MergeReply]):
         self._quorum = quorum
         self.timeout_s = quorum.timeout
         self._epoch = replication.in_flight.enter(epoch)
-        self._rings = [RingWrite(preference, quorum.w)]
+        self._rings = [RingWriteState(preference, quorum.w)]
         if preference.second_ring is not None:
-            self._rings.append(RingWrite(preference.second_ring, quorum.w))
-        self._counted_by: dict[Target, list[RingWrite]] = {}
+            self._rings.append(RingWriteState(preference.second_ring, quorum.w))
+        self._counted_by: dict[Target, list[RingWriteState]] = {}
         """For each target, the rings whose quorum its acknowledgement counts towards."""
         self._unhinted_owners: list[str] = []
         """Owners that need a hint as soon as any node has the record."""
@@ -217,7 +217,7 @@ class ReplicaFanOut(ScatterGather[Target, MergeReply]):
             self._timeline = None  # The client does not wait for the remaining replicas.
         self.begin()
 
-    def keep_issuer(self, affinity: IssuerAffinity) -> None:
+    def hold_issuer_affinity(self, affinity: IssuerAffinity) -> None:
         """Keep the key on its issuer until all nodes have responded. Call this before `start`."""
         affinity.enter(self._record_id)
         self._affinity = affinity
@@ -301,7 +301,7 @@ class ReplicaFanOut(ScatterGather[Target, MergeReply]):
         if not self.outcome.called:
             self._resolve_if_decided()
 
-    def _fail_as_deleted(self, target: Target, rings: list[RingWrite]) -> None:
+    def _fail_as_deleted(self, target: Target, rings: list[RingWriteState]) -> None:
         """Fail the write because a replica reports that the bucket has been deleted."""
         reason = "the bucket was deleted, and possibly recreated"
         for ring in rings:
@@ -360,7 +360,7 @@ class ReplicaFanOut(ScatterGather[Target, MergeReply]):
             self._affinity.leave(self._record_id)
         self._replication.in_flight.leave(self._epoch)
 
-    def _hand_off(self, owner: str, ring: RingWrite, *, is_late: bool = False) -> None:
+    def _hand_off(self, owner: str, ring: RingWriteState, *, is_late: bool = False) -> None:
         """Send the record to a fallback, or store a hint, for an owner that has not acknowledged.
 
         If a fallback request is already pending, add another only after a timeout (`is_late`).
@@ -441,12 +441,12 @@ class ReplicaFanOut(ScatterGather[Target, MergeReply]):
         for ring in self._rings:
             verdict = ring.tally.verdict
             if verdict == "lost" or (is_late and verdict == "pending"):
-                self.release_request()
+                self.detach_request_trace()
                 self.outcome.errback(self._quorum_error(ring.tally))
                 return
             is_won = is_won and verdict == "won"
         if is_won:
-            self.release_request()
+            self.detach_request_trace()
             self.outcome.callback(None)
 
     def _quorum_error(self, tally: WriteTally) -> DynamoError:

@@ -175,7 +175,7 @@ class PutRequest(msgspec.Struct, frozen=True):
     """The author, from `encode_author`."""
 
 
-def report_replaced(attempt: Attempt | None) -> None:
+def reject_replaced_retry(attempt: Attempt | None) -> None:
     """Raise `ResultReplaced` for a retry whose result was overwritten, unless it accepts that."""
     if attempt is None or not attempt.accepts_replaced:
         raise ResultReplaced

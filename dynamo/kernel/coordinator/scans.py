@@ -77,7 +77,7 @@ class Scanner:
         `first_request` goes to each node. If a node fails, the scan and the callback restart.
         Keys with too few readable replicas yield `UNREADABLE`. Raises `QuorumNotMet`.
         """
-        limit = self._limit_per_node(quorum, first_request)
+        limit = self._initial_keys_per_node(quorum, first_request)
         first_request = msgspec.structs.replace(first_request, limit=limit, marks_corrupt=True)
         read_quorum = attrs.evolve(quorum, timeout=min(quorum.timeout, FETCH_TIMEOUT_S))
 
@@ -120,7 +120,7 @@ class Scanner:
                     retry_for_s = quorum.timeout
                 hint_holders |= pending_hints.names
 
-    def _limit_per_node(self, quorum: QuorumOptions, request: peer_messages.Scan) -> int:
+    def _initial_keys_per_node(self, quorum: QuorumOptions, request: peer_messages.Scan) -> int:
         """Return how many keys to request from each node at first."""
         limit = request.limit
         if request.file or b"\0" in request.prefix:  # One partition has all keys.
@@ -155,7 +155,7 @@ class Scanner:
         healthy = healthy - avoided_nodes
         if rankings:
             return self._compute_cover(quorum, rankings, healthy, healthy, live, failed)
-        fast = healthy.difference(selector.find_outlier(names))
+        fast = healthy.difference(selector.find_slow_host(names))
         cache_key = (
             ring.version,
             fast,
@@ -404,7 +404,7 @@ class MergedScan:
                     record = record.merge(copy, latest=self.quorum.keeps_latest)
                 is_corrupt = is_corrupt or key in scan.corrupt_keys
         if is_corrupt:
-            record = await self._read_corrupt(key)
+            record = await self._reread_corrupt_key(key)
         if self.quorum.keeps_latest:
             record = record.newest()
         if self.copies is not None and record is not UNREADABLE:
@@ -424,7 +424,7 @@ class MergedScan:
             scan.entries.popleft()
         return entry
 
-    async def _read_corrupt(self, key: bytes) -> Record:
+    async def _reread_corrupt_key(self, key: bytes) -> Record:
         """Return the record of a key that is corrupt on one of the nodes."""
         if key not in self._quorum_reads:
             # A damaged disk may have many of them. One after another would take too long, and all

@@ -37,7 +37,7 @@ DELETED_FILES = (DeadRule.MARKER_ON_TOP, DeadRule.ONLY_MARKERS, DeadRule.TOMBSTO
 
 
 @attrs.define(eq=False)
-class SkippingScan:
+class DeadKeySkippingScan:
     """A merged scan that may omit keys which are dead by one of `rules`."""
 
     _scan: MergedScan
@@ -80,7 +80,7 @@ class SkippingScan:
         """Skip the dead keys that directly follow `after`. Return the position reached."""
         scan = self._scan
         self._unlisted_count = 0
-        if not all(map(self._can_search, scan.nodes)):
+        if not all(map(self._can_find_dead_range, scan.nodes)):
             return after
         first_request = scan.first_request
         end_key = first_request.prefix + AFTER_ALL
@@ -90,15 +90,15 @@ class SkippingScan:
                 op = FindDeadRange(
                     first_request.bucket_id, position, end_key, rule, first_request.strict
                 )
-                position = await self._find_range_end(op)
+                position = await self._find_dead_range_end(op)
         has_saved = scan.skip_dead(position)
         self._threshold = UNLISTED_MIN if has_saved else min(2 * self._threshold, UNLISTED_MAX)
         return position
 
-    def _can_search(self, node: str) -> bool:
+    def _can_find_dead_range(self, node: str) -> bool:
         return self._scan.view.protocol.version_of(node) >= FindDeadRange.since
 
-    async def _find_range_end(self, op: FindDeadRange) -> bytes:
+    async def _find_dead_range_end(self, op: FindDeadRange) -> bytes:
         """Return the position up to which the keys are dead on all scanned nodes.
 
         Only unfinished searches count toward the timeout. The nodes cache those, so a retry gets
@@ -128,7 +128,11 @@ class SkippingScan:
         view = self._scan.view
         scanned_nodes = self._scan.nodes
         for node in [member.name for member in view.ring.members]:
-            if node not in scanned_nodes and view.is_healthy(node) and self._can_search(node):
+            if (
+                node not in scanned_nodes
+                and view.is_healthy(node)
+                and self._can_find_dead_range(node)
+            ):
                 Deferred.fromCoroutine(self._warm_up(node, op))
 
     async def _warm_up(self, node: str, op: FindDeadRange) -> None:

@@ -31,7 +31,7 @@ Rebalancing does that instead."""
 
 
 @attrs.define(eq=False)
-class WriteBack:
+class MajorityWriteBack:
     """Ensures that a majority of owners stores the record that a request has read."""
 
     replication: ReplicationContext

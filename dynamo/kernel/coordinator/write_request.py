@@ -13,7 +13,7 @@ from dynamo.kernel.coordinator.requests import (
     Attempt,
     WriteResult,
     never_disconnects,
-    report_replaced,
+    reject_replaced_retry,
 )
 from dynamo.kernel.hosts import format_member
 from dynamo.kernel.model.record import Context, Record, RecordId, Version
@@ -87,7 +87,7 @@ class WriteRequest(msgspec.Struct, frozen=True):
             version = record.version_of(self.draft.write)
             # A metadata update may have merged into another revision of the same version.
             if version is None and not self.draft.stamp:
-                report_replaced(self.attempt)
+                reject_replaced_retry(self.attempt)
                 # The record has forgotten the version's dot. Counter 0 matches no version.
                 version = self.draft.with_dot(
                     node, 0, record.replaced.get(self.write_id, 0)
@@ -104,7 +104,7 @@ class WriteRequest(msgspec.Struct, frozen=True):
 def require_reachable(preference: PreferenceList, w: int) -> None:
     """Raise `QuorumNotMet` if too few nodes are up to reach the write quorum `w`."""
     for ring_preference in preference.by_ring:
-        if ring_preference.count_spare(w) < 0:
+        if ring_preference.count_tolerable_failures(w) < 0:
             raise QuorumNotMet(
                 "write",
                 0,

@@ -28,7 +28,7 @@ from dynamo.kernel.coordinator.client_disconnects import require_client
 from dynamo.kernel.coordinator.client_retries import OtherAttemptStored, RetryDeduplicator
 from dynamo.kernel.coordinator.issuer_affinity import IssuerAffinity, KeyInFlight
 from dynamo.kernel.coordinator.local_writes import DiskStalled, LocalWrite, LocalWrites
-from dynamo.kernel.coordinator.older_members import OlderMembers
+from dynamo.kernel.coordinator.older_members import FirstReleaseCompat
 from dynamo.kernel.coordinator.reads import ReadCoordinator, ReplicaResponses
 from dynamo.kernel.coordinator.replication import ReplicaFanOut, ReplicationContext
 from dynamo.kernel.coordinator.requests import Attempt, WriteResult
@@ -36,7 +36,7 @@ from dynamo.kernel.coordinator.timestamp_reads import TimestampQuery
 from dynamo.kernel.coordinator.write_request import WriteRequest, require_reachable
 from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.record import Context, Record, join_contexts
-from dynamo.kernel.model.size_limits import SIBLINGS_LOGGED, VERSIONS_MAX, check_growth
+from dynamo.kernel.model.size_limits import SIBLINGS_LOGGED, VERSIONS_MAX, check_sibling_limits
 from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.ring.preference_list import PreferenceList
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
@@ -61,7 +61,7 @@ class WriteCoordinator:
     """Ids of buckets for which an unresolved deletion may still take effect."""
     has_feed_consumers: Callable[[bytes], bool] = lambda bucket_id: False
     """Returns True if the change feed of the bucket with this id has consumers."""
-    older_members: OlderMembers | None = None
+    older_members: FirstReleaseCompat | None = None
     reader: ReadCoordinator = attrs.field(init=False)
     retries: RetryDeduplicator = attrs.field(init=False)
     local_writes: LocalWrites = attrs.field(init=False)
@@ -122,7 +122,7 @@ class QuorumWrite:
             await self._read_context()
         self._select_replicas()
         self._mark_for_retention()
-        defers_search = self.may_be_stored and self._should_defer_search()
+        defers_search = self.may_be_stored and self._can_defer_attempt_search()
         if self.issuers and (self.request.needs_timestamp_read or defers_search):
             self._start_timestamp_read(self.issuers[0])  # It almost always issues the dot.
         if self.request.transfer is not None:
@@ -141,7 +141,7 @@ class QuorumWrite:
     async def _read_context(self) -> None:
         """Give a delete the context of a quorum read, so that it removes all visible versions."""
         request = self.request
-        visible_record = await self.writer.reader.read_visible(
+        visible_record = await self.writer.reader.read_versions_to_delete(
             request.bucket_id, request.key, request.quorum
         )
         # A lost record has no context. Leave that case to the node that issues the dot.
@@ -224,7 +224,7 @@ class QuorumWrite:
         elif request.attempt is None and (
             is_isolated or self.writer.has_feed_consumers(request.bucket_id)
         ):
-            write_id = isolated_writes.make_write_id(
+            write_id = isolated_writes.make_delete_write_id(
                 replication.view.name, replication.stamps.tick()
             )
             self.request = replace(request, attempt=Attempt(write_id, first=True))
@@ -354,7 +354,7 @@ class QuorumWrite:
         record = self._supersede(reservation)
         fan_out = self._make_fan_out()
         if self.key_in_flight is not None:
-            fan_out.keep_issuer(self.writer.affinity)
+            fan_out.hold_issuer_affinity(self.writer.affinity)
         fan_out.start(record)
         await fan_out.outcome
         return self._build_result(
@@ -405,7 +405,7 @@ class QuorumWrite:
             write=request.write_id,
             author=request.author,
         )
-        check_growth(reservation.record, record)
+        check_sibling_limits(reservation.record, record)
         return record
 
     # The timestamp.
@@ -450,7 +450,7 @@ class QuorumWrite:
 
     # Retries.
 
-    def _should_defer_search(self) -> bool:
+    def _can_defer_attempt_search(self) -> bool:
         """Return True if the issuer and a timestamp read will probably make the search needless.
 
         Behind a load balancer, every write may be a retry, but almost none is.

@@ -27,8 +27,8 @@ from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from dynamo.kernel.gossip.swim.member import (
     MemberId,
     MemberRecord,
-    is_address,
-    is_name,
+    is_valid_address,
+    is_valid_name,
     validation_error,
 )
 from dynamo.kernel.gossip.swim.messages import (
@@ -202,13 +202,13 @@ def _validate_message(message: Message) -> None:
     """Reject invalid or oversized fields, which this node would otherwise propagate."""
     _validate_origin(message.origin)
     for update in message.updates:
-        if validation_error(update.member) or not is_name(update.source):
+        if validation_error(update.member) or not is_valid_name(update.source):
             raise BadDatagram("bad_member")
     if not isinstance(message, GossipMessage) and not 0 <= message.number <= NUMBER_MAX:
         raise BadDatagram("malformed")
-    if isinstance(message, Ping | PingRequest) and not is_name(message.target):
+    if isinstance(message, Ping | PingRequest) and not is_valid_name(message.target):
         raise BadDatagram("malformed")
-    if isinstance(message, PingRequest) and not is_address(message.address):
+    if isinstance(message, PingRequest) and not is_valid_address(message.address):
         raise BadDatagram("malformed")
 
 

@@ -32,7 +32,7 @@ class SeedListener(Protocol):
         """React to a successful lookup."""
 
 
-class Seeds:
+class SeedResolver:
     """The addresses of the `configured` seeds. `clock` is the reactor."""
 
     def __init__(
@@ -48,7 +48,7 @@ class Seeds:
         self._listener = listener
         self._listen_address = listen_address
         self._is_local = is_local
-        self._resolved = {seed: [seed] if _is_numeric(seed) else [] for seed in configured}
+        self._resolved = {seed: [seed] if _is_ip_address(seed) else [] for seed in configured}
         named_seeds = (seed for seed, addresses in self._resolved.items() if not addresses)
         self._lookups = [Repeater(clock, partial(self._resolve, seed)) for seed in named_seeds]
         self._stopped = False
@@ -101,5 +101,5 @@ class Seeds:
         return [ip for ip in ips if ip in same_family or not self._is_local(ip)]
 
 
-def _is_numeric(seed: HostPort) -> bool:
+def _is_ip_address(seed: HostPort) -> bool:
     return isIPAddress(seed[0]) or isIPv6Address(seed[0])

@@ -25,7 +25,6 @@ from dynamo.kernel.gossip.datagram_codec import NUMBER_MAX, BadDatagram, GossipC
 from dynamo.kernel.gossip.resolver import Resolver
 from dynamo.kernel.gossip.swim.effects import (
     Effect,
-    ExchangeState,
     GossipStopped,
     MemberChanged,
     OperatorNotice,
@@ -35,13 +34,14 @@ from dynamo.kernel.gossip.swim.effects import (
     ReminderEnded,
     ReminderReceived,
     SendDatagram,
+    StartPushPull,
 )
 from dynamo.kernel.gossip.swim.machine import SwimMachine
 from dynamo.kernel.gossip.swim.member import MemberId
 from dynamo.kernel.gossip.swim.messages import KINDS, State
 from dynamo.kernel.gossip.swim.probing import ProbeOutcome
 from dynamo.kernel.gossip.swim.state import NEVER
-from dynamo.log import FaultLog, make_logger
+from dynamo.log import RetryFailureLogger, make_logger
 from dynamo.runtime.node_reactor import INodeReactor
 from dynamo.runtime.stalls import timed
 
@@ -75,7 +75,7 @@ class GossipHost(Protocol):
     def probe(self, effect: ProbeByStream) -> Deferred[ProbeOutcome]:
         """Probe a member over peer HTTP."""
 
-    def exchange_state(self, effect: ExchangeState, state: State) -> Deferred[State]:
+    def exchange_state(self, effect: StartPushPull, state: State) -> Deferred[State]:
         """Send a full state over peer HTTP. The result fires with the peer's state."""
 
     def silence_grace_s(self) -> float:
@@ -109,7 +109,7 @@ class GossipProtocol(DatagramProtocol):
         self.resolver = Resolver(clock)
         self._pending: deque[Effect] = deque()
         self._persisting = False
-        self._persist_fault = FaultLog(
+        self._persist_fault = RetryFailureLogger(
             log, "The incarnation cannot be stored. This node sends no gossip until it can: {why}"
         )
         self._stopped = False
@@ -223,7 +223,9 @@ class GossipProtocol(DatagramProtocol):
         number = self._reminder_count % NUMBER_MAX + 1
         completion = self._reminders[number] = Deferred()
         # The machine's own timers are suspended while the local disk hangs.
-        completion.addTimeout(2 * self.swim.reminder_s, self._clock, lambda result, seconds: None)
+        completion.addTimeout(
+            2 * self.swim.reminder_timeout_s, self._clock, lambda result, seconds: None
+        )
         completion.addBoth(self._forget_reminder, number)
         self._execute(
             self.swim.remind(self._clock.seconds(), name, number, is_unsupported=is_unsupported)
@@ -247,7 +249,7 @@ class GossipProtocol(DatagramProtocol):
 
         A flood requires drops in two consecutive polls, since a process pause also causes drops.
         """
-        overflows = _count_overflows(self.transport)
+        overflows = _count_dropped_datagrams(self.transport)
         is_losing = overflows > self.dropped["overflow"]
         self.is_flooded = is_losing and self._was_losing
         self._was_losing = is_losing
@@ -308,7 +310,7 @@ class GossipProtocol(DatagramProtocol):
                 probe = self._host.probe(effect)
                 probe.addCallback(self._on_tcp_outcome, effect.number)
                 probe.addErrback(_log_failure)
-            case ExchangeState():
+            case StartPushPull():
                 exchange = self._host.exchange_state(effect, self.state(effect.address))
                 exchange.addCallbacks(
                     self.receive_state, lambda _: None, callbackArgs=(effect.address,)
@@ -377,7 +379,7 @@ class GossipProtocol(DatagramProtocol):
         self._execute(self.swim.tick(now, self._host.silence_grace_s()))
 
 
-def _count_overflows(port: object) -> int:
+def _count_dropped_datagrams(port: object) -> int:
     """Return the number of datagrams dropped because the socket's receive buffer was full."""
     if isinstance(port, Port) and sys.platform == "linux":
         with suppress(OSError):  # Linux before 4.12 does not count them.

@@ -18,7 +18,7 @@ from dynamo.kernel.model.actors import random_epoch
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.log import FaultLog, make_logger
+from dynamo.log import RetryFailureLogger, make_logger
 
 SAVE_RETRY_S = 1.0
 """Retry interval if the actor id cannot be persisted."""
@@ -39,7 +39,7 @@ class ActorAllocator:
     is_allocating: bool = False
     _writing: bool = False
     _is_dirty: bool = False
-    fault: FaultLog = attrs.field(factory=lambda: FaultLog(log, NOT_STORED))
+    fault: RetryFailureLogger = attrs.field(factory=lambda: RetryFailureLogger(log, NOT_STORED))
 
     async def allocate(self, hellos: Sequence[NodeInfo], *, refill: bool) -> None:
         """Choose and persist an actor id that appears in none of the members' `hellos`.

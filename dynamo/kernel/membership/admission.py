@@ -12,7 +12,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.bounds import BoundedMap
-from dynamo.kernel.gossip.swim.lineages import Lineages
+from dynamo.kernel.gossip.swim.lineages import LineageAllowlist
 from dynamo.kernel.gossip.swim.liveness_rules import MEMBERS_MAX
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.wire.standing import Standing, Testimony
@@ -33,7 +33,7 @@ class PeerAdmission:
     """Compares this node's standing with those of its peers."""
 
     _identity: NodeIdentity
-    _lineages: Lineages
+    _lineages: LineageAllowlist
 
     generation: int = 0
     """The highest generation that any peer has reported."""
@@ -85,19 +85,19 @@ class PeerAdmission:
         if max(peer_standing.prepared, peer_standing.purged) <= local_standing.prepared:
             return
         if not local_standing.is_outdated and self._is_newcomer(peer_standing):
-            _log_failure(store.prepare(max(peer_standing.prepared, peer_standing.purged)))
+            _log_save_failure(store.prepare(max(peer_standing.prepared, peer_standing.purged)))
         elif local_standing.is_behind(peer_standing):
             self.purge_layout = max(self.purge_layout, layout)
             if not local_standing.is_outdated:
                 self.mark_outdated()
             if peer_standing.purged > local_standing.purged:
                 # A peer that has missed this purge too then learns of it, and confirms no record.
-                _log_failure(store.record_purge(peer_standing.purged))
+                _log_save_failure(store.record_purge(peer_standing.purged))
 
     def mark_outdated(self) -> None:
         """Stop serving until the records have been verified."""
         self.was_outdated = True
-        _log_failure(self._identity.standing.mark_outdated())
+        _log_save_failure(self._identity.standing.mark_outdated())
         log.warn(
             OUTDATED + " This node compares its files with the other owners before it serves.",
             name=self._identity.config.node.name,
@@ -128,6 +128,6 @@ class PeerAdmission:
         return not is_member or peer_standing.lineage not in (0, layout.lineage)
 
 
-def _log_failure(saving: Deferred[None]) -> None:
+def _log_save_failure(saving: Deferred[None]) -> None:
     """Peers report their standing again after a restart, so a failed write loses nothing."""
     saving.addErrback(lambda f: log.debug("The purge generation was not stored: {f}", f=f.value))

@@ -62,11 +62,13 @@ class AgreedClock:
         sampled_peers.sort(key=lambda peer: peer.hello_times)
         by_host = {host_of(peer.member.name): peer for peer in sampled_peers}
         by_host.pop(host_of(self.peers.name), None)
-        correction = find_correction(peer.clock_offset(wall_time, now) for peer in by_host.values())
+        correction = compute_clock_correction(
+            peer.clock_offset(wall_time, now) for peer in by_host.values()
+        )
         self._offset = wall_time + correction - now
 
 
-def find_correction(host_offsets: Iterable[float]) -> float:
+def compute_clock_correction(host_offsets: Iterable[float]) -> float:
     """Return the correction for the local clock, given how far each other host is ahead.
 
     The result is 0 unless a majority of all hosts differ in the same direction.

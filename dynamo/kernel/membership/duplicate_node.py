@@ -21,9 +21,9 @@ TIED_S = 0.5
 log = make_logger()
 
 
-def must_yield(local_info: NodeInfo, clone_info: NodeInfo) -> bool:
+def must_yield_to_clone(local_info: NodeInfo, clone_info: NodeInfo) -> bool:
     """Return True if the local process has to stop in favour of its clone."""
-    for is_superseded in (_has_missed_purges, _is_copy_of):
+    for is_superseded in (_has_missed_purges, _is_rolled_back_copy):
         if is_superseded(local_info, clone_info) != is_superseded(clone_info, local_info):
             return is_superseded(local_info, clone_info)
     uptime_lead_s = local_info.uptime - clone_info.uptime
@@ -36,7 +36,7 @@ def _has_missed_purges(node: NodeInfo, rival: NodeInfo) -> bool:
     return node.standing.is_behind(rival.standing)
 
 
-def _is_copy_of(node: NodeInfo, rival: NodeInfo) -> bool:
+def _is_rolled_back_copy(node: NodeInfo, rival: NodeInfo) -> bool:
     """Return True if `node` was rolled back, and `rival` started from the state that it lost."""
     if node.lost is None:
         return False
@@ -62,7 +62,7 @@ async def check_for_clone(identity: NodeIdentity, peer: Peer, address: str) -> b
     )
     if not is_same_node or peer_info.boot == local_info.boot or _is_foreign(local_info, peer_info):
         return False
-    must_stop = must_yield(local_info, peer_info)
+    must_stop = must_yield_to_clone(local_info, peer_info)
     log.error(
         "Another process runs as {name} at {address}, on a copy of this data directory. "
         "{which} process stops serving. Give it a node.name of its own, and set its "

@@ -26,9 +26,9 @@ from dynamo.errors import (
 )
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord
 from dynamo.kernel.interfaces import Replica
-from dynamo.kernel.membership.peer_health import Observation, PeerHealth
+from dynamo.kernel.membership.peer_health import HealthObservation, PeerHealth
 from dynamo.kernel.membership.peer_table import PeerState, PeerTable
-from dynamo.kernel.membership.protocol_versions import ProtocolVersions
+from dynamo.kernel.membership.protocol_versions import ProtocolVersionTracker
 from dynamo.kernel.replica.bucket_sync import BucketSync
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.node_info import NodeInfo
@@ -54,7 +54,7 @@ CONCURRENCY = 64
 log = make_logger()
 
 
-class HandshakeHost(Protocol):
+class HandshakeListener(Protocol):
     """Callbacks for handshake results. `Membership` implements them."""
 
     def admit(self, hello: NodeInfo) -> bool:
@@ -82,11 +82,11 @@ class Handshakes:
 
     _local_info: NodeInfo
     _peers: PeerTable
-    _protocol: ProtocolVersions
+    _protocol: ProtocolVersionTracker
     _buckets: BucketTable
     _clock: IReactorTime
     _timeout: float
-    _host: HandshakeHost
+    _host: HandshakeListener
     _stopped: bool = False
     _slots: Semaphore = attrs.field(factory=lambda: Semaphore(CONCURRENCY))
 
@@ -107,7 +107,7 @@ class Handshakes:
         """Mark a member as suspected because a request to it failed."""
         peer.suspected_until = self._clock.seconds() + SUSPECT_S
         if peer.health is PeerHealth.READY:
-            self._peers.apply(peer, Observation.FAILED)
+            self._peers.apply(peer, HealthObservation.FAILED)
             self._schedule(peer, SUSPECT_S)
 
     def expect_hints_from_all(self) -> None:
@@ -245,7 +245,10 @@ class Handshakes:
         peer.outdated_reason = "" if peer.problem else hello.outdated
         peer.testimony = hello.testimony
         self._peers.apply(
-            peer, Observation.FOUND_OUTDATED if peer.outdated_reason else Observation.RESPONDED
+            peer,
+            HealthObservation.FOUND_OUTDATED
+            if peer.outdated_reason
+            else HealthObservation.RESPONDED,
         )
         if peer.problem:
             raise PeerProtocolError(peer.member.name, peer.problem)
@@ -258,11 +261,11 @@ class Handshakes:
         now = self._clock.seconds()
         if peer.failing_since is None:
             peer.failing_since = sent_at
-        self._peers.apply(peer, Observation.FAILED)
+        self._peers.apply(peer, HealthObservation.FAILED)
         if peer.member.liveness is not Liveness.ALIVE:
             return  # The process may be gone, which is for gossip to decide.
         if now - peer.failing_since >= UNREACHABLE_AFTER * self._timeout:
-            self._peers.apply(peer, Observation.TIMED_OUT)
+            self._peers.apply(peer, HealthObservation.TIMED_OUT)
         if not peer.health.has_handshake:
             self._host.report_unreachable(peer.member.name)
 
@@ -273,9 +276,9 @@ class Handshakes:
         self._peers.apply(
             peer,
             *(
-                (Observation.HANDSHAKE_DONE, Observation.CLEARED)
+                (HealthObservation.HANDSHAKE_DONE, HealthObservation.CLEARED)
                 if is_clear
-                else (Observation.HANDSHAKE_DONE,)
+                else (HealthObservation.HANDSHAKE_DONE,)
             ),
         )
         if hello.hints.get(self._peers.name, 0) or peer.is_missing_actor:

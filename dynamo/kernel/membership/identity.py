@@ -13,19 +13,19 @@ import attrs
 from dynamo import __version__
 from dynamo.kernel.gossip.swim.member import SPEAKS_TLS, MemberRecord, Role
 from dynamo.kernel.hosts import is_first
-from dynamo.kernel.journal import Journal
-from dynamo.kernel.membership.protocol_versions import ProtocolVersions
+from dynamo.kernel.journal import EventJournal
+from dynamo.kernel.membership.protocol_versions import ProtocolVersionTracker
 from dynamo.kernel.metrics import Metrics
-from dynamo.kernel.ring.layout.host_disks import HostDisks
-from dynamo.kernel.ring.recovery import RecoveryProgress
+from dynamo.kernel.ring.layout.host_disks import HostDiskList
+from dynamo.kernel.ring.recovery import PartitionPullTracker
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.bucket_table import BucketTable
-from dynamo.kernel.storage.disk.health import DiskHealth
+from dynamo.kernel.storage.disk.health import DiskHealthTracker
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.storage.state.node_state import NodeState
-from dynamo.kernel.storage.state.standing_store import StandingStore
-from dynamo.kernel.wire.commit_watermarks import CommitWatermarks, MessageOrigin
+from dynamo.kernel.storage.state.standing_store import PurgeStandingStore
+from dynamo.kernel.wire.commit_watermarks import CommitWatermarkTracker, MessageOrigin
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.protocol import encode_version
 from dynamo.kernel.wire.speed import SpeedReport
@@ -40,14 +40,14 @@ class NodeIdentity:
     config: Settings
     node_state: NodeState
     layout_store: LayoutStore
-    standing: StandingStore
+    standing: PurgeStandingStore
     buckets: BucketTable
     records: RecordStore
 
-    refilling: RecoveryProgress
+    refilling: PartitionPullTracker
     """Progress of rebuilding a lost disk from the other replicas."""
 
-    sightings: CommitWatermarks
+    sightings: CommitWatermarkTracker
     """The latest commit that this node has seen of each member's disk."""
 
     directory: int
@@ -60,10 +60,10 @@ class NodeIdentity:
     wall_clock: Callable[[], float]
 
     metrics: Metrics
-    journal: Journal
-    disk_health: DiskHealth
-    disks: HostDisks
-    protocol: ProtocolVersions
+    journal: EventJournal
+    disk_health: DiskHealthTracker
+    disks: HostDiskList
+    protocol: ProtocolVersionTracker
 
     speed: SpeedReport = attrs.field(factory=SpeedReport, init=False)
     """Process and disk latency, updated by `dynamo.ops.speed`."""

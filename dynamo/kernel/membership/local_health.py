@@ -50,7 +50,7 @@ class LocalHealth:
         """Handle a staleness or reachability notification by repeating all handshakes."""
         now = self.clock.seconds()
         if effect.is_unreachable:
-            has_complaints = bool(self.complainers())
+            has_complaints = bool(self.members_unable_to_reach_us())
             first_at, _ = self._complaints.get(effect.name, (now, now))
             self._complaints[effect.name] = (first_at, now)
             if has_complaints:
@@ -100,7 +100,7 @@ class LocalHealth:
             f"them over TCP from {addresses}{reason}."
         )
 
-    def list_unmerged(
+    def list_unsynced_members(
         self, layout: Layout, last_contact: Mapping[str, float], *, needs_tcp: bool = False
     ) -> list[str]:
         """Return the reachable members that have, or may have, newer permissions than this node.
@@ -130,7 +130,7 @@ class LocalHealth:
         is_covered = len(merged_members.intersection(layout.hosts)) >= majority(len(layout.hosts))
         return [] if is_covered else reachable_members
 
-    def complainers(self, lasting_s: float = 0.0) -> list[str]:
+    def members_unable_to_reach_us(self, lasting_s: float = 0.0) -> list[str]:
         """Return the members that have reported this node unreachable for at least `lasting_s`."""
         cutoff = self.clock.seconds() - 2 * (self.timeout + RETRY_S)
         self._complaints = {
@@ -145,7 +145,7 @@ class LocalHealth:
     @property
     def is_inbound_blocked(self) -> bool:
         """True if a majority of the other live hosts cannot reach this node."""
-        return self._is_host_majority(self.complainers())
+        return self._is_host_majority(self.members_unable_to_reach_us())
 
     @property
     def is_outbound_blocked(self) -> bool:

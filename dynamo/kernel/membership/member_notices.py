@@ -9,7 +9,7 @@ from dynamo.kernel.gossip.swim.effects import MemberChanged, OperatorNotice
 from dynamo.kernel.gossip.swim.member import Liveness
 from dynamo.kernel.hosts import format_process, host_of, is_first
 from dynamo.log import make_logger
-from dynamo.text.phrases import format_time
+from dynamo.text.phrases import format_seconds
 
 STALLED_S = 1.0
 """Minimum process stall that is logged as a warning. Shorter ones are normal."""
@@ -17,7 +17,7 @@ STALLED_S = 1.0
 log = make_logger()
 
 
-class MemberNotices:
+class HostEventReporter:
     """Emits an event when a host goes down or comes back.
 
     A host is down when all its processes are. `dynamo.ops.problems.rules.host_rules` reports the
@@ -56,11 +56,13 @@ class MemberNotices:
             down_since = self._down_since.pop(host, None)
             live_processes.add(member.name)
             self.died_at.pop(member.name, None)
-            if change.event == "replaced" and self._claim_replacement(member.name, now):
+            if change.event == "replaced" and self._claim_replacement_notice(member.name, now):
                 message = f"{host} runs with a new disk. It copies its data from the other nodes."
                 return Notice("replaced", host, message, cause)
             if change.event == "returned" and is_only_process:
-                downtime = "" if down_since is None else f" after {format_time(now - down_since)}"
+                downtime = (
+                    "" if down_since is None else f" after {format_seconds(now - down_since)}"
+                )
                 return Notice("returned", host, f"{host} is back{downtime}.", cause)
             return None
         live_processes.discard(member.name)
@@ -77,7 +79,7 @@ class MemberNotices:
         message = f"{host} is down: it does not respond."
         return None if live_processes else Notice("died", host, message, cause)
 
-    def _claim_replacement(self, name: str, now: float) -> bool:
+    def _claim_replacement_notice(self, name: str, now: float) -> bool:
         """Return False if another process of the host has just reported the same disk
         replacement."""
         reported_at, names = self._replaced.get(host_of(name), (now, {name}))

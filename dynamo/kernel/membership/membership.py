@@ -20,15 +20,15 @@ from dynamo.bounds import BoundedMap
 from dynamo.errors import NotReady
 from dynamo.kernel.gossip.congestion import compute_silence_grace_s
 from dynamo.kernel.gossip.datagram_codec import BadDatagram, GossipCodec, decode_state, encode_state
-from dynamo.kernel.gossip.seeds import Seeds
+from dynamo.kernel.gossip.seeds import SeedResolver
 from dynamo.kernel.gossip.swim.effects import (
-    ExchangeState,
     GossipStopped,
     MemberChanged,
     OperatorNotice,
     PersistMembers,
     ProbeByStream,
     ReminderReceived,
+    StartPushPull,
 )
 from dynamo.kernel.gossip.swim.machine import SwimMachine
 from dynamo.kernel.gossip.swim.member import (
@@ -36,7 +36,7 @@ from dynamo.kernel.gossip.swim.member import (
     MemberRecord,
     Role,
     with_disks_digest,
-    with_invited,
+    with_invited_count,
 )
 from dynamo.kernel.gossip.swim.messages import State
 from dynamo.kernel.gossip.swim.probing import ProbeOutcome
@@ -52,10 +52,10 @@ from dynamo.kernel.membership.layout.host_processes import HostMembers
 from dynamo.kernel.membership.layout.progress import DISK_BLOCKER, FOLLOW_S
 from dynamo.kernel.membership.layout.service import LayoutService
 from dynamo.kernel.membership.local_health import REFRESH_S, LocalHealth
-from dynamo.kernel.membership.member_notices import MemberEvent, MemberNotices, log_notice
+from dynamo.kernel.membership.member_notices import HostEventReporter, MemberEvent, log_notice
 from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.membership.peer_table import PeerState, PeerTable, member_status
-from dynamo.kernel.membership.readiness import Readiness
+from dynamo.kernel.membership.readiness import ReadinessTracker
 from dynamo.kernel.membership.tcp_fallback import TcpFallback
 from dynamo.kernel.peers.remote import RemoteReplica
 from dynamo.kernel.peers.treq_client import PeerClient
@@ -155,11 +155,11 @@ class Membership:
             ring_member, empty_ring, identity.layout_store, in_flight, rng, clock, self, in_thread
         )
         self.events: deque[MemberEvent] = deque(maxlen=EVENTS_MAX)
-        self.notices = MemberNotices(identity.journal.publish, local_info.name)
+        self.notices = HostEventReporter(identity.journal.publish, local_info.name)
         self.gossip = GossipProtocol(swim, codec, clock, self)
         config = identity.config
         other_seeds = [seed for seed in config.cluster.seeds if str(seed) != swim.me.address]
-        self._seeds = Seeds(other_seeds, clock, self, config.listen.cluster)
+        self._seeds = SeedResolver(other_seeds, clock, self, config.listen.cluster)
         self.admission = PeerAdmission(identity, swim.lineages)
         self.foreign_nodes: BoundedMap[str, tuple[str, float]] = BoundedMap(FOREIGN_NODES_MAX)
         """The name and last contact of nodes of other clusters with this name, by address."""
@@ -186,7 +186,7 @@ class Membership:
         self.processes = HostMembers(
             ring_member, identity.config.node.processes, identity.disks, peers, protocol, clock
         )
-        self.readiness = Readiness(
+        self.readiness = ReadinessTracker(
             identity, self.gossip, self.layouts, self.local_health, self.admission, rng
         )
 
@@ -214,7 +214,7 @@ class Membership:
         self._mover = mover
         for member in self._swim.remembered.possibly_restarted:
             self.handshakes.update_member(member, appeared=False)
-            self.peers.expect_return(member.name)
+            self.peers.assume_up_temporarily(member.name)
         for member in self._swim.remembered.presumed_up:
             self.handshakes.update_member(member.with_liveness(Liveness.ALIVE), appeared=True)
         self.gossip.join(self._seeds.addresses, is_complete=not self._seeds.unresolved)
@@ -321,13 +321,13 @@ class Membership:
 
     def check_missed_metadata(self) -> bool:
         return self.check_stale() or bool(
-            self.local_health.list_unmerged(self.layout, self.gossip.last_contact)
+            self.local_health.list_unsynced_members(self.layout, self.gossip.last_contact)
         )
 
     async def require_metadata(self, *, needs_tcp: bool = False) -> None:
         deadline = self._clock.seconds() + METADATA_S
         await self.catch_up()
-        while names := self.local_health.list_unmerged(
+        while names := self.local_health.list_unsynced_members(
             self.layout, self.gossip.last_contact, needs_tcp=needs_tcp
         ):
             if self._clock.seconds() >= deadline:
@@ -375,9 +375,9 @@ class Membership:
             watcher()
 
     def members(self) -> list[MemberStatus]:
-        return sorted(self.members_after(-1), key=lambda m: m.name)
+        return sorted(self.members_updated_since(-1), key=lambda m: m.name)
 
-    def members_after(self, revision: int) -> list[MemberStatus]:
+    def members_updated_since(self, revision: int) -> list[MemberStatus]:
         """Return the status of this node, and of members updated since this `peers.revision`."""
         local_status = member_status(self._swim.me, self.identity.info(), None, self.layout)
         return [local_status, *self.peers.statuses(self.layout, self.gossip.last_contact, revision)]
@@ -398,7 +398,7 @@ class Membership:
 
     def members_without_udp(self) -> frozenset[str]:
         """Return the members that answered last over TCP, but not over UDP."""
-        return self._swim.blocked_members()
+        return self._swim.udp_blocked_members()
 
     def suspected_members(self) -> list[str]:
         states = self.peers.by_name.items()
@@ -429,7 +429,7 @@ class Membership:
         return requires_tls or peer is None or peer.member.speaks_tls
 
     def handle_hello(self, requester: str) -> NodeInfo:
-        self.peers.expect_return(requester)
+        self.peers.assume_up_temporarily(requester)
         if not self._is_reached:
             self._is_reached = True
             self.layouts.check_soon()
@@ -483,7 +483,7 @@ class Membership:
     def probe(self, effect: ProbeByStream) -> Deferred[ProbeOutcome]:
         return Deferred.fromCoroutine(self.tcp_fallback.probe(effect.member))
 
-    def exchange_state(self, effect: ExchangeState, state: State) -> Deferred[State]:
+    def exchange_state(self, effect: StartPushPull, state: State) -> Deferred[State]:
         exchange = Deferred.fromCoroutine(self.tcp_fallback.exchange(effect, state))
         return exchange.addCallback(self._after_exchange)
 
@@ -563,7 +563,7 @@ class Membership:
         log_format = "This node could not store that it was replaced: {f}"
         saving.addErrback(lambda f: log.error(log_format, f=f.value))
 
-    # The methods of `Dialer` and `HandshakeHost`.
+    # The methods of `Dialer` and `HandshakeListener`.
 
     def dial(self, name: str, address: str) -> Peer:
         return RemoteReplica(self._client, self, name, address)
@@ -613,14 +613,16 @@ class Membership:
             return "" if peer is None else peer.blocker
         if self.local_health.is_outbound_blocked:
             return "its TCP connections to most other members fail"
-        is_stuck = self.is_disk_failing or self.layouts.is_stuck or self.gossip.mute_s > FOLLOW_S
+        is_stuck = (
+            self.is_disk_failing or self.layouts.is_persist_stuck or self.gossip.mute_s > FOLLOW_S
+        )
         return DISK_BLOCKER if is_stuck else ""
 
     def poll_member(self, name: str) -> None:
         if self.peers.health(name) is PeerHealth.READY:
             self.handshakes.ensure_handshake(self.peers.by_name[name])
 
-    def is_reached(self) -> bool:
+    def was_reached_over_tcp(self) -> bool:
         return self._is_reached
 
     def may_propose(self) -> bool:
@@ -630,7 +632,7 @@ class Membership:
         has_states = not self._buckets.is_empty
         return self._buckets.copy_counts(self.ring.copies) if has_states else frozenset()
 
-    def complete_layout(self, layout: Layout) -> Layout:
+    def restore_dropped_fields(self, layout: Layout) -> Layout:
         # The first release does not list removed members: it skips any leaving member that is down.
         if not self.protocol.has_first_release:
             return layout
@@ -642,8 +644,8 @@ class Membership:
             me = self._swim.me
             invited_count = self.processes.invited_count(self.layout)
             disks_digest = digest_disks(self.identity.disks.entries)
-            if (invited_count, disks_digest) != (me.invited, me.disks_digest):
-                meta = with_disks_digest(with_invited(me.meta, invited_count), disks_digest)
+            if (invited_count, disks_digest) != (me.invited_process_count, me.disks_digest):
+                meta = with_disks_digest(with_invited_count(me.meta, invited_count), disks_digest)
                 self.update_description(meta=meta)
             reason = self.process_shortfall_reason()
             if reason and reason != self._logged_shortfall:

@@ -34,12 +34,12 @@ class PeerHealth(Enum):
         """True if a handshake has succeeded since the member was last down or unreachable."""
         return self in (PeerHealth.READY, PeerHealth.SUSPECTED)
 
-    def next_state(self, observation: Observation) -> PeerHealth:
+    def next_state(self, observation: HealthObservation) -> PeerHealth:
         """Return the next state after an observation."""
         return TRANSITIONS[observation].get(self, self)
 
 
-class Observation(Enum):
+class HealthObservation(Enum):
     """An observation about a member: the input of the `PeerHealth` state machine."""
 
     APPEARED = auto()
@@ -62,16 +62,16 @@ class Observation(Enum):
 
 _UP = tuple(health for health in PeerHealth if health is not PeerHealth.DOWN)
 
-TRANSITIONS: dict[Observation, dict[PeerHealth, PeerHealth]] = {
-    Observation.APPEARED: dict.fromkeys(PeerHealth, PeerHealth.HANDSHAKING),
-    Observation.WENT_DOWN: dict.fromkeys(PeerHealth, PeerHealth.DOWN),
-    Observation.FAILED: {PeerHealth.READY: PeerHealth.SUSPECTED},
-    Observation.RESPONDED: dict.fromkeys(
+TRANSITIONS: dict[HealthObservation, dict[PeerHealth, PeerHealth]] = {
+    HealthObservation.APPEARED: dict.fromkeys(PeerHealth, PeerHealth.HANDSHAKING),
+    HealthObservation.WENT_DOWN: dict.fromkeys(PeerHealth, PeerHealth.DOWN),
+    HealthObservation.FAILED: {PeerHealth.READY: PeerHealth.SUSPECTED},
+    HealthObservation.RESPONDED: dict.fromkeys(
         (PeerHealth.UNREACHABLE, PeerHealth.OUTDATED), PeerHealth.HANDSHAKING
     ),
-    Observation.HANDSHAKE_DONE: {PeerHealth.HANDSHAKING: PeerHealth.SUSPECTED},
-    Observation.CLEARED: {PeerHealth.SUSPECTED: PeerHealth.READY},
-    Observation.TIMED_OUT: dict.fromkeys(_UP, PeerHealth.UNREACHABLE),
-    Observation.FOUND_OUTDATED: dict.fromkeys(_UP, PeerHealth.OUTDATED),
+    HealthObservation.HANDSHAKE_DONE: {PeerHealth.HANDSHAKING: PeerHealth.SUSPECTED},
+    HealthObservation.CLEARED: {PeerHealth.SUSPECTED: PeerHealth.READY},
+    HealthObservation.TIMED_OUT: dict.fromkeys(_UP, PeerHealth.UNREACHABLE),
+    HealthObservation.FOUND_OUTDATED: dict.fromkeys(_UP, PeerHealth.OUTDATED),
 }
 """The state transition table, by observation. Unlisted states do not change."""

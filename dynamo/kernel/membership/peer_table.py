@@ -15,8 +15,8 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, Role
 from dynamo.kernel.hosts import host_of, is_first
 from dynamo.kernel.interfaces import MemberStatus, Peer
-from dynamo.kernel.membership.peer_health import Observation, PeerHealth
-from dynamo.kernel.membership.protocol_versions import ProtocolVersions
+from dynamo.kernel.membership.peer_health import HealthObservation, PeerHealth
+from dynamo.kernel.membership.protocol_versions import ProtocolVersionTracker
 from dynamo.kernel.ring.layout.host_disks import digest_disks
 from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.kernel.ring.ring import RingMember
@@ -134,7 +134,7 @@ class PeerTable:
     """The health and handshake state of all other members. `name` is this node's name."""
 
     def __init__(
-        self, name: str, protocol: ProtocolVersions, clock: IReactorTime, dialer: Dialer
+        self, name: str, protocol: ProtocolVersionTracker, clock: IReactorTime, dialer: Dialer
     ) -> None:
         self.name = name
         self._protocol = protocol
@@ -160,7 +160,7 @@ class PeerTable:
         self.returning: set[str] = set()
         """Names of the members that are down according to gossip, but may just have come back."""
 
-    def expect_return(self, name: str) -> None:
+    def assume_up_temporarily(self, name: str) -> None:
         """Include a member in reads and writes for a while, although gossip says that it is down.
 
         A restarted node is ready after its handshakes, which can outrun its gossip. If another node
@@ -170,9 +170,9 @@ class PeerTable:
         if peer is not None and not peer.is_running and name not in self.returning:
             self.returning.add(name)
             self.health_revision += 1
-            self._clock.callLater(RETURN_S, self._end_return, name)
+            self._clock.callLater(RETURN_S, self._stop_assuming_up, name)
 
-    def _end_return(self, name: str) -> None:
+    def _stop_assuming_up(self, name: str) -> None:
         if name in self.returning:
             self.returning.remove(name)
             self.health_revision += 1
@@ -194,18 +194,18 @@ class PeerTable:
             self.unmerged.add(member.name)
             if peer.health.has_handshake:
                 peer.stopped_without_hints = _has_stopped(peer) and member.name not in self._holders
-            self.apply(peer, Observation.WENT_DOWN)
+            self.apply(peer, HealthObservation.WENT_DOWN)
             return peer
         if appeared or peer.health is PeerHealth.DOWN:
-            self._end_return(member.name)
+            self._stop_assuming_up(member.name)
             peer.appearances += 1
             self.unmerged.add(member.name)
             peer.suspected_until = 0.0
             peer.failing_since = None
             self.awaiting_handshake.add(member.name)
-            self.apply(peer, Observation.APPEARED)
+            self.apply(peer, HealthObservation.APPEARED)
         if member.liveness is Liveness.SUSPECT:
-            self.apply(peer, Observation.FAILED)
+            self.apply(peer, HealthObservation.FAILED)
         self.update_hint_holder(peer)
         return peer
 
@@ -226,7 +226,7 @@ class PeerTable:
             self._sorted_holders = tuple(sorted(self._holders))
         return self._sorted_holders
 
-    def apply(self, peer: PeerState, *observations: Observation) -> None:
+    def apply(self, peer: PeerState, *observations: HealthObservation) -> None:
         """Apply observations to a member's health state machine."""
         old_health = peer.health
         was_unusable = peer.is_unusable
@@ -303,7 +303,7 @@ class PeerTable:
 
         `has_actor` is True if this node has an actor, and `joined` if gossip has found a cluster.
         """
-        problem = self.release_problem()
+        problem = self.incompatibility_reason()
         if not has_actor:
             problems = (peer.problem for peer in self.by_name.values() if peer.problem)
             problem = next(problems, "")
@@ -320,7 +320,7 @@ class PeerTable:
             return "No seed has answered yet, and this node knows no other members."
         return "Asking the other members for the layout, the buckets and the access keys."
 
-    def release_problem(self) -> str:
+    def incompatibility_reason(self) -> str:
         """Return why this node's release prevents it from joining, or "".
 
         That is the case if it is too new for any member, or too old for all of them.
@@ -416,7 +416,7 @@ class PeerTable:
                 )
         return statuses
 
-    def infos(self) -> list[NodeInfo]:
+    def hello_responses(self) -> list[NodeInfo]:
         """Return each member's last `hello` response."""
         return [peer.info for peer in self.by_name.values() if peer.info is not None]
 

@@ -15,7 +15,11 @@ from dynamo.errors import StorageFault
 from dynamo.kernel.gossip.swim.member import MemberRecord
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.storage.state.layout_store import LayoutStore
-from dynamo.kernel.storage.state.protocol_store import KnownVersions, MemberVersion, ProtocolStore
+from dynamo.kernel.storage.state.protocol_store import (
+    KnownVersions,
+    MemberVersion,
+    ProtocolVersionStore,
+)
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.protocol import (
     BALANCED_FRAGMENTS,
@@ -33,7 +37,7 @@ from dynamo.log import make_logger
 log = make_logger()
 
 
-class ProtocolVersions:
+class ProtocolVersionTracker:
     """Tracks the protocol versions of this node and the other members.
 
     `release` is the range that this release supports. `retaining` is `BucketTable.retaining_names`.
@@ -43,7 +47,7 @@ class ProtocolVersions:
         self,
         name: str,
         release: tuple[int, int],
-        store: ProtocolStore,
+        store: ProtocolVersionStore,
         layouts: LayoutStore,
         retaining: Collection[str] = (),
     ) -> None:
@@ -113,7 +117,7 @@ class ProtocolVersions:
         """Return True if all ring members support protocol `version`. The result is cached.
 
         A member that is down counts with its last known version. The result is False while that is
-        unknown or there is no ring, and always True after `raise_oldest(version)`.
+        unknown or there is no ring, and always True after `raise_min_version(version)`.
         """
         layout = self._layouts.layout
         if layout is not self._cached_layout:
@@ -135,7 +139,7 @@ class ProtocolVersions:
             UNKNOWN if member_version is None else member_version.newest or self._likely_version()
         )
 
-    async def raise_oldest(self, version: int) -> None:
+    async def raise_min_version(self, version: int) -> None:
         """Refuse members that do not speak `version` from now on, also after a restart.
 
         Call this when `all_support(version)`, before anything is stored or sent that older members
@@ -223,7 +227,7 @@ class ProtocolVersions:
             member.name
         ):
             with suppress(StorageFault):  # The next handshake tries again.
-                await self.raise_oldest(hello.format)
+                await self.raise_min_version(hello.format)
 
     def forget(self, name: str) -> None:
         if self._members.pop(name, None) is not None:

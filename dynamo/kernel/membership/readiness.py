@@ -32,7 +32,7 @@ SEED_WAIT_S = 10.0
 log = make_logger()
 
 
-class Readiness:
+class ReadinessTracker:
     """Drives a process through startup and decides whether it may serve requests."""
 
     stop_reason = ""
@@ -158,7 +158,7 @@ class Readiness:
             is_ready = had_started or (
                 has_cluster
                 and self._peers.all_running(lambda peer: peer.handshake_attempted)
-                and not self._peers.release_problem()
+                and not self._peers.incompatibility_reason()
             )
             all_responded = not self._is_alone and self._peers.all_running(
                 lambda peer: not peer.is_silent
@@ -170,10 +170,10 @@ class Readiness:
                 renewal.addCallback(lambda _: self.update())
             if self.rollback.is_renewing:
                 return
-            if not self._admission.was_outdated and self._is_restored():
+            if not self._admission.was_outdated and self._may_have_lost_deletes():
                 self._admission.mark_outdated()
-            if is_ready and not had_started and self._has_no_witness():
-                self.rollback.distinguish_writes()
+            if is_ready and not had_started and self._lacks_rollback_witness():
+                self.rollback.renew_epoch_as_precaution()
             if is_ready:
                 self._has_started = True
                 if not had_started or not self._layouts.layout.version:
@@ -185,13 +185,13 @@ class Readiness:
                 self._layouts.layout.has_member(self._name) and not self._identity.buckets.is_empty
             )
             if not self._actors.is_allocating:
-                self._layouts.started_alone = not self._peers.infos()
+                self._layouts.started_alone = not self._peers.hello_responses()
                 allocation = Deferred.fromCoroutine(
-                    self._actors.allocate(self._peers.infos(), refill=has_lost_disk)
+                    self._actors.allocate(self._peers.hello_responses(), refill=has_lost_disk)
                 )
                 allocation.addCallback(lambda _: self._update_unless_stopped())
 
-    def _has_no_witness(self) -> bool:
+    def _lacks_rollback_witness(self) -> bool:
         """Return True if a member is missing, and no other saw this node's previous process."""
         peers = [peer for peer in self._peers.by_name.values() if peer.info is not None]
         if any(set(peer.testimony.boots) - {self._identity.boot} for peer in peers):
@@ -200,7 +200,7 @@ class Readiness:
         is_restart = bool(self._node_state.previous_boot)
         return is_restart and not responders.issuperset(self._layouts.layout.names())
 
-    def _is_restored(self) -> bool:
+    def _may_have_lost_deletes(self) -> bool:
         """Return True if the directory may have lost deletes that no generation reveals.
 
         It has lost commits, or was replaced under a release whose purges have no generation. A

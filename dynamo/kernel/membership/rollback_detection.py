@@ -26,12 +26,12 @@ from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.model.actors import random_epoch
 from dynamo.kernel.wire.commit_watermarks import (
     MessageOrigin,
+    earlier_process_watermarks,
     find_lost_state,
-    started_before,
     was_rolled_back,
 )
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.log import FaultLog, make_logger
+from dynamo.log import RetryFailureLogger, make_logger
 
 RETRY_S = 1.0
 """Seconds until a failed write of the new actor epoch is tried again."""
@@ -61,7 +61,7 @@ class RollbackDetector:
     _identity: NodeIdentity
     _gossip: GossipProtocol
     _rng: Random
-    _fault: FaultLog = attrs.field(factory=lambda: FaultLog(log, NOT_STORED))
+    _fault: RetryFailureLogger = attrs.field(factory=lambda: RetryFailureLogger(log, NOT_STORED))
     is_renewing: bool = False
     """True while a new actor epoch is being stored."""
     has_renewed_epoch: bool = False
@@ -84,7 +84,9 @@ class RollbackDetector:
         initial_origin = self._initial_origin
         histories = [hello.seen.get(initial_origin.name, ()) for hello in hellos]
         earlier_origins = [
-            origin for history in histories for origin in started_before(initial_origin, history)
+            origin
+            for history in histories
+            for origin in earlier_process_watermarks(initial_origin, history)
         ]
         is_confirmed = any(was_rolled_back(initial_origin, history) for history in histories)
         self.is_reset = was_rolled_back(initial_origin, earlier_origins)
@@ -98,7 +100,7 @@ class RollbackDetector:
         log.warn(message, name=initial_origin.name, commit=initial_origin.commit)
         return Deferred.fromCoroutine(self._renew_until_stored(is_confirmed))
 
-    def distinguish_writes(self) -> None:
+    def renew_epoch_as_precaution(self) -> None:
         """Start a new actor epoch, because only members that are down could report a rollback.
 
         If one does, the writes of this process can then be told from the restored records.

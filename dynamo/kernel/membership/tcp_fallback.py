@@ -8,7 +8,7 @@ import attrs
 
 from dynamo.errors import DynamoError, PeerProtocolError, PeerUnreachable
 from dynamo.kernel.gossip.datagram_codec import BadDatagram, decode_state, encode_state
-from dynamo.kernel.gossip.swim.effects import ExchangeState
+from dynamo.kernel.gossip.swim.effects import StartPushPull
 from dynamo.kernel.gossip.swim.member import MemberRecord
 from dynamo.kernel.gossip.swim.messages import State
 from dynamo.kernel.gossip.swim.probing import ProbeOutcome
@@ -45,7 +45,7 @@ class TcpFallback:
             else "other"
         )
 
-    async def exchange(self, effect: ExchangeState, state: State) -> State:
+    async def exchange(self, effect: StartPushPull, state: State) -> State:
         """Exchange full membership state with a peer. Raises `PeerFault`."""
         replica = self.dialer.dial(effect.name, effect.address)
         try:

@@ -44,12 +44,12 @@ def short_names(actors: Iterable[str]) -> dict[str, str]:
 
     If two different actors would get the same name, both keep their full names.
     """
-    names = {actor: _without_base(actor) for actor in actors}
+    names = {actor: _without_random_epoch(actor) for actor in actors}
     uses = Counter(names.values())
     return {actor: name if uses[name] == 1 else actor for actor, name in names.items()}
 
 
-def _without_base(actor: str) -> str:
+def _without_random_epoch(actor: str) -> str:
     node, *numbers = actor.split("~")
     # Actors carried over from a deleted bucket contain its id
     # (`dynamo.kernel.model.isolated_writes`) and are not shortened.

@@ -184,12 +184,12 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return not self.deleted
 
     @property
-    def is_entry(self) -> bool:
+    def is_system_entry(self) -> bool:
         """Return True for a system entry, such as an access key, as opposed to a bucket."""
         return self.name.startswith(ENTRY_PREFIX)
 
     @property
-    def is_in_doubt(self) -> bool:
+    def is_deletion_in_doubt(self) -> bool:
         """Return True if an attempted deletion of this bucket may still arrive at a paused
         member."""
         documents = self.properties.documents
@@ -203,7 +203,7 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return self.generation if self.deleted else self.generation - 1
 
     @property
-    def emptied_ms(self) -> int:
+    def last_emptied_at_ms(self) -> int:
         """Return the Unix time in ms of the last deletion, or of the creation if there was none.
 
         Files written later belong to the current generation
@@ -218,7 +218,7 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return _bucket_id(self.data_generation or self.generation, self.name)
 
     @property
-    def is_retaining(self) -> bool:
+    def retains_deleted_data(self) -> bool:
         """Return True if data of a deleted generation is needed. Older releases would free it."""
         return bool(self.retained or (self.exists and self.data_generation))
 
@@ -265,11 +265,11 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     def with_intent(self, stamp: int) -> Bucket:
         """Return a copy that records the intent to create the bucket at this timestamp."""
-        return self.with_change(INTENT, stamp)
+        return self.with_idempotency_key(INTENT, stamp)
 
     def with_ballot(self, stamp: int) -> Bucket:
         """Return a copy that records a ballot for a change at this timestamp."""
-        state = self.with_change(BALLOT, stamp)
+        state = self.with_idempotency_key(BALLOT, stamp)
         if state._winning_creation_stamp == self._winning_creation_stamp:
             return state
         # The ballot has pushed an old intent out of `changes`.
@@ -279,14 +279,14 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
         """Return True if the metadata is equal, ignoring idempotency keys, intents and ballots."""
         return msgspec.structs.replace(self, changes=other.changes) == other
 
-    def has_overtaken(self, changed_state: Bucket, ballot: int) -> bool:
+    def may_overwrite_change(self, changed_state: Bucket, ballot: int) -> bool:
         """Return True if a later ballot or creation may overwrite the change made under
         `ballot`."""
         if self.deleted_generations >= changed_state.generation:
             return False  # The change counts as made before the deletion.
         return self.last_ballot > ballot or self.made > changed_state.made
 
-    def parts_of(self, stamp: int) -> frozenset[str]:
+    def settings_stamped_at(self, stamp: int) -> frozenset[str]:
         """Return the names of the configuration entries (and `_PROPERTIES`) with this timestamp."""
         stamps = {_PROPERTIES: self.stamp, **{d.name: d.stamp for d in self.properties.documents}}
         return frozenset(name for name, part_stamp in stamps.items() if part_stamp == stamp)
@@ -336,7 +336,7 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
             properties = properties.with_documents(stamp, {CLOSING: ""})
         return self.create(stamp, wall_ms_of(self.stamp), properties)
 
-    def with_change(self, write_id: bytes, stamp: int) -> Bucket:
+    def with_idempotency_key(self, write_id: bytes, stamp: int) -> Bucket:
         """Return a copy that remembers the idempotent change with this id."""
         return self.merge(msgspec.structs.replace(self, changes=((write_id, stamp),)))
 
@@ -403,7 +403,7 @@ def _bucket_id(generation: int, name: str) -> bytes:
     return hashlib.blake2b(identity, digest_size=BUCKET_ID_BYTES).digest()
 
 
-class Claims:
+class BucketLeaseTable:
     """Short leases that let one request at a time create or change a bucket.
 
     A lease expires after `lease_s`. For a change, the bucket's revision serves as the generation.
@@ -433,7 +433,7 @@ class Claims:
         return True
 
 
-def first_page(buckets: Iterable[Bucket]) -> tuple[Bucket, ...]:
+def fit_into_message(buckets: Iterable[Bucket]) -> tuple[Bucket, ...]:
     """Return the longest prefix of `buckets` that fits into one message, at least one bucket."""
     page: list[Bucket] = []
     size = 0

@@ -17,7 +17,7 @@ STATE_BYTES = 1000
 """Fixed memory overhead of one bucket table entry, measured with CPython 3.12."""
 
 
-def size_of(state: Bucket) -> int:
+def estimate_entry_size(state: Bucket) -> int:
     """Estimate the memory used by a bucket's or permission's entry; 0 if it is deleted."""
     if state.deleted:
         return 0
@@ -35,7 +35,7 @@ def check_configuration_size(properties: BucketProperties) -> None:
 
 def bucket_id_of(state: Bucket) -> bytes | None:
     """Return a bucket's id, or for a permission entry its bucket's id. None for other entries."""
-    return bucket_id_of_permission(state.name) if state.is_entry else state.bucket_id
+    return bucket_id_of_permission(state.name) if state.is_system_entry else state.bucket_id
 
 
 @attrs.frozen(kw_only=True)
@@ -60,8 +60,8 @@ class BucketLimits:
         `buckets` and `sizes` give the existing buckets and their memory use, by bucket id.
         """
         owner = new.properties.owner
-        growth_bytes = size_of(new) - size_of(old)
-        if new.is_entry:
+        growth_bytes = estimate_entry_size(new) - estimate_entry_size(old)
+        if new.is_system_entry:
             bucket = buckets.get(bucket_id_of(new) or b"")
             if bucket is None:
                 return  # An access key, or a permission for a bucket that is still deleted.
@@ -69,7 +69,7 @@ class BucketLimits:
         owned_ids = [
             bucket_id for bucket_id, bucket in buckets.items() if bucket.properties.owner == owner
         ]
-        if not new.is_entry and not old.exists:
+        if not new.is_system_entry and not old.exists:
             self._require_bucket_count(len(buckets), len(owned_ids) if owner else 0)
         if growth_bytes <= 0:
             return

@@ -17,7 +17,7 @@ Condition = Callable[[Version | None], Refusal | None]
 
 
 @attrs.frozen
-class Guard:
+class PermissionGuard:
     """An implicit precondition for permissions that depend on the file's current version.
 
     It is skipped in buckets that do not support conditional writes.
@@ -33,7 +33,7 @@ class Guard:
         return None if version is None or self.allows(version) else "differs"
 
 
-def with_guard(condition: Condition | None, guard: Guard | None) -> Condition | None:
+def with_guard(condition: Condition | None, guard: PermissionGuard | None) -> Condition | None:
     """Combine a client's precondition with a permission guard. Either may be None."""
     if condition is None or guard is None:
         return condition or guard

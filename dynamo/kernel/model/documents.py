@@ -17,7 +17,7 @@ class Document(msgspec.Struct, frozen=True, array_like=True):
     name: str
     stamp: int
     """Timestamp of the last change, or 0 if set at creation. Compliance retention uses higher
-    values (`dynamo.kernel.model.formats.merge_attributes.least_stamp`)."""
+    values (`dynamo.kernel.model.formats.merge_attributes.min_attribute_stamp`)."""
 
     text: str
     """The content, "" if the document was deleted."""

@@ -38,12 +38,12 @@ def mark_isolated(draft: Version) -> Version:
     return msgspec.structs.replace(draft, notes=notes)
 
 
-def make_write_id(node: str, stamp: int) -> bytes:
+def make_delete_write_id(node: str, stamp: int) -> bytes:
     """Return a write id for a delete, which makes the record retain the delete's timestamp."""
     return hashlib.blake2b(f"{node} {stamp}".encode(), digest_size=IDEMPOTENT_ID_BYTES).digest()
 
 
-def is_marked(record: Record) -> bool:
+def has_isolated_write(record: Record) -> bool:
     """Return True if any version of `record` was written in a minority partition."""
     return any(text_of(version.notes, NOTE) for version in record.versions)
 
@@ -61,7 +61,7 @@ def needs_bucket(key: bytes, record: Record, bucket: Bucket, *, now_ms: int) -> 
     )
 
 
-def carry_over(
+def carry_to_next_generation(
     old_id: bytes, key: bytes, record: Record, successor: Bucket, *, now_ms: int, missed: bool
 ) -> tuple[bytes, Record]:
     """Return the key and record to carry over from deleted generation `old_id` into `successor`.
@@ -73,7 +73,7 @@ def carry_over(
         return key, EMPTY
     moved_versions = _versions_after_deletion(record, successor, now_ms, missed=missed)
     if b"\0" in key and not has_versions(successor.properties):
-        return key.partition(b"\0")[0], _join_history(old_id, moved_versions)
+        return key.partition(b"\0")[0], _collapse_versions(old_id, moved_versions)
     remaining_actors = {
         v.actor for v in record.versions if v not in moved_versions and not v.deleted
     }
@@ -104,14 +104,14 @@ def _versions_after_deletion(
     return [
         version
         for version in record.versions
-        if bucket.emptied_ms + CLOCK_SKEW_MS * version.deleted
+        if bucket.last_emptied_at_ms + CLOCK_SKEW_MS * version.deleted
         < wall_ms_of(version.stamp)
         <= now_ms + DRIFT_MS_MAX
         and (missed or text_of(version.notes, NOTE))
     ]
 
 
-def _join_history(old_id: bytes, versions: Iterable[Version]) -> Record:
+def _collapse_versions(old_id: bytes, versions: Iterable[Version]) -> Record:
     """Collapse object versions into one record, for a bucket recreated without versioning.
 
     They share one actor and use their timestamps as counters, so the newest supersedes the rest.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dynamo.kernel.model.record import Record, Version
 
 
-def may_keep(outdated: Record, current: Record, *, latest: bool) -> bool:
+def is_safe_to_keep(outdated: Record, current: Record, *, latest: bool) -> bool:
     """Return True if a record cannot bring back a deleted file, or delete a newer one.
 
     `current` is the merged record of the key's other owners.

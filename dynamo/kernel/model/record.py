@@ -458,13 +458,15 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
                         v for v in survivors if not (self._has_dropped(v) or other._has_dropped(v))
                     ]
             if survivors:
-                survivors = [_with_all_notes(max(survivors, key=lambda v: v.order), all_versions)]
+                survivors = [
+                    _with_merged_metadata(max(survivors, key=lambda v: v.order), all_versions)
+                ]
             return _build_record(
                 union, survivors, all_versions, self.replaced, other.replaced, latest=True
             )
         return _build_record(union, survivors, all_versions, self.replaced, other.replaced)
 
-    def merge_own(self, other: Record, *, may_be_latest: bool) -> Record:
+    def merge_local(self, other: Record, *, may_be_latest: bool) -> Record:
         """Merge two local records when the bucket's conflict policy may be unknown.
 
         The sibling merge is tried first, because it preserves all concurrent versions. Under LWW,
@@ -537,10 +539,10 @@ def _latest_of(versions: Sequence[Version]) -> Version:
     """Return the last-write-wins winner, with the merged metadata of its revisions."""
     if len(versions) == 1:
         return versions[0]
-    return _with_all_notes(max(versions, key=lambda v: v.order), versions)
+    return _with_merged_metadata(max(versions, key=lambda v: v.order), versions)
 
 
-def _with_all_notes(winner: Version, versions: Sequence[Version]) -> Version:
+def _with_merged_metadata(winner: Version, versions: Sequence[Version]) -> Version:
     """Return `winner` with the merged metadata of its revisions in `versions`.
 
     If any revision is a delete, so is the result, unless a newer object lock protects it.

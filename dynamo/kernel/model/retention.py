@@ -11,7 +11,7 @@ from collections.abc import Container, Iterable
 from msgspec.structs import replace
 
 from dynamo.kernel.model.bucket import CLOSING, Bucket, RetainedBucket
-from dynamo.kernel.model.bucket_limits import BucketLimits, size_of
+from dynamo.kernel.model.bucket_limits import BucketLimits, estimate_entry_size
 
 PER_NAME_MAX = 8
 """Maximum deleted buckets retained under one name. Their metadata must fit into one message."""
@@ -49,7 +49,7 @@ def revives_purged_data(state: Bucket, proposal: Bucket) -> bool:
     return is_undelete and proposal.bucket_id not in state.stored_buckets()
 
 
-def excess_of_name(state: Bucket) -> list[RetainedBucket]:
+def over_per_name_limit(state: Bucket) -> list[RetainedBucket]:
     """Return the retained buckets beyond `PER_NAME_MAX`.
 
     The oldest is spared: it holds the real data if a faulty client recreates the name in a loop.
@@ -57,7 +57,7 @@ def excess_of_name(state: Bucket) -> list[RetainedBucket]:
     return [retained for retained in state.retained if retained.until_ms][1 : 1 - PER_NAME_MAX]
 
 
-def excess_of_cluster(
+def over_cluster_limit(
     retained_buckets: Iterable[RetainedBucket], limits: BucketLimits
 ) -> list[RetainedBucket]:
     """Return the retained buckets that exceed the limits. The oldest are spared here too, so that
@@ -65,7 +65,7 @@ def excess_of_cluster(
     oldest_first = sorted(retained_buckets, key=lambda retained: retained.stamp)
     size = 0
     for count, retained in enumerate(oldest_first):
-        size += size_of(retained.bucket)
+        size += estimate_entry_size(retained.bucket)
         if count >= limits.buckets or size > limits.settings_bytes:
             return oldest_first[count:]
     return []

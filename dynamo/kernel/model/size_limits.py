@@ -29,7 +29,7 @@ _VERSION_BYTES = 120
 _DIGEST_BYTES = 34
 
 
-def size_of(record: Record) -> int:
+def estimate_record_size(record: Record) -> int:
     """Return roughly how many bytes a record takes in a message and on disk."""
     size = 50 * (1 + len(record.context) + len(record.replaced))
     for version in record.versions:
@@ -41,7 +41,7 @@ def size_of(record: Record) -> int:
     return size
 
 
-def check_growth(old_record: Record, new_record: Record) -> None:
+def check_sibling_limits(old_record: Record, new_record: Record) -> None:
     """Raise `TooManyVersions` if a write adds a sibling beyond the count or size limit."""
     count = len(new_record.versions)
     # A write that adds no sibling is allowed, even if the record is above a limit.
@@ -50,5 +50,5 @@ def check_growth(old_record: Record, new_record: Record) -> None:
     detached_bytes = sum(
         v.size - len(v.body) for v in new_record.versions if v.stripped and not v.chunks
     )
-    if count > VERSIONS_MAX or size_of(new_record) + detached_bytes > RECORD_BYTES_MAX:
+    if count > VERSIONS_MAX or estimate_record_size(new_record) + detached_bytes > RECORD_BYTES_MAX:
         raise TooManyVersions(len(old_record.versions))

@@ -34,9 +34,9 @@ from dynamo.http.request_body import SMALL_READ, BufferedBody, read_all
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.gossip.datagram_codec import STATE_BYTES_MAX, BadDatagram
 from dynamo.kernel.interfaces import LocalMember
-from dynamo.kernel.peers.message_table import MessageTable
-from dynamo.kernel.replica.fences import RequestFences
-from dynamo.kernel.replica.local import LocalReplica, fit_replies
+from dynamo.kernel.peers.message_table import MessageDecoderTable
+from dynamo.kernel.replica.fences import RequestFenceTable
+from dynamo.kernel.replica.local import LocalReplica, limit_reply_bytes
 from dynamo.kernel.ring.layout.layout import are_compatible
 from dynamo.kernel.wire import node_info
 from dynamo.kernel.wire.batches import encode_batch
@@ -44,7 +44,7 @@ from dynamo.kernel.wire.chunk_batches import (
     CHUNK_BYTES_MAX,
     ListedChunk,
     encode_statuses,
-    read_head,
+    read_batch_header,
 )
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.error_codec import encode_error
@@ -72,8 +72,8 @@ class PeerApi:
         local_member: LocalMember,
         signer: Signer,
         wall_clock: Callable[[], float],
-        messages: MessageTable,
-        fences: RequestFences,
+        messages: MessageDecoderTable,
+        fences: RequestFenceTable,
     ) -> None:
         self._local = local
         self._local_member = local_member
@@ -114,7 +114,7 @@ class PeerApi:
 
     def _batch_response(self, replies: Sequence[PeerReply]) -> HttpResponse:
         return HttpResponse(
-            200, [], encode_batch(fit_replies(replies), self._local_member.origin())
+            200, [], encode_batch(limit_reply_bytes(replies), self._local_member.origin())
         )
 
     @app.route("/peer/chunks/<name>", methods=["GET"])
@@ -153,7 +153,7 @@ class PeerApi:
         if not self._needs_no_signature(request):
             return self._unauthorized_response()
         writes: list[Deferred[int]] = []
-        for chunk in await read_head(request.body):
+        for chunk in await read_batch_header(request.body):
             data = await request.body.read(chunk.size)
             lease = request.site.budget.hold(len(data))
             writes.append(Deferred.fromCoroutine(self._store_chunk(chunk, data, lease)))

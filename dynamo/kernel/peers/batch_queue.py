@@ -20,7 +20,7 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import Overloaded, PeerProtocolError
 from dynamo.kernel.interfaces import DISTANT_S
-from dynamo.kernel.quorum.round_trip import RoundTripTime
+from dynamo.kernel.quorum.round_trip import MinRttEstimator
 from dynamo.kernel.wire.error_codec import RETRY_REPLY, decode_error
 from dynamo.kernel.wire.message import AnyRequest, PeerReply, PeerRequest, Reply
 from dynamo.kernel.wire.peer_messages import ErrorReply
@@ -85,7 +85,7 @@ class BatchQueue:
     _is_quiet: Callable[[], bool] = lambda: False
     """Returns True if the node is nearly idle, so that a request should be sent immediately instead
     of waiting for others to share its batch."""
-    _round_trip: RoundTripTime = attrs.field(factory=RoundTripTime)
+    _round_trip: MinRttEstimator = attrs.field(factory=MinRttEstimator)
     """The estimated round-trip time to the peer. With the default, batches are not pipelined."""
     _last_count: int = 0
     """Request count of the previous batch. If it was 1, the next request does not wait for
@@ -166,9 +166,9 @@ class BatchQueue:
 
     def _flush_soon(self) -> None:
         """Schedule the next batch, unless it has to wait for a response."""
-        if self._in_flight < self._in_flight_max or self._may_overtake():
+        if self._in_flight < self._in_flight_max or self._may_overtake_late_batch():
             self._is_flush_scheduled = True
-            self._clock.callLater(0, self._gather if self._gathers else self._flush)
+            self._clock.callLater(0, self._flush_unless_growing if self._gathers else self._flush)
         elif self._may_pipeline():
             self._is_flush_scheduled = True
             interval_s = max(self._round_trip.seconds / BATCHES_PER_ROUND_TRIP, INTERVAL_MIN_S)
@@ -182,17 +182,17 @@ class BatchQueue:
             and self._in_flight_bytes < PIPELINED_BYTES_MAX
         )
 
-    def _may_overtake(self) -> bool:
+    def _may_overtake_late_batch(self) -> bool:
         """Return True if the last batch is late, and probably waits for a slow disk."""
         if self._in_flight >= OVERTAKING_MAX or not self._is_slow():
             return False
         return self._clock.seconds() - self._sent_at > OVERTAKE_AFTER_S
 
-    def _gather(self, count_before: int = 0) -> None:
+    def _flush_unless_growing(self, count_before: int = 0) -> None:
         """Send the next batch, or wait another reactor iteration if the batch is still growing."""
         count = len(self._queue)
         if count_before < count < GATHER_OPS and max(count, self._last_count) > 1:
-            self._clock.callLater(0, self._gather, count)
+            self._clock.callLater(0, self._flush_unless_growing, count)
         else:
             self._flush()
 

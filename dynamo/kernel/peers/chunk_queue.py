@@ -16,7 +16,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from dynamo.kernel.peers.peer_agent import InMemoryBody
-from dynamo.kernel.wire.chunk_batches import CHUNKS_MAX, ListedChunk, encode_head
+from dynamo.kernel.wire.chunk_batches import CHUNKS_MAX, ListedChunk, encode_batch_header
 
 BATCH_BYTES = 4 * 1024 * 1024
 """Target size of a chunk batch. Larger batches gain little and risk timeouts."""
@@ -65,7 +65,7 @@ def _take_batch(queue: deque[_QueuedChunk]) -> tuple[InMemoryBody, list[Deferred
         batch.append(queue.popleft())
         size += len(batch[-1].data)
     headers, chunks, statuses = zip(*batch, strict=True)
-    return InMemoryBody(encode_head(headers), *chunks), [*statuses]
+    return InMemoryBody(encode_batch_header(headers), *chunks), [*statuses]
 
 
 def _deliver(

@@ -24,21 +24,21 @@ from zope.interface import implementer
 
 from dynamo.http.certificates import (
     BadCertificate,
-    FileCertificate,
     LoadedCertificate,
+    ReloadingCertificate,
     explain_ssl_errors,
+    read_cert_and_key,
     read_chain,
-    read_pair,
     read_pem_file,
 )
-from dynamo.http.tls import encrypt_in_steps
+from dynamo.http.tls import disable_partial_writes
 from dynamo.kernel.gossip.swim.member import MemberRecord
 from dynamo.kernel.hosts import PROCESSES_MAX, host_of, member_name
 from dynamo.kernel.settings import ClusterConfig, Settings
 from dynamo.kernel.wire.member_certificates import (
-    certified_name,
     issue_certificate,
     make_ca_certificate,
+    member_common_name,
 )
 from dynamo.text.pem import CertificateWithKey
 
@@ -54,7 +54,7 @@ def member_certificate(
     serial: Callable[[], int],
     seconds: Callable[[], float],
     on_new_authorities: Callable[[], None] = lambda: None,
-) -> FileCertificate | MemberTls | None:
+) -> ReloadingCertificate | MemberTls | None:
     """Return the certificate that this node presents to peers, or None without a cluster secret.
 
     `serial()` returns a random number above 1, and `seconds` is a monotonic clock.
@@ -71,8 +71,8 @@ def member_certificate(
     if cluster.tls.cert is not None and cluster.tls.key is not None:
         files += [cluster.tls.cert, cluster.tls.key]
     derived_pair = issue_certificate(cluster.secrets[0], cluster.name, name, serial())
-    load = partial(_load_for_members, files, name, derived_pair)
-    return FileCertificate(files, load, seconds, on_new_authorities)
+    load = partial(_load_cluster_tls_files, files, name, derived_pair)
+    return ReloadingCertificate(files, load, seconds, on_new_authorities)
 
 
 def accepts_plaintext(cluster: ClusterConfig, members: Iterable[MemberRecord]) -> bool:
@@ -88,7 +88,7 @@ def accepts_plaintext(cluster: ClusterConfig, members: Iterable[MemberRecord]) -
     )
 
 
-def _load_for_members(
+def _load_cluster_tls_files(
     files: Sequence[Path], name: str, derived_pair: CertificateWithKey
 ) -> LoadedCertificate:
     """Load the trusted CAs and the certificate of member `name` from the `cluster.tls` files.
@@ -98,9 +98,9 @@ def _load_for_members(
     """
     authorities = read_pem_file("cluster.tls.ca", files[0], read_chain)
     pair_files = files[1:]
-    key_pair = read_pair("cluster.tls", *pair_files) if pair_files else derived_pair
+    key_pair = read_cert_and_key("cluster.tls", *pair_files) if pair_files else derived_pair
     with explain_ssl_errors("cluster.tls"):
-        context = member_context(key_pair, authorities)
+        context = make_mutual_tls_context(key_pair, authorities)
         certificate, *chain = x509.load_pem_x509_certificates(key_pair.certificate)
     subject = (
         f"cluster.tls.cert: {files[1]}"
@@ -125,7 +125,7 @@ def _load_for_members(
         else:
             reason = "Add the content of secrets/members.pem to that file."
         raise BadCertificate(f"{subject} is not valid under {files[0]}. {reason}") from None
-    if certified_name(name) not in certified_names(certificate):
+    if member_common_name(name) not in certified_names(certificate):
         raise BadCertificate(
             f"{subject} does not contain the name of this node, {host_of(name)!r}, as its common "
             "name or as a host name."
@@ -146,7 +146,7 @@ def _allows_mutual_tls(certificate: x509.Certificate) -> bool:
     return {ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH} <= set(usage)
 
 
-def member_context(key_pair: CertificateWithKey, authorities: bytes) -> SSL.Context:
+def make_mutual_tls_context(key_pair: CertificateWithKey, authorities: bytes) -> SSL.Context:
     """Return a mutual TLS context that presents the chain `key_pair` and trusts `authorities`.
 
     Raise `SSL.Error` if the key does not match, and `ValueError` for invalid PEM.
@@ -164,12 +164,12 @@ def member_context(key_pair: CertificateWithKey, authorities: bytes) -> SSL.Cont
     for ca_certificate in x509.load_pem_x509_certificates(authorities):
         store.add_cert(crypto.X509.from_cryptography(ca_certificate))
     context.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, _verify_peer)
-    encrypt_in_steps(context)
+    disable_partial_writes(context)
     return context
 
 
 def certified_names(certificate: x509.Certificate) -> frozenset[str]:
-    """Return the `certified_name` of each member that may present this certificate.
+    """Return the `member_common_name` of each member that may present this certificate.
 
     A derived certificate contains one such name. An operator-issued one has the node name as its CN
     or SAN, and is valid for all processes of that node.
@@ -183,7 +183,7 @@ def certified_names(certificate: x509.Certificate) -> frozenset[str]:
     else:
         node_names = common_names | set(hosts.get_values_for_type(x509.DNSName))
     members = (member_name(name, index) for name in node_names for index in range(PROCESSES_MAX))
-    return frozenset(common_names | set(map(certified_name, members)))
+    return frozenset(common_names | set(map(member_common_name, members)))
 
 
 @implementer(IOpenSSLContextFactory)
@@ -206,7 +206,7 @@ class MemberTls:
         secrets."""
         authorities = b"".join(make_ca_certificate(secret, self._cluster) for secret in secrets)
         key_pair = issue_certificate(secrets[0], self._cluster, self._name, self._serial())
-        self._context = member_context(key_pair, authorities)
+        self._context = make_mutual_tls_context(key_pair, authorities)
 
     def getContext(self) -> SSL.Context:
         """Return the TLS context for both incoming and outgoing peer connections."""
@@ -221,7 +221,7 @@ def _verify_peer(connection: Any, certificate: Any, error: int, depth: int, is_v
     return bool(is_valid) and expected_name in certified_names(certificate.to_cryptography())
 
 
-def dial_member(tls: IOpenSSLContextFactory, expected_name: str) -> SSL.Connection:
+def make_tls_client_connection(tls: IOpenSSLContextFactory, expected_name: str) -> SSL.Connection:
     """Return a TLS client connection whose peer must certify `expected_name` ("" for any)."""
     connection = SSL.Connection(tls.getContext(), None)
     connection.set_app_data(expected_name)

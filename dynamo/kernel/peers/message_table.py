@@ -20,7 +20,7 @@ Substitute = Callable[[Replica, Any], Deferred[Any]]
 """Emulates a request with older messages, for a peer whose release does not support it."""
 
 
-class MessageTable:
+class MessageDecoderTable:
     """Decoders for the kernel's and the features' messages. Nodes may share one instance.
 
     Raises `TypeError` for a duplicate tag. Only `dynamo.features.first_release` has `substitutes`.
@@ -51,5 +51,5 @@ class MessageTable:
         )
 
 
-KERNEL_MESSAGES = MessageTable()
+KERNEL_MESSAGES = MessageDecoderTable()
 """The message table of a node without features."""

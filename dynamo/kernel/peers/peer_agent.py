@@ -38,8 +38,8 @@ from zope.interface import implementer
 
 from dynamo.errors import PeerProtocolError
 from dynamo.http.tls import TlsTransport, unwrap_tls
-from dynamo.kernel.peers.member_tls import dial_member
-from dynamo.runtime.direct_write import DirectWriter
+from dynamo.kernel.peers.member_tls import make_tls_client_connection
+from dynamo.runtime.direct_write import DirectSocketWriter
 from dynamo.runtime.node_reactor import INodeReactor
 from dynamo.runtime.stalls import timed
 
@@ -121,7 +121,7 @@ class PeerResponse:
 
 
 @attrs.define(eq=False)
-class _Peer:
+class _PeerPoolEntry:
     """The endpoint of one peer address and its idle connections."""
 
     endpoint: IStreamClientEndpoint
@@ -140,9 +140,9 @@ class PeerConnection(Protocol):
 
     transport: Any
 
-    def __init__(self, peer: _Peer) -> None:
+    def __init__(self, peer: _PeerPoolEntry) -> None:
         self._peer = peer
-        self._writer: DirectWriter | None = None
+        self._writer: DirectSocketWriter | None = None
         """Writes directly to the socket. None for TLS connections."""
         self._response: Deferred[IResponse] | None = None
         self._fields: dict[bytes, bytes] = {}
@@ -161,7 +161,7 @@ class PeerConnection(Protocol):
 
     def connectionMade(self) -> None:
         if isinstance(self.transport, Connection):
-            self._writer = DirectWriter(self.transport)
+            self._writer = DirectSocketWriter(self.transport)
         self._tcp = unwrap_tls(self.transport)
         # Requests are written whole, so Nagle's algorithm would only add latency.
         self._tcp.setTcpNoDelay(True)
@@ -260,7 +260,7 @@ class _ConnectionFactory(Factory):
 
     noisy = False
 
-    def __init__(self, peer: _Peer) -> None:
+    def __init__(self, peer: _PeerPoolEntry) -> None:
         self._dial_tls = peer.dial_tls
         self.connection = PeerConnection(peer)
 
@@ -277,7 +277,7 @@ class PeerAgent:
     def __init__(self, reactor: INodeReactor, tls: IOpenSSLContextFactory | None = None) -> None:
         self._reactor = reactor
         self._tls = tls
-        self._peers: dict[bytes, _Peer] = {}
+        self._peers: dict[bytes, _PeerPoolEntry] = {}
         self._idle_check: IDelayedCall | None = None
 
     def request(
@@ -350,7 +350,7 @@ class PeerAgent:
             self._reactor.callLater(IDLE_S, self._close_unused) if idle_connections else None
         )
 
-    def _add_peer(self, origin: bytes) -> _Peer:
+    def _add_peer(self, origin: bytes) -> _PeerPoolEntry:
         """Create the pool entry for `origin`, the scheme and authority of a URL."""
         if len(self._peers) >= PEERS_MAX:
             self.reset()
@@ -359,8 +359,10 @@ class PeerAgent:
         name, _, host = origin[len(SCHEME) :].rpartition(b"@")
         dial_tls = None
         if name and self._tls is not None:
-            dial_tls = partial(dial_member, self._tls, name.decode().replace(ANY_MEMBER, ""))
-        peer = _Peer(self._endpoint(URI.fromBytes(SCHEME + host)), host, dial_tls)
+            dial_tls = partial(
+                make_tls_client_connection, self._tls, name.decode().replace(ANY_MEMBER, "")
+            )
+        peer = _PeerPoolEntry(self._endpoint(URI.fromBytes(SCHEME + host)), host, dial_tls)
         self._peers[origin] = peer
         return peer
 

@@ -24,7 +24,7 @@ from dynamo.kernel.peers.peer_agent import InMemoryBody
 from dynamo.kernel.peers.treq_client import NO_COOKIES, PeerClient, peer_url, secured_address
 from dynamo.kernel.quorum.latency import PeerLatency
 from dynamo.kernel.quorum.timeout_queue import Timeout, TimeoutQueue
-from dynamo.kernel.wire.member_certificates import certified_name
+from dynamo.kernel.wire.member_certificates import member_common_name
 from dynamo.kernel.wire.request_signing import ANNOUNCED, ANNOUNCED_FROM, HEADER, TIME
 
 SECRET_MISMATCH = "has another cluster.secret, cluster.tls or cluster.name"
@@ -75,7 +75,7 @@ class PeerLink:
         self._local_member = local_member
         self.name = name
         self.address = address
-        self._secured_address = secured_address(address, certified_name(name) if name else "")
+        self._secured_address = secured_address(address, member_common_name(name) if name else "")
         self._clock = client.reactor
         self.latency = PeerLatency()
         self._clock_skew_s = 0.0

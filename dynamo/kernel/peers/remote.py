@@ -1,7 +1,7 @@
 """The `Replica` interface of another node, implemented over HTTP.
 
-Messages are batched in one queue per `Lane` (request class), and chunk writes in a separate queue.
-Each chunk read is its own request.
+Messages are batched in one queue per `RequestLane` (request class), and chunk writes in a separate
+queue. Each chunk read is its own request.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from dynamo.kernel.peers.peer_agent import InMemoryBody
 from dynamo.kernel.peers.peer_link import Body, PeerLink
 from dynamo.kernel.peers.treq_client import PeerClient
 from dynamo.kernel.quorum.latency import DISK_COST, LOOKUP_COST
-from dynamo.kernel.quorum.round_trip import RoundTripTime
+from dynamo.kernel.quorum.round_trip import MinRttEstimator
 from dynamo.kernel.wire import node_info
 from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.chunk_batches import decode_statuses
@@ -41,10 +41,10 @@ from dynamo.kernel.wire.message import (
     READS,
     WRITES,
     AnyRequest,
-    Lane,
     PeerReply,
     PeerRequest,
     Reply,
+    RequestLane,
 )
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.peer_messages import CHUNK_LISTS, SCANS, ErrorReply
@@ -76,7 +76,7 @@ class RemoteReplica:
         self.address = address
         self._link = PeerLink(client, local_member, name, address)
         self._protocol = local_member.protocol
-        self._queues: dict[Lane, BatchQueue] = {}
+        self._queues: dict[RequestLane, BatchQueue] = {}
         self._chunks: ChunkQueue | None = None
         self._chunks_in_flight = 0
         self.latency = self._link.latency
@@ -87,11 +87,11 @@ class RemoteReplica:
             min_version > FIRST_RELEASE
             and UNKNOWN < self._protocol.version_of(self.name) < min_version
         ):
-            return self._call_older(op)
+            return self._call_older_release(op)
         lane = op.select_lane()
         return (self._queues.get(lane) or self._add_queue(op, lane)).call(op)
 
-    def _call_older(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
+    def _call_older_release(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
         """Handle a request that the peer's older release does not support.
 
         Sending it would fail its whole batch, so emulate it with older messages or fail it locally.
@@ -107,7 +107,7 @@ class RemoteReplica:
             queue.fail_waiting(error)
         self._link.give_up()
 
-    def _add_queue(self, op: AnyRequest, lane: Lane) -> BatchQueue:
+    def _add_queue(self, op: AnyRequest, lane: RequestLane) -> BatchQueue:
         has_clients = op.is_foreground or lane in CLIENT_LANES
         cost = LOOKUP_COST if lane is READS else DISK_COST
         # Created on demand, because most members of a large cluster never talk to each other.
@@ -120,7 +120,7 @@ class RemoteReplica:
             is_slow=self._client.is_slow if lane is READS else lambda: False,
             gathers=lane is READS,
             is_quiet=self._client.is_quiet if lane is READS else lambda: False,
-            round_trip=self.latency.round_trip if has_clients else RoundTripTime(),
+            round_trip=self.latency.round_trip if has_clients else MinRttEstimator(),
         )
         return queue
 

@@ -13,7 +13,7 @@ from treq.cookies import IndexableCookieJar
 from twisted.internet.interfaces import IOpenSSLContextFactory
 
 from dynamo.kernel.peers.batch_queue import BatchQueue
-from dynamo.kernel.peers.message_table import MessageTable
+from dynamo.kernel.peers.message_table import MessageDecoderTable
 from dynamo.kernel.peers.peer_agent import ANY_MEMBER, PEERS_MAX, SCHEME, InMemoryBody, PeerAgent
 from dynamo.kernel.wire.request_signing import Signer
 from dynamo.runtime.node_reactor import INodeReactor
@@ -86,7 +86,7 @@ class PeerClient:
     reactor: INodeReactor
     wall_clock: Callable[[], float]
     signer: Signer
-    messages: MessageTable
+    messages: MessageDecoderTable
 
     timeout: float
     """Default request timeout in seconds."""

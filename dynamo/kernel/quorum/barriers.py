@@ -1,6 +1,6 @@
 """Barriers that prove that no stale write can still reach a key, so its tombstone can be purged.
 
-- `dynamo.kernel.replica.fences.RequestFences` rejects delayed requests.
+- `dynamo.kernel.replica.fences.RequestFenceTable` rejects delayed requests.
 - `WorkInFlight` detects when all operations begun before an epoch have finished, as in
   read-copy-update (McKenney and Slingwine, 1998).
 - `KeyWatches` detects a change between two checks of a key, which equal results cannot rule out.

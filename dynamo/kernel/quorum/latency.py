@@ -11,7 +11,7 @@ from math import exp2, inf
 
 import attrs
 
-from dynamo.kernel.quorum.round_trip import RoundTripTime
+from dynamo.kernel.quorum.round_trip import MinRttEstimator
 
 HALF_LIFE_S = 2.0
 DELAY_MAX_S = 3.0
@@ -28,7 +28,7 @@ RequestSample = tuple[float, float]
 
 @attrs.define(eq=False)
 class PeerLatency:
-    round_trip: RoundTripTime = attrs.field(factory=RoundTripTime)
+    round_trip: MinRttEstimator = attrs.field(factory=MinRttEstimator)
     responded_at: float = -inf
     last_delay_s: float = 0.0
     """By how much the latest response exceeded the round trip."""
@@ -52,13 +52,13 @@ class PeerLatency:
         self._peak_s = max(peak_s, (peak_s + delay_s) / 2)
         self._updated_at = now
 
-    def recent_s(self, now: float, cost: float = LOOKUP_COST) -> float:
+    def recent_peak_s(self, now: float, cost: float = LOOKUP_COST) -> float:
         """Return how long the slower requests of this cost have taken lately, or 0 if unknown."""
         return (self.round_trip.seconds + cost * self._peak_s) * self._decay(now)
 
     def expected_s(self, now: float) -> float:
         """Return how long a lookup may take now. Overdue requests reveal a stall before it ends."""
-        expected_s = self.recent_s(now)
+        expected_s = self.recent_peak_s(now)
         for sent_at, cost in self.pending:
             if now - sent_at > cost * expected_s:
                 expected_s = (now - sent_at) / cost

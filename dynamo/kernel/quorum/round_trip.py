@@ -19,7 +19,7 @@ SPREAD_MAX = 2.0
 
 
 @attrs.define(eq=False)
-class RoundTripTime:
+class MinRttEstimator:
     """The minimum response time of one peer since the start of the last uncongested period."""
 
     seconds: float = 0.0

@@ -30,7 +30,7 @@ T = TypeVar("T")
 log = make_logger()
 
 
-class Phase(Enum):
+class GatherPhase(Enum):
     """The state of a `ScatterGather`. Another wait may begin after one is over."""
 
     NEW = auto()
@@ -43,7 +43,7 @@ class Phase(Enum):
     """The last wait has ended. Responses are still recorded, but errors query no further node."""
 
 
-_WAITING_PHASES = (Phase.WAITING, Phase.CHARGING)
+_WAITING_PHASES = (GatherPhase.WAITING, GatherPhase.CHARGING)
 
 
 class ScatterGather(Generic[K, T]):
@@ -72,7 +72,7 @@ class ScatterGather(Generic[K, T]):
         self.responses: dict[K, T] = {}
         self.errors: dict[K, BaseException] = {}
         """The errors of failed requests, in arrival order."""
-        self._phase = Phase.NEW
+        self._phase = GatherPhase.NEW
         self._is_enough: Callable[[], bool] | None = None
         self._waiter: Deferred[None] | None = None
         self._timer: IDelayedCall | Timeout | None = None
@@ -102,11 +102,11 @@ class ScatterGather(Generic[K, T]):
     def begin(self, timeout_s: float = inf) -> None:
         """Start waiting without a Deferred. `finish` is called when the wait ends."""
         if self._phase not in _WAITING_PHASES:
-            self._phase = Phase.WAITING
+            self._phase = GatherPhase.WAITING
         self.advance()
         if self._phase in _WAITING_PHASES:
-            if self._timeline is not None and self._phase is Phase.WAITING:
-                self._phase = Phase.CHARGING
+            if self._timeline is not None and self._phase is GatherPhase.WAITING:
+                self._phase = GatherPhase.CHARGING
                 self._timeline.begin(self)
             self._wait_started_at = self._hedged_at = self.clock.seconds()
             self._deadline = self._wait_started_at + timeout_s
@@ -130,7 +130,7 @@ class ScatterGather(Generic[K, T]):
     @property
     def is_over(self) -> bool:
         """True after a wait has ended, until the next begins."""
-        return self._phase is Phase.OVER
+        return self._phase is GatherPhase.OVER
 
     @property
     def category(self) -> str:
@@ -145,10 +145,10 @@ class ScatterGather(Generic[K, T]):
         """The duration of the current wait."""
         return self.clock.seconds() - self._wait_started_at
 
-    def release_request(self) -> None:
+    def detach_request_trace(self) -> None:
         """Record that the client no longer waits, and stop charging its request trace."""
-        if self._timeline is not None and self._phase is Phase.CHARGING:
-            self._phase = Phase.WAITING
+        if self._timeline is not None and self._phase is GatherPhase.CHARGING:
+            self._phase = GatherPhase.WAITING
             self._timeline.end(self)
 
     def describe_failures(self) -> str:
@@ -206,7 +206,7 @@ class ScatterGather(Generic[K, T]):
                 if self._adaptive_timer is not None:
                     self._adaptive_timer.add_response()
                     if self._overdue:
-                        self._score_hedge(key, self._adaptive_timer)
+                        self._charge_useless_hedge(key, self._adaptive_timer)
                 self.on_response(key, result)
             else:
                 if not result.check(DynamoError, CancelledError, TimeoutError):
@@ -221,7 +221,7 @@ class ScatterGather(Generic[K, T]):
             self.advance()
         self._current_key = None
 
-    def _score_hedge(self, responder: K, timer: HedgeTimer) -> None:
+    def _charge_useless_hedge(self, responder: K, timer: HedgeTimer) -> None:
         """Charge the last hedge to the budget if all overdue requests have beaten it."""
         if self._overdue == {responder}:
             timer.add_useless_hedge()
@@ -242,7 +242,7 @@ class ScatterGather(Generic[K, T]):
         if is_last or remaining_s <= 0:
             self._end()
             return
-        delay_s = self._postponement_s()
+        delay_s = self._time_until_hedge_s()
         if delay_s >= POSTPONEMENT_MIN_S:
             self._set_timer(delay_s, remaining_s)
         elif (
@@ -255,7 +255,7 @@ class ScatterGather(Generic[K, T]):
             self._set_timer(self._hedge(remaining_s), remaining_s)
         self.advance()
 
-    def _postponement_s(self) -> float:
+    def _time_until_hedge_s(self) -> float:
         """Return the time until the next hedge is due, given the peers' latencies."""
         if self._adaptive_timer is None:
             return 0.0
@@ -286,9 +286,9 @@ class ScatterGather(Generic[K, T]):
             waiter.callback(None)
 
     def _stop(self, _: object = None) -> None:
-        self.release_request()
+        self.detach_request_trace()
         timer = self._timer
-        self._phase = Phase.OVER
+        self._phase = GatherPhase.OVER
         self._timer = self._waiter = self._is_enough = None
         if timer is not None:
             timer.cancel()

@@ -57,7 +57,7 @@ class BulkVerifier:
             reply = await self.puller.context.send(owner, RecordsVerify(keys))
             if not 0 < len(reply.records) <= len(keys):
                 raise PeerProtocolError(owner, "did not answer with records")
-            self.puller.limit_share(owner, reply.share)
+            self.puller.record_granted_share(owner, reply.share)
             replicas += reply.records
         return replicas
 

@@ -31,7 +31,7 @@ from dynamo.errors import (
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.merkle import LEAVES_MAX
 from dynamo.kernel.model.record import Record, RecordId
-from dynamo.kernel.rebalance.handover import confirm_record, deliver_what_survives
+from dynamo.kernel.rebalance.handover import confirm_record, deliver_damaged_record
 from dynamo.kernel.repair.partition_sync import RepairContext
 from dynamo.kernel.replica.chunk_verification import VERIFY_BATCH, confirm_chunks
 from dynamo.kernel.ring.layout.layout import Layout
@@ -225,7 +225,7 @@ class Cleanup(Task):
         if entries:
             self._require_owners_up(owners)
             self._adapt_batch_size(len(entries), len(leaves))
-            chunks = await self._first_chunks(list(entries.values())[:KEYS_AT_ONCE])
+            chunks = await self._digests_for_batch(list(entries.values())[:KEYS_AT_ONCE])
             if len(entries) > len(chunks):
                 entries = dict(list(entries.items())[: len(chunks)])
                 horizon = next(reversed(entries))
@@ -248,7 +248,7 @@ class Cleanup(Task):
             del unowned.leaves[: len(leaves)]
         return bool(unowned.leaves)
 
-    async def _first_chunks(
+    async def _digests_for_batch(
         self, entries: Sequence[IndexEntry]
     ) -> dict[RecordId, list[bytes] | None]:
         """Return the chunk digests of as many keys as fit in one step, None for corrupt records."""
@@ -260,7 +260,7 @@ class Cleanup(Task):
         for record_id in record_ids:
             try:
                 digests[record_id] = sorted(
-                    records.read_owned_and_held(*record_id)[0].chunk_digests()
+                    records.read_owned_and_fallback(*record_id)[0].chunk_digests()
                 )
             except Corrupt:
                 digests[record_id] = None
@@ -279,7 +279,7 @@ class Cleanup(Task):
             bucket = records.buckets.by_id.get(bucket_id)
             latest = bucket is not None and bucket.properties.conflicts == "latest"
             try:
-                record = records.read_owned_and_held(bucket_id, key)[0]
+                record = records.read_owned_and_fallback(bucket_id, key)[0]
                 if record.siblings():
                     merge = Merge(bucket_id, key, record, latest)
                     await confirm_record(self.context, owner, merge, self)
@@ -397,7 +397,7 @@ class Cleanup(Task):
             return None
         latest = bucket.properties.conflicts == "latest"
         try:
-            record = records.read_owned_and_held(bucket_id, key, with_body=False)[0]
+            record = records.read_owned_and_fallback(bucket_id, key, with_body=False)[0]
         except Corrupt:
             return None
         for owner in stale_owners:
@@ -407,11 +407,11 @@ class Cleanup(Task):
                 raise CleanupStopped("The ring is changing.")
             await records.preload([(bucket_id, key)])
             try:
-                record = records.read_owned_and_held(bucket_id, key)[0]
+                record = records.read_owned_and_fallback(bucket_id, key)[0]
             except Corrupt:
                 return None
             merge = Merge(bucket_id, key, record, latest)
-            await deliver_what_survives(self.context, owner, merge, self)
+            await deliver_damaged_record(self.context, owner, merge, self)
             self._sent_bytes += sum(version.size for version in record.versions)
             if not await self._has_record(owner, bucket_id, key, record, latest):
                 return None

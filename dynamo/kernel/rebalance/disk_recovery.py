@@ -72,7 +72,7 @@ class DiskRecovery(Task):
             return False
         has_more = await puller.step()
         self._log_progress()
-        self._set_wait_reason("" if has_more else self._check_sources())
+        self._set_wait_reason("" if has_more else self._describe_pending_sources())
         return has_more
 
     def restart(self) -> None:
@@ -98,13 +98,13 @@ class DiskRecovery(Task):
         """Replan the pulls if necessary. Return False if the Merkle trees must be rebuilt first."""
         puller = self.puller
         ring = self.puller.context.view.ring
-        if not puller.check_counts():
+        if not puller.check_trees_current():
             self._plan_inputs = None
             return False
         copy_counts = puller.context.copy_counts()
         if self._plan_inputs != (ring.version, copy_counts):
             self._plan_inputs = (ring.version, copy_counts)
-            pairs_of = puller.context.pairs_of
+            pairs_of = puller.context.co_owner_pairs
             puller.state.expect(
                 pair
                 for partition in range(ring.partitions)
@@ -124,7 +124,7 @@ class DiskRecovery(Task):
         """Return why recovery is blocked, or "" if no more data can be recovered."""
         return "" if self._has_only_removed_sources else self.puller.state.waits_for
 
-    def _check_sources(self) -> str:
+    def _describe_pending_sources(self) -> str:
         """Return a message that lists the remaining sources and the remedy."""
         state = self.puller.state
         view = self.puller.context.view

@@ -47,7 +47,7 @@ RETRY_S = 5.0
 
 
 @attrs.define(eq=False)
-class Drain:
+class DrainScan:
     """One scan of the records of a member that is not in the pending ring."""
 
     context: RepairContext

@@ -8,7 +8,7 @@ from dynamo.errors import Corrupt, MissingChunks, NotReady
 from dynamo.kernel.model.formats.versions import NULL, version_id_of
 from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.repair.partition_sync import RepairContext
-from dynamo.kernel.replica.transfer import Pace, deliver_record, send_surviving_chunks
+from dynamo.kernel.replica.transfer import TransferThrottle, deliver_record, send_surviving_chunks
 from dynamo.kernel.wire.peer_messages import Merge, MergeDamaged, Read
 
 BLOCKED_ADVICE = (
@@ -28,7 +28,9 @@ def describe_file(context: RepairContext, record_id: RecordId) -> str:
     return path if version in ("", NULL) else f"{path} (version {version})"
 
 
-async def confirm_record(context: RepairContext, owner: str, merge: Merge, pace: Pace) -> None:
+async def confirm_record(
+    context: RepairContext, owner: str, merge: Merge, pace: TransferThrottle
+) -> None:
     """Have `owner` read this record or a newer one from disk, sending it first if necessary.
 
     Raises `DynamoError`.
@@ -36,7 +38,7 @@ async def confirm_record(context: RepairContext, owner: str, merge: Merge, pace:
     with suppress(Corrupt):
         if await _has_record(context, owner, merge):
             return
-    await deliver_what_survives(context, owner, merge, pace)
+    await deliver_damaged_record(context, owner, merge, pace)
     if not await _has_record(context, owner, merge):
         raise NotReady(f"{owner} has not stored the record.")
 
@@ -47,8 +49,8 @@ async def _has_record(context: RepairContext, owner: str, merge: Merge) -> bool:
     return reply.record.covers(merge.record, latest=merge.latest)
 
 
-async def deliver_what_survives(
-    context: RepairContext, owner: str, merge: Merge, pace: Pace | None
+async def deliver_damaged_record(
+    context: RepairContext, owner: str, merge: Merge, pace: TransferThrottle | None
 ) -> None:
     """Deliver a record of this node with every chunk that still exists.
 

@@ -15,11 +15,11 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, NotReady, PeerRefused
 from dynamo.kernel.hosts import hosts_of
-from dynamo.kernel.rebalance.handover import deliver_what_survives, describe_file
+from dynamo.kernel.rebalance.handover import deliver_damaged_record, describe_file
 from dynamo.kernel.repair.hinted_handoff import BATCH, BATCH_BYTES
 from dynamo.kernel.repair.partition_sync import RepairContext
 from dynamo.kernel.replica.chunk_verification import confirm_chunks
-from dynamo.kernel.replica.transfer import Pace, deliver_record
+from dynamo.kernel.replica.transfer import TransferThrottle, deliver_record
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.row_codec import Hint
 from dynamo.kernel.wire import peer_messages
@@ -36,7 +36,7 @@ log = make_logger()
 class HintTransfer:
     context: RepairContext
     clock: IReactorTime
-    pace: Pace | None = None
+    pace: TransferThrottle | None = None
     """Set by the task that runs this worker."""
 
     hints_sent: int = 0
@@ -182,7 +182,7 @@ class HintTransfer:
         digests = sorted(merge.record.chunk_digests())
         for name in filter(self._recipients.__contains__, owners):
             if is_leaving:
-                await deliver_what_survives(self.context, name, merge, self.pace)
+                await deliver_damaged_record(self.context, name, merge, self.pace)
                 await confirm_chunks(view, view.replica(name), record_id, digests, is_leaving=True)
             else:
                 await deliver_record(view, view.replica(name), merge, self.pace)

@@ -17,11 +17,11 @@ from dynamo.errors import DynamoError
 from dynamo.kernel.membership.admission import OUTDATED
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.model.actors import random_epoch
-from dynamo.kernel.rebalance.record_review import RecordReview, RecordVerdict
+from dynamo.kernel.rebalance.record_review import RecordReviewer, RecordVerdict
 from dynamo.kernel.storage.directory.decisions import (
     KEEP_RECORDS,
     SET_ASIDE_RECORDS,
-    DecisionMarkers,
+    DecisionMarkerFiles,
 )
 from dynamo.log import make_logger
 from dynamo.runtime.repeater import Repeater
@@ -43,14 +43,14 @@ log = make_logger()
 
 
 @attrs.define(eq=False)
-class OutdatedRecovery:
+class OutdatedNodeRecovery:
     """Reviews this node's records whenever it turns out to be outdated."""
 
     _view: Membership
-    _decisions: DecisionMarkers
+    _decisions: DecisionMarkerFiles
     _rng: Random
     _timer: Repeater = attrs.field(init=False)
-    _review: RecordReview | None = None
+    _review: RecordReviewer | None = None
     _attempts: int = 0
     _retry_at: float = 0.0
     _conditions: object = None
@@ -95,7 +95,7 @@ class OutdatedRecovery:
         elif clock.seconds() < self._retry_at:
             return
         self._conditions = conditions
-        review = RecordReview(
+        review = RecordReviewer(
             view,
             view.identity.records,
             clock,
@@ -148,7 +148,7 @@ class OutdatedRecovery:
                 return False
         return True
 
-    async def _finish(self, review: RecordReview, generation: int) -> None:
+    async def _finish(self, review: RecordReviewer, generation: int) -> None:
         identity = self._view.identity
         await identity.layout_store.mark_vote_lost()
         await identity.node_state.start_actor_epoch(random_epoch(self._rng), refill=True)
@@ -170,7 +170,7 @@ class OutdatedRecovery:
                 buckets=format_names(review.unverified_buckets),
             )
 
-    def _report_waiting(self, count: int, review: RecordReview) -> None:
+    def _report_waiting(self, count: int, review: RecordReviewer) -> None:
         directory: Path = self._view.identity.config.node.data_dir
         self._report(
             WAITING_MESSAGE.format(

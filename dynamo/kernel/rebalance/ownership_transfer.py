@@ -21,7 +21,7 @@ from dynamo.kernel.background.task import Task
 from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.membership.layout.service import LayoutService
 from dynamo.kernel.rebalance.bulk_verification import BulkVerifier
-from dynamo.kernel.rebalance.drain import Drain
+from dynamo.kernel.rebalance.drain import DrainScan
 from dynamo.kernel.rebalance.hint_transfer import HintTransfer
 from dynamo.kernel.rebalance.partition_pull import DISK_FULL_MESSAGE, PartitionPuller
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
@@ -53,7 +53,7 @@ OWNERS_COPYING = "The new owners must copy and verify the data of the leaving me
 log = make_logger()
 
 
-class DrainedData(Protocol):
+class DrainParticipant(Protocol):
     """Extension point for data besides records, such as fragments, that a leaving member must hand
     over."""
 
@@ -78,12 +78,12 @@ class OwnershipTransfer(Task):
 
     read_dependencies: ReadDependencies
     isolated: IsolatedFiles
-    drained_data: list[DrainedData] = attrs.field(factory=list)
+    drained_data: list[DrainParticipant] = attrs.field(factory=list)
 
     _layout: Layout = NONE
     """The layout that this node prepares for."""
 
-    _drain: Drain | None = None
+    _drain: DrainScan | None = None
     """Set on a leaving node once the pending owners have pulled their partitions."""
 
     _requirements: PullRequirements = NO_PULLS
@@ -101,7 +101,7 @@ class OwnershipTransfer(Task):
 
     _has_promised_pull: bool = False
     """True if this node has agreed to pull its new partitions once more before it reports ready
-    (`promise_pull`)."""
+    (`handle_pull_again`)."""
 
     _has_stale_member: bool = False
     """True if a member has come up with an older layout."""
@@ -160,7 +160,7 @@ class OwnershipTransfer(Task):
         self._idle_inputs = inputs if not reason else None
         return False
 
-    def promise_pull(self, op: PullAgain) -> PullAgainReply:
+    def handle_pull_again(self, op: PullAgain) -> PullAgainReply:
         """Agree to repeat the pull before reporting ready, unless that was already reported."""
         layout = self.puller.context.view.layout
         is_pending = (layout.version, layout.stage) == (op.layout, "coming")
@@ -216,7 +216,7 @@ class OwnershipTransfer(Task):
 
     def transfers(self, now: float) -> list[Moving]:
         """Return the partitions that are being copied, `TRANSFERS_MAX` at most."""
-        return self.puller.partitions_moving(now) if self._requirements.pairs else []
+        return self.puller.active_pull_progress(now) if self._requirements.pairs else []
 
     def _restart_transfer(self, layout: Layout) -> None:
         self._layout = layout
@@ -259,7 +259,7 @@ class OwnershipTransfer(Task):
         state = self.puller.state
         self._plan_pulls(pending_ring)
         if not state.is_done:
-            if not self._check_counts():
+            if not self._check_trees_ready():
                 return False
             if await self.puller.step():
                 self._log_progress()
@@ -286,7 +286,7 @@ class OwnershipTransfer(Task):
             if not self._is_leaving() or self._copying_owners(pending_ring):
                 return False
             verifier = BulkVerifier(self.puller, self._layout)
-            self._drain = Drain(
+            self._drain = DrainScan(
                 self.puller.context, verifier, self.isolated, pending_ring, self.puller.clock
             )
         has_more = await self._drain.step()
@@ -299,9 +299,12 @@ class OwnershipTransfer(Task):
             return self._drain.stay_reason()
         return OWNERS_COPYING if self._is_leaving() else ""
 
-    def _check_counts(self) -> bool:
+    def _check_trees_ready(self) -> bool:
         """Return True if the Merkle trees are ready. Otherwise invalidate the planned pulls."""
-        if self.puller.context.records.merkle_index.is_complete and self.puller.check_counts():
+        if (
+            self.puller.context.records.merkle_index.is_complete
+            and self.puller.check_trees_current()
+        ):
             return True
         self._plan_inputs = None
         return False
@@ -358,7 +361,7 @@ class OwnershipTransfer(Task):
                 return blocker
             peers = sorted({pair[1] for pairs in state.incomplete_pairs() for pair in pairs})
             return f"Not all data of {_format_hosts(peers)} is copied yet. Retrying shortly."
-        leavers = self.read_dependencies.missing_from_leavers()
+        leavers = self.read_dependencies.leavers_with_unpulled_data()
         if leavers:
             return (
                 f"This node must first copy the data of {_format_hosts(leavers)}, which is "

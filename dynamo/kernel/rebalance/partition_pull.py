@@ -1,8 +1,8 @@
 """Streams partitions from other members, for `OwnershipTransfer` and `DiskRecovery`.
 
 The unit of work is a *pair* of a partition and a source member (`dynamo.kernel.ring.recovery`). A
-source first hands over feature state such as votes (`MovedState`). Each round then compares a batch
-of Merkle roots, and pulls the differing keys, records and chunks. One pass completes a pair,
+source first hands over feature state such as votes (`PartitionState`). Each round then compares a
+batch of Merkle roots, and pulls the differing keys, records and chunks. One pass completes a pair,
 because later writes reach this node directly. Nothing is pushed to the source.
 
 A file that cannot be copied keeps its pair incomplete. A record is only stored without a chunk if
@@ -24,14 +24,14 @@ from twisted.internet.defer import CancelledError, Deferred, DeferredList
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import DynamoError, StorageFull
-from dynamo.kernel.background.moved_state import StateSources
+from dynamo.kernel.background.moved_state import StateCopyTracker
 from dynamo.kernel.rebalance.handover import BLOCKED_ADVICE
 from dynamo.kernel.rebalance.pull_pass import PartitionPull
 from dynamo.kernel.repair.partition_sync import RepairContext
 from dynamo.kernel.replica.chunk_verification import find_unreadable
-from dynamo.kernel.replica.transfer import Pace, fetch_chunk, other_members
+from dynamo.kernel.replica.transfer import TransferThrottle, fetch_chunk, other_members
 from dynamo.kernel.ring.layout.data_requirements import TRANSFERS_MAX, Moving
-from dynamo.kernel.ring.recovery import Pair, RecoveryProgress
+from dynamo.kernel.ring.recovery import Pair, PartitionPullTracker
 from dynamo.kernel.wire.peer_messages import Pull, TreeRoots
 from dynamo.log import make_logger
 from dynamo.runtime.byte_source import LARGE_READ
@@ -84,14 +84,14 @@ class PartitionPuller:
     """Copies the missing data of all partitions in `state`. `clock` is monotonic."""
 
     context: RepairContext
-    state: RecoveryProgress
+    state: PartitionPullTracker
     clock: IReactorTime
-    sources: StateSources
+    sources: StateCopyTracker
     is_ring_change: bool = False
     """True for a ring change, in which recovering members are no valid sources. False for disk
     recovery."""
 
-    pace: Pace = attrs.field(init=False)
+    pace: TransferThrottle = attrs.field(init=False)
     """Set by the task that runs this worker."""
 
     needs_all_owners: set[tuple[int, int]] = attrs.field(factory=set)
@@ -157,7 +157,7 @@ class PartitionPuller:
         elif fill_ratio < 0.5 and partitions == self._concurrency:
             self._concurrency = min(PULLS_AT_ONCE_MAX, 2 * self._concurrency)
 
-    def limit_share(self, peer: str, share: float) -> None:
+    def record_granted_share(self, peer: str, share: float) -> None:
         self._grants[peer] = (self.clock.seconds(), share)
 
     def granted_share(self) -> float:
@@ -166,7 +166,7 @@ class PartitionPuller:
         self._grants = {peer: grant for peer, grant in self._grants.items() if grant[0] > cutoff}
         return min((share for _, share in self._grants.values()), default=1.0)
 
-    def check_counts(self) -> bool:
+    def check_trees_current(self) -> bool:
         """Return True if the Merkle trees match the current replication factors.
 
         Otherwise they are rebuilt, and the transfer starts over.
@@ -239,7 +239,7 @@ class PartitionPuller:
         blocker = next(filter(None, map(self._blockers.get, pairs)), "")
         return blocker and f"{blocker} {BLOCKED_ADVICE}"
 
-    def partitions_moving(self, now: float) -> list[Moving]:
+    def active_pull_progress(self, now: float) -> list[Moving]:
         """Return the progress of up to `TRANSFERS_MAX` active pulls, for status output."""
         pulls = [*self._active_pulls, *(p for p in self._queue if p not in self._active_pulls)]
         started_pulls = [pull for pull in pulls if pull.started_at is not None]
@@ -371,7 +371,7 @@ class PartitionPuller:
 
     async def _fetch(self, digest: bytes, peer: str) -> int:
         view = self.context.view
-        await self._renew_grant(peer)
+        await self._refresh_source_budget(peer)
         await self.pace.throttle()
         with await view.transfers.take(LARGE_READ):
             if not await find_unreadable(view.replica(view.name), [digest]):
@@ -382,12 +382,14 @@ class PartitionPuller:
         self.work_done += 1
         return len(data)
 
-    async def _renew_grant(self, peer: str) -> None:
+    async def _refresh_source_budget(self, peer: str) -> None:
         """Refresh a source's time budget if it is stale, since one file can take hours."""
         reported_at, share = self._grants.get(peer, (-inf, 1.0))
         if self.clock.seconds() - reported_at < GRANT_RENEWED_S:
             return
-        self.limit_share(peer, share)  # Prevents duplicate requests from concurrent fetches.
+        self.record_granted_share(
+            peer, share
+        )  # Prevents duplicate requests from concurrent fetches.
         with suppress(DynamoError):  # The chunks may still come from other members.
             reply = await self.context.send(peer, Pull(()))
-            self.limit_share(peer, reply.share)
+            self.record_granted_share(peer, reply.share)

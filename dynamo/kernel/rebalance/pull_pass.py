@@ -15,11 +15,11 @@ from dynamo.kernel.rebalance.handover import describe_file
 from dynamo.kernel.repair.partition_sync import PartitionSync
 from dynamo.kernel.replica.transfer import ChunkUnavailable
 from dynamo.kernel.ring.layout.data_requirements import Moving
-from dynamo.kernel.ring.recovery import RecoveryProgress
+from dynamo.kernel.ring.recovery import PartitionPullTracker
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.records.record_jobs import MergeRequest
 from dynamo.kernel.storage.records.record_rows import RECORDS
-from dynamo.kernel.storage.records.row_repair import merge_damaged
+from dynamo.kernel.storage.records.row_repair import merge_with_lost_chunks
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
 from dynamo.kernel.wire.peer_messages import Pull, Read
 from dynamo.log import make_logger
@@ -34,12 +34,12 @@ FILES_AT_ONCE = 8
 log = make_logger()
 
 
-class Puller(Protocol):
+class PullScheduler(Protocol):
     """The scheduler of partition pulls, which holds their shared limits and counters."""
 
-    state: RecoveryProgress
+    state: PartitionPullTracker
 
-    def limit_share(self, peer: str, share: float) -> None:
+    def record_granted_share(self, peer: str, share: float) -> None:
         """Record the fraction of time, from 0 to 1, that a peer allows for background work."""
 
     async def fetch(self, digest: bytes, peer: str) -> int:
@@ -50,7 +50,7 @@ class Puller(Protocol):
 class PartitionPull(PartitionSync):
     """A partition that is being copied from `peer`."""
 
-    puller: Puller = attrs.field(kw_only=True)
+    puller: PullScheduler = attrs.field(kw_only=True)
     leaves_at_once: int = 256
     started_at: float | None = None
     """The value of `now` at the first step."""
@@ -109,7 +109,7 @@ class PartitionPull(PartitionSync):
         reply = await self.context.send(self.peer, Pull(tuple(keys)))
         if not 0 < len(reply.records) <= len(keys):
             raise PeerProtocolError(self.peer, "did not answer with records")
-        self.puller.limit_share(self.peer, reply.share)
+        self.puller.record_granted_share(self.peer, reply.share)
         merges: list[MergeRequest] = []
         for (bucket_id, key), data in zip(keys, reply.records, strict=False):
             bucket = self.context.records.buckets.by_id.get(bucket_id)
@@ -160,13 +160,13 @@ class PartitionPull(PartitionSync):
             if isinstance(outcome, Record):
                 await self._fetch_chunks(outcome)
             elif lost_chunks := await self._fetch_chunks(record):
-                await self._keep_damaged(merging, lost_chunks)
+                await self._store_damaged_record(merging, lost_chunks)
             else:
                 await records.merge(bucket_id, key, record, latest=latest, is_pulled=True)
         except (ChunkUnavailable, MissingChunks, Corrupt) as error:
             self._record_failure((bucket_id, key), str(error))
 
-    async def _keep_damaged(self, merging: MergeRequest, lost_chunks: list[bytes]) -> None:
+    async def _store_damaged_record(self, merging: MergeRequest, lost_chunks: list[bytes]) -> None:
         """Store a record without the chunks that no member has, so that its file stays listed."""
         record_id = merging[:2]
         read = Read(*record_id, True, is_background=True)
@@ -174,7 +174,7 @@ class PartitionPull(PartitionSync):
         if not reply.record.chunk_digests().issuperset(lost_chunks):
             self.failed += 1  # It was replaced or erasure-coded meanwhile. The next pass copies it.
             return
-        await merge_damaged(self.context.records, merging, lost_chunks)
+        await merge_with_lost_chunks(self.context.records, merging, lost_chunks)
         log.error(
             "The file {name} is damaged: no member has {count} of its chunks. It stays listed. "
             "Restore it from a backup, store it again or delete it.",

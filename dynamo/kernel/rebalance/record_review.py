@@ -17,7 +17,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import NotReady
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.model.outdated_records import may_keep
+from dynamo.kernel.model.outdated_records import is_safe_to_keep
 from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.replica.fan_out import query_members
 from dynamo.kernel.storage.disk.engine import Transaction
@@ -44,7 +44,7 @@ class RecordVerdict(Enum):
 
 
 @attrs.define(eq=False)
-class RecordReview:
+class RecordReviewer:
     """Compares each local record with those of the key's other owners."""
 
     view: ClusterView
@@ -123,10 +123,10 @@ class RecordReview:
         names = [name for name in owners if name != view.name and view.is_healthy(name)]
         read = Read(bucket_id, key, full=False, strict=True, is_background=True)
         replies, _ = await query_members(view, self.clock, names, read, REPLY_TIMEOUT_S)
-        latest = self.records.buckets.may_keep_latest(bucket_id)
+        latest = self.records.buckets.may_be_last_write_wins(bucket_id)
         merge = partial(Record.merge, latest=latest)
         owners_record = reduce(merge, (reply.record for reply in replies.values()), EMPTY)
-        if may_keep(record, owners_record, latest=latest):
+        if is_safe_to_keep(record, owners_record, latest=latest):
             return RecordVerdict.KEEP
         if len(replies) < len(names):
             return RecordVerdict.RETRY

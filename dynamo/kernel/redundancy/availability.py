@@ -13,17 +13,17 @@ from dynamo.kernel.coordinator.requests import STRICT, RequestOptions
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.versions import has_versions
-from dynamo.kernel.redundancy.locator import Locator, list_members
+from dynamo.kernel.redundancy.locator import ShardLocator, list_members
 from dynamo.kernel.redundancy.rules.availability import (
-    Availability,
+    AvailabilityForecast,
     BucketGroup,
-    BucketNeeds,
-    QuorumRelief,
+    BucketRequirements,
+    ClusterAvailability,
+    LowerQuorumSuggestion,
     Replica,
-    RequestOutlook,
     RingOutage,
 )
-from dynamo.kernel.redundancy.rules.shards import Scheme
+from dynamo.kernel.redundancy.rules.shards import FragmentPlacement
 from dynamo.kernel.replica.read_dependencies import is_abandoned
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.redundancy_messages import MemberReport
@@ -36,7 +36,7 @@ class BucketSettings(NamedTuple):
 
     properties: BucketProperties
     is_versioned: bool = False
-    scheme: Scheme | None = None
+    scheme: FragmentPlacement | None = None
 
 
 @attrs.define(eq=False)
@@ -46,11 +46,11 @@ class AvailabilityCache:
     view: ClusterView
     buckets: BucketTable
     defaults: Defaults
-    locator: Locator
+    locator: ShardLocator
     _inputs: object = None
-    _availability: Availability = attrs.field(factory=Availability)
+    _availability: ClusterAvailability = attrs.field(factory=ClusterAvailability)
 
-    def assess(self, reports: Mapping[str, MemberReport]) -> Availability:
+    def assess(self, reports: Mapping[str, MemberReport]) -> ClusterAvailability:
         """Return which requests fail now. `reports` show which replicas are being recovered."""
         view = self.view
         recovering = {
@@ -68,7 +68,7 @@ class AvailabilityCache:
             groups = (
                 self._assess_group(outage, settings, names) for settings, names in buckets.items()
             )
-            self._availability = Availability(tuple(groups), outage.can_change_buckets)
+            self._availability = ClusterAvailability(tuple(groups), outage.can_change_buckets)
             self._inputs = inputs
         return self._availability
 
@@ -91,9 +91,9 @@ class AvailabilityCache:
             groups.setdefault(settings, []).append(bucket.name)
         return groups
 
-    def resolve_needs(
+    def resolve_requirements(
         self, settings: BucketSettings, options: RequestOptions = _DEFAULT_OPTIONS
-    ) -> BucketNeeds:
+    ) -> BucketRequirements:
         """Return what requests with these options need in such a bucket."""
         rings = self.view.ring, self.view.second_ring
         read, write = (
@@ -102,7 +102,7 @@ class AvailabilityCache:
             )
             for kind in ("read", "write")
         )
-        return BucketNeeds(read, write, settings.is_versioned, settings.scheme)
+        return BucketRequirements(read, write, settings.is_versioned, settings.scheme)
 
     def _list_stalled(
         self, recovering: Mapping[str, Mapping[int, tuple[int, ...]]], down_members: frozenset[str]
@@ -117,34 +117,34 @@ class AvailabilityCache:
     def _assess_group(
         self, outage: RingOutage, settings: BucketSettings, names: list[str]
     ) -> BucketGroup:
-        outlook = outage.assess(self.resolve_needs(settings))
+        outlook = outage.assess(self.resolve_requirements(settings))
         return BucketGroup(
             names=tuple(sorted(names)),
             outlook=outlook,
-            reliefs=tuple(self._list_reliefs(outage, settings, outlook)),
-            fails_if_strict=outage.assess(self.resolve_needs(settings, STRICT)).spare < 0,
+            reliefs=tuple(self._suggest_lower_quorums(outage, settings, outlook)),
+            fails_if_strict=outage.assess(self.resolve_requirements(settings, STRICT)).spare < 0,
         )
 
-    def _list_reliefs(
-        self, outage: RingOutage, settings: BucketSettings, outlook: RequestOutlook
-    ) -> Iterator[QuorumRelief]:
+    def _suggest_lower_quorums(
+        self, outage: RingOutage, settings: BucketSettings, outlook: AvailabilityForecast
+    ) -> Iterator[LowerQuorumSuggestion]:
         """Yield the largest R with which all reads and listings succeed, and the W for writes."""
-        needs = self.resolve_needs(settings)
+        needs = self.resolve_requirements(settings)
         properties = settings.properties
         r = needs.read.r
         for count in range(r - 1, 0, -1) if outlook.unreadable or not outlook.can_list else ():
             lowered_settings = settings._replace(properties=replace(properties, r=count))
-            lowered_outlook = outage.assess(self.resolve_needs(lowered_settings))
+            lowered_outlook = outage.assess(self.resolve_requirements(lowered_settings))
             if lowered_outlook.can_list and not lowered_outlook.unreadable:
                 is_stale = count + needs.write.w <= needs.read.n
-                yield QuorumRelief("r", count, str(properties.r or "default"), is_stale)
+                yield LowerQuorumSuggestion("r", count, str(properties.r or "default"), is_stale)
                 settings = lowered_settings
                 outlook = lowered_outlook
                 r = count
                 break
         for count in range(needs.write.w - 1, 0, -1) if outlook.unwritable else ():
             lowered_settings = settings._replace(properties=replace(settings.properties, w=count))
-            if not outage.assess(self.resolve_needs(lowered_settings)).unwritable:
+            if not outage.assess(self.resolve_requirements(lowered_settings)).unwritable:
                 is_stale = r + count <= needs.read.n
-                yield QuorumRelief("w", count, str(properties.w or "default"), is_stale)
+                yield LowerQuorumSuggestion("w", count, str(properties.w or "default"), is_stale)
                 break

@@ -20,7 +20,7 @@ from dynamo.kernel.quorum.scatter_gather import ScatterGather
 from dynamo.kernel.repair.anti_entropy import BATCH, AntiEntropy
 from dynamo.kernel.repair.partition_sync import PartitionSync
 from dynamo.kernel.ring.recovery import Pair
-from dynamo.kernel.storage.disk.health import DiskHealth
+from dynamo.kernel.storage.disk.health import DiskHealthTracker
 from dynamo.kernel.wire.peer_messages import Inspect, TreeRoots
 from dynamo.runtime.locks import Lock
 from dynamo.runtime.outcomes import gather_in_batches
@@ -36,7 +36,7 @@ Partitions = dict[int, tuple[int, ...]]
 
 
 @attrs.define(eq=False)
-class PartitionCheck(PartitionSync):
+class MissedWriteScan(PartitionSync):
     """Scans a partition for writes that only `peer` has, pausing at each until it is repaired."""
 
     missed_record: Record | None = None
@@ -61,7 +61,7 @@ class PartitionCheck(PartitionSync):
         try:
             peer_record = (await self.context.send(self.peer, Inspect(*record_id))).owned
             await records.preload([record_id])
-            local_record = records.read_owned_and_held(*record_id, with_body=False)[0]
+            local_record = records.read_owned_and_fallback(*record_id, with_body=False)[0]
         except Corrupt:
             return None  # The inventory reports corruption.
         bucket = records.buckets.by_id.get(record_id[0])
@@ -80,17 +80,17 @@ class PartitionCheck(PartitionSync):
 
 
 @attrs.define(eq=False)
-class ReplicaComparison:
+class ReplicaComparisonTracker:
     """Tracks which of this member's partitions have been verified in the current epoch."""
 
     anti_entropy: AntiEntropy
-    disk: DiskHealth
+    disk: DiskHealthTracker
     epoch: bytes = b""
     _generation: int = 0
     """Incremented on every epoch change. Epoch values can recur if surveys see different
     members."""
 
-    _unverified: dict[Pair, PartitionCheck | None] = attrs.field(factory=dict)
+    _unverified: dict[Pair, MissedWriteScan | None] = attrs.field(factory=dict)
     """Unverified (partition, peer, replication factor) tuples, with a check if the roots differ."""
 
     _incomplete: set[Pair] = attrs.field(factory=set)
@@ -144,7 +144,9 @@ class ReplicaComparison:
             counts = context.copy_counts()
             partitions = range(context.view.ring.partitions)
             pairs = (
-                pair for partition in partitions for pair in context.pairs_of(partition, counts)
+                pair
+                for partition in partitions
+                for pair in context.co_owner_pairs(partition, counts)
             )
             self._unverified = dict.fromkeys(pair for pair in pairs if pair[1] in peers)
             self.epoch = epoch
@@ -234,9 +236,9 @@ class ReplicaComparison:
                 del self._unverified[pair]
             elif self._unverified[pair] is None:
                 pace = self.anti_entropy
-                self._unverified[pair] = PartitionCheck(context, peer, copies, pair[0], pace=pace)
+                self._unverified[pair] = MissedWriteScan(context, peer, copies, pair[0], pace=pace)
 
-    async def _run_check(self, check: PartitionCheck, generation: int, deadline: float) -> None:
+    async def _run_check(self, check: MissedWriteScan, generation: int, deadline: float) -> None:
         pair = (check.partition, check.peer, check.copies)
         is_complete = False
         with suppress(DynamoError):

@@ -95,7 +95,7 @@ def _scan_fragments(view: View, bucket_id: bytes, start: bytes) -> _Rows:
 
 
 @attrs.define(eq=False)
-class HoldingsReader:
+class LocalShardInspector:
     """Inspects the local replicas and fragments of files. Checks chunks for existence only."""
 
     repair: CorruptionRepair

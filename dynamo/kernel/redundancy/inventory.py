@@ -25,10 +25,10 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import MissingChunks, StorageFault
 from dynamo.kernel.background.task import Task
-from dynamo.kernel.redundancy.holdings import FILE_TABLES, HoldingsReader, read_page
-from dynamo.kernel.redundancy.locator import Locator, list_members
+from dynamo.kernel.redundancy.holdings import FILE_TABLES, LocalShardInspector, read_page
+from dynamo.kernel.redundancy.locator import ShardLocator, list_members
 from dynamo.kernel.redundancy.rules.shards import Location
-from dynamo.kernel.repair.chunk_sweep import ChunkSweep, compare_directory
+from dynamo.kernel.repair.chunk_sweep import OrphanChunkSweeper, compare_directory
 from dynamo.kernel.storage.disk.chunks import IN_QUARANTINE
 from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.kernel.storage.state.node_state import NodeState
@@ -94,9 +94,9 @@ class Inventory(Task):
     busy_s = 0.0
     wakes_on = ("member_up", "ring")
 
-    locator: Locator
+    locator: ShardLocator
     node_state: NodeState
-    sweep: ChunkSweep
+    sweep: OrphanChunkSweeper
     last_scan: InventoryPass = attrs.field(factory=InventoryPass)
     """The last completed scan."""
 
@@ -120,7 +120,7 @@ class Inventory(Task):
 
     def unverified_reason(self) -> str:
         """Return why the last scan is out of date, as a phrase following the node's name, or ""."""
-        if self.last_scan.disk != self._disk_state():
+        if self.last_scan.disk != self._disk_change_token():
             return "has not checked its chunk files yet"
         if self._repair.has_damage and self.last_scan.damage != self._repair.damage_count:
             return "has found damage, and has not identified the affected files yet"
@@ -129,7 +129,7 @@ class Inventory(Task):
     @property
     def covers_placement(self) -> bool:
         """True if the last scan used the current ring and erasure coding schemes."""
-        return self.last_scan.placement == self._placement_state()
+        return self.last_scan.placement == self._placement_change_token()
 
     def invalidate(self) -> None:
         """Force a rescan after a running member has lost fragments of unknown files."""
@@ -177,8 +177,8 @@ class Inventory(Task):
             self._is_requested = False
         scan = self._current_scan
         if scan.folder < 256:
-            await self._compare_folder(scan)
-        elif scan.ranges is None or scan.placement != self._placement_state():
+            await self._check_chunk_directory(scan)
+        elif scan.ranges is None or scan.placement != self._placement_change_token():
             await self._plan_scan(scan)
         elif scan.ranges:
             await self._scan_page(scan, scan.ranges)
@@ -200,11 +200,11 @@ class Inventory(Task):
         """Return True if this process has seen no sign of missing or corrupt data."""
         return not (self._repair.damage_count or self._records.chunks.needs_audit)
 
-    def _disk_state(self) -> object:
+    def _disk_change_token(self) -> object:
         """Return a value that changes if chunk files may have vanished."""
         return self._repair.vanished, self._records.chunks.needs_audit
 
-    def _placement_state(self) -> object:
+    def _placement_change_token(self) -> object:
         """Return a value that changes whenever file ownership or fragment placement may change."""
         view = self._view
         coded = self.locator.coded
@@ -246,13 +246,15 @@ class Inventory(Task):
                 await self._records.submit(lambda txn, _: placement.write(txn), frees_space=True)
 
     def _begin_scan(self) -> InventoryPass:
-        is_compared = self.last_scan.disk == self._disk_state() and not self.last_scan.has_absent
+        is_compared = (
+            self.last_scan.disk == self._disk_change_token() and not self.last_scan.has_absent
+        )
         folder = self.last_scan.unsampled if is_compared else 0
         if self.last_scan.disk is None:  # Afterwards, repair and scrub check the quarantine.
             folder = IN_QUARANTINE
-        return InventoryPass(self._clock.seconds(), disk=self._disk_state(), folder=folder)
+        return InventoryPass(self._clock.seconds(), disk=self._disk_change_token(), folder=folder)
 
-    async def _compare_folder(self, scan: InventoryPass) -> None:
+    async def _check_chunk_directory(self, scan: InventoryPass) -> None:
         """Check the next referenced chunk directory, and queue missing chunks for repair."""
         records = self._records
         diff = await compare_directory(records, scan.folder, self)
@@ -279,7 +281,7 @@ class Inventory(Task):
         return next((row[0] for row in rows), 256)
 
     async def _plan_scan(self, scan: InventoryPass) -> None:
-        scan.placement = self._placement_state()
+        scan.placement = self._placement_change_token()
         scan.damage = self._repair.damage_count
         scan.has_damage = scan.has_absent or self._repair.has_damage
         scan.findings = {}
@@ -322,7 +324,7 @@ class Inventory(Task):
     ) -> tuple[list[FileRef], list[FileRef], bytes | None]:
         """Return the damaged and the erasure-coded files of a page, and the next position."""
         view = self._records.engine.view()
-        check_chunk = HoldingsReader(self._repair).check_chunk
+        check_chunk = LocalShardInspector(self._repair).check_chunk
         page = read_page(view, table, bucket_id, start, self._repair.has_corrupt_records)
         references = [reference for _, row in page.rows for reference in row if reference.file.key]
         damaged_files = [

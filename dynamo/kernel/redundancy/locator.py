@@ -8,8 +8,8 @@ import attrs
 
 from dynamo.errors import MissingChunks
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.redundancy.holdings import HoldingsReader
-from dynamo.kernel.redundancy.rules.shards import Location, Scheme
+from dynamo.kernel.redundancy.holdings import LocalShardInspector
+from dynamo.kernel.redundancy.rules.shards import FragmentPlacement, Location
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
 from dynamo.kernel.replica.fan_out import gather_replies
 from dynamo.kernel.replica.read_dependencies import is_abandoned
@@ -19,13 +19,13 @@ from dynamo.kernel.wire.redundancy_messages import FileRef, HoldingsReply, Inspe
 REPLY_TIMEOUT_S = 10.0
 
 
-class CodedBuckets:
+class ErasureSchemeProvider:
     """The extension point for erasure coding. The default reports no erasure-coded buckets."""
 
     revision: int = 0
     """Incremented whenever the settings of an erasure-coded bucket change."""
 
-    def schemes(self) -> Mapping[bytes, Scheme]:
+    def schemes(self) -> Mapping[bytes, FragmentPlacement]:
         """Return the scheme of each bucket that may have erasure-coded files, by bucket id."""
         return {}
 
@@ -37,20 +37,20 @@ def list_members(view: ClusterView) -> list[str]:
 
 
 @attrs.define(eq=False)
-class Locator:
+class ShardLocator:
     """Sends and serves `InspectFiles` requests. `boot` is this process's boot id."""
 
     view: ClusterView
     repair: CorruptionRepair
     boot: str
     node_state: NodeState
-    coded: CodedBuckets = attrs.field(factory=CodedBuckets)
+    coded: ErasureSchemeProvider = attrs.field(factory=ErasureSchemeProvider)
 
     async def handle_inspect(self, op: InspectFiles) -> HoldingsReply:
         """Report the local shards of the requested files, and queue missing chunks for repair."""
         if not op.files:
             return HoldingsReply(self.node_state.store_epoch, ())
-        reader = HoldingsReader(self.repair, op.checks_chunks)
+        reader = LocalShardInspector(self.repair, op.checks_chunks)
         holdings = await self.repair.records.preloader.call(
             lambda: tuple(map(reader.read_holding, op.files))
         )

@@ -13,14 +13,14 @@ from twisted.internet.defer import Deferred
 
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.redundancy.availability import AvailabilityCache
-from dynamo.kernel.redundancy.comparison import ReplicaComparison
+from dynamo.kernel.redundancy.comparison import ReplicaComparisonTracker
 from dynamo.kernel.redundancy.inventory import FINDINGS_MAX, Inventory
 from dynamo.kernel.redundancy.locator import list_members
 from dynamo.kernel.redundancy.rules.survey import Survey
 from dynamo.kernel.replica.fan_out import query_members
 from dynamo.kernel.replica.local import Handler
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
-from dynamo.kernel.storage.disk.health import DiskHealth
+from dynamo.kernel.storage.disk.health import DiskHealthTracker
 from dynamo.kernel.wire.message import AnyRequest
 from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
 from dynamo.kernel.wire.redundancy_messages import InspectFiles, MemberReport, ReadRedundancy
@@ -34,14 +34,14 @@ HINTS_READ = 64
 
 
 @attrs.define(eq=False, slots=False)
-class Redundancy:
+class RedundancyService:
     """The service that reports on the cluster's redundancy."""
 
     view: Membership
     inventory: Inventory
     dependencies: ReadDependencies
-    disk: DiskHealth
-    comparison: ReplicaComparison
+    disk: DiskHealthTracker
+    comparison: ReplicaComparisonTracker
 
     def __attrs_post_init__(self) -> None:
         self.locator = self.inventory.locator

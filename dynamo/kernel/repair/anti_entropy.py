@@ -19,10 +19,10 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import DynamoError
-from dynamo.kernel.background.moved_state import StateSources
+from dynamo.kernel.background.moved_state import StateCopyTracker
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.repair.partition_sync import PartitionSync, RepairContext, RepairCounters
-from dynamo.kernel.replica.new_owners import NewOwnerTracker
+from dynamo.kernel.replica.new_owners import RereplicationTracker
 from dynamo.kernel.ring.recovery import Pair
 from dynamo.kernel.wire.peer_messages import TreeRoots
 from dynamo.kernel.wire.protocol import BUCKET_RANGES
@@ -79,8 +79,8 @@ class AntiEntropy(Task):
     idle_s: float
     clock: IReactorTime
     rng: Random
-    new_owners: NewOwnerTracker
-    sources: StateSources
+    new_owners: RereplicationTracker
+    sources: StateCopyTracker
     """Fetches feature state when a higher replication factor gives this node more keys."""
 
     _schedules: dict[str, PeerSchedule] = attrs.field(factory=dict)
@@ -100,7 +100,7 @@ class AntiEntropy(Task):
     """The unresolved failures by peer and partition. That of a comparison has no partition."""
 
     def __attrs_post_init__(self) -> None:
-        self.context.records.buckets.copies_watchers.append(self._copies_changed)
+        self.context.records.buckets.copies_watchers.append(self._on_replication_change)
 
     @property
     def counters(self) -> RepairCounters:
@@ -108,7 +108,7 @@ class AntiEntropy(Task):
 
     async def step(self) -> bool:
         buckets = self.context.records.buckets
-        has_state = not buckets.previous_copies or await self._copy_state()
+        has_state = not buckets.previous_copies or await self._copy_partition_state()
         if await self._repair_or_compare():
             return True
         if buckets.previous_copies and has_state:
@@ -118,8 +118,8 @@ class AntiEntropy(Task):
     def failure_reason(self) -> str:
         return next(iter(self._failures.values()), "")
 
-    async def _copy_state(self) -> bool:
-        """Copy the `MovedState` of all members that are up. Return False if one has failed."""
+    async def _copy_partition_state(self) -> bool:
+        """Copy the `PartitionState` of all members that are up. Return False if one has failed."""
         view = self.context.view
         peers = [m.name for m in view.ring.members if m.name != view.name]
         return not await self.sources.copy_state(filter(view.is_healthy, peers))
@@ -171,9 +171,9 @@ class AntiEntropy(Task):
             self.wake()
         return True
 
-    def _copies_changed(self, bucket_id: bytes) -> None:
+    def _on_replication_change(self, bucket_id: bytes) -> None:
         """Start re-replicating a bucket whose replication factor has changed."""
-        self.new_owners.copies_changed(bucket_id)
+        self.new_owners.handle_copies_change(bucket_id)
         self.sources.restart_from_scratch()
         self.hurry()
         self.wake()
@@ -251,7 +251,7 @@ class AntiEntropy(Task):
         if by_peer is None:
             by_peer = self._shared[copies] = {}
             for partition in range(self.context.view.ring.partitions):
-                for _, peer, _ in self.context.pairs_of(partition, [copies]):
+                for _, peer, _ in self.context.co_owner_pairs(partition, [copies]):
                     by_peer.setdefault(peer, []).append(partition)
         return by_peer
 
@@ -379,10 +379,10 @@ class AntiEntropy(Task):
             owners = ring.owners(partition, ring.copies)
             if view.name not in owners:
                 continue
-            pairs = self.context.pairs_of(partition, copy_counts)
+            pairs = self.context.co_owner_pairs(partition, copy_counts)
             yield {
                 "id": partition,
                 "owners": list(owners),
-                "last_equal": exchanges.equal_at(pairs),
+                "last_equal": exchanges.oldest_in_sync_time(pairs),
                 "differing": exchanges.differing(pairs),
             }

@@ -11,7 +11,7 @@ from dynamo.errors import DynamoError
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.isolated_writes import CLOCK_SKEW_MS
-from dynamo.kernel.repair.bucket_expiry import BucketExpiry
+from dynamo.kernel.repair.bucket_expiry import RetainedBucketPurger
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.records.purge import purge_bucket_records
@@ -41,7 +41,7 @@ class DeletedBucket(NamedTuple):
 
 
 @attrs.define(eq=False)
-class BucketCleanup(Task):
+class PurgedBucketCleaner(Task):
     """Deletes the records of purged buckets, a few hundred per step.
 
     A recreated bucket is a new generation with its own id. Files that belong to it are first moved
@@ -53,7 +53,7 @@ class BucketCleanup(Task):
 
     records: RecordStore
     isolated: IsolatedFiles
-    expiry: BucketExpiry
+    expiry: RetainedBucketPurger
     freed: int = 0
     _queued_generations: dict[bytes, int] = attrs.field(factory=dict)
     """For each bucket id that was queued, its retained generation, or 0 if it is purged."""
@@ -90,7 +90,7 @@ class BucketCleanup(Task):
             self._advance_queue()
             return True
         view = self.isolated.view
-        emptied_ms = self.records.buckets.get(bucket.name).emptied_ms
+        emptied_ms = self.records.buckets.get(bucket.name).last_emptied_at_ms
         peers = [member.name for member in view.ring.members if member.name != view.name]
         since_stamp = (emptied_ms + CLOCK_SKEW_MS) << LOGICAL_BITS
         if await purge_bucket_records(
@@ -101,7 +101,7 @@ class BucketCleanup(Task):
             row = SCANNED + bucket.bucket_id
             if self.records.engine.view().get("meta", row) is not None:
                 await self.records.submit(lambda txn, _: txn.delete("meta", row), frees_space=True)
-            await self.records.buckets.end_cleanup(bucket.bucket_id)
+            await self.records.buckets.mark_cleanup_done(bucket.bucket_id)
             self._advance_queue()
             self.freed += 1
         return True
@@ -116,7 +116,7 @@ class BucketCleanup(Task):
         with self.records.in_flight.track():
             try:
                 cursor = self._scan_cursor or b""
-                self._scan_cursor = await self.isolated.save_batch(bucket.bucket_id, cursor, self)
+                self._scan_cursor = await self.isolated.rescue_batch(bucket.bucket_id, cursor, self)
                 failed_at, _ = self._failures.get(bucket.bucket_id, (b"", ""))
                 if self._scan_cursor is None or self._scan_cursor > failed_at:
                     self._failures.pop(bucket.bucket_id, None)

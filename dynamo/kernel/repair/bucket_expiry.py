@@ -14,7 +14,7 @@ from dynamo.kernel.events import bucket_purged
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model import retention
 from dynamo.kernel.model.bucket import RetainedBucket
-from dynamo.kernel.storage.disk.health import DiskHealth
+from dynamo.kernel.storage.disk.health import DiskHealthTracker
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.log import make_logger
 
@@ -28,12 +28,12 @@ log = make_logger()
 
 
 @attrs.define(eq=False)
-class BucketExpiry:
-    """The part of `BucketCleanup` that ends the retention of deleted buckets."""
+class RetainedBucketPurger:
+    """The part of `PurgedBucketCleaner` that ends the retention of deleted buckets."""
 
     buckets: BucketCoordinator
     records: RecordStore
-    health: DiskHealth
+    health: DiskHealthTracker
     shortage: SpaceShortageDetector = attrs.field(init=False)
     failure_reason: str = attrs.field(default="", init=False)
     """Why the last purge failed, or "" if it succeeded or none is due."""
@@ -46,7 +46,7 @@ class BucketExpiry:
     async def step(self) -> bool:
         """Purge some buckets that are due. Return True if there were any."""
         try:
-            has_purged = await self._relieve_shortage() or await self._purge_expired()
+            has_purged = await self._purge_for_disk_space() or await self._purge_expired()
         except DynamoError as error:
             log.debug("Deleted buckets cannot be purged yet: {why}", why=error)
             self.failure_reason = f"Deleted buckets cannot be purged: {error}"
@@ -58,7 +58,7 @@ class BucketExpiry:
     async def _purge_expired(self) -> bool:
         table = self.buckets.table
         now = self.buckets.clock.seconds()
-        excess = retention.excess_of_cluster(table.retained.values(), self.buckets.limits)
+        excess = retention.over_cluster_limit(table.retained.values(), self.buckets.limits)
         excess_ids = {retained.bucket.bucket_id for retained in excess}
         now_ms = self.buckets.stamps.wall_ms()
         purges: dict[str, tuple[list[RetainedBucket], str]] = {}
@@ -67,7 +67,7 @@ class BucketExpiry:
                 retained for retained in state.retained if retained.until_ms <= now_ms
             ]:
                 purges[state.name] = expired_buckets, "its grace period has ended"
-            elif surplus := retention.excess_of_name(state) or [
+            elif surplus := retention.over_per_name_limit(state) or [
                 retained for retained in state.retained if retained.bucket.bucket_id in excess_ids
             ]:
                 purges[state.name] = surplus, "too many deleted buckets are retained"
@@ -89,8 +89,8 @@ class BucketExpiry:
         ranking = list(filter(view.is_healthy, self.buckets.register.ranking(name)))
         return RANK_DELAY_S * [*ranking, view.name].index(view.name)
 
-    async def _relieve_shortage(self) -> bool:
-        victims = await self.shortage.select_buckets()
+    async def _purge_for_disk_space(self) -> bool:
+        victims = await self.shortage.select_buckets_to_purge()
         reason = f"{host_of(self.buckets.view.name)} is low on disk space"
         for retained in victims:
             await self._purge(retained.bucket.name, [retained], reason)

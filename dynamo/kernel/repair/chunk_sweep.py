@@ -17,10 +17,10 @@ from dynamo.errors import Corrupt, StorageFault
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.repair.corruption_repair import BATCH, CorruptionRepair
 from dynamo.kernel.storage.disk.chunks import IN_QUARANTINE
-from dynamo.kernel.storage.disk.engine import after_prefix
+from dynamo.kernel.storage.disk.engine import prefix_upper_bound
 from dynamo.kernel.storage.records import set_aside
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.storage.records.recount import Recount, needs_recount
+from dynamo.kernel.storage.records.recount import ReferenceRecounter, needs_recount
 from dynamo.kernel.storage.state.node_state import REFILL
 from dynamo.log import make_logger
 
@@ -57,7 +57,7 @@ async def compare_directory(records: RecordStore, folder: int, task: Task) -> Di
             except StorageFault as error:
                 records.request_chunk_repair(digest, error)
     else:
-        span = bytes([folder]), after_prefix(bytes([folder]))
+        span = bytes([folder]), prefix_upper_bound(bytes([folder]))
         referenced_chunks = await records.preloader.call(
             lambda: {digest for digest, _ in records.engine.view().scan("refs", *span)}
         )
@@ -77,7 +77,7 @@ def _without_set_aside(records: RecordStore, digests: list[bytes]) -> list[bytes
 
 
 @attrs.define(eq=False)
-class ChunkSweep(Task):
+class OrphanChunkSweeper(Task):
     """The background task that removes orphaned chunks, and corrects the saved byte counts.
 
     A pass is spread over up to 256 hours, and begins where the previous process stopped. It does
@@ -110,7 +110,7 @@ class ChunkSweep(Task):
     """The number of files to visit before the next pause."""
 
     _needs_recount: bool = False
-    _recount: Recount | None = None
+    _recount: ReferenceRecounter | None = None
     _are_counts_exact: bool | None = None
     """None without a recent recount. False if it hit a corrupt row, which may need any chunk."""
 
@@ -125,7 +125,7 @@ class ChunkSweep(Task):
 
     async def step(self) -> bool:
         records = self.records
-        if await records.reference_jobs.release_leftover():
+        if await records.reference_jobs.release_leftover_list():
             return True
         if self._are_counts_exact is None and (self._needs_recount or self._orphans):
             await self._continue_recount()
@@ -216,7 +216,7 @@ class ChunkSweep(Task):
             self._is_audit = self.records.chunks.needs_audit = False
 
     async def _continue_recount(self) -> None:
-        recount = self._recount = self._recount or Recount(self.records.engine)
+        recount = self._recount = self._recount or ReferenceRecounter(self.records.engine)
         try:
             await self.records.committer.between_commits(recount.take_snapshot)
             if not await self.records.preloader.call(recount.step):
@@ -233,6 +233,6 @@ class ChunkSweep(Task):
         if self._are_counts_exact is not None:
             self._end_recount(recount)
 
-    def _end_recount(self, recount: Recount) -> None:
+    def _end_recount(self, recount: ReferenceRecounter) -> None:
         recount.close()
         self._recount = None

@@ -36,7 +36,7 @@ from dynamo.kernel.replica.read_dependencies import is_abandoned
 from dynamo.kernel.replica.transfer import fetch_chunk, other_members, send_surviving_chunks
 from dynamo.kernel.storage.records import chunk_references, verdicts
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.storage.records.row_repair import RowRepair, verify_record
+from dynamo.kernel.storage.records.row_repair import CorruptRowRepairer, verify_record
 from dynamo.kernel.storage.state.known_damage import ChunkFault, KnownDamage
 from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
@@ -115,11 +115,11 @@ class CorruptionRepair(Task):
     """The number of queued repairs up to the newest one. The task stays busy until it has attempted
     them, so that permanent damage does not delay new repairs."""
 
-    _rows: RowRepair = attrs.field(init=False)
+    _rows: CorruptRowRepairer = attrs.field(init=False)
     _stored_damage: KnownDamage = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._rows = RowRepair(self.records)
+        self._rows = CorruptRowRepairer(self.records)
         self.records.damage_watchers.append(self)
         self._stored_damage = KnownDamage.read(self.records.engine.view())
         corrupt_ids = islice(verdicts.list_corrupt(self.records.engine.view()), QUEUE_MAX)

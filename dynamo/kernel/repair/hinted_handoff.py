@@ -111,7 +111,7 @@ class HintedHandoff(Task):
     )
     """The record's context and the number of chunks that the target has verified, by hint row."""
 
-    def undeliverable(self) -> dict[str, int]:
+    def undeliverable_counts(self) -> dict[str, int]:
         """Return for each member that is up how many of its hints cannot be delivered."""
         return {target: len(rows) for target, rows in self._stuck_rows.items() if rows}
 
@@ -192,7 +192,7 @@ class HintedHandoff(Task):
                 stuck_rows.pop(row, None)
                 self._missing_since.pop(row, None)
             elif result.check(PeerRefused, MissingChunks, ChunkUnavailable, Corrupt):
-                self._note_stuck(target, row, hint, result.value)
+                self._record_undeliverable(target, row, hint, result.value)
         if delivered_hints:
             await self.records.drop_hints(target, self.node_state.actor, delivered_hints)
             self.delivered += len(delivered_hints)
@@ -220,7 +220,9 @@ class HintedHandoff(Task):
                 )
             )
 
-    def _note_stuck(self, target: str, row: bytes, hint: Hint, error: DynamoError) -> None:
+    def _record_undeliverable(
+        self, target: str, row: bytes, hint: Hint, error: DynamoError
+    ) -> None:
         """Record an undeliverable hint and log it once.
 
         Missing chunks count only after a while, since an overwrite or a restart can cause them.
@@ -273,7 +275,7 @@ class HintedHandoff(Task):
         if self.records.buckets.deleted_name(merge.bucket_id) is not None:
             await self.isolated.save(merge.bucket_id, merge.key, merge.record, self, missed=True)
 
-    async def _send_piece(self, replica: Replica, row: bytes, record: Record) -> None:
+    async def _send_next_chunks(self, replica: Replica, row: bytes, record: Record) -> None:
         """Send the next chunks of a large file. Raise `_PartialDelivery` if there are more."""
         if sum(version.size for version in record.versions if version.chunks) <= BATCH_BYTES:
             return  # The few chunks are sent together with the record.
@@ -304,7 +306,7 @@ class HintedHandoff(Task):
         chunks = [digest for digests in record.chunk_lists() for digest in digests]
         if (
             not chunks
-            or not self.records.read_owned_and_held(*record_id, with_body=False)[1].versions
+            or not self.records.read_owned_and_fallback(*record_id, with_body=False)[1].versions
         ):
             return  # An owner keeps its own copy.
         confirmed_count = confirmed_count if context == record.context else 0
@@ -330,7 +332,7 @@ class HintedHandoff(Task):
         layout = self.view.layout
         pending_ring = view.second_ring if layout.stage == "coming" else view.ring
         if row not in self._confirmed_chunks:
-            await self._send_piece(replica, row, merge.record)
+            await self._send_next_chunks(replica, row, merge.record)
         peer_context = await deliver_record(view, replica, merge, self)
         is_retained = merge.bucket_id in self.records.buckets.retained
         if merge.record.context and not peer_context and not is_retained:

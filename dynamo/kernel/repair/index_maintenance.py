@@ -13,7 +13,7 @@ FLUSH_THRESHOLD = 8192
 
 @attrs.define(eq=False)
 class IndexMaintenance(Task):
-    """Prepares the Merkle trees, then flushes the key index, then steps the `FileCounter`.
+    """Prepares the Merkle trees, then flushes the key index, then steps the `VersionedFileCounter`.
 
     One task does all this, so that the index is never flushed while the trees are being built.
     """

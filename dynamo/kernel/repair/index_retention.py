@@ -42,13 +42,13 @@ def count_io_pages() -> int:
     return (usage.ru_inblock + usage.ru_oublock) * BLOCK_BYTES // PAGE_BYTES
 
 
-def half_of_memory() -> int:
+def pages_in_half_of_memory() -> int:
     """Return how many pages fit into half of this machine's memory."""
     return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // PAGE_BYTES // 2
 
 
 @attrs.define(eq=False)
-class IndexRetention(Task):
+class IndexCacheWarmer(Task):
     """Touches index pages. At most `loaded_max` pages are preloaded after a start."""
 
     name = "retention"
@@ -58,7 +58,7 @@ class IndexRetention(Task):
 
     records: RecordStore
     io_pages: Callable[[], int] = count_io_pages
-    loaded_max: int = attrs.field(factory=half_of_memory)
+    loaded_max: int = attrs.field(factory=pages_in_half_of_memory)
     touched: int = 0
 
     _is_loaded: bool = False

@@ -20,7 +20,7 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Record, RecordId
-from dynamo.kernel.replica.transfer import FetchChunk, Pace, deliver_to_owners
+from dynamo.kernel.replica.transfer import FetchChunk, TransferThrottle, deliver_to_owners
 from dynamo.kernel.storage.records import record_rows, row_keys
 from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.kernel.storage.records.record_store import RecordStore
@@ -28,7 +28,7 @@ from dynamo.kernel.wire.peer_messages import Merge, Read
 from dynamo.log import make_logger
 
 KEYS_AT_ONCE = 256
-"""Keys scanned per call of `save_batch`."""
+"""Keys scanned per call of `rescue_batch`."""
 
 log = make_logger()
 
@@ -36,7 +36,7 @@ log = make_logger()
 class FragmentSource(Protocol):
     """Extension point that reads the content of erasure-coded files from their fragments."""
 
-    def source_of(self, record_id: RecordId) -> FetchChunk:
+    def chunk_fetcher_for(self, record_id: RecordId) -> FetchChunk:
         """Return a function that fetches a record's chunks from its replicas or fragments."""
 
 
@@ -49,7 +49,7 @@ class IsolatedFiles:
     fragments: FragmentSource | None = None
 
     async def save(
-        self, bucket_id: bytes, key: bytes, record: Record, pace: Pace, *, missed: bool
+        self, bucket_id: bytes, key: bytes, record: Record, pace: TransferThrottle, *, missed: bool
     ) -> None:
         """Copy the versions that belong to the successor of the deleted `bucket_id` to its owners.
 
@@ -64,7 +64,7 @@ class IsolatedFiles:
             record = self.records.read(bucket_id, key)  # The file may have been deleted meanwhile.
         if bucket.exists and bucket.bucket_id == bucket_id:
             return  # The bucket was undeleted, so the file need not move.
-        new_key, new_record = isolated_writes.carry_over(
+        new_key, new_record = isolated_writes.carry_to_next_generation(
             bucket_id, key, record, bucket, now_ms=now_ms, missed=missed
         )
         if not new_record.has_history():
@@ -74,7 +74,7 @@ class IsolatedFiles:
         merge = Merge(bucket.bucket_id, new_key, new_record, latest)
         source = None
         if self.fragments is not None and any(version.coded for version in record.versions):
-            source = self.fragments.source_of((bucket_id, key))
+            source = self.fragments.chunk_fetcher_for((bucket_id, key))
         try:
             await deliver_to_owners(self.view, copies, merge, pace, source)
         except MissingChunks as error:
@@ -97,7 +97,9 @@ class IsolatedFiles:
             name=repr(bucket.name),
         )
 
-    async def save_batch(self, bucket_id: bytes, after: bytes, pace: Pace) -> bytes | None:
+    async def rescue_batch(
+        self, bucket_id: bytes, after: bytes, pace: TransferThrottle
+    ) -> bytes | None:
         """Apply `save` to the next batch of owned records and return the new cursor.
 
         The cursor is None at the end, and b"" if the bucket was recreated and must be rescanned.
@@ -115,7 +117,7 @@ class IsolatedFiles:
             row = record_rows.decode_stored(RECORDS, row_keys.row_key(bucket_id, key), data)
             is_missed = hints.has_any() and bool(hints.targets_of(view, bucket_id, key))
             is_missed = is_missed or self._is_late_delete(bucket_id, row.record)
-            if (is_missed and had_successor) or isolated_writes.is_marked(row.record):
+            if (is_missed and had_successor) or isolated_writes.has_isolated_write(row.record):
                 candidates.append((key, is_missed))
             if count == KEYS_AT_ONCE:
                 last_key = key
@@ -136,7 +138,9 @@ class IsolatedFiles:
         because another node may still move the file."""
         if bucket_id not in self.records.buckets.retained or not record.is_tombstone():
             return False
-        since_ms = self._current_bucket(bucket_id).emptied_ms + isolated_writes.CLOCK_SKEW_MS
+        since_ms = (
+            self._current_bucket(bucket_id).last_emptied_at_ms + isolated_writes.CLOCK_SKEW_MS
+        )
         return wall_ms_of(record.newest_stamp()) > since_ms
 
     async def _is_deleted_on_owners(self, bucket_id: bytes, key: bytes, record: Record) -> bool:
@@ -145,7 +149,7 @@ class IsolatedFiles:
         ring = self.view.ring
         if bucket_id not in table.retained:
             return False
-        latest = table.may_keep_latest(bucket_id)
+        latest = table.may_be_last_write_wins(bucket_id)
         copies = table.copies_of(bucket_id, ring.copies)
         read = Read(bucket_id, key, False, is_background=True)
         owners = ring.owners(ring.partition(bucket_id, key), copies)

@@ -15,8 +15,8 @@ import attrs
 from dynamo.errors import DynamoError, MissingChunks, PeerFault, PeerProtocolError, PeerRefused
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.record import RecordId
-from dynamo.kernel.replica.transfer import Pace, deliver_record
-from dynamo.kernel.replica.tree_responder import TreeResponder
+from dynamo.kernel.replica.transfer import TransferThrottle, deliver_record
+from dynamo.kernel.replica.tree_responder import MerkleTreeResponder
 from dynamo.kernel.ring.recovery import Pair
 from dynamo.kernel.storage.records import key_index
 from dynamo.kernel.storage.records.record_store import RecordStore
@@ -68,7 +68,7 @@ class RepairContext:
 
     view: ClusterView
     records: RecordStore
-    trees: TreeResponder
+    trees: MerkleTreeResponder
     counters: RepairCounters = attrs.field(factory=RepairCounters)
     slots: Semaphore = attrs.field(factory=lambda: Semaphore(REPAIRS_MAX))
 
@@ -78,9 +78,9 @@ class RepairContext:
 
     def check_trees_current(self) -> bool:
         """Return False, and reset the Merkle trees, if a bucket's replication factor changed."""
-        return self.records.merkle_index.check_copies(sorted(self.records.buckets.by_id))
+        return self.records.merkle_index.reset_if_copies_changed(sorted(self.records.buckets.by_id))
 
-    def pairs_of(self, partition: int, copy_counts: Iterable[int]) -> list[Pair]:
+    def co_owner_pairs(self, partition: int, copy_counts: Iterable[int]) -> list[Pair]:
         """Return (partition, peer, replication factor) for each co-owner of an owned partition."""
         ring = self.view.ring
         local_name = self.view.name
@@ -116,7 +116,7 @@ class PartitionSync:
     ready_at: float = 0.0
     """The earliest time of the next step."""
 
-    pace: Pace = attrs.field(kw_only=True)
+    pace: TransferThrottle = attrs.field(kw_only=True)
     leaves_at_once: int = LEAVES_AT_ONCE
     failed: int = 0
     """Keys that could not be repaired."""
@@ -249,7 +249,7 @@ class PartitionSync:
         latest = bucket.properties.conflicts == "latest"
         self.context.counters.read += 1
         reply = await self.context.send(self.peer, Inspect(bucket_id, key))
-        local_record = records.read_owned_and_held(bucket_id, key, with_body=False)[0]
+        local_record = records.read_owned_and_fallback(bucket_id, key, with_body=False)[0]
         peer_record = reply.owned
         if local_record.has_same_versions(peer_record):
             return
@@ -262,10 +262,10 @@ class PartitionSync:
                 raise PeerProtocolError(self.peer, "did not answer with a whole record")
             pull = Merge(bucket_id, key, full_reply.record, latest)
             await deliver_record(view, view.replica(view.name), pull, self.pace)
-            local_record = records.read_owned_and_held(bucket_id, key, with_body=False)[0]
+            local_record = records.read_owned_and_fallback(bucket_id, key, with_body=False)[0]
         if not local_record.has_same_versions(peer_record):
             await records.preload([(bucket_id, key)])
-            local_record = records.read_owned_and_held(bucket_id, key)[0]
+            local_record = records.read_owned_and_fallback(bucket_id, key)[0]
             push = Merge(bucket_id, key, local_record, latest)
             await deliver_record(view, view.replica(self.peer), push, self.pace)
         self.context.counters.repaired += 1

@@ -20,7 +20,7 @@ from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.replica.fan_out import query_members
 from dynamo.kernel.replica.read_dependencies import is_abandoned
 from dynamo.kernel.replica.tombstone_responder import ring_id
-from dynamo.kernel.ring.layout.host_disks import list_faulty
+from dynamo.kernel.ring.layout.host_disks import list_faulty_members
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.control_messages import (
     TombstoneCheck,
@@ -77,7 +77,7 @@ class PurgeRounds:
         names = {member.name for ring in rings for member in ring.members}
         live_members = [m for m in view.members() if m.liveness in ("alive", "suspect")]
         evicted_names = filter(
-            view.layout.is_evicted, list_faulty({m.name: m.disks for m in live_members})
+            view.layout.is_evicted, list_faulty_members({m.name: m.disks for m in live_members})
         )
         names |= {m.name for m in live_members if m.role == "joining"}.difference(evicted_names)
         return sorted(name for name in names if not is_abandoned(view, name))

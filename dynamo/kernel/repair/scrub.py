@@ -32,7 +32,7 @@ from dynamo.kernel.storage.records.record_rows import TABLES
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.row_repair import (
     SCRUB_SCHEDULE_KEY,
-    RowRepair,
+    CorruptRowRepairer,
     read_from_device,
     read_scrub_position,
 )
@@ -110,10 +110,10 @@ class Scrubber(Task):
     _bad_hints: dict[bytes, list[bytes]] = attrs.field(factory=dict)
     """The rows of corrupt hints, by bucket id and key hash."""
 
-    _repair: RowRepair = attrs.field(init=False)
+    _repair: CorruptRowRepairer = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._repair = RowRepair(self.records)
+        self._repair = CorruptRowRepairer(self.records)
         self._position = read_scrub_position(self.records.engine.view())
         self.schedule.restore(read_optional_fact(self.records.engine.view(), SCRUB_SCHEDULE_KEY))
         self.idle_s = min(1.0, max(self.schedule.period / 10, 0.1))
@@ -147,7 +147,7 @@ class Scrubber(Task):
             charged_bytes = await self._verify_next()
             row_bytes += charged_bytes if is_row_phase else 0
             self._credit -= max(
-                charged_bytes, self._cost_of(self.clock.seconds() - started_at, rate)
+                charged_bytes, self._seconds_to_bytes(self.clock.seconds() - started_at, rate)
             )
             self.bytes_read += charged_bytes
             if self._position == START:
@@ -179,7 +179,7 @@ class Scrubber(Task):
         self.passes += 1
         await self._repair.store_scrub_position(self._position, self.schedule.encode())
 
-    def _cost_of(self, seconds: float, rate: float) -> float:
+    def _seconds_to_bytes(self, seconds: float, rate: float) -> float:
         """Convert time spent on a slow disk into bytes to charge to the rate limit."""
         if rate == inf or not self.records.preloader.is_needed:
             return 0.0
@@ -197,7 +197,7 @@ class Scrubber(Task):
         if phase == TREES:
             return await self._verify_trees()
         if phase == BODIES:
-            return await self._verify_bodies()
+            return await self._delete_orphaned_bodies()
         return await (
             self._verify_table(TABLE_OF[phase]) if phase in TABLE_OF else self._verify_chunk()
         )
@@ -208,7 +208,7 @@ class Scrubber(Task):
         self._position = ScrubPosition(phase, bucket_id, key or b"") if phase <= TREES else START
 
     async def _verify_rows(self, table: str) -> int:
-        # Rows of deleted buckets are left to `BucketCleanup`.
+        # Rows of deleted buckets are left to `PurgedBucketCleaner`.
         bucket_ids = sorted(self.records.buckets.by_id)
         bucket_id = next(
             (candidate for candidate in bucket_ids if candidate >= self._position.bucket_id), None
@@ -246,7 +246,7 @@ class Scrubber(Task):
         }:
             await self.records.submit(partial(hints.repair_hints, keys_by_row), frees_space=True)
 
-    async def _verify_bodies(self) -> int:
+    async def _delete_orphaned_bodies(self) -> int:
         """Delete a page of orphaned bodies, which corrupt records can leave behind."""
         records = self.records
         after = self._position.key
@@ -289,7 +289,7 @@ class Scrubber(Task):
 
 
 @attrs.define
-class _RecordPage:
+class _PageScrubResult:
     """The result of verifying a page of records."""
 
     keys: list[bytes] = attrs.Factory(list)
@@ -310,10 +310,10 @@ class _RecordPage:
 
 def _verify_records(
     records: RecordStore, table: str, bucket_id: bytes, after: bytes, view: View
-) -> _RecordPage:
+) -> _PageScrubResult:
     """Verify the next records of a bucket, including their bodies. Thread-safe."""
     cached_view = records.engine.view()
-    page = _RecordPage()
+    page = _PageScrubResult()
     for key, data in row_keys.walk_keys(view, table, bucket_id, after + b"\x00" if after else b""):
         row = row_keys.row_key(bucket_id, key)
         stored_row = record_rows.decode_stored(table, row, data)

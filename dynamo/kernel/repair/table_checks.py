@@ -22,7 +22,7 @@ PAGE_BYTES = 256 * 1024
 log = make_logger()
 
 
-def _check_fact(row: bytes, data: bytes) -> None:
+def _check_meta_row(row: bytes, data: bytes) -> None:
     if row in VITAL_ROWS or (data[:1] == ROW_FORMAT and len(data) >= SEAL_BYTES):
         META.unseal(row, data)  # The other rows are markers and names without a checksum.
 
@@ -37,7 +37,7 @@ def _check_tombstone_entry(row: bytes, data: bytes) -> None:
 _SEALED = ("buckets", "fragments", "hints", "refs", "proposals", "feeds", "trees")
 CHECKS: Mapping[str, Callable[[bytes, bytes], object]] = {
     **{table: RowSeal(table).unseal for table in _SEALED},
-    "meta": _check_fact,
+    "meta": _check_meta_row,
     "places": key_index.read_row,
     "changes": lambda _, data: key_index.CHANGES_CODEC.decode(data),
     "graves": _check_tombstone_entry,
@@ -47,7 +47,7 @@ CHECKS: Mapping[str, Callable[[bytes, bytes], object]] = {
 """For each table, a function that raises `Corrupt` for a damaged row."""
 
 
-class TablePage(NamedTuple):
+class TableCheckResult(NamedTuple):
     """The result for one page of a table."""
 
     rows: int
@@ -57,7 +57,7 @@ class TablePage(NamedTuple):
     """The first row of the next page, or None at the end."""
 
 
-async def check_table(repair: CorruptionRepair, table: str, start: bytes) -> TablePage:
+async def check_table(repair: CorruptionRepair, table: str, start: bytes) -> TableCheckResult:
     """Verify a page of a table. Rewrite corrupt bucket states, and have fragments rebuilt."""
     records = repair.records
     page = await read_from_device(records, partial(_check_page, table, start))
@@ -80,17 +80,17 @@ async def check_table(repair: CorruptionRepair, table: str, start: bytes) -> Tab
     return page
 
 
-def _check_page(table: str, start: bytes, view: View) -> TablePage:
+def _check_page(table: str, start: bytes, view: View) -> TableCheckResult:
     count = 0
     size = 0
     corrupt_rows = list[bytes]()
     for row, data in islice(view.scan(table, start), PAGE_ROWS + 1):
         if count == PAGE_ROWS or size >= PAGE_BYTES:
-            return TablePage(count, size, corrupt_rows, row)
+            return TableCheckResult(count, size, corrupt_rows, row)
         count = count + 1
         size = size + len(row) + len(data)
         try:
             CHECKS[table](row, data)
         except Corrupt:
             corrupt_rows.append(row)
-    return TablePage(count, size, corrupt_rows, None)
+    return TableCheckResult(count, size, corrupt_rows, None)

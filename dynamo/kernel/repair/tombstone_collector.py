@@ -126,7 +126,7 @@ class TombstoneCollector(Task):
         self._queued_at = self.rounds.clock.seconds()
         if op.sender != self.view.name:
             self._failure = ""
-        queue_check = Deferred.fromCoroutine(self._check_queue())
+        queue_check = Deferred.fromCoroutine(self._prune_queue())
         return queue_check.addCallback(lambda batch: TombstoneCandidatesReply(tuple(batch)))
 
     async def _purge_if_due(self, names: Sequence[str]) -> int:
@@ -134,14 +134,14 @@ class TombstoneCollector(Task):
         delay_s = min(DELAY_PER_MEMBER_S * (len(names) - SMALL_CLUSTER), DELAY_MAX_S)
         is_prompt = delay_s <= 0 or self.is_hurried()
         is_due = is_prompt or self.rounds.clock.seconds() >= self._queued_at + delay_s
-        batch = await self._check_queue() if is_due or len(self._queue) >= BATCH else []
+        batch = await self._prune_queue() if is_due or len(self._queue) >= BATCH else []
         is_full = len(batch) >= BATCH
         if not self._queue and not is_prompt:
             self._failure = ""
         if not batch or not (is_due or is_full):
             return 0
         if not (is_prompt or is_full) and self.view.protocol.all_support(TombstoneCandidates.since):
-            return await self._purge_for_all(names)
+            return await self._purge_all_member_queues(names)
         self._queue.clear()  # A later scan finds the keys that fail.
         purged_count = await self._purge_everywhere(names, batch)
         # The tombstones that the first round has changed need a second round.
@@ -152,7 +152,7 @@ class TombstoneCollector(Task):
             await self._purge_everywhere(names, settled_candidates) if settled_candidates else 0
         )
 
-    async def _purge_for_all(self, names: Sequence[str]) -> int:
+    async def _purge_all_member_queues(self, names: Sequence[str]) -> int:
         """Purge the queues of all members in shared rounds. Return the number purged here."""
         self._is_leading = True
         try:
@@ -179,7 +179,7 @@ class TombstoneCollector(Task):
             purged_count += await self._purge_everywhere(names, candidates[start : start + BATCH])
         return purged_count
 
-    async def _check_queue(self) -> list[PurgeCandidate]:
+    async def _prune_queue(self) -> list[PurgeCandidate]:
         """Drop the queued keys that are no longer purgeable, and return the others."""
         if self._queue and self.records.preloader.is_needed:
             await self.records.preload(list(self._queue), with_body=False)

@@ -23,18 +23,18 @@ PAGE_ROWS = 512
 log = make_logger()
 
 
-class LeafPage(NamedTuple):
+class LeafCheckResult(NamedTuple):
     entries: list[IndexEntry]
     is_intact: bool
     next_leaf: int
     """The first leaf of the next page, counted across partitions, or 0 at the end."""
 
 
-async def check_leaves(records: RecordStore, first_leaf: int) -> LeafPage:
+async def check_leaves(records: RecordStore, first_leaf: int) -> LeafCheckResult:
     """Verify a page of leaves. On a mismatch, reindex its keys and have the trees rebuilt."""
     trees = records.merkle_index
     if not trees.is_stored:
-        return LeafPage([], True, 0)
+        return LeafCheckResult([], True, 0)
     page = await records.preloader.call(
         lambda: _compare_leaves(records.engine.view(), trees.shape, first_leaf)
     )
@@ -45,7 +45,7 @@ async def check_leaves(records: RecordStore, first_leaf: int) -> LeafPage:
     return page
 
 
-def _compare_leaves(view: View, shape: TreeShape, first_leaf: int) -> LeafPage:
+def _compare_leaves(view: View, shape: TreeShape, first_leaf: int) -> LeafCheckResult:
     rows: list[tuple[bytes, IndexEntry]] = []
     end = shape.partitions * shape.leaves
     first_leaf = last_leaf = first_leaf % end
@@ -61,16 +61,19 @@ def _compare_leaves(view: View, shape: TreeShape, first_leaf: int) -> LeafPage:
         is_intact = _has_equal_sums(view, shape, range(first_leaf, stop), rows)
     except Corrupt:
         is_intact = False
-    return LeafPage([entry for _, entry in rows], is_intact, stop % end)
+    return LeafCheckResult([entry for _, entry in rows], is_intact, stop % end)
 
 
 def _has_equal_sums(
     view: View, shape: TreeShape, leaves: range, rows: list[tuple[bytes, IndexEntry]]
 ) -> bool:
     partitions = range(leaves[0] // shape.leaves, leaves[-1] // shape.leaves + 1)
-    residue = stored_trees.TreeSums(shape, dict(stored_trees.read_trees(view, partitions)))
+    residue = stored_trees.MerkleLeafSums(shape, dict(stored_trees.read_trees(view, partitions)))
     for bucket_id in {entry.bucket_id for _, entry in rows}:
-        residue.buckets[bucket_id] = stored_trees.read_bucket(view, bucket_id) or (0, 0)
+        residue.buckets[bucket_id] = stored_trees.read_bucket_copies_and_keys(view, bucket_id) or (
+            0,
+            0,
+        )
     for position, entry in rows:
         residue.add((position, entry.bucket_id, entry.fingerprint, None), 0)
     return stored_trees.read_header(view) is not None and not any(

@@ -18,7 +18,7 @@ from twisted.internet.task import deferLater
 
 from dynamo.errors import Corrupt, Overloaded, PeerProtocolError, StorageFault
 from dynamo.kernel.interfaces import Replica
-from dynamo.kernel.model.bucket import PAGE_BUCKETS_MAX, Bucket, first_page
+from dynamo.kernel.model.bucket import PAGE_BUCKETS_MAX, Bucket, fit_into_message
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.buckets import index
 from dynamo.kernel.storage.buckets.index import BY_NAME
@@ -42,14 +42,14 @@ BULK_STORE_TIMEOUT_S = 5.0
 """The same for more than `BULK_STATES` changes, so that a long transfer waits for the disk."""
 
 
-def list_page(table: BucketTable, after: str) -> BucketsReply:
+def handle_bucket_list(table: BucketTable, after: str) -> BucketsReply:
     """Answer `BucketList`."""
     states = list(islice(table.scan(table.engine.view(), after), PAGE_BUCKETS_MAX + 1))
-    page = first_page(states)
+    page = fit_into_message(states)
     return BucketsReply(page, len(page) == len(states))
 
 
-def list_difference(table: BucketTable, op: BucketDifference) -> BucketDifferenceReply:
+def handle_bucket_difference(table: BucketTable, op: BucketDifference) -> BucketDifferenceReply:
     """Answer `BucketDifference`."""
     try:
         if table.is_indexed:
@@ -71,7 +71,7 @@ def _compare_range(table: BucketTable, view: View, op: BucketDifference) -> Buck
                 yield position, state
 
     missing_states = list(islice(scan_missing(), PAGE_BUCKETS_MAX + 1))
-    page = first_page(state for _, state in missing_states)
+    page = fit_into_message(state for _, state in missing_states)
     next_position = missing_states[len(page)][0] if len(missing_states) > len(page) else b""
     return BucketDifferenceReply(buckets=page, following=next_position)
 
@@ -126,7 +126,7 @@ class BucketSync:
         after = ""
         with suppress(StorageFault):
             while self._peer_states is not None:
-                page = list_page(self._table, after)
+                page = handle_bucket_list(self._table, after)
                 missing_states = [
                     state for state in page.buckets if self._peer_states.get(state.name) != state
                 ]
@@ -160,7 +160,9 @@ class BucketSync:
             )
         # Concurrent exchanges with several members take the ranges in different orders, and thus
         # share the work.
-        for child, child_digest in sorted(reply.ranges, key=lambda pair: self._rank(pair[0])):
+        for child, child_digest in sorted(
+            reply.ranges, key=lambda pair: self._prefix_shuffle_key(pair[0])
+        ):
             if not await self._pull_range(child, child_digest):
                 return False
         return reply.is_indexed
@@ -175,7 +177,7 @@ class BucketSync:
         entries = index.scan_by_name(view, prefix)
         return BucketDifference(prefix, tuple(entry.digest for _, entry in entries))
 
-    def _rank(self, prefix: str) -> bytes:
+    def _prefix_shuffle_key(self, prefix: str) -> bytes:
         return blake2b(f"{self._peer.name}/{prefix}".encode(), digest_size=8).digest()
 
     async def _merge(self, states: Sequence[Bucket]) -> None:

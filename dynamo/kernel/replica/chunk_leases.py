@@ -16,7 +16,7 @@ import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
-from dynamo.kernel.storage.disk.health import DiskHealth
+from dynamo.kernel.storage.disk.health import DiskHealthTracker
 from dynamo.kernel.storage.records.chunk_pins import is_client_upload
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.message import AnyRequest, PeerReply
@@ -36,12 +36,12 @@ SUSPECTS_MAX = 3
 
 
 @attrs.define(eq=False)
-class ChunkLeases:
+class ChunkLeaseHandler:
     """The handler of `ChunksKeep` requests. `clock` is monotonic."""
 
     records: RecordStore
     clock: IReactorTime
-    health: DiskHealth
+    health: DiskHealthTracker
     _timer: IDelayedCall | None = None
     _uploaded_at: float = -inf
 
@@ -65,7 +65,7 @@ class ChunkLeases:
         expires_at = self.clock.seconds() + min(op.seconds, LEASE_MAX_S)
         self.records.free_chunks(self.records.pins.renew_reader(op.reader, op.digests, expires_at))
         self._schedule_expiry()
-        if not (digests := self._select_checks(op)):
+        if not (digests := self._select_chunks_to_check(op)):
             return ChunksReply(())
         records = self.records
         if any(digest in records.deleting_chunks for digest in digests):
@@ -73,7 +73,7 @@ class ChunkLeases:
             await records.committer.between_commits(lambda: None)
         return ChunksReply(await records.preloader.call(partial(records.missing_chunks, digests)))
 
-    def _select_checks(self, op: ChunksKeep) -> tuple[bytes, ...]:
+    def _select_chunks_to_check(self, op: ChunksKeep) -> tuple[bytes, ...]:
         """Return the chunks to look up, which reveal a file that was freed just before its lease.
 
         An overwrite may share the first chunks, so recently freed ones are checked too.

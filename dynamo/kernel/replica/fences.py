@@ -12,7 +12,7 @@ from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 
 
 @attrs.define
-class RequestFences:
+class RequestFenceTable:
     """The oldest request that is still accepted from each member.
 
     Requests are ordered by (incarnation, number). The incarnation is incremented and persisted at

@@ -17,16 +17,16 @@ from dynamo.errors import Corrupt, DynamoError, NotReady, StorageFault, StorageF
 from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.quorum.latency import PeerLatency
-from dynamo.kernel.replica.bucket_sync import list_difference, list_page
+from dynamo.kernel.replica.bucket_sync import handle_bucket_difference, handle_bucket_list
 from dynamo.kernel.replica.chunk_verification import handle_verify
 from dynamo.kernel.replica.dead_range_search import DeadRangeSearch
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.replica.record_verification import verify_records
 from dynamo.kernel.replica.scanning import ScanResponder
-from dynamo.kernel.replica.tree_responder import TreeResponder
+from dynamo.kernel.replica.tree_responder import MerkleTreeResponder
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.storage.records.row_repair import merge_damaged, verify_record
+from dynamo.kernel.storage.records.row_repair import merge_with_lost_chunks, verify_record
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.error_codec import RETRY_REPLY, encode_error
@@ -47,7 +47,7 @@ class LocalReplica:
     _records: RecordStore
     _buckets: BucketTable
     _read_dependencies: ReadDependencies
-    _tree_responder: TreeResponder
+    _tree_responder: MerkleTreeResponder
     _reserver: DotReserver
     _hybrid: HybridClock
     latency: PeerLatency = attrs.field(factory=PeerLatency, init=False)
@@ -63,7 +63,7 @@ class LocalReplica:
             peer_messages.BucketRead: self._handle_bucket_read,
             peer_messages.BucketMerge: self._handle_bucket_merge,
             peer_messages.BucketList: self._handle_bucket_list,
-            peer_messages.BucketDifference: partial(list_difference, self._buckets),
+            peer_messages.BucketDifference: partial(handle_bucket_difference, self._buckets),
             peer_messages.BucketSizes: self._handle_bucket_sizes,
             peer_messages.ChunksMissing: self._handle_chunks_missing,
             peer_messages.ChunkListRead: partial(self._when_loaded, self._handle_chunk_list),
@@ -88,14 +88,14 @@ class LocalReplica:
         """
         merges = [op for op in ops if type(op) is peer_messages.Merge and not op.hint_for]
         if len(merges) < 2:
-            return self._handle_separately(ops)
+            return self._handle_each_request(ops)
         # Cancellation only affects `outcome`; the merges continue.
         outcome: Deferred[list[PeerReply]] = Deferred()
         if len(merges) == len(ops):
-            self._merge_together(merges).chainDeferred(outcome)
+            self._merge_in_one_job(merges).chainDeferred(outcome)
             return outcome
         merge_ids = set(map(id, merges))
-        replies = self._handle_separately([op for op in ops if id(op) not in merge_ids])
+        replies = self._handle_each_request([op for op in ops if id(op) not in merge_ids])
         other_replies = replies if isinstance(replies, Deferred) else succeed(replies)
 
         def restore_order(reply_lists: list[list[PeerReply]]) -> list[PeerReply]:
@@ -103,12 +103,12 @@ class LocalReplica:
             return [next(merge_replies if id(op) in merge_ids else plain_replies) for op in ops]
 
         all_replies = gatherResults(
-            [self._merge_together(merges), other_replies], consumeErrors=True
+            [self._merge_in_one_job(merges), other_replies], consumeErrors=True
         )
         all_replies.addCallback(restore_order).chainDeferred(outcome)
         return outcome
 
-    def _merge_together(self, merges: list[peer_messages.Merge]) -> Deferred[list[PeerReply]]:
+    def _merge_in_one_job(self, merges: list[peer_messages.Merge]) -> Deferred[list[PeerReply]]:
         """Write several merges in one job. Fire with one reply for each."""
 
         def make_replies(outcomes: list[Record | DynamoError]) -> list[PeerReply]:
@@ -119,14 +119,14 @@ class LocalReplica:
 
         def merge_separately(_: Failure) -> Replies:
             # The shared job failed, perhaps on a full disk. Individual merges may succeed.
-            return self._handle_separately(merges)
+            return self._handle_each_request(merges)
 
         commit = self._records.merge_all(
-            [(op.bucket_id, op.key, op.record, self._keeps_latest(op)) for op in merges]
+            [(op.bucket_id, op.key, op.record, self._is_last_write_wins(op)) for op in merges]
         )
         return commit.addCallbacks(make_replies, merge_separately)
 
-    def _handle_separately(self, ops: Sequence[AnyRequest]) -> Replies:
+    def _handle_each_request(self, ops: Sequence[AnyRequest]) -> Replies:
         """Answer the requests one by one. A failure becomes an `ErrorReply`."""
         replies: list[Any] = []
         pending_replies: dict[int, Deferred[PeerReply]] = {}
@@ -155,7 +155,7 @@ class LocalReplica:
         uses_reserve: bool = False,
     ) -> Deferred[None]:
         records = self._records
-        records.free_chunks(records.pins.add_upload(digest, upload))
+        records.free_chunks(records.pins.pin_for_upload(digest, upload))
 
         def write(is_referenced: bool) -> Deferred[None]:
             # A new chunk is flushed when its record arrives. No record follows the repair of a
@@ -184,7 +184,7 @@ class LocalReplica:
 
     def _handle_write_error(self, failure: Failure, digest: bytes, upload_id: bytes) -> Failure:
         uses = self._records.pins
-        self._records.free_chunks(uses.end_upload([digest], upload_id))
+        self._records.free_chunks(uses.unpin_aborted_upload([digest], upload_id))
         if failure.check(StorageFull):
             self._records.free_chunks(uses.handle_disk_full())
         return failure
@@ -221,7 +221,7 @@ class LocalReplica:
         return self._records.when_loaded([(op.bucket_id, op.key)], partial(handler, op))
 
     def _handle_stamp_read(self, op: peer_messages.StampRead) -> PeerReply:
-        record, is_lost = self._records.read_replaced(op.bucket_id, op.key, with_body=False)
+        record, is_lost = self._records.read_before_overwrite(op.bucket_id, op.key, with_body=False)
         # The hybrid clock is an upper bound on the timestamp of a lost version.
         stamp = self._hybrid.last if is_lost else 0
         for version in record.versions:
@@ -231,7 +231,7 @@ class LocalReplica:
         return peer_messages.StampReply(stamp, knows_write, is_current=is_current)
 
     def _handle_merge(self, op: peer_messages.Merge) -> Deferred[PeerReply]:
-        keeps_latest = self._keeps_latest(op)
+        keeps_latest = self._is_last_write_wins(op)
         if op.hint_for:
             commit = self._records.store_fallback(
                 op.hint_for, op.bucket_id, op.key, op.record, latest=keeps_latest
@@ -242,18 +242,18 @@ class LocalReplica:
 
     def _handle_merge_damaged(self, op: peer_messages.MergeDamaged) -> Deferred[PeerReply]:
         merge = peer_messages.Merge(op.bucket_id, op.key, op.record, op.latest)
-        merge_args = (op.bucket_id, op.key, op.record, self._keeps_latest(merge))
-        commit = Deferred.fromCoroutine(merge_damaged(self._records, merge_args, op.lost))
+        merge_args = (op.bucket_id, op.key, op.record, self._is_last_write_wins(merge))
+        commit = Deferred.fromCoroutine(merge_with_lost_chunks(self._records, merge_args, op.lost))
         return commit.addCallback(self._finish_merge, merge)
 
-    def _keeps_latest(self, op: peer_messages.Merge) -> bool:
+    def _is_last_write_wins(self, op: peer_messages.Merge) -> bool:
         """Return True if last-write-wins applies. The sender's bucket state may be stale."""
-        return op.latest and self._buckets.may_keep_latest(op.bucket_id)
+        return op.latest and self._buckets.may_be_last_write_wins(op.bucket_id)
 
     def _finish_merge(self, outcome: Record | DynamoError, op: peer_messages.Merge) -> PeerReply:
         if isinstance(outcome, DynamoError):
             return encode_error(outcome)
-        self._reserver.release_stored((op.bucket_id, op.key), outcome)
+        self._reserver.release_used_reservations((op.bucket_id, op.key), outcome)
         if op.bucket_id in self._buckets.retained:
             return peer_messages.MergeReply({})  # This tells the sender that the bucket is deleted.
         return peer_messages.MergeReply(outcome.context)
@@ -268,13 +268,13 @@ class LocalReplica:
         return commit.addCallback(lambda states: peer_messages.BucketsReply(tuple(states)))
 
     def _handle_bucket_list(self, op: peer_messages.BucketList) -> PeerReply:
-        return list_page(self._buckets, op.after)
+        return handle_bucket_list(self._buckets, op.after)
 
     def _handle_bucket_sizes(self, op: peer_messages.BucketSizes) -> PeerReply:
         is_complete = not self._read_dependencies.has_missed_writes
         records = self._records
         return peer_messages.BucketSizesReply(
-            records.list_sizes(), is_complete, records.list_hidden()
+            records.list_bucket_usage(), is_complete, records.count_hidden_versions()
         )
 
     def _handle_chunk_list(self, op: peer_messages.ChunkListRead) -> PeerReply:
@@ -288,29 +288,29 @@ class LocalReplica:
         return Deferred.fromCoroutine(handle_verify(self, op))
 
     def _handle_chunks_missing(self, op: peer_messages.ChunksMissing) -> Deferred[PeerReply]:
-        return Deferred.fromCoroutine(self._find_missing(op))
+        return Deferred.fromCoroutine(self._find_missing_chunks(op))
 
-    async def _find_missing(self, op: peer_messages.ChunksMissing) -> PeerReply:
+    async def _find_missing_chunks(self, op: peer_messages.ChunksMissing) -> PeerReply:
         records = self._records
         if op.upload:
             records.pins.renew_upload(op.upload)
             for digest in op.digests:
-                records.free_chunks(records.pins.add_upload(digest, op.upload))
+                records.free_chunks(records.pins.pin_for_upload(digest, op.upload))
             # Wait for deletes in progress, so that every chunk found is protected by its pin.
             await records.committer.between_commits(lambda: None)
-        if staged_chunks := records.chunks.find_pending(op.digests):
+        if staged_chunks := records.chunks.find_unsynced(op.digests):
             await records.flush_queue.wait(staged_chunks)  # This occupies no reader thread.
         missing_digests = await records.preloader.run(partial(records.missing_chunks, op.digests))
         return peer_messages.ChunksReply(missing_digests)
 
     def _handle_chunks_discard(self, op: peer_messages.ChunksDiscard) -> PeerReply:
-        self._records.pins.end_upload(op.digests, op.upload)
+        self._records.pins.unpin_aborted_upload(op.digests, op.upload)
         # Delete in the background, so that a large file does not delay this batch's writes.
         self._records.free_chunks(op.digests)
         return peer_messages.ChunksReply(())
 
     def _handle_inspect(self, op: peer_messages.Inspect) -> PeerReply:
-        owned_record, hinted_record, targets = self._records.read_owned_and_held(
+        owned_record, hinted_record, targets = self._records.read_owned_and_fallback(
             op.bucket_id, op.key, with_body=False
         )
         compared_at = self._tree_responder.last_compared(op.bucket_id, op.key)
@@ -350,7 +350,7 @@ REPLIES_BYTES_MAX = 16 * 1024 * 1024
 """The size limit on a response batch with more than one record."""
 
 
-def fit_replies(replies: Sequence[PeerReply]) -> Sequence[PeerReply]:
+def limit_reply_bytes(replies: Sequence[PeerReply]) -> Sequence[PeerReply]:
     """Replace the responses that exceed the batch size limit with `RETRY_REPLY`.
 
     The peer retries those requests. The first response is always kept, to guarantee progress.

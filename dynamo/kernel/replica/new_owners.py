@@ -9,19 +9,19 @@ from __future__ import annotations
 import attrs
 
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.ring.recovery import ExchangeHistory
+from dynamo.kernel.ring.recovery import MerkleComparisonHistory
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 
 
 @attrs.define(eq=False)
-class NewOwnerTracker:
+class RereplicationTracker:
     """The buckets whose files this node may still lack (`BucketTable.previous_copies`)."""
 
     view: ClusterView
     buckets: BucketTable
     merkle_index: MerkleIndex
-    exchanges: ExchangeHistory
+    exchanges: MerkleComparisonHistory
     """The results of this node's anti-entropy comparisons."""
 
     _cache_versions: tuple[str, int] = ("", 0)
@@ -30,10 +30,10 @@ class NewOwnerTracker:
     _unsynced_cache: dict[tuple[int, int], tuple[str, ...]] = attrs.field(factory=dict)
     """A cache of the unsynchronized previous owners, by (old, new) replication factor."""
 
-    def copies_changed(self, bucket_id: bytes) -> None:
+    def handle_copies_change(self, bucket_id: bytes) -> None:
         """Invalidate the Merkle trees and comparisons that a new replication factor affects."""
         self.exchanges.forget(self.merkle_index.copies_of(bucket_id))
-        self.merkle_index.check_copies([bucket_id])
+        self.merkle_index.reset_if_copies_changed([bucket_id])
 
     def owners_with_missed_writes(self, bucket_id: bytes, key: bytes) -> tuple[str, ...]:
         """Return a key's previous owners that this node has not synchronized with yet."""

@@ -22,8 +22,8 @@ import attrs
 from dynamo.errors import NotReady
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.quorum.counting import majority
-from dynamo.kernel.replica.new_owners import NewOwnerTracker
-from dynamo.kernel.ring.recovery import Pair, RecoveryProgress
+from dynamo.kernel.replica.new_owners import RereplicationTracker
+from dynamo.kernel.ring.recovery import Pair, PartitionPullTracker
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.state.node_state import NodeState
 
@@ -36,8 +36,8 @@ class ReadDependencies:
     merkle_index: MerkleIndex
     node_state: NodeState
 
-    state: RecoveryProgress
-    new_owners: NewOwnerTracker
+    state: PartitionPullTracker
+    new_owners: RereplicationTracker
     _recovery_cache: dict[object, tuple[str, ...]] = attrs.field(factory=dict)
     """Caches the last result of `_recovery_sources`, which iterates over all partitions."""
 
@@ -99,7 +99,7 @@ class ReadDependencies:
         owners = ring.owners(ring.partition(bucket_id, key), copies)
         return _union(self._without_down(n for n in owners if n != self.view.name), sources)
 
-    def missing_from_leavers(self) -> tuple[str, ...]:
+    def leavers_with_unpulled_data(self) -> tuple[str, ...]:
         """Return the leaving members that may still hold data that this node lacks.
 
         A ring change transfers nothing for partitions that this node already owns, so disk recovery
@@ -145,7 +145,7 @@ class ReadDependencies:
         Anti-entropy waits until this node has recovered that peer's data. A transfer for a new ring
         waits until it has recovered the data of every reachable owner.
         """
-        if self.new_owners.buckets.previous_copies and self._is_missing_files(pair):
+        if self.new_owners.buckets.previous_copies and self._is_rereplicating(pair):
             return True
         if self.node_state.has_all_data:
             return False
@@ -165,9 +165,9 @@ class ReadDependencies:
         A new owner must not wait for such a recovery, since its joining may free the needed space.
         """
         is_owner = self.view.name in self.view.ring.owners(pair[0], pair[2])
-        return not self.state.has_free_space and is_owner and not self._is_missing_files(pair)
+        return not self.state.has_free_space and is_owner and not self._is_rereplicating(pair)
 
-    def _is_missing_files(self, pair: Pair) -> bool:
+    def _is_rereplicating(self, pair: Pair) -> bool:
         """Return True if a new owner pulls a partition that this node is still re-replicating.
 
         This node has all acknowledged writes once it matches a majority of the previous owners.

@@ -7,7 +7,7 @@ from functools import partial
 
 from dynamo.errors import Corrupt
 from dynamo.kernel.model.record import EMPTY, Record, RecordId
-from dynamo.kernel.model.size_limits import size_of
+from dynamo.kernel.model.size_limits import estimate_record_size
 from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.records import bodies, row_keys
 from dynamo.kernel.storage.records.record_rows import RECORDS, load_row
@@ -34,11 +34,11 @@ def _read_intact(record_ids: Sequence[RecordId], view: View) -> tuple[Record, ..
     for bucket_id, key in record_ids:
         row = row_keys.row_key(bucket_id, key)
         try:
-            record = bodies.join_bodies(view, RECORDS, row, load_row(view, RECORDS, row, key))
+            record = bodies.load_bodies(view, RECORDS, row, load_row(view, RECORDS, row, key))
         except Corrupt:
             record = EMPTY  # The sender follows up with a `Read`, which starts the repair.
         intact_records.append(record.strip())
-        size += size_of(record)
+        size += estimate_record_size(record)
         if size >= READ_BYTES:
             break
     return tuple(intact_records)

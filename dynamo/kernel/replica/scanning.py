@@ -23,9 +23,9 @@ from dynamo.kernel.model.formats.versions import (
     stamp_of,
 )
 from dynamo.kernel.model.record import Record, Version
-from dynamo.kernel.model.size_limits import size_of
+from dynamo.kernel.model.size_limits import estimate_record_size
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
-from dynamo.kernel.storage.records.record_rows import corrupt_record
+from dynamo.kernel.storage.records.record_rows import corrupt_record_error
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.message import PeerReply
 from dynamo.kernel.wire.peer_messages import Scan, ScanReply
@@ -70,7 +70,7 @@ class ScanResponder:
         for key in reply.corrupt:
             self.records.request_repair(op.bucket_id, key)
         if reply.corrupt and not op.marks_corrupt:
-            raise corrupt_record(reply.corrupt[0])
+            raise corrupt_record_error(reply.corrupt[0])
         if op.full and op.with_body and not self.records.preloader.is_needed:
             return self._with_newest_body(op.bucket_id, reply)
         return reply
@@ -99,7 +99,7 @@ class ScanResponder:
         bucket = self.records.buckets.by_id.get(op.bucket_id)
         clock = self.records.preloader.seconds
         is_versioned = bucket is not None and has_versions(bucket.properties)
-        page = _VersionedPagePredictor(op) if is_versioned else _PagePredictor(op)
+        page = _VersionedPagePredictor(op) if is_versioned else _ListingPagePredictor(op)
         limit = SCAN_LIMIT if op.page else min(op.limit, SCAN_LIMIT)
         size = 0
         deadline = clock() + limit_s
@@ -116,7 +116,7 @@ class ScanResponder:
                 break
             record = record if op.full else record.strip()
             entries.append((key, record))
-            size += len(key) + size_of(record)
+            size += len(key) + estimate_record_size(record)
             if op.page:
                 page.unlisted_count += 1
                 if skip_prefix := page.add(key, record):
@@ -133,7 +133,7 @@ class ScanResponder:
 
 
 @attrs.define(eq=False)
-class _PagePredictor:
+class _ListingPagePredictor:
     """Predicts a listing's page from the local records alone."""
 
     _op: Scan
@@ -165,7 +165,7 @@ class _PagePredictor:
 
 
 @attrs.define(eq=False)
-class _VersionedPagePredictor(_PagePredictor):
+class _VersionedPagePredictor(_ListingPagePredictor):
     """Predicts a listing's page in a versioned bucket.
 
     A separate version record may be newer than the file's main record, so a file is only counted

@@ -24,11 +24,11 @@ from twisted.internet.defer import Deferred
 from dynamo.errors import BadRequest, NotReady
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.record import RecordId
-from dynamo.kernel.replica.fences import RequestFences
+from dynamo.kernel.replica.fences import RequestFenceTable
 from dynamo.kernel.storage.records import purge
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.node_state import NodeState
-from dynamo.kernel.storage.state.standing_store import StandingStore
+from dynamo.kernel.storage.state.standing_store import PurgeStandingStore
 from dynamo.kernel.wire import control_messages
 from dynamo.kernel.wire.message import AnyRequest, PeerReply
 
@@ -42,17 +42,17 @@ def ring_id(view: ClusterView) -> str:
 
 
 @attrs.define(eq=False)
-class TombstoneResponder:
+class TombstonePurgeResponder:
     """Handles the requests of the tombstone purge protocol."""
 
     records: RecordStore
     view: ClusterView
     node_state: NodeState
-    standing: StandingStore
+    standing: PurgeStandingStore
     wall_ms: Callable[[], int]
     """Return milliseconds since the epoch."""
 
-    fences: RequestFences = attrs.field(factory=RequestFences)
+    fences: RequestFenceTable = attrs.field(factory=RequestFenceTable)
     purged_count: int = 0
     """Tombstones deleted from this disk."""
 
@@ -60,11 +60,11 @@ class TombstoneResponder:
         return {
             control_messages.TombstoneCheck: self._check_tombstones,
             control_messages.TombstoneDrain: self._prepare,
-            control_messages.TombstoneFence: self._fence,
-            control_messages.TombstonePurge: self._purge,
+            control_messages.TombstoneFence: self._handle_fence,
+            control_messages.TombstonePurge: self._handle_purge,
         }
 
-    def begin_round(
+    def begin_purge_round(
         self, sender: str, ring: str, round_number: int, keys: Sequence[RecordId]
     ) -> None:
         """Start watching a purge round's keys. Call this before reading them, to miss no write.
@@ -77,7 +77,7 @@ class TombstoneResponder:
     def _check_tombstones(self, op: control_messages.TombstoneCheck) -> Deferred[PeerReply]:
         if self.view.layout.stage != "steady":
             raise NotReady("The ring is changing.")
-        self.begin_round(op.sender, op.ring, op.number, [(i, key) for i, key, _ in op.graves])
+        self.begin_purge_round(op.sender, op.ring, op.number, [(i, key) for i, key, _ in op.graves])
         check = purge.check_purgeable(self.records, op.graves, self.wall_ms())
         return check.addCallback(self._check_reply)
 
@@ -85,9 +85,9 @@ class TombstoneResponder:
         return control_messages.TombstoneCheckReply(tuple(verdicts), self.standing.current.prepared)
 
     def _prepare(self, op: control_messages.TombstoneDrain) -> Deferred[PeerReply]:
-        return self.standing.prepare(op.generation).addCallback(lambda _: self._drain(op))
+        return self.standing.prepare(op.generation).addCallback(lambda _: self._handle_drain(op))
 
-    def _drain(self, op: control_messages.TombstoneDrain) -> PeerReply:
+    def _handle_drain(self, op: control_messages.TombstoneDrain) -> PeerReply:
         self._require_same_ring(op.ring, 0)
         fence = self.view.fence()
         if fence is None:
@@ -97,7 +97,7 @@ class TombstoneResponder:
             is_drained, self.records.in_flight.advance_epoch(), fence
         )
 
-    def _fence(self, op: control_messages.TombstoneFence) -> Deferred[PeerReply]:
+    def _handle_fence(self, op: control_messages.TombstoneFence) -> Deferred[PeerReply]:
         self._require_same_ring(op.ring, len(op.keys))
         for fence in op.fences:
             self.fences.raise_fence(fence)
@@ -105,7 +105,7 @@ class TombstoneResponder:
         reply = control_messages.TombstoneCheckReply(tuple(verdicts))
         return self.standing.record_purge(op.generation).addCallback(lambda _: reply)
 
-    def _purge(self, op: control_messages.TombstonePurge) -> Deferred[PeerReply]:
+    def _handle_purge(self, op: control_messages.TombstonePurge) -> Deferred[PeerReply]:
         tombstones = [
             (bucket_id, key, mark)
             for bucket_id, key, mark in op.graves[:TOMBSTONES_MAX]

@@ -48,7 +48,7 @@ class ChunkUnavailable(StorageFault):
     """A chunk could not be fetched, but a member that failed may still have an intact copy."""
 
 
-class Pace(Protocol):
+class TransferThrottle(Protocol):
     """The throttle of the background task that runs a transfer."""
 
     async def throttle(self) -> None:
@@ -96,7 +96,7 @@ async def send_missing_chunks(
     *,
     memory: MemoryBudget,
     bytes_max: float = math.inf,
-    pace: Pace | None = None,
+    pace: TransferThrottle | None = None,
 ) -> int:
     """Send `target` its missing chunks from `source`, stopping after `bytes_max` bytes.
 
@@ -136,7 +136,7 @@ async def send_missing_chunks(
 
 
 async def send_surviving_chunks(
-    view: ClusterView, target: Replica, digests: Sequence[bytes], pace: Pace | None
+    view: ClusterView, target: Replica, digests: Sequence[bytes], pace: TransferThrottle | None
 ) -> list[bytes]:
     """Send `target` the chunks that it lacks, and return those that no member has.
 
@@ -157,7 +157,7 @@ async def deliver_record(
     view: ClusterView,
     target: Replica,
     merge: peer_messages.Merge,
-    pace: Pace | None = None,
+    pace: TransferThrottle | None = None,
     source: FetchChunk | None = None,
 ) -> Context:
     """Merge a record on `target`, sending its missing chunks first.
@@ -167,7 +167,7 @@ async def deliver_record(
     """
     if pace is not None:
         merge = msgspec.structs.replace(merge, is_background=True)
-    reply = await store_with_chunks(view, target, lambda: target.call(merge), pace, source)
+    reply = await store_sending_chunks(view, target, lambda: target.call(merge), pace, source)
     return reply.context
 
 
@@ -175,7 +175,7 @@ async def hand_over_record(
     view: ClusterView,
     target: Replica,
     merge: peer_messages.Merge,
-    pace: Pace | None = None,
+    pace: TransferThrottle | None = None,
     source: FetchChunk | None = None,
 ) -> None:
     """Deliver a record and verify its chunks on `target`, so that local copies can be dropped."""
@@ -184,11 +184,11 @@ async def hand_over_record(
     await confirm_chunks(view, target, (merge.bucket_id, merge.key), digests)
 
 
-async def store_with_chunks(
+async def store_sending_chunks(
     view: ClusterView,
     target: Replica,
     store: Callable[[], Awaitable[T]],
-    pace: Pace | None = None,
+    pace: TransferThrottle | None = None,
     source: FetchChunk | None = None,
 ) -> T:
     """Run an operation that stores a record. If `target` lacks chunks, send them and retry.
@@ -216,7 +216,7 @@ async def deliver_to_owners(
     view: ClusterView,
     copies: int,
     merge: peer_messages.Merge,
-    pace: Pace | None = None,
+    pace: TransferThrottle | None = None,
     source: FetchChunk | None = None,
 ) -> None:
     """Store a record on its `copies` owners in both the current and the pending ring.

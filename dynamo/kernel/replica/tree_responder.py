@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 from dynamo.errors import BadRequest, NotReady
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.replica.write_barrier import LayoutWriteBarrier
-from dynamo.kernel.ring.recovery import ExchangeHistory, Pair
+from dynamo.kernel.ring.recovery import MerkleComparisonHistory, Pair
 from dynamo.kernel.ring.ring import position
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records.key_index import IndexEntry
@@ -36,7 +36,7 @@ PULL_BYTES = 512 * 1024
 
 
 @attrs.define(eq=False)
-class TreeResponder:
+class MerkleTreeResponder:
     """The handlers of requests about this node's Merkle trees."""
 
     records: RecordStore
@@ -51,7 +51,7 @@ class TreeResponder:
     share: Callable[[], float]
     """Return the share of time that background work may use on this node, from 0 to 1."""
 
-    exchanges: ExchangeHistory
+    exchanges: MerkleComparisonHistory
     earlier_writes: LayoutWriteBarrier
 
     def handlers(self) -> dict[type[AnyRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
@@ -67,14 +67,14 @@ class TreeResponder:
         digest = self.buckets.digest(for_older_release=for_older_release)
         return f"{digest}/{self.buckets.default_copies}"
 
-    def _has_basis(self, basis: str) -> bool:
+    def _matches_bucket_fingerprint(self, basis: str) -> bool:
         digest, _, copies = basis.partition("/")
         return copies == str(self.buckets.default_copies) and self.buckets.has_digest(digest)
 
     def note_comparison(self, pair: Pair, is_equal: bool, basis: str) -> None:
         """Record the result of a root comparison. `basis` is the peer's bucket fingerprint."""
         # Equal trees prove nothing if one of them does not have all keys yet.
-        if not self.buckets.previous_copies or self._has_basis(basis):
+        if not self.buckets.previous_copies or self._matches_bucket_fingerprint(basis):
             self.exchanges.record_comparison(pair, self.wall_clock(), is_equal)
 
     def last_compared(self, bucket_id: bytes, key: bytes) -> float | None:
@@ -123,7 +123,7 @@ class TreeResponder:
             raise BadRequest("bad_tree", f"This node has {shape.partitions} partitions.")
         roots = []
         incomplete_partitions = []
-        if op.basis and not self._has_basis(op.basis):
+        if op.basis and not self._matches_bucket_fingerprint(op.basis):
             return _empty_roots_reply(op)
         for partition, peer_root in zip(op.partitions[:PARTITIONS_MAX], op.roots, strict=False):
             self._check_partition(partition)
@@ -169,7 +169,7 @@ class TreeResponder:
             return peer_messages.PullReply(tuple(rows), self.share())
 
         # These records are rarely cached, so read them in a worker thread.
-        read_rows = partial(self.records.rows_to_send, keys, PULL_BYTES)
+        read_rows = partial(self.records.encode_pulled_records, keys, PULL_BYTES)
         return self.records.preloader.call(read_rows).addCallback(make_reply)
 
     def _check_partition(self, partition: int) -> None:

@@ -15,7 +15,7 @@ _HALVINGS = 100
 """The maximum number of bisection steps."""
 
 
-class ZoneSpread(NamedTuple):
+class ZoneReplicaBounds(NamedTuple):
     """Per-zone bounds on a partition's replicas. Zones are numbered in name order."""
 
     zone_of: list[int]
@@ -31,7 +31,7 @@ class ZoneSpread(NamedTuple):
     """The maximum number of replicas in each zone."""
 
 
-def spread_over_zones(zones: Sequence[str], copies: int) -> ZoneSpread:
+def spread_over_zones(zones: Sequence[str], copies: int) -> ZoneReplicaBounds:
     """Distribute `copies` replicas round-robin over the zones, skipping exhausted ones.
 
     `zones` has each member's zone. `copies` must not exceed the number of members.
@@ -44,11 +44,11 @@ def spread_over_zones(zones: Sequence[str], copies: int) -> ZoneSpread:
         rounds += 1
     low = [min(size, rounds) for size in sizes]
     high = [min(size, rounds + 1) for size in sizes]
-    return ZoneSpread(zone_of, sizes, low, high)
+    return ZoneReplicaBounds(zone_of, sizes, low, high)
 
 
-def target_copies(
-    weights: Sequence[float], spread: ZoneSpread, partitions: int, copies: int
+def target_replica_shares(
+    weights: Sequence[float], spread: ZoneReplicaBounds, partitions: int, copies: int
 ) -> list[float]:
     """Return each member's share of the `partitions * copies` replicas.
 

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Sequence
 from math import ceil
 
-from dynamo.kernel.ring.capacity import spread_over_zones, target_copies
+from dynamo.kernel.ring.capacity import spread_over_zones, target_replica_shares
 
 WIDTH_MAX = 18
 """The number of balanced positions, enough for 16+2. Stored data depends on it, as on `CAP`."""
@@ -30,7 +30,7 @@ def balance_ranks(
     load = Counter(host for ranking in rankings for host in ranking[:copies])
     for rank in range(copies, min(WIDTH_MAX, len(zones))):
         spread = spread_over_zones(zones, rank + 1)
-        shares = target_copies(weights, spread, len(rankings), rank + 1)
+        shares = target_replica_shares(weights, spread, len(rankings), rank + 1)
         caps = [ceil(CAP * share) for share in shares]
         load.update(ranking[rank] for ranking in rankings)
         for ranking in rankings:

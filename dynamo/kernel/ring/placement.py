@@ -22,8 +22,8 @@ from math import ceil, floor, inf, sqrt
 from operator import itemgetter
 from typing import NamedTuple
 
-from dynamo.kernel.ring.capacity import ZoneSpread, spread_over_zones, target_copies
-from dynamo.kernel.ring.rendezvous import ScoredNode, compute_rates, rank_nodes
+from dynamo.kernel.ring.capacity import ZoneReplicaBounds, spread_over_zones, target_replica_shares
+from dynamo.kernel.ring.rendezvous import ScoredNode, compute_effective_weights, rank_nodes
 
 CAP = 1.05
 """The maximum ratio of a node's load to its share, if nodes average at least 100 replicas."""
@@ -35,7 +35,7 @@ _EXCHANGES_FAILED_MAX = 64
 """After this many failed searches for a replica swap, load caps are exceeded without searching."""
 
 
-class Placement(NamedTuple):
+class PartitionOwners(NamedTuple):
     """The owners of all partitions. Nodes are numbered in name order."""
 
     owners: list[tuple[int, ...]]
@@ -57,28 +57,28 @@ def place_partitions(
     weights: Sequence[float],
     partitions: int,
     copies: int,
-) -> Placement:
+) -> PartitionOwners:
     """Return the owners of each partition.
 
     `names`, `zones` and `weights` describe the members, sorted by name. `partitions` and `copies`
     are at least 1.
     """
     if not names:
-        return Placement([()] * partitions, [array("I")] * partitions, [], [])
+        return PartitionOwners([()] * partitions, [array("I")] * partitions, [], [])
     copies = min(copies, len(names))
     spread = spread_over_zones(zones, copies)
-    shares = target_copies(weights, spread, partitions, copies)
-    node_rates = compute_rates(shares, spread, partitions)
+    shares = target_replica_shares(weights, spread, partitions, copies)
+    node_rates = compute_effective_weights(shares, spread, partitions)
     per_copy = _RANKED_PER_REPLICA
     while True:
         limit = inf if len(names) <= per_copy * copies else float(per_copy)
-        assignment = _Assignment(
+        assignment = _PartitionAssigner(
             rank_nodes(names, node_rates, partitions, limit), shares, spread, copies
         )
         if assignment.assign_owners():
             owners = _order_owners(assignment)
             orders = [array("I", map(itemgetter(1), ranking)) for ranking in assignment.rankings]
-            return Placement(owners, orders, shares, assignment.load)
+            return PartitionOwners(owners, orders, shares, assignment.load)
         # The rankings were too short, so rank more nodes.
         per_copy *= 2
 
@@ -91,7 +91,7 @@ def _load_cap(share: float, mean_load: float, partitions: int) -> int:
     return min(partitions, max(ceil(share - 1e-9), floor(share * (1 + 0.5 / sqrt(mean_load)))))
 
 
-class _Assignment:
+class _PartitionAssigner:
     """The working state of the placement algorithm.
 
     Each partition first takes its top-ranked nodes. Nodes above their cap then shed their
@@ -99,7 +99,11 @@ class _Assignment:
     """
 
     def __init__(
-        self, rankings: list[list[ScoredNode]], shares: list[float], spread: ZoneSpread, copies: int
+        self,
+        rankings: list[list[ScoredNode]],
+        shares: list[float],
+        spread: ZoneReplicaBounds,
+        copies: int,
     ) -> None:
         self.rankings = rankings
         self.shares = shares
@@ -129,7 +133,7 @@ class _Assignment:
                 self.owners[partition].remove(node)
                 short_partitions.append(partition)
             self.load[node] = min(len(replicas), self.caps[node])
-        return self._reassign(sorted(set(short_partitions)))
+        return self._reassign_shed_replicas(sorted(set(short_partitions)))
 
     def _top_nodes(self, ranking: list[ScoredNode]) -> list[ScoredNode] | None:
         """Return the top-ranked nodes that satisfy the zone rule, or None if there are too few."""
@@ -154,7 +158,7 @@ class _Assignment:
             return None
         return [scored for _, scored in rounds[: self.copies]]
 
-    def _reassign(self, short_partitions: list[int]) -> bool:
+    def _reassign_shed_replicas(self, short_partitions: list[int]) -> bool:
         """Reassign the shed replicas. Return False if the rankings are too short."""
         offers = [
             (score, partition, node)
@@ -163,7 +167,7 @@ class _Assignment:
         ]
         offers.sort()
         for _, partition, node in offers:
-            if self.load[node] < self.caps[node] and self._is_allowed(partition, node):
+            if self.load[node] < self.caps[node] and self._may_own(partition, node):
                 self._add_owner(partition, node)
         failed_swaps = 0
         for partition in short_partitions:
@@ -172,9 +176,7 @@ class _Assignment:
                     continue
                 failed_swaps += 1
                 # All nodes are at their cap, so take the least overloaded one.
-                candidates = [
-                    n for _, n in self.rankings[partition] if self._is_allowed(partition, n)
-                ]
+                candidates = [n for _, n in self.rankings[partition] if self._may_own(partition, n)]
                 if not candidates:
                     return False
                 self._add_owner(partition, min(candidates, key=self._fullness))
@@ -187,7 +189,7 @@ class _Assignment:
         self.owners[partition].append(node)
         self.load[node] += 1
 
-    def _is_allowed(self, partition: int, node: int) -> bool:
+    def _may_own(self, partition: int, node: int) -> bool:
         """Return True if the node may become an owner of the partition, apart from its cap."""
         owners = self.owners[partition]
         vacancies = self.copies - len(owners)
@@ -214,12 +216,12 @@ class _Assignment:
         Return False if no such swap exists.
         """
         for _, node in self.rankings[partition]:
-            if not self._is_allowed(partition, node):
+            if not self._may_own(partition, node):
                 continue
             for other_partition, owners in enumerate(self.owners):
                 if node not in owners or len(owners) < self.copies:
                     continue
-                successor = self._find_successor(other_partition, node)
+                successor = self._release_and_find_successor(other_partition, node)
                 if successor is not None:
                     self._add_owner(other_partition, successor)
                     self.load[node] -= 1
@@ -227,7 +229,7 @@ class _Assignment:
                     return True
         return False
 
-    def _find_successor(self, partition: int, node: int) -> int | None:
+    def _release_and_find_successor(self, partition: int, node: int) -> int | None:
         """Remove the node from the partition's owners and return a node that can replace it.
 
         If there is none, return None and change nothing.
@@ -237,13 +239,13 @@ class _Assignment:
         del owners[index]
         for _, successor in self.rankings[partition]:
             is_below_cap = self.load[successor] < self.caps[successor]
-            if is_below_cap and successor != node and self._is_allowed(partition, successor):
+            if is_below_cap and successor != node and self._may_own(partition, successor):
                 return successor
         owners.insert(index, node)
         return None
 
 
-def _order_owners(assignment: _Assignment) -> list[tuple[int, ...]]:
+def _order_owners(assignment: _PartitionAssigner) -> list[tuple[int, ...]]:
     """Order each partition's owners so that every node holds each position equally often.
 
     This balances buckets with a lower replication factor, which use only the first owners. Distinct

@@ -102,11 +102,11 @@ class PreferenceList:
             hinted_owners.append(self.owners[0])
         return list(dict.fromkeys(hinted_owners))
 
-    def count_spare(self, needed: int) -> int:
+    def count_tolerable_failures(self, needed: int) -> int:
         """Return how many more nodes of this ring may fail before fewer than `needed` are left."""
         return len(self.targets) + len(self.spare_fallbacks) - min(needed, len(self.owners))
 
-    def quorums(self, w: int) -> JointQuorum:
+    def write_quorum(self, w: int) -> JointQuorum:
         """Return the quorum of a write, which is W targets or owners in each ring."""
         quorum = self._quorums.get(w)
         if quorum is None:

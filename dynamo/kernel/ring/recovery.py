@@ -1,9 +1,9 @@
 """Tracks anti-entropy and recovery progress for each (partition, peer) pair, in memory.
 
-`ExchangeHistory` records when a pair was last in sync, in wall clock time.
+`MerkleComparisonHistory` records when a pair was last in sync, in wall clock time.
 
-`RecoveryProgress` serves a node that lost its disk or became an owner, and must not report keys as
-absent. A pair is *complete* once the node has pulled everything that the peer held at some point
+`PartitionPullTracker` serves a node that lost its disk or became an owner, and must not report keys
+as absent. A pair is *complete* once the node has pulled everything that the peer held at some point
 after the loss. Until then, the node's response to a read counts only together with that peer's. It
 uses monotonic time.
 """
@@ -41,7 +41,7 @@ class ComparisonResult:
     """True if only unrepairable keys still differ."""
 
 
-class ExchangeHistory:
+class MerkleComparisonHistory:
     """The comparisons of this node's partitions with their other owners."""
 
     def __init__(self) -> None:
@@ -94,7 +94,7 @@ class ExchangeHistory:
         """Return the time of the partition's last comparison with any other owner."""
         return self._last_compared_at.get(partition)
 
-    def equal_at(self, pairs: list[Pair]) -> float | None:
+    def oldest_in_sync_time(self, pairs: list[Pair]) -> float | None:
         """Return the oldest time at which one of these pairs was last equal.
 
         Returns None if one of them never was.
@@ -127,7 +127,7 @@ class Progress(msgspec.Struct, frozen=True):
     """Reason why the recovery waits, "" if it can continue."""
 
 
-class RecoveryProgress:
+class PartitionPullTracker:
     """Tracks which partitions the node `me` has pulled from which other owners."""
 
     def __init__(self, me: str) -> None:

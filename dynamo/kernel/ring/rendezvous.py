@@ -24,7 +24,7 @@ from itertools import compress
 from math import frexp, inf
 from typing import NamedTuple
 
-from dynamo.kernel.ring.capacity import ZoneSpread
+from dynamo.kernel.ring.capacity import ZoneReplicaBounds
 
 LN_2 = 0.6931471805599453
 
@@ -34,7 +34,7 @@ ScoredNode = tuple[float, int]
 """Score and node number."""
 
 
-class Rate(NamedTuple):
+class EffectiveWeight(NamedTuple):
     """A node's effective weight in rendezvous hashing."""
 
     is_required: bool
@@ -44,7 +44,9 @@ class Rate(NamedTuple):
     """Nodes with a higher rate come first more often."""
 
 
-def compute_rates(shares: Sequence[float], spread: ZoneSpread, partitions: int) -> list[Rate]:
+def compute_effective_weights(
+    shares: Sequence[float], spread: ZoneReplicaBounds, partitions: int
+) -> list[EffectiveWeight]:
     """Return the rates that give each node about its number of replicas in `shares`.
 
     A node that should hold a fraction p of the partitions gets the rate -ln(1 - p), which makes it
@@ -57,13 +59,13 @@ def compute_rates(shares: Sequence[float], spread: ZoneSpread, partitions: int) 
     zone_fractions = [0.0] * len(spread.sizes)
     for zone, fraction in zip(spread.zone_of, fractions, strict=True):
         zone_fractions[zone] += fraction
-    node_rates: list[Rate] = []
+    node_rates: list[EffectiveWeight] = []
     for zone, fraction in zip(spread.zone_of, fractions, strict=True):
         is_zone_required = spread.high[zone] == 1 and zone_fractions[zone] >= _ALMOST_ONE
         if is_zone_required or fraction >= _ALMOST_ONE:
-            node_rates.append(Rate(True, fraction))
+            node_rates.append(EffectiveWeight(True, fraction))
         else:
-            node_rates.append(Rate(False, minus_ln(1 - fraction)))
+            node_rates.append(EffectiveWeight(False, minus_ln(1 - fraction)))
     return node_rates
 
 
@@ -79,7 +81,7 @@ def minus_ln(x: float) -> float:
 
 
 def rank_nodes(
-    names: Sequence[str], node_rates: Sequence[Rate], partitions: int, limit: float
+    names: Sequence[str], node_rates: Sequence[EffectiveWeight], partitions: int, limit: float
 ) -> list[list[ScoredNode]]:
     """Rank the nodes for each partition by ascending score, omitting scores above `limit`."""
     rankings: list[list[ScoredNode]] = [[] for _ in range(partitions)]

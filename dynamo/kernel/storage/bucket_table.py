@@ -17,7 +17,7 @@ from twisted.internet.defer import Deferred
 from dynamo.errors import Corrupt, NoSuchBucket
 from dynamo.kernel.merkle import MASK
 from dynamo.kernel.model.bucket import GENERATIONS_MAX, Bucket, RetainedBucket
-from dynamo.kernel.model.bucket_limits import bucket_id_of, size_of
+from dynamo.kernel.model.bucket_limits import bucket_id_of, estimate_entry_size
 from dynamo.kernel.model.formats.entries import bucket_id_of_permission
 from dynamo.kernel.storage.buckets import digests, index
 from dynamo.kernel.storage.buckets.loader import TableLoader
@@ -26,8 +26,8 @@ from dynamo.kernel.storage.buckets.merge_job import (
     BucketMergeJob,
     MergeOutcome,
 )
-from dynamo.kernel.storage.buckets.purged import PurgedBuckets
-from dynamo.kernel.storage.disk.engine import Engine, Transaction, View, after_prefix
+from dynamo.kernel.storage.buckets.purged import PurgedBucketIndex
+from dynamo.kernel.storage.disk.engine import Engine, Transaction, View, prefix_upper_bound
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.facts import read_fact, write_fact
@@ -38,7 +38,7 @@ COPIES_KEY = b"copies"
 """The key in `meta` of the last configured default replication factor."""
 
 SMALL_STATE_BYTES = 4096
-"""The largest bucket state (`size_of`) that a full disk still accepts.
+"""The largest bucket state (`estimate_entry_size`) that a full disk still accepts.
 
 All members must store a change, so one full disk would otherwise block bucket operations. The
 reserve fits ten thousand such states and still allows deletes.
@@ -68,14 +68,15 @@ class BucketTable:
     """The deleted buckets that have not been purged, by bucket id."""
 
     retaining_names: set[str] = attrs.field(factory=set)
-    """The names with retained or undeleted buckets (`Bucket.is_retaining`)."""
+    """The names with retained or undeleted buckets (`Bucket.retains_deleted_data`)."""
 
-    purged: PurgedBuckets = attrs.Factory(
-        lambda self: PurgedBuckets(self.engine, self.by_id), takes_self=True
+    purged: PurgedBucketIndex = attrs.Factory(
+        lambda self: PurgedBucketIndex(self.engine, self.by_id), takes_self=True
     )
 
     in_doubt_ids: set[bytes] = attrs.field(factory=set)
-    """Ids of buckets that an earlier deletion may still apply to (`Bucket.is_in_doubt`)."""
+    """Ids of buckets that an earlier deletion may still apply to
+    (`Bucket.is_deletion_in_doubt`)."""
 
     sizes: Counter[bytes] = attrs.field(factory=Counter)
     """The memory used by each bucket and its permissions, by bucket id."""
@@ -137,7 +138,7 @@ class BucketTable:
         """Load the resident states, given the stored SWIM incarnation. Corrupt ones are skipped."""
         self._loader.load(incarnation, self)
         rows = self.engine.view().scan(
-            "meta", REREPLICATION_PREFIX, after_prefix(REREPLICATION_PREFIX)
+            "meta", REREPLICATION_PREFIX, prefix_upper_bound(REREPLICATION_PREFIX)
         )
         self.previous_copies = {
             row[len(REREPLICATION_PREFIX) :]: int.from_bytes(copies) for row, copies in rows
@@ -199,7 +200,7 @@ class BucketTable:
         """Call `watcher` for each resident entry, such as an access key, now and on updates."""
         self._entry_watchers.append(watcher)
         for state in (self.states | self.uncommitted).values():
-            if state.is_entry:
+            if state.is_system_entry:
                 watcher(state)
 
     def _notify_entry_watchers(self, state: Bucket) -> None:
@@ -209,9 +210,9 @@ class BucketTable:
     def digest(self, *, for_older_release: bool = False) -> str:
         """Return a hash of all states. That for a release before 0.7.0 costs a full scan."""
         if not for_older_release:
-            return digests.format_sum(self._loader.digest_sum)
+            return digests.format_sum_digest(self._loader.digest_sum)
         if self._sequential_digest[0] != self._loader.digest_sum:
-            digest = digests.digest_sequentially(self.engine.view(), self.states)
+            digest = digests.compute_legacy_digest(self.engine.view(), self.states)
             self._sequential_digest = (self._loader.digest_sum, digest)
         return self._sequential_digest[1]
 
@@ -251,7 +252,7 @@ class BucketTable:
         if (name := self.deleted_name(bucket_id, view)) is not None:
             raise NoSuchBucket(name)
 
-    def end_cleanup(self, bucket_id: bytes) -> Deferred[None]:
+    def mark_cleanup_done(self, bucket_id: bytes) -> Deferred[None]:
         """Record that this node has freed all records of a purged bucket."""
         job = frees_space(lambda txn: index.mark_cleaned(txn, bucket_id))
         return self.committer.submit(job, lambda _: self.purged.mark_cleaned(bucket_id))
@@ -262,7 +263,7 @@ class BucketTable:
             state = self.get(bucket.name).merge(bucket)
             if state != self.get_committed(bucket.name) and state.generation <= GENERATIONS_MAX:
                 self.uncommitted[bucket.name] = state
-                if state.is_entry:
+                if state.is_system_entry:
                     self._notify_entry_watchers(state)
 
     def copies_of(self, bucket_id: bytes, default: int) -> int:
@@ -270,7 +271,7 @@ class BucketTable:
         bucket = self.by_id.get(bucket_id)
         return (bucket.properties.n if bucket is not None else None) or default
 
-    def may_keep_latest(self, bucket_id: bytes) -> bool:
+    def may_be_last_write_wins(self, bucket_id: bytes) -> bool:
         """Return False if a bucket is known to keep siblings."""
         bucket = self.by_id.get(bucket_id)
         return bucket is None or bucket.properties.conflicts == "latest"
@@ -303,7 +304,7 @@ class BucketTable:
         """
         incoming = [bucket for bucket in incoming if bucket.generation <= GENERATIONS_MAX]
         for bucket in incoming:
-            if bucket.name not in self.states and index.needs_memory(bucket):
+            if bucket.name not in self.states and index.must_stay_resident(bucket):
                 self._superseded[bucket.name] = self.get_committed(bucket.name)
         merge_job = BucketMergeJob(
             incoming, self.states, self.sizes, self.previous_copies, self.default_copies
@@ -313,7 +314,8 @@ class BucketTable:
             return merge_job.run(txn, is_indexed=self.is_indexed)
 
         if all(
-            size_of(bucket) <= SMALL_STATE_BYTES or self._may_purge(bucket) for bucket in incoming
+            estimate_entry_size(bucket) <= SMALL_STATE_BYTES or self._may_purge(bucket)
+            for bucket in incoming
         ):
             frees_space(job)
         return self.committer.submit(job, self._apply_merge)
@@ -354,7 +356,9 @@ class BucketTable:
 
     def _may_purge(self, bucket: Bucket) -> bool:
         committed_state = self.get_committed(bucket.name)
-        return bool(committed_state.retained) and size_of(bucket) <= size_of(committed_state)
+        return bool(committed_state.retained) and estimate_entry_size(
+            bucket
+        ) <= estimate_entry_size(committed_state)
 
     def cache_state(self, bucket: Bucket, orphaned_names: Container[str] = ()) -> None:
         """Update the memory for a committed state. Only the table and its loader call this.
@@ -365,13 +369,13 @@ class BucketTable:
         old_state = self.states.get(bucket.name)
         if old_state is not None:
             bucket = old_state.merge(bucket)
-            self._add_size(old_state, -size_of(old_state))
+            self._add_size(old_state, -estimate_entry_size(old_state))
         purged_ids = self.purged.unindexed or ()
         is_orphaned = (
             bucket.name in orphaned_names or bucket_id_of_permission(bucket.name) in purged_ids
         )
-        if index.needs_memory(bucket) and not is_orphaned:
-            self._add_size(bucket, size_of(bucket))
+        if index.must_stay_resident(bucket) and not is_orphaned:
+            self._add_size(bucket, estimate_entry_size(bucket))
             self.states[bucket.name] = bucket
         elif old_state is not None:
             del self.states[bucket.name]
@@ -381,7 +385,7 @@ class BucketTable:
             self.uncommitted[bucket.name] = bucket.merge(uncommitted)
         if is_orphaned:
             self._notify_entry_watchers(msgspec.structs.replace(bucket, deleted=True))
-        elif bucket.is_entry:
+        elif bucket.is_system_entry:
             self._notify_entry_watchers(self.uncommitted.get(bucket.name, bucket))
         else:
             self._update_id_indexes(old_state or Bucket(bucket.name), bucket)
@@ -397,11 +401,11 @@ class BucketTable:
         if bucket.exists:
             self.live[bucket.bucket_id] = bucket
             self.retained.pop(bucket.bucket_id, None)
-            if bucket.is_in_doubt:
+            if bucket.is_deletion_in_doubt:
                 self.in_doubt_ids.add(bucket.bucket_id)
         for bucket_id in stored_buckets:
             self.purged.discard(bucket_id)  # Only a deletion by an older release puts it there.
-        (self.retaining_names.add if bucket.is_retaining else self.retaining_names.discard)(
+        (self.retaining_names.add if bucket.retains_deleted_data else self.retaining_names.discard)(
             bucket.name
         )
 

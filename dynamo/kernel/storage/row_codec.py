@@ -211,7 +211,7 @@ class RecordCodec(RowCodec[Record]):
         """Encode a record for a peer, without a summary, which would duplicate its bodies."""
         return super().encode(row, value)
 
-    def decode_brief(self, row: bytes, data: bytes) -> Record:
+    def decode_summary_or_row(self, row: bytes, data: bytes) -> Record:
         """Decode only a row's summary, or the whole row if it has none."""
         if len(data) >= row_summaries.ROW_BYTES_MIN and (summary := self.read_summary(row, data)):
             return summary.record

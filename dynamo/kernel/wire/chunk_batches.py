@@ -34,13 +34,13 @@ _HEAD = msgspec.msgpack.Decoder(list[ListedChunk])
 _STATUSES = msgspec.msgpack.Decoder(list[int])
 
 
-def encode_head(chunks: Sequence[ListedChunk]) -> bytes:
+def encode_batch_header(chunks: Sequence[ListedChunk]) -> bytes:
     """Return the length-prefixed header of a chunk batch."""
     head = msgspec.msgpack.encode(chunks)
     return len(head).to_bytes(_LENGTH_BYTES) + head
 
 
-async def read_head(body: ByteSource) -> list[ListedChunk]:
+async def read_batch_header(body: ByteSource) -> list[ListedChunk]:
     """Read the header of a chunk batch. Raise `BadRequest` unless it matches the body's length."""
     length = int.from_bytes(await body.read(_LENGTH_BYTES))
     try:

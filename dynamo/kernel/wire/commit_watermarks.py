@@ -50,7 +50,7 @@ class MessageOrigin(msgspec.Struct, frozen=True, array_like=True):
 
 
 @attrs.define
-class CommitWatermarks:
+class CommitWatermarkTracker:
     """The highest commit that was seen from each member."""
 
     by_name: dict[str, dict[str, MessageOrigin]] = attrs.field(factory=dict)
@@ -74,7 +74,7 @@ class CommitWatermarks:
         return tuple(self.by_name.get(name, {}).values())
 
 
-def started_before(
+def earlier_process_watermarks(
     own_origin: MessageOrigin, watermarks: Iterable[MessageOrigin]
 ) -> list[MessageOrigin]:
     """Return those of one peer's watermarks whose process it met before this one.

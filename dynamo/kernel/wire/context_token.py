@@ -62,7 +62,7 @@ class LayoutHolder(Protocol):
     def layout(self) -> Layout: ...
 
 
-class ContextTokens:
+class ContextTokenCodec:
     """Issues and verifies context tokens.
 
     The first of `secrets` signs and any verifies, which allows rolling rotation. None selects the
@@ -78,20 +78,20 @@ class ContextTokens:
             None if secret is None else signing_key(secret.encode()) for secret in secrets
         ]
 
-    def layout_keys(self) -> list[bytes]:
+    def signing_keys_from_layout(self) -> list[bytes]:
         """Return the signing keys of a cluster that has no secret."""
         return [self._holder.layout.shared_key]
 
     def signing_scheme(self) -> SigningScheme:
         """Return the scheme with which this node signs new tokens."""
-        return SigningScheme(FORMAT, self._signing_keys[0] or self.layout_keys()[0])
+        return SigningScheme(FORMAT, self._signing_keys[0] or self.signing_keys_from_layout()[0])
 
     def accepted_schemes(self) -> list[SigningScheme]:
         """Return the signing schemes that this node accepts."""
         return [
             SigningScheme(FORMAT, k)
             for key in self._signing_keys
-            for k in ([key] if key else self.layout_keys())
+            for k in ([key] if key else self.signing_keys_from_layout())
         ]
 
     def encode(self, context: Context, bucket_id: bytes, key: str) -> str:

@@ -9,16 +9,16 @@ from __future__ import annotations
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.layout.paxos import AcceptorState, Ballot
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
-from dynamo.kernel.wire.message import VOTES, Lane, PeerReply, PeerRequest
+from dynamo.kernel.wire.message import VOTES, PeerReply, PeerRequest, RequestLane
 from dynamo.kernel.wire.protocol import TOMBSTONE_CANDIDATES
 
-TOMBSTONES = Lane(1)
+TOMBSTONES = RequestLane(1)
 
 
 class LayoutReply(PeerReply, frozen=True, tag=40):
     layout: Layout
     """The peer's layout. A positive vote usually carries only its version and lineage id
-    (`make_vote`)."""
+    (`make_acceptor_reply`)."""
 
     promise: AcceptorState = AcceptorState()
     """The peer's Paxos acceptor state for the next layout."""
@@ -60,7 +60,9 @@ class LayoutLearn(PeerRequest[LayoutReply], frozen=True, tag=43):
     layout: Layout
 
 
-def make_vote(layout: Layout, promise: AcceptorState, yes: bool, forgot: bool) -> LayoutReply:
+def make_acceptor_reply(
+    layout: Layout, promise: AcceptorState, yes: bool, forgot: bool
+) -> LayoutReply:
     """Build an acceptor's reply, omitting the large layouts that the proposer already has."""
     if not yes or layout.version >= promise.version:
         return LayoutReply(layout, promise, yes, forgot)

@@ -23,7 +23,7 @@ _BEGIN = datetime(2020, 1, 1, tzinfo=UTC)
 _END = datetime(2120, 1, 1, tzinfo=UTC)
 
 
-def certified_name(member: str) -> str:
+def member_common_name(member: str) -> str:
     """Return a member's certificate common name: a hash, as member names are arbitrary text."""
     return hashlib.blake2b(member.encode(), digest_size=16, person=b"member name").hexdigest()
 
@@ -42,7 +42,7 @@ def issue_certificate(secret: str, cluster: str, member: str, serial: int) -> Ce
     """Return a new certificate for a member. `serial` is a random number above 1."""
     key = Ed25519PrivateKey.generate()
     authority_key = _authority_key(secret, cluster)
-    subject = _make_name(certified_name(member))
+    subject = _make_name(member_common_name(member))
     issuer = _authority_name(authority_key)
     certificate = _make_builder(subject, issuer, key, serial).sign(authority_key, None)
     private_pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())

@@ -15,7 +15,7 @@ from dynamo.kernel.wire.protocol import FIRST_RELEASE
 
 
 @attrs.frozen(eq=False)
-class Lane:
+class RequestLane:
     """A request class with its own queue per peer, so that reads do not wait behind disk writes.
 
     A handler must not await a request in its own lane. Two nodes could then each wait for a request
@@ -26,10 +26,10 @@ class Lane:
     """Maximum number of concurrent batches per peer."""
 
 
-READS = Lane(1)
-WRITES = Lane(1)
-VOTES = Lane(4)
-RELAYS = Lane(4)
+READS = RequestLane(1)
+WRITES = RequestLane(1)
+VOTES = RequestLane(4)
+RELAYS = RequestLane(4)
 """The lane for slow requests that make the peer contact other members."""
 
 
@@ -60,7 +60,7 @@ class PeerRequest(PeerMessage, Generic[_Reply_co], frozen=True):
     reply_type: ClassVar[Any] = PeerReply
     """The expected reply class. The transport rejects any other, so callers need not check."""
 
-    lane: ClassVar[Lane]
+    lane: ClassVar[RequestLane]
 
     since: ClassVar[int] = FIRST_RELEASE
     """The version of the protocol that introduced the request. Older members are not sent it."""
@@ -83,7 +83,7 @@ class PeerRequest(PeerMessage, Generic[_Reply_co], frozen=True):
         for base in vars(cls).get("__orig_bases__", ()):
             (cls.reply_type,) = get_args(base)
 
-    def select_lane(self) -> Lane:
+    def select_lane(self) -> RequestLane:
         """Return the lane of this instance."""
         return self.lane
 

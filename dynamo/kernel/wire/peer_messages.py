@@ -14,8 +14,8 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.chunk_spans import ChunkList
 from dynamo.kernel.model.dead_keys import DeadRule
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.model.size_limits import size_of
-from dynamo.kernel.wire.message import READS, RELAYS, WRITES, Lane, PeerReply, PeerRequest
+from dynamo.kernel.model.size_limits import estimate_record_size
+from dynamo.kernel.wire.message import READS, RELAYS, WRITES, PeerReply, PeerRequest, RequestLane
 from dynamo.kernel.wire.protocol import (
     BRIEF_READS,
     BUCKET_CLAIMS,
@@ -32,14 +32,14 @@ from dynamo.kernel.wire.protocol import (
     VERIFIED_RECORDS,
 )
 
-SCANS = Lane(2)
-CHUNK_LISTS = Lane(2)
-VERIFICATIONS = Lane(2)
-READ_BACKS = Lane(1)
-TREES = Lane(1)
-PULLS = Lane(2)
-NESTED_READS = Lane(1)
-CHUNKED_WRITES = Lane(1)
+SCANS = RequestLane(2)
+CHUNK_LISTS = RequestLane(2)
+VERIFICATIONS = RequestLane(2)
+READ_BACKS = RequestLane(1)
+TREES = RequestLane(1)
+PULLS = RequestLane(2)
+NESTED_READS = RequestLane(1)
+CHUNKED_WRITES = RequestLane(1)
 """The lane for records with chunks. They may wait for a flush, and so does their whole batch."""
 
 
@@ -50,7 +50,7 @@ class ReadReply(PeerReply, frozen=True, tag=1):
     only together with theirs."""
 
     def payload_bytes(self) -> int:
-        return size_of(self.record)
+        return estimate_record_size(self.record)
 
 
 class Read(PeerRequest[ReadReply], frozen=True, tag=1):
@@ -80,7 +80,7 @@ class Read(PeerRequest[ReadReply], frozen=True, tag=1):
     is_nested: bool = False
     """True if the reply to another peer request may be waiting for this read."""
 
-    def select_lane(self) -> Lane:
+    def select_lane(self) -> RequestLane:
         return NESTED_READS if self.is_nested else READS
 
     def has_client(self) -> bool:
@@ -139,14 +139,14 @@ class Merge(PeerRequest[MergeReply], frozen=True, tag=2):
 
     is_background: bool = False
 
-    def select_lane(self) -> Lane:
+    def select_lane(self) -> RequestLane:
         return CHUNKED_WRITES if self.record.chunk_lists() else WRITES
 
     def has_client(self) -> bool:
         return not self.is_background
 
     def payload_bytes(self) -> int:
-        return len(self.key) + size_of(self.record)
+        return len(self.key) + estimate_record_size(self.record)
 
 
 class MergeDamaged(PeerRequest[MergeReply], frozen=True, tag=150):
@@ -163,7 +163,7 @@ class MergeDamaged(PeerRequest[MergeReply], frozen=True, tag=150):
     lost: tuple[bytes, ...]
 
     def payload_bytes(self) -> int:
-        return len(self.key) + size_of(self.record) + 40 * len(self.lost)
+        return len(self.key) + estimate_record_size(self.record) + 40 * len(self.lost)
 
 
 class PullAgainReply(PeerReply, frozen=True, tag=143):
@@ -194,7 +194,7 @@ class ReserveReply(PeerReply, frozen=True, tag=3):
     """True if the peer awaits no missed writes, so that it counts towards a read quorum."""
 
     def payload_bytes(self) -> int:
-        return size_of(self.record)
+        return estimate_record_size(self.record)
 
 
 class Reserve(PeerRequest[ReserveReply], frozen=True, tag=3):
@@ -484,7 +484,7 @@ class RecordsVerifyReply(PeerReply, frozen=True, tag=21):
     """As in `PullReply`."""
 
     def payload_bytes(self) -> int:
-        return sum(map(size_of, self.records))
+        return sum(map(estimate_record_size, self.records))
 
 
 class RecordsVerify(PeerRequest[RecordsVerifyReply], frozen=True, tag=21):

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import msgspec
 
-from dynamo.kernel.wire.message import Lane, PeerReply, PeerRequest
+from dynamo.kernel.wire.message import PeerReply, PeerRequest, RequestLane
 from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
 
-INSPECTIONS = Lane(2)
-REPORTS = Lane(4)
+INSPECTIONS = RequestLane(2)
+REPORTS = RequestLane(4)
 """The request queue for redundancy reports. It is separate because they wait for inspections."""
 
 

@@ -116,7 +116,7 @@ def seconds_until_full(free_bytes: int, bytes_per_day: int | None) -> float | No
 
 
 @attrs.frozen(kw_only=True)
-class MemberDisk:
+class MemberDiskUsage:
     node: str
     """The member's host."""
 
@@ -135,7 +135,7 @@ class MemberDisk:
 
 
 @attrs.frozen
-class Capacity:
+class ClusterCapacity:
     """The combined capacity of all disks. A shared disk counts once."""
 
     size: int
@@ -151,9 +151,9 @@ class Capacity:
     """The node whose disk will be full first."""
 
 
-def find_capacity(members: Iterable[MemberDisk]) -> Capacity | None:
+def combine_capacity(members: Iterable[MemberDiskUsage]) -> ClusterCapacity | None:
     """Return the combined capacity of these members, or None if none stores files."""
-    members_by_disk: dict[tuple[str, str], list[MemberDisk]] = {}
+    members_by_disk: dict[tuple[str, str], list[MemberDiskUsage]] = {}
     for member in members:
         if member.share > 0:
             members_by_disk.setdefault((member.id, "" if member.id else member.node), []).append(
@@ -169,7 +169,7 @@ def find_capacity(members: Iterable[MemberDisk]) -> Capacity | None:
         if (seconds := seconds_until_full(member.free, member.bytes_per_day)) is not None
     ]
     first_full = min(fill_times, default=None)
-    return Capacity(
+    return ClusterCapacity(
         size=sum(disk_members[0].size for disk_members in disks),
         free=sum(disk_members[0].free for disk_members in disks),
         fits=min(

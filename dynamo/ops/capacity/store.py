@@ -50,7 +50,7 @@ def usable_bytes(space: DiskSpace) -> int:
 
 
 @attrs.define(eq=False)
-class UsageStore:
+class UsageHistoryStore:
     """One node's usage history. `wall_clock` returns Unix time."""
 
     disk: Disk

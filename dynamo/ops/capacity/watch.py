@@ -8,14 +8,14 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import DynamoError
-from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotal, BucketTotals
+from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotal, BucketTotalsCollector
 from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.log import make_logger
-from dynamo.ops.capacity.rules import DAY_S, MemberDisk, find_capacity
-from dynamo.ops.capacity.store import UsageStore, usable_bytes
+from dynamo.ops.capacity.rules import DAY_S, MemberDiskUsage, combine_capacity
+from dynamo.ops.capacity.store import UsageHistoryStore, usable_bytes
 from dynamo.ops.cluster.operator_json import (
     BucketSizeJson,
     DisksJson,
@@ -23,7 +23,7 @@ from dynamo.ops.cluster.operator_json import (
     RoomJson,
     RoomSampleJson,
 )
-from dynamo.ops.erasure_coding_forecasts import CodeForecasts
+from dynamo.ops.erasure_coding_forecasts import ErasureCodingForecaster
 from dynamo.text.timestamps import timestamp
 
 LISTED_BUCKETS_MAX = 100
@@ -36,14 +36,14 @@ log = make_logger()
 
 
 @attrs.define(eq=False)
-class CapacityWatch:
+class CapacityMonitor:
     """One node's view of the cluster's capacity."""
 
-    store: UsageStore
-    totals: BucketTotals
+    store: UsageHistoryStore
+    totals: BucketTotalsCollector
     buckets: BucketTable
     node_state: NodeState
-    codes: CodeForecasts = attrs.field(factory=CodeForecasts)
+    codes: ErasureCodingForecaster = attrs.field(factory=ErasureCodingForecaster)
 
     _largest_buckets: list[tuple[str, BucketTotal]] = attrs.field(factory=list)
     """The (name, totals) of each bucket at the last count, largest first."""
@@ -99,15 +99,15 @@ class CapacityWatch:
         history = self.store.history
         await view.refresh()
         used_bytes = await self._refresh_totals() if view.joined else None
-        shares_by_scheme = await self.codes.shares()
+        shares_by_scheme = await self.codes.storage_shares()
         replica_shares = self._replica_shares()
         coded_capacities = {
-            scheme: find_capacity(self._member_disks(shares))
+            scheme: combine_capacity(self._member_disks(shares))
             for scheme, shares in shares_by_scheme.items()
         }
         now = self.store.wall_clock()
         disks = list(self._member_disks(replica_shares))
-        capacity = find_capacity(disks)
+        capacity = combine_capacity(disks)
         growth = None if used_bytes is None else history.growth(now, used_bytes)
         reporting_hosts = {disk.node for disk in disks}
         past_sizes = [(sample.at, sample.files) for sample in history.samples_until(now)]
@@ -154,7 +154,7 @@ class CapacityWatch:
         copies = self._count_replicas()
         return {name: copies * count / total for name, count in partition_counts.items()}
 
-    def _member_disks(self, shares: Mapping[str, float]) -> Iterator[MemberDisk]:
+    def _member_disks(self, shares: Mapping[str, float]) -> Iterator[MemberDiskUsage]:
         """Yield the known disks of the members in `shares`."""
         view = self.totals.view
         members = view.members()
@@ -173,7 +173,7 @@ class CapacityWatch:
                 or disks_by_id.get(disk_ids[member.name])
             )
             if disk is not None and member.name in shares:
-                yield MemberDisk(
+                yield MemberDiskUsage(
                     node=host_of(member.name),
                     id=disk.id,
                     size=disk.size,
@@ -182,7 +182,7 @@ class CapacityWatch:
                     share=shares[member.name],
                 )
 
-    async def count_for_metrics(self) -> None:
+    async def refresh_stale_totals(self) -> None:
         """Refresh the bucket totals unless they are recent.
 
         Every node is scraped, and each refresh queries every member. Caching for one second per

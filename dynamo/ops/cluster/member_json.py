@@ -9,7 +9,7 @@ import attrs
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from dynamo.kernel.hosts import index_of, member_name
+from dynamo.kernel.hosts import member_name, process_index_of
 from dynamo.kernel.interfaces import Liveness, MemberStatus
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.ring.recovery import Progress
@@ -104,7 +104,7 @@ def host_json(processes: Sequence[MemberStatus], ring: Ring) -> MemberJson:
     """Build a node's JSON from the statuses of its processes."""
     process_jsons = [member_json(process, ring) for process in processes]
     primary = processes[0]
-    if len(process_jsons) == 1 and not (index_of(primary.name) or primary.disks):
+    if len(process_jsons) == 1 and not (process_index_of(primary.name) or primary.disks):
         return MemberJson(*msgspec.structs.astuple(process_jsons[0]))
     node_json = MemberJson(*msgspec.structs.astuple(member_json(host_status(processes), ring)))
     node_json.partitions = sum(process.partitions for process in process_jsons)

@@ -17,7 +17,7 @@ from dynamo.http.shared_page import SharedPage
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.coordinator.inspection import INSPECT_TIMEOUT_S, inspect_key
-from dynamo.kernel.hosts import host_of, hosts_of, index_of
+from dynamo.kernel.hosts import host_of, hosts_of, process_index_of
 from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.model.actors import short_names
 from dynamo.kernel.model.formats.last_backup import LAST_BACKUP, read_last_backup
@@ -123,7 +123,7 @@ class OperatorApi:
         """Get the metrics of this node."""
         self_check = self.self_check
         await gather_results(
-            [self_check.capacity.count_for_metrics(), self_check.redundancy.refresh_if_old()]
+            [self_check.capacity.refresh_stale_totals(), self_check.redundancy.refresh_if_old()]
         )
         return HttpResponse(200, METRICS_HEADERS, await self.self_check.processes.metrics_page())
 
@@ -253,7 +253,7 @@ def _format_timestamp(seconds: float | None) -> str | None:
 def _merge_replies(replies: Sequence[InspectReply], is_latest: bool) -> Record:
     """Merge the records in these replies, including hinted ones."""
     records = [record for reply in replies for record in (reply.owned, reply.held)]
-    return reduce(partial(Record.merge_own, may_be_latest=is_latest), records)
+    return reduce(partial(Record.merge_local, may_be_latest=is_latest), records)
 
 
 def _host_replica_json(
@@ -287,7 +287,7 @@ def _host_replica_json(
     name, error = next(iter(host_replies.items()))
     reason = str(error) if isinstance(error, DynamoError) else "did not respond in time"
     if liveness == "alive" and any(p.name == name and p.liveness != "alive" for p in processes):
-        reason = f"its process {index_of(name) + 1} is down"
+        reason = f"its process {process_index_of(name) + 1} is down"
     replica_json.error = reason
     return replica_json
 

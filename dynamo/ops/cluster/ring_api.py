@@ -31,8 +31,8 @@ from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.client_disconnects import require_client
 from dynamo.kernel.hosts import host_of, hosts_of, members_by_host
 from dynamo.kernel.interfaces import ClusterView, MemberStatus, RingChangeStatus
-from dynamo.kernel.membership.layout.ring_changes import Action, RingChanges
-from dynamo.kernel.redundancy.service import Redundancy
+from dynamo.kernel.membership.layout.ring_changes import Action, HostRemovalService
+from dynamo.kernel.redundancy.service import RedundancyService
 from dynamo.kernel.ring.layout.change_plan import (
     LIVE_STATES,
     ChangeKind,
@@ -47,9 +47,13 @@ from dynamo.kernel.ring.layout.change_plan import (
 from dynamo.kernel.ring.layout.data_requirements import Moving
 from dynamo.kernel.ring.layout.layout import Layout, Stage
 from dynamo.kernel.ring.ring import Ring, RingMember
-from dynamo.ops.erasure_coding_forecasts import CodeForecasts, Forecast, FragmentMoves
+from dynamo.ops.erasure_coding_forecasts import (
+    ErasureCodingForecast,
+    ErasureCodingForecaster,
+    FragmentMoveEstimate,
+)
 from dynamo.rest.json_body import read_json
-from dynamo.rest.parameters import read_count, read_query
+from dynamo.rest.parameters import parse_bounded_int, read_query
 from dynamo.runtime.worker_threads import Executor
 from dynamo.text.phrases import format_names
 
@@ -83,7 +87,7 @@ _REFUSED = OperationRefused(
 )
 
 
-class _Leave(msgspec.Struct, forbid_unknown_fields=True):
+class _LeaveJson(msgspec.Struct, forbid_unknown_fields=True):
     cancel: bool = False
     """Cancel the decommissioning."""
 
@@ -91,7 +95,7 @@ class _Leave(msgspec.Struct, forbid_unknown_fields=True):
     """Proceed even if fewer nodes than replicas would remain."""
 
 
-class _Remove(msgspec.Struct, forbid_unknown_fields=True):
+class _RemoveJson(msgspec.Struct, forbid_unknown_fields=True):
     name: str | UnsetType = UNSET
     names: list[str] | UnsetType = UNSET
     """Several dead nodes, instead of `name`."""
@@ -111,7 +115,7 @@ class _Remove(msgspec.Struct, forbid_unknown_fields=True):
         raise BadRequest("bad_body", "Specify either name, or a list of at least one in names.")
 
 
-class _StartedChange(msgspec.Struct):
+class _StartedChangeJson(msgspec.Struct):
     """The change has begun. `/v1/cluster` shows its progress."""
 
     status: Literal["Success"]
@@ -150,7 +154,7 @@ class RingChangeJson(msgspec.Struct):
     """An estimate of the records that remain to be verified. 0 until the verification begins."""
 
 
-class _Move(msgspec.Struct, rename={"source": "from", "target": "to"}):
+class _MoveJson(msgspec.Struct, rename={"source": "from", "target": "to"}):
     partition: int
     source: str | None
     """None if no owner is up."""
@@ -159,15 +163,15 @@ class _Move(msgspec.Struct, rename={"source": "from", "target": "to"}):
     bytes: int
 
 
-class _RingVersions(msgspec.Struct):
+class _RingVersionsJson(msgspec.Struct):
     now: str
     then: str
 
 
-class _Plan(msgspec.Struct):
+class _PlanJson(msgspec.Struct):
     """The estimated cost of a ring change."""
 
-    moves: list[_Move]
+    moves: list[_MoveJson]
     more: int
     """The number of moves omitted from `moves`."""
 
@@ -183,7 +187,7 @@ class _Plan(msgspec.Struct):
     """The theoretical minimum of `moved_share`."""
 
     moved_to_ideal: float | None
-    ring_version: _RingVersions
+    ring_version: _RingVersionsJson
     why_not: str | None
     """Why the change would currently be rejected."""
 
@@ -211,8 +215,8 @@ class RingApi:
     """The routes `/v1/ring/plan`, `/v1/cluster/leave` and `/v1/cluster/remove`."""
 
     view: ClusterView
-    ring_changes: RingChanges
-    redundancy: Redundancy
+    ring_changes: HostRemovalService
+    redundancy: RedundancyService
 
     change_progress: Callable[[], RingChangeStatus]
     """Returns the progress of the current ring change."""
@@ -226,7 +230,7 @@ class RingApi:
     copy_counts: Callable[[], frozenset[int]] = frozenset
     """Returns the distinct replication factors of all buckets."""
 
-    codes: CodeForecasts = attrs.field(factory=CodeForecasts)
+    codes: ErasureCodingForecaster = attrs.field(factory=ErasureCodingForecaster)
 
     _is_planning: bool = False
 
@@ -236,7 +240,7 @@ class RingApi:
     @describe(
         "Cluster",
         query=PARAMETERS,
-        responses={200: _Plan},
+        responses={200: _PlanJson},
         errors=(
             NoSuchMember,
             OperationRefused("already_member", "The node is in the ring already."),
@@ -245,8 +249,8 @@ class RingApi:
     async def plan_change(self, request: Request) -> HttpResponse:
         """Estimate how much data a ring change would move. Specify exactly one change."""
         params = read_query(request, PARAMETERS)
-        change = read_change(params)
-        limit = read_count("limit", params.get("limit", str(MOVES_LISTED)), MOVES_LISTED_MAX)
+        change = parse_ring_change(params)
+        limit = parse_bounded_int("limit", params.get("limit", str(MOVES_LISTED)), MOVES_LISTED_MAX)
         await self.view.refresh()
         forecast = await self.codes.forecast()
         layout = layout_of(self.view)
@@ -254,7 +258,7 @@ class RingApi:
         livenesses = {name: str(member.liveness) for name, member in members.items()}
         # A node that is already running has announced its processes.
         process_count = len(members_by_host(members).get(change.name, ()))
-        change = _split_names(
+        change = _split_removed_hosts(
             msgspec.structs.replace(change, processes=max(process_count, 1)), layout
         )
         next_members = members_after(change, layout, _joining_member(change.name, members))
@@ -262,13 +266,13 @@ class RingApi:
         alive = {member.name for member in next_members if member.name not in livenesses}
         alive |= {name for name, liveness in livenesses.items() if liveness in LIVE_STATES}
         restoring = {name for name, member in members.items() if member.refill is not None}
-        stored_data = _replicated_data(members.values(), forecast or Forecast())
+        stored_data = _replicated_data(members.values(), forecast or ErasureCodingForecast())
         ring = self.view.ring
         rates = _transfer_rates(self.change_progress())
         min_replicas = min(self.copy_counts(), default=None)
         refusal = self._find_refusal(change, layout, livenesses)
 
-        def compute() -> _Plan:
+        def compute() -> _PlanJson:
             change_plan = estimate_change(
                 ring,
                 next_members,
@@ -279,7 +283,7 @@ class RingApi:
                 restoring=restoring,
                 min_copies=min_replicas,
             )
-            fragments = FragmentMoves()
+            fragments = FragmentMoveEstimate()
             if forecast is not None:
                 next_ring = Ring(next_members, ring.partitions, ring.copies)
                 fragments = forecast.plan_change(ring, next_ring, alive - restoring)
@@ -295,16 +299,19 @@ class RingApi:
 
     @app.route("/v1/cluster/leave", methods=["POST"])
     @describe(
-        "Cluster", body=_Leave, responses={202: _StartedChange}, errors=(NoSuchMember, _REFUSED)
+        "Cluster",
+        body=_LeaveJson,
+        responses={202: _StartedChangeJson},
+        errors=(NoSuchMember, _REFUSED),
     )
     async def leave_cluster(self, request: Request) -> HttpResponse:
         """Start or cancel the decommissioning of this node."""
-        body = await read_json(request, _Leave)
+        body = await read_json(request, _LeaveJson)
         if body.cancel and body.force:
             raise BadRequest("bad_body", "Specify either cancel or force, not both.")
         name = host_of(self.view.name)
         await self._require_votes("cancel" if body.cancel else "leave", [name], body.force)
-        ring_changes = self._ring_control(request)
+        ring_changes = self._ring_changes_if_connected(request)
         if body.cancel:
             return self._respond_started(
                 await self._wait_for_start(ring_changes.cancel_leave()), f"{name} stays in the ring"
@@ -316,11 +323,14 @@ class RingApi:
 
     @app.route("/v1/cluster/remove", methods=["POST"])
     @describe(
-        "Cluster", body=_Remove, responses={202: _StartedChange}, errors=(NoSuchMember, _REFUSED)
+        "Cluster",
+        body=_RemoveJson,
+        responses={202: _StartedChangeJson},
+        errors=(NoSuchMember, _REFUSED),
     )
     async def remove_member(self, request: Request) -> HttpResponse:
         """Start removing dead nodes from the ring."""
-        body = await read_json(request, _Remove)
+        body = await read_json(request, _RemoveJson)
         hosts = body.list_hosts()
         names = format_names(hosts)
         its, it, leaves = ("its", "it", "leaves") if len(hosts) == 1 else ("their", "them", "leave")
@@ -333,7 +343,7 @@ class RingApi:
         await self._require_votes("remove", hosts, body.force)
         return self._respond_started(
             await self._wait_for_start(
-                self._ring_control(request).remove(*hosts, force=body.force)
+                self._ring_changes_if_connected(request).remove(*hosts, force=body.force)
             ),
             f"{names} {leaves} the ring once the other members have re-replicated {its} data",
         )
@@ -375,7 +385,7 @@ class RingApi:
             return losses[hosts[0]]
         return " ".join(f"{host}: {loss}" for host, loss in losses.items() if loss)
 
-    def _ring_control(self, request: Request) -> RingChanges:
+    def _ring_changes_if_connected(self, request: Request) -> HostRemovalService:
         # After a long process pause, the client may have timed out and no longer expect the change.
         require_client(request.check_client_left)
         return self.ring_changes
@@ -399,10 +409,10 @@ class RingApi:
     def _respond_started(self, layout: Layout, summary: str) -> HttpResponse:
         detail = f"{summary}. GET /v1/cluster shows the progress under `change`."
         node = host_of(self.view.name)
-        started_change = _StartedChange("Success", node, layout.version, layout.stage, detail)
+        started_change = _StartedChangeJson("Success", node, layout.version, layout.stage, detail)
         return json_response(started_change, 202)
 
-    async def _compute_plan(self, work: Callable[[], _Plan]) -> _Plan:
+    async def _compute_plan(self, work: Callable[[], _PlanJson]) -> _PlanJson:
         """Compute a plan in a thread. Raise `Overloaded` if another is being computed.
 
         The computation cannot be cancelled, so it holds the slot even if its client disconnects.
@@ -410,17 +420,17 @@ class RingApi:
         if self._is_planning:
             raise Overloaded("queue for ring plans")
         self._is_planning = True
-        plan_ready: Deferred[_Plan] = Deferred()
+        plan_ready: Deferred[_PlanJson] = Deferred()
         self.in_thread(work).addBoth(self._finish_plan, plan_ready)
         return await plan_ready
 
-    def _finish_plan(self, result: Any, plan_ready: Deferred[_Plan]) -> None:
+    def _finish_plan(self, result: Any, plan_ready: Deferred[_PlanJson]) -> None:
         self._is_planning = False
         plan_ready.callback(result)
 
 
 def change_json(
-    view: ClusterView, ring_changes: RingChanges, progress: RingChangeStatus
+    view: ClusterView, ring_changes: HostRemovalService, progress: RingChangeStatus
 ) -> RingChangeJson | None:
     """Return the JSON for the ring change in progress, or None."""
     layout = layout_of(view)
@@ -476,7 +486,7 @@ def layout_of(view: ClusterView) -> Layout:
     return view.layout if view.layout.version else Layout(members=view.ring.members)
 
 
-def read_change(params: Mapping[str, str]) -> RingChange:
+def parse_ring_change(params: Mapping[str, str]) -> RingChange:
     """Parse query parameters into exactly one ring change, or raise `BadRequest`.
 
     With `join`, `zone` and `weight` describe the joining node instead of being separate changes.
@@ -506,7 +516,7 @@ def read_change(params: Mapping[str, str]) -> RingChange:
     return RingChange(kind, name, zone, None if weight is None else _parse_weight(weight))
 
 
-def _split_names(change: RingChange, layout: Layout) -> RingChange:
+def _split_removed_hosts(change: RingChange, layout: Layout) -> RingChange:
     """Split the list of hosts in a removal. A single name may contain commas."""
     if change.kind != "remove" or layout.has_member(change.name):
         return change
@@ -528,7 +538,9 @@ def _joining_member(name: str, members: Mapping[str, MemberStatus]) -> RingMembe
     return RingMember(name, zone, member.weight if member is not None else NEWCOMER.weight)
 
 
-def _replicated_data(members: Iterable[MemberStatus], forecast: Forecast) -> dict[str, DataUsage]:
+def _replicated_data(
+    members: Iterable[MemberStatus], forecast: ErasureCodingForecast
+) -> dict[str, DataUsage]:
     """Return the replicated data that each member reports, excluding erasure-coded files.
 
     Down members (stale numbers) and recovering members (incomplete data) are omitted.
@@ -554,12 +566,15 @@ def _transfer_rates(progress: RingChangeStatus) -> ReceiveRates:
 
 
 def _plan_json(
-    change_plan: ChangePlan, refusal: str | None, fragments: FragmentMoves, rates: ReceiveRates
-) -> _Plan:
+    change_plan: ChangePlan,
+    refusal: str | None,
+    fragments: FragmentMoveEstimate,
+    rates: ReceiveRates,
+) -> _PlanJson:
     ratio = change_plan.ratio
-    return _Plan(
+    return _PlanJson(
         moves=[
-            _Move(m.partition, m.source and host_of(m.source), host_of(m.target), m.bytes)
+            _MoveJson(m.partition, m.source and host_of(m.source), host_of(m.target), m.bytes)
             for m in change_plan.moves
         ],
         more=change_plan.moved - len(change_plan.moves),
@@ -569,7 +584,7 @@ def _plan_json(
         moved_share=round(change_plan.moved_share, 6),
         ideal_share=round(change_plan.ideal_share, 6),
         moved_to_ideal=None if ratio is None else round(ratio, 3),
-        ring_version=_RingVersions(change_plan.now, change_plan.then),
+        ring_version=_RingVersionsJson(change_plan.now, change_plan.then),
         why_not=refusal,
         fragment_bytes=fragments.bytes,
         fragments_fit=fragments.fit,

@@ -32,7 +32,7 @@ from dynamo.rest.parameters import (
 ROWS_MAX = 1024
 
 
-class _RingOverview(msgspec.Struct):
+class _RingOverviewJson(msgspec.Struct):
     """The owners of the partitions. In a large ring, each row stands for several partitions."""
 
     version: str
@@ -61,7 +61,7 @@ class RingOverviewApi:
     @describe(
         "Cluster",
         headers=IF_NONE_MATCH_HEADER,
-        responses={200: ResponseSpec(_RingOverview, headers=ETAG_HEADER), 304: NOT_MODIFIED},
+        responses={200: ResponseSpec(_RingOverviewJson, headers=ETAG_HEADER), 304: NOT_MODIFIED},
     )
     async def get_ring(self, request: Request) -> HttpResponse:
         """Get the owners of each partition."""
@@ -107,7 +107,7 @@ class RingOverviewApi:
             for m in known_ring.members
         }
         positions = {name: position for position, name in enumerate(sorted(names))}
-        overview = _RingOverview(
+        overview = _RingOverviewJson(
             version=ring.version,
             partitions=ring.partitions,
             copies=ring.copies,

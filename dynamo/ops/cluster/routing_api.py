@@ -25,7 +25,7 @@ PARAMETERS: ParameterTypes = {
 }
 
 
-class _BucketRing(msgspec.Struct):
+class _BucketRingJson(msgspec.Struct):
     """The owners of a bucket's files, and their addresses."""
 
     cluster_id: str
@@ -57,7 +57,7 @@ class RoutingApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/ring", methods=["GET"])
-    @describe("Buckets", needs="see bucket", query=PARAMETERS, responses={200: _BucketRing})
+    @describe("Buckets", needs="see bucket", query=PARAMETERS, responses={200: _BucketRingJson})
     async def get_bucket_ring(self, request: Request, bucket: str) -> HttpResponse:
         """Get the owners of a bucket's partitions, for partition-aware clients.
 
@@ -71,7 +71,7 @@ class RoutingApi:
         addresses = {
             member.name: member.api for member in self.view.members() if self._is_serving(member)
         }
-        bucket_ring = _BucketRing(
+        bucket_ring = _BucketRingJson(
             # The oldest clusters sign context tokens with their lineage id, so it is hashed.
             cluster_id=blake2b(b"%d" % self.view.layout.birth, digest_size=8).hexdigest(),
             bucket_id=bucket_record.bucket_id.hex(),

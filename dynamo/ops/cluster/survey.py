@@ -18,7 +18,7 @@ class SilentNode(msgspec.Struct, frozen=True):
     why: str
 
 
-def count_members(view: ClusterView) -> int:
+def estimate_reply_count(view: ClusterView) -> int:
     """Estimate how many members will reply, so that callers can limit each reply's size."""
     return max(len(view.ring.members), 1)
 

@@ -18,11 +18,11 @@ from dynamo.ops.cluster.host_status import host_statuses
 from dynamo.ops.events.deduplication import NoticeDeduplicator
 from dynamo.ops.events.event_log import EventLog
 from dynamo.ops.events.events_api import NoticeJson
-from dynamo.ops.events.ring_notices import RingNotices
+from dynamo.ops.events.ring_notices import RingChangeNotifier
 from dynamo.text.timestamps import timestamp
 
 
-class ClusterNotices:
+class ClusterNoticeCollector:
     """Collects the notices of all nodes and of ring changes in the local event log."""
 
     def __init__(self, view: Membership, clock: IReactorTime) -> None:
@@ -32,14 +32,14 @@ class ClusterNotices:
         self._last_received: dict[str, tuple[str, int]] = {}
         """The boot id and sequence number of the last report received from each member."""
         self._deduplicator = NoticeDeduplicator()
-        self._ring_notices = RingNotices(view.identity.journal.publish, view.layout)
+        self._ring_notices = RingChangeNotifier(view.identity.journal.publish, view.layout)
         view.identity.journal.watchers.append(partial(self._add_notice, view.name))
-        view.watch_ring(self._follow_ring)
+        view.watch_ring(self._emit_ring_notices)
 
     async def fetch_all(self) -> None:
         """Fetch the latest notices from all members."""
         await self._view.refresh()
-        self.receive(self._view.peers.infos())
+        self.receive(self._view.peers.hello_responses())
 
     def receive(self, infos: Iterable[NodeInfo]) -> None:
         """Add the notices that peers have reported since the last call to the event log."""
@@ -59,7 +59,7 @@ class ClusterNotices:
         )
         self.events.add_notice("happened", msgspec.json.encode(notice_json), report.at)
 
-    def _follow_ring(self) -> None:
+    def _emit_ring_notices(self) -> None:
         view = self._view
         ring = self._view.ring
         if view.layout is self._ring_notices.layout:

@@ -21,7 +21,7 @@ from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.ops.cluster.host_status import group_by_host
 from dynamo.ops.cluster.member_json import MemberJson, host_json, traffic_json
 from dynamo.ops.events.event_log import EventLog
-from dynamo.ops.problems.api import KnownProblems, problems_json
+from dynamo.ops.problems.api import HostProblemProvider, problems_json
 
 ROUND_S = 2.0
 """The minimum duration of one round of queries to all members."""
@@ -33,12 +33,12 @@ encode = msgspec.json.encode
 
 
 @attrs.define(eq=False)
-class ClusterWatch:
+class ClusterStatePublisher:
     """The cluster state as last published to event streams."""
 
     log: EventLog
     view: Membership
-    problems: KnownProblems
+    problems: HostProblemProvider
     receive_notices: Callable[[Iterable[NodeInfo]], None]
     """Adds the events that members report about themselves to the log."""
 
@@ -67,7 +67,7 @@ class ClusterWatch:
         if self._publish_members():
             self.log.set_state("traffic", "", encode(traffic_json(self._hosts.values())))
         self.log.set_state("problems", "", encode(problems_json(self.problems)))
-        self._query_next_host()
+        self._query_next_host_stats()
 
     def _poll_ring(self) -> None:
         layout = self.view.layout
@@ -82,7 +82,7 @@ class ClusterWatch:
         """Publish the members whose status changed. Return True if there were any."""
         view = self.view
         revision = self.view.peers.revision
-        updates = {member.name: member for member in view.members_after(self._revision)}
+        updates = {member.name: member for member in view.members_updated_since(self._revision)}
         is_ring_new = self._revision < 0
         changed_hosts = set()
         for name, member in updates.items():
@@ -96,8 +96,8 @@ class ClusterWatch:
                 changed_hosts.add(host_of(name))
         if revision != self._revision:
             self._revision = revision
-            self.receive_notices(view.peers.infos())
-            changed_hosts |= self._forget_unlisted()
+            self.receive_notices(view.peers.hello_responses())
+            changed_hosts |= self._forget_unlisted_members()
         changed_members = (
             updates.get(name, m)
             for name, m in self._members.items()
@@ -108,7 +108,7 @@ class ClusterWatch:
             self.log.set_state("members", host, encode(self._hosts[host]))
         return bool(changed_hosts)
 
-    def _forget_unlisted(self) -> set[str]:
+    def _forget_unlisted_members(self) -> set[str]:
         """Forget the members that are not listed any more, and return their hosts."""
         view = self.view
         names = {view.name, *(peer.member.name for peer in view.peers.visible_peers(view.layout))}
@@ -122,7 +122,7 @@ class ClusterWatch:
             self.log.remove_state("members", host)
         return set(map(host_of, stale_names))
 
-    def _query_next_host(self) -> None:
+    def _query_next_host_stats(self) -> None:
         """Request one host's statistics. The next poll publishes the response."""
         now = self.clock.seconds()
         peers = self.view.peers

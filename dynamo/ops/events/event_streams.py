@@ -73,7 +73,7 @@ class _Stream:
     """Fires when the node ends the stream."""
 
 
-class EventStreams:
+class EventStreamServer:
     """The event streams of one node.
 
     `poll()` updates the states in `log`. `boot` identifies this process run, because sequence
@@ -106,11 +106,11 @@ class EventStreams:
         now = self._clock.seconds()
         if now >= self._next_poll_at:
             self._poll_now()
-        request.begin_endless(200, HEADERS, ACK_TIMEOUT_S)
+        request.begin_close_delimited(200, HEADERS, ACK_TIMEOUT_S)
         hello = b"retry: %d\nevent: hello\ndata: %b\n\n" % (RETRY_MS, self._greeting)
         last_event_id = request.header(b"last-event-id")
         events = (
-            self._encode_missed(self._parse_event_id(last_event_id))
+            self._encode_missed_events(self._parse_event_id(last_event_id))
             if last_event_id
             else self._encode_states()
         )
@@ -165,7 +165,7 @@ class EventStreams:
                 stream.ended.callback(None)
             elif stream.last_sent < last_number:
                 if stream.last_sent not in backlogs:
-                    backlogs[stream.last_sent] = self._encode_missed(stream.last_sent)
+                    backlogs[stream.last_sent] = self._encode_missed_events(stream.last_sent)
                 if stream.request.try_send(backlogs[stream.last_sent]):
                     stream.last_sent = last_number
                     stream.sent_at = now
@@ -178,7 +178,7 @@ class EventStreams:
         is_own_id = boot.encode("latin-1") == self._boot and number.isascii() and number.isdecimal()
         return int(number) if is_own_id and len(number) < 20 else -1
 
-    def _encode_missed(self, last_sent: int) -> bytes:
+    def _encode_missed_events(self, last_sent: int) -> bytes:
         """Encode the events after `last_sent`, or a full resync if some were evicted."""
         events = self._log.events_after(last_sent)
         if events is None:
@@ -194,7 +194,7 @@ class EventStreams:
         Notices come last, each with an id, so a client that reconnects mid-batch gets no duplicate
         notice and misses no state.
         """
-        blocks = list(_group_events(events))
+        blocks = list(_coalesce_events(events))
         if blocks:
             blocks[-1] = (blocks[-1][0], blocks[-1][1], self._log.last_number)
         return b"".join(
@@ -213,7 +213,7 @@ def _has_ended(request: Request) -> bool:
     return request.check_client_left()
 
 
-def _group_events(events: Iterable[Event]) -> Iterator[tuple[str, bytes, int]]:
+def _coalesce_events(events: Iterable[Event]) -> Iterator[tuple[str, bytes, int]]:
     """Yield the kind and the content of each event to send, and for a notice its number."""
     states_by_kind: dict[str, list[bytes]] = {}
     notices = []

@@ -13,9 +13,9 @@ from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
 from dynamo.http.site import ApiRoutes
 from dynamo.ops.events.event_log import NOTICES_MAX, EventLog
-from dynamo.ops.events.event_streams import HEADERS, EventStreams
+from dynamo.ops.events.event_streams import HEADERS, EventStreamServer
 from dynamo.ops.processes import HostProcesses
-from dynamo.rest.parameters import Timestamp, read_count, read_query
+from dynamo.rest.parameters import Timestamp, parse_bounded_int, read_query
 
 PARAMETERS: ParameterTypes = {
     "past": documented(
@@ -35,12 +35,12 @@ class NoticeJson(msgspec.Struct):
     text: str
 
 
-class _Notices(msgspec.Struct):
+class _NoticesJson(msgspec.Struct):
     events: list[NoticeJson]
 
 
 _RESPONSE = ResponseSpec(
-    {JSON.decode(): _Notices, "text/event-stream": Any},
+    {JSON.decode(): _NoticesJson, "text/event-stream": Any},
     "The stream. With `past`, the latest notices, the newest first.",
 )
 _LAST_ID: ParameterTypes = {
@@ -55,7 +55,7 @@ class EventsApi:
     """The route `/v1/events`."""
 
     log: EventLog
-    streams: EventStreams
+    streams: EventStreamServer
     refresh: Callable[[], Awaitable[None]]
     """Fetches the latest notices from the other members."""
 
@@ -84,7 +84,7 @@ class EventsApi:
         """
         params = read_query(request, PARAMETERS)
         if "past" in params:
-            count = str(read_count("past", params["past"], NOTICES_MAX))
+            count = str(parse_bounded_int("past", params["past"], NOTICES_MAX))
             # The longest-running process has the most complete history.
             body = await self.processes.query_oldest("past", count)
             return HttpResponse(200, [(b"Content-Type", JSON)], body)

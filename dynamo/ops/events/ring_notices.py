@@ -11,7 +11,7 @@ from dynamo.kernel.events import Notice, Notify
 from dynamo.kernel.hosts import host_of, hosts_of, members_by_host
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
-from dynamo.text.phrases import format_names, format_size, format_time
+from dynamo.text.phrases import format_names, format_seconds, format_size
 
 Rings = tuple[Ring, Ring | None]
 """The ring that reads use, and the second one that writes must reach while the ring changes."""
@@ -20,7 +20,7 @@ SIZE_MIN = 1_000_000
 """Transfers smaller than this are not mentioned in a notice."""
 
 
-class RingNotices:
+class RingChangeNotifier:
     """Emits a notice when a ring change starts or ends. `layout` is the layout at startup."""
 
     def __init__(self, report: Notify, layout: Layout) -> None:
@@ -61,7 +61,7 @@ class RingNotices:
         if layout.birth != old_layout.birth:
             self._settled_members = layout.members
             if layout.version == 1:
-                self._report(cluster_founded(hosts_of(layout.names())))
+                self._report(cluster_founded_notice(hosts_of(layout.names())))
         if layout.stage != "going" and layout.members != self._settled_members:
             # This also ends a change whose last steps this node has missed.
             change = self._diff_members(layout.members)
@@ -78,10 +78,10 @@ class RingNotices:
             self._dead_hosts = frozenset(dead_hosts)
             self._moved_bytes = self._moved_replicas * replica_bytes
             self._report(
-                ring_changing(self._diff_members(layout.second_members), self._moved_bytes)
+                ring_changing_notice(self._diff_members(layout.second_members), self._moved_bytes)
             )
         elif layout.stage == "steady" and self._started_at is not None:
-            self._report(ring_change_cancelled(host_of(layout.names()[0])))
+            self._report(ring_change_cancelled_notice(host_of(layout.names()[0])))
             self._started_at = None
             self._moved_replicas = 0
             self._moved_bytes = 0.0
@@ -168,12 +168,12 @@ _CHANGES = (
 """Notice templates (kind, singular, plural) for the start and end of each type of ring change."""
 
 
-def cluster_founded(names: Sequence[str]) -> Notice:
+def cluster_founded_notice(names: Sequence[str]) -> Notice:
     """Return the notice that these nodes bootstrapped a new cluster."""
     return Notice("founded", names[0], f"The cluster was bootstrapped with {format_names(names)}.")
 
 
-def ring_changing(change: MembersChange, size: float) -> Notice:
+def ring_changing_notice(change: MembersChange, size: float) -> Notice:
     """Return the notice for the start of a ring change that moves about `size` bytes."""
     kind, node, message = _describe_change(change, 0)
     size_note = f" About {format_size(size)} will move." if size >= SIZE_MIN else ""
@@ -183,13 +183,13 @@ def ring_changing(change: MembersChange, size: float) -> Notice:
 def ring_changed(change: MembersChange, size: float, duration_s: float | None) -> Notice:
     """Return the notice for a completed ring change. `duration_s` is its duration, if known."""
     kind, node, message = _describe_change(change, 1)
-    duration_note = "" if duration_s is None else f" in {format_time(duration_s)}"
+    duration_note = "" if duration_s is None else f" in {format_seconds(duration_s)}"
     if size >= SIZE_MIN:
         message += f" About {format_size(size)} moved{duration_note}."
     return Notice(kind, node, message)
 
 
-def ring_change_cancelled(node: str) -> Notice:
+def ring_change_cancelled_notice(node: str) -> Notice:
     return Notice("cancelled", node, "The ring change was cancelled.")
 
 

@@ -27,7 +27,7 @@ PARAMETERS: ParameterTypes = {
 }
 
 
-class _Problem(msgspec.Struct):
+class _ProblemJson(msgspec.Struct):
     code: str
     """A stable, machine-readable problem code."""
 
@@ -46,12 +46,12 @@ class _Problem(msgspec.Struct):
 class ProblemsJson(msgspec.Struct):
     """The problems, the worst first, the state of the partitions, and the tolerated failures."""
 
-    problems: list[_Problem]
+    problems: list[_ProblemJson]
     partitions: Partitions
     tolerance: FailureTolerance
 
 
-class KnownProblems(Protocol):
+class HostProblemProvider(Protocol):
     """This host's problems. `dynamo.features.multicore.host_problems` implements it."""
 
     async def refresh(self, *, is_local: bool = False) -> None:
@@ -71,7 +71,7 @@ class KnownProblems(Protocol):
 class ProblemsApi:
     """The route `/v1/problems`."""
 
-    problems: KnownProblems
+    problems: HostProblemProvider
 
     app = ApiRoutes()
 
@@ -83,13 +83,13 @@ class ProblemsApi:
         return json_response(problems_json(self.problems))
 
 
-def problems_json(source: KnownProblems) -> ProblemsJson:
+def problems_json(source: HostProblemProvider) -> ProblemsJson:
     problems = [_problem_json(*timed_problem) for timed_problem in source.latest()]
     return ProblemsJson(problems, source.partitions(), source.tolerance())
 
 
-def _problem_json(problem: Problem, since: float) -> _Problem:
-    return _Problem(
+def _problem_json(problem: Problem, since: float) -> _ProblemJson:
+    return _ProblemJson(
         code=problem.code,
         severity=problem.severity,
         since=timestamp(int(since * 1000)),

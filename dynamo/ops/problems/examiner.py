@@ -9,7 +9,7 @@ import attrs
 
 from dynamo import __version__
 from dynamo.config import Config
-from dynamo.http.certificates import FileCertificate, IssuedCertificate
+from dynamo.http.certificates import ReloadingCertificate, SelfIssuedCertificate
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.quorum_options import Defaults
@@ -18,23 +18,23 @@ from dynamo.kernel.hosts import host_of, member_name, members_by_host
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.membership.peer_table import PeerState
 from dynamo.kernel.redundancy.reachability import assess_reachability
-from dynamo.kernel.redundancy.rules.availability import Availability
+from dynamo.kernel.redundancy.rules.availability import ClusterAvailability
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.kernel.storage.disk.health import HANG_TIMEOUT_S
-from dynamo.log import write_error
+from dynamo.log import last_write_error
 from dynamo.ops.capacity.rules import DAY_S, seconds_until_full
-from dynamo.ops.capacity.store import UsageStore, usable_bytes
+from dynamo.ops.capacity.store import UsageHistoryStore, usable_bytes
 from dynamo.ops.change_progress import change_progress
 from dynamo.ops.problems.rules.cluster_rules import serving_problems
 from dynamo.ops.problems.rules.snapshot import (
     CertificateUse,
     DiskState,
+    HealthSnapshot,
     Partitions,
     PeerSnapshot,
-    Snapshot,
 )
-from dynamo.ops.speed.watch import SpeedWatch
+from dynamo.ops.speed.watch import SlownessMonitor
 
 CHECK_INTERVAL_S = 5.0
 """The self-check interval."""
@@ -49,7 +49,7 @@ UDP_BLOCKED_S = 10.0
 """How long a member must be reachable over TCP only before that is a problem."""
 
 
-class HealthExaminer:
+class HealthSnapshotter:
     """Takes snapshots of a node's state, and tracks how long each condition has lasted.
 
     `certificate` is the client-facing TLS certificate. `requires_keys` is True if clients need an
@@ -60,8 +60,8 @@ class HealthExaminer:
         self,
         kernel: Kernel,
         config: Config,
-        usage_store: UsageStore,
-        certificate: FileCertificate | IssuedCertificate | None,
+        usage_store: UsageHistoryStore,
+        certificate: ReloadingCertificate | SelfIssuedCertificate | None,
         *,
         requires_keys: bool,
     ) -> None:
@@ -69,12 +69,12 @@ class HealthExaminer:
         self._config = config
         self._usage_store = usage_store
         self._requires_keys = requires_keys
-        self.speed = SpeedWatch(kernel)
-        self.certificates: dict[CertificateUse, FileCertificate | IssuedCertificate] = {}
+        self.speed = SlownessMonitor(kernel)
+        self.certificates: dict[CertificateUse, ReloadingCertificate | SelfIssuedCertificate] = {}
         """The certificates that can expire. Derived member certificates never do."""
         if certificate is not None:
             self.certificates["clients"] = certificate
-        if isinstance(kernel.cluster.tls, FileCertificate):
+        if isinstance(kernel.cluster.tls, ReloadingCertificate):
             self.certificates["other nodes"] = kernel.cluster.tls
         self._clock = kernel.env.reactor
         self._wall_clock = kernel.env.wall_clock
@@ -91,7 +91,7 @@ class HealthExaminer:
         self._disk_check_started_at: float | None = None
         """The start time of the disk check in progress, or None."""
 
-    def snapshot(self, availability: Availability) -> Snapshot:
+    def snapshot(self, availability: ClusterAvailability) -> HealthSnapshot:
         """Return the present state of this node and its peers, from which problems are derived."""
         config = self._config
         runner = self._background.runner
@@ -103,14 +103,14 @@ class HealthExaminer:
         copy_counts = self._view.copy_counts()
         next_members = () if self._view.layout.stage == "steady" else self._view.layout.next_members
         return attrs.evolve(
-            snapshot_members(self._view, self._defaults),
+            membership_snapshot(self._view, self._defaults),
             availability=availability,
             partitions=self._count_partitions(availability),
             serves_s3=listen.s3 is not None,
             process=config.node.process + 1 if config.node.processes > 1 else 0,
             unused_processes=self._view.process_shortfall_reason(),
             disks=self._listed_disks(),
-            rebuilt=frozenset(self._view.layout.list_rebuilt()),
+            rebuilt=frozenset(self._view.layout.list_fully_evicted()),
             process_capacities=self._process_capacities(),
             api=str(self._config.advertise.api),
             has_tls="clients" in self.certificates,
@@ -123,16 +123,16 @@ class HealthExaminer:
             next_hosts=tuple(members_by_host(member.name for member in next_members)),
             is_recovering=not self._view.identity.node_state.has_all_data,
             address=str(config.advertise.cluster),
-            unreached_by=tuple(self._view.local_health.complainers(UNREACHED_S)),
+            unreached_by=tuple(self._view.local_health.members_unable_to_reach_us(UNREACHED_S)),
             copies_least=min(copy_counts, default=0),
             copies_most=max(copy_counts, default=0),
             tombstones=tombstone_collector.pending() if tombstones_wait else 0,
             tombstones_wait=tombstones_wait,
             late_scrub_age_s=scrub.age() if scrub.is_late() else 0.0,
-            log_fault=write_error(),
+            log_fault=last_write_error(),
             flooded_at=str(listen.cluster) if self._view.gossip.is_flooded else "",
-            releases=self._check_mixed_releases(),
-            crowded=self._crowded_files(),
+            releases=self._detect_mixed_releases(),
+            crowded=self._high_sibling_counts(),
             open_at="" if config.cluster.secrets else exposed_address,
             # If the operator wrote `access: open`, the log and /v1/cluster warn of it.
             open_to_clients=config.is_exposed and config.access is None and not self._requires_keys,
@@ -142,7 +142,7 @@ class HealthExaminer:
             },
         )
 
-    def _count_partitions(self, availability: Availability) -> Partitions:
+    def _count_partitions(self, availability: ClusterAvailability) -> Partitions:
         ring = self._view.ring
         down = assess_reachability(self._view, self._defaults).down if ring.members else ()
         degraded = len(ring.partitions_of(frozenset(down)) - availability.unreadable)
@@ -193,7 +193,7 @@ class HealthExaminer:
 
     def has_full_peer(self) -> bool:
         """Return True if another member's disk had no room for a chunk at its last handshake."""
-        spaces = filter(None, (info.disk for info in self._view.peers.infos()))
+        spaces = filter(None, (info.disk for info in self._view.peers.hello_responses()))
         return any(usable_bytes(space) < CHUNK_BYTES for space in spaces)
 
     def _listed_disks(self) -> dict[str, HostDisk]:
@@ -215,7 +215,7 @@ class HealthExaminer:
         now = self._clock.seconds()
         wall_time = self._wall_clock()
         layout = self._view.layout
-        hints_by_holder = {hello.name: hello.hints for hello in self._view.peers.infos()}
+        hints_by_holder = {hello.name: hello.hints for hello in self._view.peers.hello_responses()}
         hints_by_holder[self._view.name] = self._records.hints.counts
         udp_blocked = self._view.members_without_udp()
         deaths = self._view.notices.died_at
@@ -243,7 +243,7 @@ class HealthExaminer:
                 refilling=refill.partitions_left if refill is not None else 0,
                 zone=peer.member.zone,
                 died_s=now - deaths[name] if name in deaths and layout.has_member(name) else None,
-                undelivered=self._check_overdue_hints(name, peer, now),
+                undelivered=self._count_overdue_hints(name, peer, now),
                 udp_blocked=self._check_udp_blocked(peer, udp_blocked),
                 address=peer.member.address,
                 tcp_blocked=self._is_tcp_blocked(peer),
@@ -251,7 +251,7 @@ class HealthExaminer:
                     peer.member.address
                 ),
                 is_removed=name in layout.removed,
-                speed=self.speed.report_of(peer),
+                speed=self.speed.peer_speed_report(peer),
                 round_trip_s=self.speed.round_trip_s(peer),
                 accepts_connections=self.speed.accepts_connections(peer),
             )
@@ -269,7 +269,7 @@ class HealthExaminer:
         reason = name if name in udp_blocked and not is_flooded else ""
         return self._debounce(f"UDP to {name}", reason, UDP_BLOCKED_S) != ""
 
-    def _check_overdue_hints(self, name: str, peer: PeerState, now: float) -> int:
+    def _count_overdue_hints(self, name: str, peer: PeerState, now: float) -> int:
         """Return the number of overdue hints for a member that is up."""
         handoff = self._background.hinted_handoff
         condition = f"hints for {name}"
@@ -280,9 +280,9 @@ class HealthExaminer:
         since = max(
             self._condition_since.setdefault(condition, now), handoff.delivered_at.get(name, 0.0)
         )
-        return count if now - since >= BLOCKED_S else handoff.undeliverable().get(name, 0)
+        return count if now - since >= BLOCKED_S else handoff.undeliverable_counts().get(name, 0)
 
-    def _check_mixed_releases(self) -> dict[str, tuple[str, ...]]:
+    def _detect_mixed_releases(self) -> dict[str, tuple[str, ...]]:
         """Return the nodes by release, if the cluster has run mixed releases for over a day."""
         names_by_release: dict[str, list[str]] = {__version__: [self._view.name]}
         for peer in self._view.peers.by_name.values():
@@ -293,7 +293,7 @@ class HealthExaminer:
             {release: tuple(names) for release, names in names_by_release.items()} if mixed else {}
         )
 
-    def _crowded_files(self) -> dict[str, int]:
+    def _high_sibling_counts(self) -> dict[str, int]:
         """Return the sibling count of each file that has many siblings."""
         buckets = self._kernel.storage.buckets.live
         return {
@@ -342,30 +342,30 @@ class HealthExaminer:
         )
 
 
-def snapshot_members(view: Membership, defaults: Defaults) -> Snapshot:
+def membership_snapshot(view: Membership, defaults: Defaults) -> HealthSnapshot:
     """Return a membership-only snapshot for the readiness check, using the default quorum."""
     host_name = host_of(view.name)
     if not view.joined:
         reason = view.not_joined_reason()
         if view.admission.is_displaced:
-            return Snapshot(
+            return HealthSnapshot(
                 name=host_name, joined=False, not_joined_reason=reason, directory_fault="replaced"
             )
         if view.admission.is_outdated:
-            return Snapshot(
+            return HealthSnapshot(
                 name=host_name, joined=False, not_joined_reason=reason, directory_fault="outdated"
             )
         has_mismatch = any(peer.problem for peer in view.peers.by_name.values())
         if view.tcp_fallback.refusal:
             reason = f"{reason} {view.tcp_fallback.refusal}"
             has_mismatch = True
-        return Snapshot(
+        return HealthSnapshot(
             name=host_name, joined=False, not_joined_reason=reason, mismatch=has_mismatch
         )
     hosts = members_by_host(member.name for member in view.ring.members)
     reach = assess_reachability(view, defaults)
     down_hosts = tuple(host for host, names in hosts.items() if reach.down.issuperset(names))
-    return Snapshot(
+    return HealthSnapshot(
         name=host_name,
         role=view.layout.role(host_name),
         copies=reach.replicas,
@@ -381,5 +381,5 @@ def snapshot_members(view: Membership, defaults: Defaults) -> Snapshot:
 
 def not_ready_reason(view: Membership, defaults: Defaults) -> str:
     """Return a sentence that says why this node cannot reach its default quorum, or ""."""
-    problems = serving_problems(snapshot_members(view, defaults))
+    problems = serving_problems(membership_snapshot(view, defaults))
     return next((problem.says for problem in problems if problem.stops), "")

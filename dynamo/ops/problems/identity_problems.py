@@ -8,7 +8,7 @@ import attrs
 
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.membership import Membership
-from dynamo.ops.problems.rules.cluster_rules import directory_problem
+from dynamo.ops.problems.rules.cluster_rules import data_directory_problem
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 
 CONTACT_S = 300.0
@@ -16,7 +16,7 @@ CONTACT_S = 300.0
 
 
 @attrs.frozen
-class IdentityProblems:
+class IdentityProblemSource:
     """A `ProblemSource`."""
 
     _view: Membership
@@ -25,16 +25,16 @@ class IdentityProblems:
         view = self._view
         for name, peer in sorted(view.peers.by_name.items()):
             if peer.is_outdated:
-                yield directory_problem(
+                yield data_directory_problem(
                     "outdated", host_of(name), peer.outdated_reason, stops=False
                 )
         now = view.identity.clock.seconds()
         for address, (name, contacted_at) in sorted(view.foreign_nodes.items()):
             if now - contacted_at < CONTACT_S:
-                yield _describe_contact(name, address)
+                yield _contact_problem(name, address)
 
 
-def _describe_contact(name: str, address: str) -> Problem:
+def _contact_problem(name: str, address: str) -> Problem:
     return Problem(
         "other_cluster_contact",
         "note",

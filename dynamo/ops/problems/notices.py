@@ -6,7 +6,7 @@ from typing import Literal
 
 from dynamo.kernel.events import Notice
 from dynamo.ops.problems.rules.snapshot import Problem
-from dynamo.text.phrases import format_time
+from dynamo.text.phrases import format_seconds
 
 OWN_PROBLEMS = frozenset(
     (
@@ -33,7 +33,7 @@ LOGGED_ONLY = frozenset(
 """Problems that are only logged, because they are harmless or covered by another notice."""
 
 
-def problem_started(problem: Problem, local_name: str) -> Notice:
+def problem_started_notice(problem: Problem, local_name: str) -> Notice:
     """Return the notice for a new problem detected by this node."""
     level: Literal["info", "warn", "error"] = "info"
     if problem.severity != "note":
@@ -49,7 +49,7 @@ def problem_started(problem: Problem, local_name: str) -> Notice:
 def problem_ended(problem: Problem, local_name: str, duration_s: float) -> Notice:
     """Return the notice that a problem seen by this node was resolved after `duration_s`."""
     code = problem.code
-    message = f"Resolved after {format_time(duration_s)}: {problem.says}"
+    message = f"Resolved after {format_seconds(duration_s)}: {problem.says}"
     is_own = code in OWN_PROBLEMS
     is_quiet = code in LOGGED_ONLY
     node = local_name if is_own else problem.about

@@ -15,24 +15,24 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.kernel.assembly.kernel import Kernel
-from dynamo.kernel.hosts import format_process, host_of, index_of
+from dynamo.kernel.hosts import format_process, host_of, process_index_of
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.metrics import Gauge
 from dynamo.log import make_logger
-from dynamo.ops.background_api import adopt_pauses
-from dynamo.ops.capacity.watch import CapacityWatch
-from dynamo.ops.problems.examiner import CHECK_INTERVAL_S, HealthExaminer, snapshot_members
-from dynamo.ops.problems.notices import problem_ended, problem_started
+from dynamo.ops.background_api import inherit_paused_tasks
+from dynamo.ops.capacity.watch import CapacityMonitor
+from dynamo.ops.problems.examiner import CHECK_INTERVAL_S, HealthSnapshotter, membership_snapshot
+from dynamo.ops.problems.notices import problem_ended, problem_started_notice
 from dynamo.ops.problems.rules.cluster_rules import find_problems, serving_problems
 from dynamo.ops.problems.rules.disk_rules import disk_problems
 from dynamo.ops.problems.rules.snapshot import (
     WORSE_FORMS,
+    HealthSnapshot,
     Problem,
-    Snapshot,
 )
-from dynamo.ops.problems.stall_watch import StallWatch
+from dynamo.ops.problems.stall_watch import TaskStallDetector
 from dynamo.ops.processes import HostProcesses
-from dynamo.ops.redundancy.watch import RedundancyWatch
+from dynamo.ops.redundancy.watch import RedundancyMonitor
 from dynamo.runtime import stalls
 from dynamo.runtime.repeater import Repeater
 from dynamo.runtime.stalls import timed
@@ -51,9 +51,9 @@ class ProblemSource(Protocol):
 @attrs.define(eq=False)
 class SelfCheck:
     kernel: Kernel
-    examiner: HealthExaminer
-    capacity: CapacityWatch
-    redundancy: RedundancyWatch
+    examiner: HealthSnapshotter
+    capacity: CapacityMonitor
+    redundancy: RedundancyMonitor
     processes: HostProcesses
     features: Sequence[ProblemSource] = ()
 
@@ -75,7 +75,7 @@ class SelfCheck:
     """The unresolved problems that have been announced, with their start times."""
 
     _checks: Repeater = attrs.field(init=False)
-    _stall_watch: StallWatch = attrs.field(init=False)
+    _stall_watch: TaskStallDetector = attrs.field(init=False)
     _has_adopted_pauses: bool = False
 
     _has_started_fully: bool = False
@@ -88,7 +88,7 @@ class SelfCheck:
         self.view = self.kernel.cluster.view
         self.clock = self.kernel.env.reactor
         self._checks = Repeater(self.clock, self._check_periodically)
-        self._stall_watch = StallWatch(self.kernel.background.runner)
+        self._stall_watch = TaskStallDetector(self.kernel.background.runner)
 
     def start(self) -> None:
         self.examiner.speed.start()
@@ -128,13 +128,13 @@ class SelfCheck:
     def _readiness_problems(self) -> Iterable[Problem]:
         """Evaluate only the rules that can fail the readiness check, which is polled often."""
         defaults = self.kernel.coordinator.buckets.defaults
-        yield from serving_problems(snapshot_members(self.view, defaults))
+        yield from serving_problems(membership_snapshot(self.view, defaults))
         yield from self._disk_problems()
         for source in self.startup_sources:
             yield from source.problems()
 
     def _disk_problems(self) -> Iterable[Problem]:
-        return disk_problems(Snapshot(name=self.view.name, disk=self.examiner.disk_state()))
+        return disk_problems(HealthSnapshot(name=self.view.name, disk=self.examiner.disk_state()))
 
     def host_readiness_problem(self) -> Problem | None:
         """Return the problem that makes the host fail its readiness check, or None.
@@ -168,7 +168,7 @@ class SelfCheck:
             if name not in peers or not peers[name].health.has_handshake
         ]
         failed_disks = {disk.index for disk in self.kernel.env.disks.entries if disk.fault}
-        absent = [name for name in absent if index_of(name) not in failed_disks]
+        absent = [name for name in absent if process_index_of(name) not in failed_disks]
         self._has_started_fully = not absent
         return absent
 
@@ -242,7 +242,7 @@ class SelfCheck:
         }
         for key, problem in problems.items():
             if key not in self._reported:
-                report(problem_started(problem, host_name))
+                report(problem_started_notice(problem, host_name))
         for key, (problem, since) in self._reported.items():
             if key not in problems and codes & WORSE_FORMS.get(problem.code, frozenset()):
                 announced[key] = problem, since  # Escalated, not resolved.
@@ -253,7 +253,7 @@ class SelfCheck:
     def _adopt_pauses(self) -> None:
         if self.view.joined and not self._has_adopted_pauses:
             self._has_adopted_pauses = True
-            adoption = adopt_pauses(self.kernel.background.runner, self.processes)
+            adoption = inherit_paused_tasks(self.kernel.background.runner, self.processes)
             Deferred.fromCoroutine(adoption).addErrback(
                 lambda failure: log.failure(
                     "Could not read the paused tasks of this node's other processes", failure

@@ -14,21 +14,21 @@ from dynamo.http.site import ApiRoutes
 from dynamo.kernel.redundancy.rules.availability import RequestKind
 from dynamo.kernel.redundancy.rules.survey import State
 from dynamo.ops.problems.rules.snapshot import FailureTolerance
-from dynamo.ops.redundancy.rules import count_tolerated_failures, is_settled, list_reasons
-from dynamo.ops.redundancy.watch import RedundancyWatch
+from dynamo.ops.redundancy.rules import count_tolerated_failures, is_settled, list_unhealthy_reasons
+from dynamo.ops.redundancy.watch import RedundancyMonitor
 from dynamo.rest.parameters import read_query
 
 PARAMETERS: ParameterTypes = {"partitions": documented(bool, "`true` to list each partition.")}
 
 
-class _PartitionRedundancy(msgspec.Struct):
+class _PartitionRedundancyJson(msgspec.Struct):
     """The redundancy of the replicas and fragments in one partition."""
 
     state: State
     spare: int
 
 
-class _Redundancy(msgspec.Struct):
+class _RedundancyJson(msgspec.Struct):
     """The redundancy of the cluster."""
 
     state: State
@@ -49,19 +49,19 @@ class _Redundancy(msgspec.Struct):
     unavailable_buckets: dict[RequestKind, list[str]]
     """The buckets in which some reads, writes or listings fail."""
 
-    by_partition: list[_PartitionRedundancy] | UnsetType = UNSET
+    by_partition: list[_PartitionRedundancyJson] | UnsetType = UNSET
 
 
 @attrs.define(eq=False)
 class RedundancyApi:
     """The route `/v1/redundancy`."""
 
-    watch: RedundancyWatch
+    watch: RedundancyMonitor
 
     app = ApiRoutes()
 
     @app.route("/v1/redundancy", methods=["GET"])
-    @describe("Cluster", query=PARAMETERS, responses={200: _Redundancy})
+    @describe("Cluster", query=PARAMETERS, responses={200: _RedundancyJson})
     async def get_redundancy(self, request: Request) -> HttpResponse:
         """Ask all nodes, and get the number of healthy, degraded and unavailable partitions."""
         partitions_flag = read_query(request, PARAMETERS).get("partitions", "false")
@@ -69,16 +69,18 @@ class RedundancyApi:
             raise BadRequest("bad_parameter", "partitions must be true or false.")
         survey = await self.watch.refresh()
         lost_files = (loss for report in survey.reports.values() for loss in report.lost)
-        redundancy = _Redundancy(
+        redundancy = _RedundancyJson(
             state=survey.grade.state,
             spare=survey.durability,
             partitions=survey.counts,
-            reasons=list_reasons(survey),
+            reasons=list_unhealthy_reasons(survey),
             settled=is_settled(survey),
             files_lost=any(loss.bucket_id in survey.bucket_names for loss in lost_files),
             tolerance=count_tolerated_failures(survey),
             unavailable_buckets=survey.unavailable_buckets,
         )
         if partitions_flag == "true":
-            redundancy.by_partition = [_PartitionRedundancy(*grade) for grade in survey.partitions]
+            redundancy.by_partition = [
+                _PartitionRedundancyJson(*grade) for grade in survey.partitions
+            ]
         return json_response(redundancy)

@@ -6,7 +6,7 @@ from collections.abc import Container, Iterable, Iterator
 from shlex import quote
 
 from dynamo.kernel.hosts import format_member
-from dynamo.kernel.redundancy.rules.survey import Grade, Survey
+from dynamo.kernel.redundancy.rules.survey import RedundancyGrade, Survey
 from dynamo.kernel.wire.redundancy_messages import LostFiles
 from dynamo.ops.problems.rules.snapshot import FailureTolerance, Problem, Remedy, Severity
 from dynamo.text.phrases import format_count, format_names
@@ -22,7 +22,7 @@ _END_OUTAGE = Remedy("First start, replace or remove the nodes and disks that ar
 _RESUME = Remedy("If it persists, resume paused background tasks, and free space on full disks.")
 
 
-def list_reasons(survey: Survey) -> list[str]:
+def list_unhealthy_reasons(survey: Survey) -> list[str]:
     """Return sentences that say why not all partitions are healthy."""
     if survey.grade.state == "healthy":
         return []
@@ -76,7 +76,7 @@ def find_problems(survey: Survey) -> Iterator[Problem]:
     is_explained = loss_problems or any(
         grade.state == "unavailable" for grade in survey.coded_buckets.values()
     )
-    if survey.without_replica and not is_explained:
+    if survey.dataless_partition_count and not is_explained:
         yield _unreadable_problem(survey)
     impact = "The affected files survive fewer failures than configured until this is resolved."
     # `dynamo wait` does not return while a member is down.
@@ -162,7 +162,7 @@ def _describe_old_releases(survey: Survey) -> Iterator[str]:
 
 
 def _unreadable_problem(survey: Survey) -> Problem:
-    partition_share = f"{survey.without_replica} of {survey.ring.partitions} partitions"
+    partition_share = f"{survey.dataless_partition_count} of {survey.ring.partitions} partitions"
     message = " ".join(
         [f"Files in {partition_share} have no readable replica.", *_describe_down_members(survey)]
     )
@@ -178,7 +178,9 @@ def _unreadable_problem(survey: Survey) -> Problem:
     )
 
 
-def _fragment_problems(survey: Survey, bucket_id: bytes, grade: Grade) -> Iterator[Problem]:
+def _fragment_problems(
+    survey: Survey, bucket_id: bytes, grade: RedundancyGrade
+) -> Iterator[Problem]:
     bucket = survey.bucket_names[bucket_id]
     has_findings = any(finding.bucket_id == bucket_id for finding, _ in survey.findings)
     if survey.schemes[bucket_id].k == 1 and not has_findings:

@@ -14,9 +14,9 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.kernel.hosts import is_first
 from dynamo.kernel.metrics import Gauge
-from dynamo.kernel.redundancy.rules.availability import Availability, RequestKind
+from dynamo.kernel.redundancy.rules.availability import ClusterAvailability, RequestKind
 from dynamo.kernel.redundancy.rules.survey import Survey
-from dynamo.kernel.redundancy.service import Redundancy
+from dynamo.kernel.redundancy.service import RedundancyService
 from dynamo.kernel.wire.redundancy_messages import MemberReport
 from dynamo.log import make_logger
 from dynamo.ops.problems.rules.snapshot import FailureTolerance, Partitions, Problem
@@ -35,10 +35,10 @@ log = make_logger()
 
 
 @attrs.define(eq=False)
-class RedundancyWatch:
+class RedundancyMonitor:
     """Runs and caches the redundancy surveys of one process."""
 
-    redundancy: Redundancy
+    redundancy: RedundancyService
     clock: IReactorTime
     _survey: Survey | None = None
     _problems: list[Problem] = attrs.field(factory=list)
@@ -97,13 +97,13 @@ class RedundancyWatch:
 
     @property
     def has_unavailable_data(self) -> bool:
-        return bool(self._problems and self._survey and self._survey.without_replica)
+        return bool(self._problems and self._survey and self._survey.dataless_partition_count)
 
     @property
     def has_failing_disks(self) -> bool:
         return any(report.is_failing for report in self._reports().values())
 
-    def availability(self) -> Availability:
+    def availability(self) -> ClusterAvailability:
         """Return which requests lack a quorum now. This asks no member."""
         return self.redundancy.availability.assess(self._reports())
 

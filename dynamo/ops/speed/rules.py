@@ -77,7 +77,7 @@ class StallMeter:
         while self._covered_s - self._samples[0].elapsed >= WINDOW_S:
             self._covered_s -= self._samples.popleft().elapsed
 
-    def assess(self) -> SpeedReport:
+    def assess_stalls(self) -> SpeedReport:
         """Report whether the process is stalling, and why."""
         late_samples = [sample for sample in self._samples if sample.delay >= LATE_S <= sample.lost]
         if not late_samples:

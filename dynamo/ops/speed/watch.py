@@ -38,7 +38,7 @@ CONNECTED_S = 5.0
 
 
 @attrs.define(eq=False)
-class SpeedWatch:
+class SlownessMonitor:
     """Monitors this member's latency, and publishes it in `NodeIdentity.speed`."""
 
     kernel: Kernel
@@ -85,7 +85,7 @@ class SpeedWatch:
             for name in (*suspects[:PROBES_MAX], *baseline[:2]):
                 view.poll_member(name)
 
-    def report_of(self, peer: PeerState) -> SpeedReport:
+    def peer_speed_report(self, peer: PeerState) -> SpeedReport:
         """Return a member's speed report, or an empty one if it is stale."""
         is_recent = self._now() - peer.hello_times[1] < SAMPLE_TTL_S
         return peer.info.speed if peer.info is not None and is_recent else SpeedReport()
@@ -119,7 +119,7 @@ class SpeedWatch:
             yield Gauge("disk_sync_seconds", {(): self.report.sync})
 
     def _seems_slow(self, peer: PeerState) -> bool:
-        report = self.report_of(peer)
+        report = self.peer_speed_report(peer)
         (sent_at, received_at) = peer.hello_times
         return peer.is_running and bool(
             report.stalls or report.slow_disk or received_at - sent_at >= SLOW_RESPONSE_S
@@ -154,7 +154,7 @@ class SpeedWatch:
 
     def _update_report(self) -> None:
         cluster = self.kernel.cluster
-        report = self._meter.assess()
+        report = self._meter.assess_stalls()
         syncs = self.kernel.storage.disk.health.sync_times.items()
         latencies = [
             (seconds, folder)
@@ -166,7 +166,7 @@ class SpeedWatch:
             host = host_of(cluster.view.name)
             peers = cluster.view.peers.by_name.items()
             peer_syncs = (
-                self.report_of(peer).sync for name, peer in peers if host_of(name) != host
+                self.peer_speed_report(peer).sync for name, peer in peers if host_of(name) != host
             )
             # A stalled process also stalls its disk thread, which inflates sync latency.
             is_slow = not report.stalls and is_sync_slow(

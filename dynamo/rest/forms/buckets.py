@@ -20,7 +20,7 @@ from dynamo.rest.forms.fields import (
     read_form,
     require_bucket_name,
 )
-from dynamo.rest.parameters import IDEMPOTENCY_HEADER, BucketName, read_attempt
+from dynamo.rest.parameters import IDEMPOTENCY_HEADER, BucketName, read_idempotent_attempt
 from dynamo.rest.permissions import permissions_of
 
 
@@ -29,7 +29,7 @@ class _BucketForm(msgspec.Struct):
 
 
 @attrs.define(eq=False)
-class BucketForms:
+class BucketFormRoutes:
     coordinator: Coordinator
 
     app = ApiRoutes()
@@ -50,7 +50,10 @@ class BucketForms:
         permissions_of(request).require_create_bucket(name)
         properties = BucketProperties(owner=permissions_of(request).owner_of_new_bucket())
         node, _ = await self.coordinator.create_bucket(
-            name, properties, attempt=read_attempt(request), client_left=request.check_client_left
+            name,
+            properties,
+            attempt=read_idempotent_attempt(request),
+            client_left=request.check_client_left,
         )
         return form_response(Success("Success", host_of(node)))
 
@@ -69,6 +72,6 @@ class BucketForms:
         request.audit_note = AuditNote(target=name, is_change=True)
         await permissions_of(request).load_and_require("DeleteBucket", name)
         node, _ = await self.coordinator.delete_bucket(
-            name, attempt=read_attempt(request), client_left=request.check_client_left
+            name, attempt=read_idempotent_attempt(request), client_left=request.check_client_left
         )
         return form_response(Success("Success", host_of(node)))

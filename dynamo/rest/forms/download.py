@@ -20,11 +20,11 @@ from dynamo.rest.object_response import (
     READ_HEADERS,
     READ_RESULT_HEADERS,
     Binary,
-    describe_content,
+    download_response_specs,
     node_headers,
     read_result_headers,
+    serve_retrying_overwrites,
     serve_version,
-    serve_with_retries,
 )
 from dynamo.rest.permissions import permissions_of
 from dynamo.rest.siblings import (
@@ -48,7 +48,7 @@ _COMPRESSED_TYPES = {
 
 
 @attrs.define(eq=False)
-class FileDownload:
+class FileDownloadRoutes:
     coordinator: Coordinator
 
     app = ApiRoutes()
@@ -59,7 +59,7 @@ class FileDownload:
         needs="read",
         headers=READ_HEADERS,
         responses={
-            **describe_content({**READ_RESULT_HEADERS, **SIBLING_COUNT}),
+            **download_response_specs({**READ_RESULT_HEADERS, **SIBLING_COUNT}),
             300: ResponseSpec(
                 {MULTIPART_MIXED: Binary},
                 "All siblings, for `Accept: multipart/mixed`.",
@@ -75,7 +75,9 @@ class FileDownload:
         object_key = decode_key(key)
         reject_v1_query(request)
         request.foreground = True
-        return await serve_with_retries(lambda: self._serve_file(request, bucket_name, object_key))
+        return await serve_retrying_overwrites(
+            lambda: self._serve_file(request, bucket_name, object_key)
+        )
 
     async def _serve_file(self, request: Request, bucket: str, key: str) -> HttpResponse | None:
         read_result = await self.coordinator.get(bucket, key, options=_OPTIONS)

@@ -21,7 +21,7 @@ from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.actors import short_names
 from dynamo.kernel.model.names import encode_key, encode_segment
 from dynamo.kernel.model.record import Context
-from dynamo.rest.contexts import context_token, read_context
+from dynamo.rest.contexts import context_token, decode_context_token
 from dynamo.rest.forms.fields import (
     MULTIPART,
     Fields,
@@ -32,9 +32,9 @@ from dynamo.rest.forms.fields import (
 )
 from dynamo.rest.forms.upload import read_upload_form
 from dynamo.rest.object_response import Binary
-from dynamo.rest.parameters import IDEMPOTENCY_HEADER, BucketName, FileName, read_attempt
+from dynamo.rest.parameters import IDEMPOTENCY_HEADER, BucketName, FileName, read_idempotent_attempt
 from dynamo.rest.permissions import permissions_of
-from dynamo.rest.siblings import LinkedSibling, link_siblings
+from dynamo.rest.siblings import LinkedSibling, siblings_with_urls
 
 _OPTIONS = RequestOptions()
 _WRITE_ERRORS = (NoSuchBucket, ResultReplaced, TooManyVersions)
@@ -60,14 +60,14 @@ class _UpdateForm(_DeleteForm, kw_only=True):
     """The content, as a part with a file name. Send it last, so that it can be streamed."""
 
 
-class _Written(Success):
+class _WrittenJson(Success):
     """The file is stored."""
 
     vector_clocks: dict[str, dict[str, int]]
     """The file's vector clock on each replica that responded."""
 
 
-class _FoundFile(Success):
+class _FoundFileJson(Success):
     """The file exists."""
 
     url: str
@@ -85,7 +85,7 @@ class _FoundFile(Success):
 
 
 @attrs.define(eq=False)
-class FileForms:
+class FileFormRoutes:
     coordinator: Coordinator
 
     app = ApiRoutes()
@@ -96,7 +96,7 @@ class FileForms:
         needs="form",
         headers=IDEMPOTENCY_HEADER,
         body={MULTIPART: _CreateForm},
-        responses={200: _Written},
+        responses={200: _WrittenJson},
         errors=(FileExists, *_WRITE_ERRORS),
     )
     async def create_file(self, request: Request) -> HttpResponse:
@@ -109,7 +109,7 @@ class FileForms:
         needs="form",
         headers=IDEMPOTENCY_HEADER,
         body={MULTIPART: _UpdateForm},
-        responses={200: _Written},
+        responses={200: _WrittenJson},
         errors=(*_WRITE_ERRORS, NoSuchFile),
     )
     async def update_file(self, request: Request) -> HttpResponse:
@@ -141,7 +141,7 @@ class FileForms:
                 options=_OPTIONS,
                 expect="present",
                 condition=permissions_of(request).write_guard(bucket, key),
-                attempt=read_attempt(request),
+                attempt=read_idempotent_attempt(request),
                 client_left=request.check_client_left,
                 author=permissions_of(request).author(),
             )
@@ -152,7 +152,7 @@ class FileForms:
         "Forms",
         needs="form",
         body={MULTIPART: _FileForm},
-        responses={200: _FoundFile},
+        responses={200: _FoundFileJson},
         errors=(NoSuchBucket, NoSuchFile),
     )
     async def read_file(self, request: Request) -> HttpResponse:
@@ -167,13 +167,15 @@ class FileForms:
             raise NoSuchFile(bucket, key)
         for version in siblings:
             permissions_of(request).require_version_readable(bucket, key, version)
-        content = _FoundFile(
+        content = _FoundFileJson(
             status="Success",
             node=host_of(read_result.coordinator),
             url=f"/file/{encode_segment(bucket)}/{encode_key(key)}",
             context=context_token(self.coordinator, read_result),
             vector_clocks=_format_clocks(read_result.clocks),
-            siblings=link_siblings(bucket, key, siblings) if len(siblings) > 1 else msgspec.UNSET,
+            siblings=siblings_with_urls(bucket, key, siblings)
+            if len(siblings) > 1
+            else msgspec.UNSET,
         )
         return form_response(content)
 
@@ -199,17 +201,17 @@ class FileForms:
                     options=_OPTIONS,
                     expect=expect,
                     condition=permissions_of(request).write_guard(bucket, key),
-                    attempt=read_attempt(request),
+                    attempt=read_idempotent_attempt(request),
                     client_left=request.check_client_left,
                     author=permissions_of(request).author(),
                 )
             )
         clocks = _format_clocks(write_result.clocks)
-        return form_response(_Written("Success", host_of(write_result.coordinator), clocks))
+        return form_response(_WrittenJson("Success", host_of(write_result.coordinator), clocks))
 
     async def _read_context(self, fields: Fields, bucket: str, key: str) -> Context | None:
         token = fields.get("context", b"").decode("latin-1")
-        return await read_context(self.coordinator, token, bucket, key) if token else None
+        return await decode_context_token(self.coordinator, token, bucket, key) if token else None
 
 
 def _format_clocks(clocks: Mapping[str, Context]) -> dict[str, dict[str, int]]:

@@ -1,8 +1,8 @@
 """Streaming parser for HTML forms (RFC 7578).
 
-`MultipartForm` yields parts in order, and the caller must read each before requesting the next.
-Backpressure keeps memory use constant for files of any size. The part count and text field size are
-limited.
+`MultipartFormReader` yields parts in order, and the caller must read each before requesting the
+next. Backpressure keeps memory use constant for files of any size. The part count and text field
+size are limited.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from multipart import (
 from dynamo.errors import BadRequest, TooLarge
 from dynamo.http.request import Request
 from dynamo.http.request_body import SMALL_READ, StreamingBody, read_all
-from dynamo.rest.digests import check_signed
-from dynamo.rest.parameters import WRITE_OPTIONS, read_pairs
+from dynamo.rest.digests import with_signed_hash_check
+from dynamo.rest.parameters import WRITE_OPTIONS, parse_urlencoded
 from dynamo.rest.write_headers import SUPPORTED_ON_PART, read_small_body, reject_unsupported_headers
 from dynamo.runtime.byte_source import ByteSource
 from dynamo.runtime.memory_budget import MemoryLease
@@ -53,7 +53,7 @@ class FormPart:
     fields: dict[bytes, bytes]
     """The part's headers by lower-case name, without Content-Disposition, which names the part."""
 
-    _form: MultipartForm
+    _form: MultipartFormReader
 
     length: int | None = None
     """Always None, because a part's length is unknown until its closing boundary."""
@@ -99,7 +99,7 @@ class FormPart:
         return True
 
 
-class MultipartForm:
+class MultipartFormReader:
     """The parts of one multipart body."""
 
     def __init__(
@@ -115,7 +115,7 @@ class MultipartForm:
         If `request_headers` have a signed SHA-256, a mismatch fails the final read.
         """
         self._body = body
-        self._checked_body = check_signed(body, request_headers)
+        self._checked_body = with_signed_hash_check(body, request_headers)
         self._events: deque[MultipartSegment | bytes | None] = deque()
         self._finished = False
         self._supported = supported
@@ -135,7 +135,7 @@ class MultipartForm:
         while not await self._read_until_event():
             segment = await self.next_event()
             assert isinstance(segment, MultipartSegment)
-            part = FormPart(*_parse_names(segment), _parse_headers(segment), self)
+            part = FormPart(*_parse_name_and_filename(segment), _parse_headers(segment), self)
             reject_unsupported_headers(part.fields, self._supported)
             yield part
             await part.skip()
@@ -185,7 +185,7 @@ async def read_fields(request: Request) -> dict[str, bytes]:
     fields: dict[str, bytes] = {}
     boundary = multipart_boundary(request)
     if boundary is not None:
-        form = MultipartForm(request.body, boundary, request_headers=request.head.fields)
+        form = MultipartFormReader(request.body, boundary, request_headers=request.head.fields)
         async for part in form.parts():
             if part.filename is None:
                 add_field(fields, part.name, await read_field(part))
@@ -196,7 +196,7 @@ async def read_fields(request: Request) -> dict[str, bytes]:
         raise BadRequest(
             "bad_form", "Send multipart/form-data or application/x-www-form-urlencoded."
         )
-    for name, value in read_pairs(body, "bad_form"):
+    for name, value in parse_urlencoded(body, "bad_form"):
         if len(value) > FIELD_BYTES_MAX:
             raise TooLarge("form field", FIELD_BYTES_MAX)
         add_field(fields, name.decode("utf-8", "replace"), value)
@@ -224,18 +224,20 @@ def reject_v1_options(names: Iterable[str]) -> None:
             )
 
 
-def _parse_names(segment: MultipartSegment) -> tuple[str, str | None]:
+def _parse_name_and_filename(segment: MultipartSegment) -> tuple[str, str | None]:
     """Return the name of a part, and that of its file.
 
     RFC 7578 forbids `filename*=` and `name*=` (RFC 2231), so `multipart` ignores them. But urllib3
     before 1.25 sends only these for a name that is not ASCII, and .NET sends both forms.
     """
     options = _OPTION.findall(segment.header("Content-Disposition", ""))
-    encoded = {name.lower(): _decode_option(value) for name, value in options if name[-1] == "*"}
+    encoded = {
+        name.lower(): _decode_rfc8187_value(value) for name, value in options if name[-1] == "*"
+    }
     return encoded.get("name*", segment.name or ""), encoded.get("filename*") or segment.filename
 
 
-def _decode_option(value: str) -> str:
+def _decode_rfc8187_value(value: str) -> str:
     """Return the text in a value such as `utf-8''b%C3%BCro` (RFC 8187)."""
     charset, _, text = decode_rfc2231(value.strip().strip('"'))
     return unquote(text, "latin-1" if (charset or "").lower() == "iso-8859-1" else "utf-8")

@@ -18,7 +18,7 @@ _MEMBERS = {JSON.decode(): dict[str, Literal["Live", "Down"]]}
 
 
 @attrs.define(eq=False)
-class StatusForm:
+class StatusFormRoutes:
     view: ClusterView
 
     app = ApiRoutes()

@@ -16,7 +16,7 @@ from dynamo.http.request import Request
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import Upload
-from dynamo.rest.digests import check_digests
+from dynamo.rest.digests import with_digest_checks
 from dynamo.rest.forms.fields import (
     Fields,
     missing_field_error,
@@ -25,7 +25,7 @@ from dynamo.rest.forms.fields import (
 )
 from dynamo.rest.forms.multipart import (
     FormPart,
-    MultipartForm,
+    MultipartFormReader,
     add_field,
     multipart_boundary,
     read_field,
@@ -57,7 +57,7 @@ async def read_upload_form(
         require_bucket_and_key(await read_fields(request))
         raise missing_field_error("file")
     request.foreground = True
-    form = MultipartForm(request.body, boundary, request_headers=request.head.fields)
+    form = MultipartFormReader(request.body, boundary, request_headers=request.head.fields)
     upload = None
     fields: dict[str, bytes] = {}
     async for part in form.parts():
@@ -85,7 +85,7 @@ async def read_upload_form(
 
 def _authorize_staging(request: Request) -> None:
     """Authorize staging a file, so that unauthorized uploads cannot fill the disk."""
-    if not permissions_of(request).can_store():
+    if not permissions_of(request).can_write_any_bucket():
         raise AccessDenied(
             "no_credentials" if request.access.kind == "nobody" else "access_denied",
             "Send the fields 'name' and 'bucket' before a large file. They can only come later "
@@ -98,7 +98,7 @@ class _StreamedFile:
     """A file's `ByteSource` whose final read parses the rest of the form, and fails if invalid."""
 
     part: FormPart
-    form: MultipartForm
+    form: MultipartFormReader
     fields: dict[str, bytes]
     length: None = None
 
@@ -132,7 +132,7 @@ def _build_upload(request: Request, part: FormPart, body: ByteSource) -> Upload:
     meta_headers = {
         name: value for name, value in request.head.fields.items() if name.startswith(META_PREFIX)
     }
-    body = check_digests(body, part.fields)
+    body = with_digest_checks(body, part.fields)
     meta = read_stored_headers({**meta_headers, **part.fields})
     return Upload(body=body, content_type=content_type, meta=meta)
 

@@ -15,14 +15,14 @@ from dynamo.http.request import Request
 from dynamo.http.route_description import ResponseSpec, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.rest.conditional_requests import is_not_modified
-from dynamo.rest.openapi.document import ExtraErrors, Security, build_document
+from dynamo.rest.openapi.document import ExtraErrors, SecurityDescriber, build_document
 from dynamo.rest.parameters import ETAG_HEADER, IF_NONE_MATCH_HEADER, NOT_MODIFIED
 from dynamo.runtime.single_flight import SingleFlight
 from dynamo.runtime.worker_threads import Executor
 
 
 @attrs.define(eq=False)
-class OpenApi:
+class OpenApiRoutes:
     """The route `/openapi.json`, which describes `apps` and itself."""
 
     apps: Sequence[Klein]
@@ -30,7 +30,7 @@ class OpenApi:
     in_thread: Executor
     """Builds the document in a worker thread, on the first request."""
 
-    security: Security | None = None
+    security: SecurityDescriber | None = None
     extra_errors: ExtraErrors = attrs.field(factory=dict)
     _single_flight: SingleFlight[None, tuple[str, bytes]] = attrs.field(
         factory=SingleFlight, init=False
@@ -62,6 +62,6 @@ class OpenApi:
         return HttpResponse(200, [(b"Content-Type", JSON), *headers], body)
 
     def _build_document(self) -> tuple[str, bytes]:
-        document = build_document([*self.apps, OpenApi.app], self.security, self.extra_errors)
+        document = build_document([*self.apps, OpenApiRoutes.app], self.security, self.extra_errors)
         body = msgspec.json.encode(document)
         return f'"{blake3(body).hexdigest(16)}"', body

@@ -90,7 +90,7 @@ _PATH_TYPES = {"bucket": BucketName, "key": FileName}
 _VARIABLE = re.compile(r"<(?:\w+:)?(\w+)>")
 
 
-class Security(Protocol):
+class SecurityDescriber(Protocol):
     """Describes authentication for OpenAPI. Implemented in `dynamo.features.access.openapi`."""
 
     def schemes(self) -> dict[str, dict[str, Any]]:
@@ -101,12 +101,12 @@ class Security(Protocol):
 
 
 def build_document(
-    apps: Iterable[Klein], security: Security | None, extra_errors: ExtraErrors
+    apps: Iterable[Klein], security: SecurityDescriber | None, extra_errors: ExtraErrors
 ) -> dict[str, Any]:
     builder = _OperationBuilder(security)
     paths = dict[str, dict[str, Any]]()
     for app in apps:
-        for rule in _sort_rules(app):
+        for rule in _rules_in_definition_order(app):
             errors = [error for error, names in extra_errors.items() if rule.endpoint in names]
             operations = builder.build_operations(rule, app.endpoints[rule.endpoint], errors)
             paths.setdefault(_VARIABLE.sub(r"{\1}", rule.rule), {}).update(operations)
@@ -129,7 +129,7 @@ def build_document(
     }
 
 
-def _sort_rules(app: Klein) -> list[Rule]:
+def _rules_in_definition_order(app: Klein) -> list[Rule]:
     """Return an app's URL rules in definition order, which Werkzeug does not preserve."""
     endpoints = list(app.endpoints)
     return sorted(app.url_map.iter_rules(), key=lambda rule: endpoints.index(rule.endpoint))
@@ -138,7 +138,7 @@ def _sort_rules(app: Klein) -> list[Rule]:
 class _OperationBuilder:
     """Builds OpenAPI operations, and collects their shared components."""
 
-    def __init__(self, security: Security | None) -> None:
+    def __init__(self, security: SecurityDescriber | None) -> None:
         self._security = security
         self.schemas = SchemaRegistry()
         self.shared_responses: dict[str, dict[str, Any]] = {}

@@ -55,16 +55,18 @@ class SchemaRegistry:
         classes = _collect_classes(registered_types)
         schemas, components = msgspec.json.schema_components([*classes, *registered_types])
         keys = [reference["$ref"].rpartition("/")[2] for reference in schemas[: len(classes)]]
-        names = dict(zip(keys, _public_names(classes), strict=True))
+        names = dict(zip(keys, _schema_names(classes), strict=True))
         request_classes = set(_collect_classes(self._request_types))
-        docstrings = _Docstrings()
+        docstrings = _FieldDocstringReader()
         for cls, key in zip(classes, keys, strict=True):
             placeholder = components[key]
             placeholder["title"] = names[key]
             _add_descriptions(placeholder, cls, docstrings)
             if cls in request_classes:
                 for field in _list_fields(cls):
-                    _allow_string(placeholder["properties"][field.encode_name], field.type)
+                    _add_string_alternative(
+                        placeholder["properties"][field.encode_name], field.type
+                    )
         for (_, placeholder), generated in zip(
             self._placeholders, schemas[len(classes) :], strict=True
         ):
@@ -103,7 +105,7 @@ def _collect_classes(root_types: list[Any]) -> list[type]:
     return list(classes)
 
 
-def _public_names(classes: list[type]) -> list[str]:
+def _schema_names(classes: list[type]) -> list[str]:
     """Return schema names for classes: `_NewKey` becomes NewKey, and `KeyJson` becomes Key."""
     names: list[str] = []
     for cls in classes:
@@ -114,7 +116,7 @@ def _public_names(classes: list[type]) -> list[str]:
     return names
 
 
-def _add_descriptions(schema: Schema, cls: type, docstrings: _Docstrings) -> None:
+def _add_descriptions(schema: Schema, cls: type, docstrings: _FieldDocstringReader) -> None:
     """Describe a class and its fields by their docstrings."""
     if "description" in schema:
         schema["description"] = format_docstring(schema["description"])
@@ -146,7 +148,7 @@ def _string_schema(type_info: types.Type) -> dict[str, str] | None:
     return _STRING_SCHEMAS["boolean"] if isinstance(type_info, types.BoolType) else None
 
 
-def _allow_string(field: Schema, type_info: types.Type) -> None:
+def _add_string_alternative(field: Schema, type_info: types.Type) -> None:
     """Extend a numeric or boolean field's schema to accept strings."""
     if (string_schema := _string_schema(type_info)) is None:
         return
@@ -172,7 +174,7 @@ def _normalize_schema(schema: Any, names: dict[str, str]) -> Any:
     return normalized
 
 
-class _Docstrings:
+class _FieldDocstringReader:
     """The docstrings of fields. Python drops them, so they are read from the source."""
 
     def __init__(self) -> None:

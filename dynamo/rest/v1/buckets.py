@@ -20,15 +20,15 @@ from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.versions import has_versions
 from dynamo.kernel.model.names import decode_bucket
-from dynamo.rest.bucket_body import check_bucket_body
+from dynamo.rest.bucket_body import reject_bucket_options
 from dynamo.rest.json_body import read_json
-from dynamo.rest.object_response import COORDINATOR_HEADER, Headers, header_value
+from dynamo.rest.object_response import COORDINATOR_HEADER, Headers, encode_header_value
 from dynamo.rest.parameters import (
     IDEMPOTENCY_HEADER,
     NO_PARAMETERS,
     ReplicaCountParam,
     Timestamp,
-    read_attempt,
+    read_idempotent_attempt,
     read_query,
 )
 from dynamo.rest.permissions import permissions_of
@@ -41,7 +41,7 @@ _PURGE: ParameterTypes = {
 _Bytes = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1, description="a number of bytes"), SIZE]
 
 
-class _BucketChange(msgspec.Struct, forbid_unknown_fields=True):
+class _BucketChangeJson(msgspec.Struct, forbid_unknown_fields=True):
     """The properties to change. Null resets one to its default; omitted ones are unchanged."""
 
     n: ReplicaCountParam | UnsetType | None = UNSET
@@ -90,7 +90,7 @@ class _BucketChange(msgspec.Struct, forbid_unknown_fields=True):
         return updated
 
 
-class _Bucket(msgspec.Struct):
+class _BucketJson(msgspec.Struct):
     """A bucket. A property that is null has the cluster's default."""
 
     name: str
@@ -106,7 +106,7 @@ class _Bucket(msgspec.Struct):
     """Present if the bucket was undeleted, which prevents a rollback to releases before 0.5.0."""
 
 
-class _CountedBucket(_Bucket):
+class _CountedBucketJson(_BucketJson):
     """A bucket with its file count and total size, which are null if unknown."""
 
     objects: int | None = None
@@ -118,10 +118,10 @@ class _CountedBucket(_Bucket):
     """The number of versions and delete markers. Present only with versioning."""
 
 
-class _Buckets(msgspec.Struct):
+class _BucketsJson(msgspec.Struct):
     """The buckets that the client may see."""
 
-    buckets: list[_CountedBucket]
+    buckets: list[_CountedBucketJson]
 
 
 @attrs.define(eq=False)
@@ -131,27 +131,29 @@ class BucketsApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets", methods=["GET"])
-    @describe("Buckets", needs="any key", responses={200: _Buckets})
+    @describe("Buckets", needs="any key", responses={200: _BucketsJson})
     async def list_buckets(self, request: Request) -> HttpResponse:
         """List the buckets."""
         read_query(request, NO_PARAMETERS)
         buckets = [
             bucket
             for bucket in await self.coordinator.list_buckets()
-            if permissions_of(request).can_see(bucket)
+            if permissions_of(request).can_see_bucket(bucket)
         ]
         totals = await self.coordinator.totals.count(buckets)
-        return json_response(_Buckets([_counted_bucket_json(bucket, totals) for bucket in buckets]))
+        return json_response(
+            _BucketsJson([_counted_bucket_json(bucket, totals) for bucket in buckets])
+        )
 
     @app.route("/v1/buckets/<bucket>", methods=["PUT"])
     @describe(
         "Buckets",
         needs="make bucket",
         headers=IDEMPOTENCY_HEADER,
-        body=_BucketChange,
+        body=_BucketChangeJson,
         responses={
-            200: ResponseSpec(_Bucket, "The existing bucket was updated.", COORDINATOR_HEADER),
-            201: ResponseSpec(_Bucket, "The bucket was created.", COORDINATOR_HEADER),
+            200: ResponseSpec(_BucketJson, "The existing bucket was updated.", COORDINATOR_HEADER),
+            201: ResponseSpec(_BucketJson, "The bucket was created.", COORDINATOR_HEADER),
         },
         errors=(TooManyBuckets, BucketExists, ResultReplaced, SettingsFull),
     )
@@ -159,7 +161,7 @@ class BucketsApi:
         """Create a bucket, or update the given properties."""
         name = decode_bucket(bucket)
         change = await read_json(
-            request, _BucketChange, code="bad_properties", label="bucket's properties"
+            request, _BucketChangeJson, code="bad_properties", label="bucket's properties"
         )
         properties = change.apply_to(
             BucketProperties(owner=permissions_of(request).owner_of_new_bucket())
@@ -176,14 +178,14 @@ class BucketsApi:
             name,
             properties,
             edit=change.apply_to,
-            attempt=read_attempt(request),
+            attempt=read_idempotent_attempt(request),
             client_left=check_client_left,
         )
         headers = _coordinator_headers(node)
         return json_response(_bucket_json(stored_bucket), 201 if is_new else 200, headers)
 
     @app.route("/v1/buckets/<bucket>", methods=["GET"])
-    @describe("Buckets", needs="see bucket", responses={200: _CountedBucket})
+    @describe("Buckets", needs="see bucket", responses={200: _CountedBucketJson})
     async def get_bucket(self, request: Request, bucket: str) -> HttpResponse:
         """Get the properties and the size of a bucket."""
         name = decode_bucket(bucket)
@@ -210,19 +212,19 @@ class BucketsApi:
         purge = read_query(request, _PURGE).get("purge", "false")
         if purge not in ("true", "false"):
             raise BadRequest("bad_parameter", "purge must be true or false.")
-        await check_bucket_body(request, name)
+        await reject_bucket_options(request, name)
         node, _ = await self.coordinator.delete_bucket(
             name,
             purge=purge == "true",
-            attempt=read_attempt(request),
+            attempt=read_idempotent_attempt(request),
             client_left=request.check_client_left,
         )
         return HttpResponse(204, _coordinator_headers(node))
 
 
-def _bucket_json(bucket: Bucket) -> _Bucket:
+def _bucket_json(bucket: Bucket) -> _BucketJson:
     properties = bucket.properties
-    return _Bucket(
+    return _BucketJson(
         name=bucket.name,
         created=timestamp(bucket.created_ms),
         n=properties.n,
@@ -236,10 +238,10 @@ def _bucket_json(bucket: Bucket) -> _Bucket:
     )
 
 
-def _counted_bucket_json(bucket: Bucket, totals: Mapping[str, BucketTotal]) -> _CountedBucket:
+def _counted_bucket_json(bucket: Bucket, totals: Mapping[str, BucketTotal]) -> _CountedBucketJson:
     counts = attrs.asdict(totals[bucket.name]) if bucket.name in totals else {}
-    return _CountedBucket(*msgspec.structs.astuple(_bucket_json(bucket)), **counts)
+    return _CountedBucketJson(*msgspec.structs.astuple(_bucket_json(bucket)), **counts)
 
 
 def _coordinator_headers(node: str) -> Headers:
-    return [(b"X-Dynamo-Coordinator", header_value(host_of(node)))]
+    return [(b"X-Dynamo-Coordinator", encode_header_value(host_of(node)))]

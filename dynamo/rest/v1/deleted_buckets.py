@@ -16,12 +16,12 @@ from dynamo.kernel.coordinator.buckets.deleted_buckets import NoSuchDeletedBucke
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.names import decode_bucket
-from dynamo.rest.bucket_body import check_bucket_body
+from dynamo.rest.bucket_body import reject_bucket_options
 from dynamo.rest.parameters import (
     IDEMPOTENCY_HEADER,
     NO_PARAMETERS,
     Timestamp,
-    read_attempt,
+    read_idempotent_attempt,
     read_query,
 )
 from dynamo.text.timestamps import timestamp
@@ -31,7 +31,7 @@ _ID_PARAMETER: ParameterTypes = {
 }
 
 
-class _DeletedBucket(msgspec.Struct):
+class _DeletedBucketJson(msgspec.Struct):
     """A deleted bucket that can be restored. Its size is an estimate, or null if unknown."""
 
     name: str
@@ -46,10 +46,10 @@ class _DeletedBucket(msgspec.Struct):
     bytes: int | None
 
 
-class _DeletedBuckets(msgspec.Struct):
+class _DeletedBucketsJson(msgspec.Struct):
     """The deleted buckets, the latest deletion first."""
 
-    buckets: list[_DeletedBucket]
+    buckets: list[_DeletedBucketJson]
     grace_seconds: float
     """How long a bucket is retained if it is deleted through this node now."""
 
@@ -61,16 +61,16 @@ class DeletedBucketsApi:
     app = ApiRoutes()
 
     @app.route("/v1/deleted-buckets", methods=["GET"])
-    @describe("Buckets", needs="admin", responses={200: _DeletedBuckets})
+    @describe("Buckets", needs="admin", responses={200: _DeletedBucketsJson})
     async def list_deleted_buckets(self, request: Request) -> HttpResponse:
         """List the deleted buckets that can be restored."""
         read_query(request, NO_PARAMETERS)
         deleted_buckets = []
         buckets = self.coordinator.buckets
-        for deleted in await self.coordinator.deleted_buckets.list_all():
+        for deleted in await self.coordinator.deleted_buckets.list_restorable():
             total = (await self.coordinator.totals.count([deleted.bucket])).get(deleted.bucket.name)
             deleted_buckets.append(
-                _DeletedBucket(
+                _DeletedBucketJson(
                     name=deleted.bucket.name,
                     id=deleted.generation,
                     deleted=timestamp(wall_ms_of(deleted.stamp)),
@@ -80,7 +80,9 @@ class DeletedBucketsApi:
                 )
             )
         return json_response(
-            _DeletedBuckets(deleted_buckets, buckets.grace_s if buckets.can_retain() else 0)
+            _DeletedBucketsJson(
+                deleted_buckets, buckets.grace_s if buckets.supports_undelete() else 0
+            )
         )
 
     @app.route("/v1/deleted-buckets/<bucket>/undelete", methods=["POST"])
@@ -94,11 +96,11 @@ class DeletedBucketsApi:
     )
     async def undelete_bucket(self, request: Request, bucket: str) -> HttpResponse:
         """Restore a deleted bucket with its files and settings, by default the latest."""
-        await check_bucket_body(request, decode_bucket(bucket))
+        await reject_bucket_options(request, decode_bucket(bucket))
         await self.coordinator.deleted_buckets.undelete(
             decode_bucket(bucket),
             _read_id(request),
-            attempt=read_attempt(request),
+            attempt=read_idempotent_attempt(request),
             client_left=request.check_client_left,
         )
         return HttpResponse(204, [])
@@ -114,7 +116,7 @@ class DeletedBucketsApi:
     )
     async def purge_bucket(self, request: Request, bucket: str) -> HttpResponse:
         """Free the data of a deleted bucket permanently, by default of all with this name."""
-        await check_bucket_body(request, decode_bucket(bucket))
+        await reject_bucket_options(request, decode_bucket(bucket))
         await self.coordinator.deleted_buckets.purge(
             decode_bucket(bucket), _read_id(request), client_left=request.check_client_left
         )

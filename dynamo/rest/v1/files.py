@@ -20,11 +20,11 @@ from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import PutRequest
-from dynamo.kernel.model.formats.versions import is_delete_marker, is_id
+from dynamo.kernel.model.formats.versions import is_delete_marker, is_version_id
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.model.record import Context, Version
-from dynamo.rest.conditional_requests import read_condition
-from dynamo.rest.contexts import context_token, read_context
+from dynamo.rest.conditional_requests import parse_write_precondition
+from dynamo.rest.contexts import context_token, decode_context_token
 from dynamo.rest.object_response import (
     NODE_HEADERS,
     OCTET_STREAM,
@@ -32,21 +32,21 @@ from dynamo.rest.object_response import (
     READ_HEADERS,
     READ_RESULT_HEADERS,
     Binary,
-    describe_content,
-    header_value,
+    download_response_specs,
+    encode_header_value,
     node_headers,
     read_result_headers,
+    serve_retrying_overwrites,
     serve_version,
-    serve_with_retries,
 )
 from dynamo.rest.parameters import (
     ETAG_HEADER,
     IDEMPOTENCY_HEADER,
     READ_OPTIONS,
     WRITE_OPTIONS,
-    read_attempt,
-    read_options,
+    read_idempotent_attempt,
     read_query,
+    read_request_options,
 )
 from dynamo.rest.permissions import permissions_of
 from dynamo.rest.siblings import (
@@ -77,7 +77,7 @@ _WRITE_ERRORS = (ResultReplaced, TooManyVersions, PreconditionFailed)
 _VERSION: ParameterTypes = {"X-Dynamo-Version": documented(str, "The id of this version.")}
 
 
-class _StoredFile(msgspec.Struct):
+class _StoredFileJson(msgspec.Struct):
     """The ID, size and ETag of the stored file."""
 
     id: str
@@ -85,7 +85,7 @@ class _StoredFile(msgspec.Struct):
     etag: str
 
 
-class _Siblings(msgspec.Struct):
+class _SiblingsJson(msgspec.Struct):
     """The siblings of a file, newest first."""
 
     versions: list[SiblingJson]
@@ -106,7 +106,7 @@ class FilesApi:
         query=PUT_PARAMETERS,
         headers={**CONTEXT_HEADERS, **IDEMPOTENCY_HEADER, **FILE_HEADERS},
         body={OCTET_STREAM: Binary},
-        responses={200: ResponseSpec(_StoredFile, headers={**ETAG_HEADER, **NODE_HEADERS})},
+        responses={200: ResponseSpec(_StoredFileJson, headers={**ETAG_HEADER, **NODE_HEADERS})},
         errors=(NoSuchFile, *_WRITE_ERRORS),
     )
     async def put_object(self, request: Request, bucket: str, key: str) -> HttpResponse:
@@ -118,7 +118,7 @@ class FilesApi:
         bucket_name = decode_bucket(bucket)
         object_key = decode_key(key)
         query = read_query(request, PUT_PARAMETERS)
-        options = read_options(query)
+        options = read_request_options(query)
         reject_unsupported_headers(request.head.fields, SUPPORTED_ON_PUT)
         upload = read_upload(request, self.coordinator.bodies.in_thread)
         request.foreground = True
@@ -134,8 +134,8 @@ class FilesApi:
                 upload,
                 context=context,
                 options=options,
-                condition=await read_condition(request, bucket_name, object_key),
-                attempt=read_attempt(request),
+                condition=await parse_write_precondition(request, bucket_name, object_key),
+                attempt=read_idempotent_attempt(request),
                 client_left=request.check_client_left,
                 author=permissions_of(request).author(),
             )
@@ -144,7 +144,7 @@ class FilesApi:
         replica_headers = node_headers(write_result.coordinator, write_result.replicas)
         assert version is not None, "a put makes a version"
         headers = [(b"ETag", b'"%s"' % version.etag.encode()), *replica_headers]
-        return json_response(_StoredFile(version.id, version.size, version.etag), 200, headers)
+        return json_response(_StoredFileJson(version.id, version.size, version.etag), 200, headers)
 
     @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["DELETE"])
     @describe(
@@ -161,7 +161,7 @@ class FilesApi:
         """Delete a file."""
         bucket_name = decode_bucket(bucket)
         object_key = decode_key(key)
-        options = read_options(read_query(request, WRITE_OPTIONS))
+        options = read_request_options(read_query(request, WRITE_OPTIONS))
         reject_unsupported_headers(request.head.fields, SUPPORTED_ON_DELETE)
         request.foreground = True
         context = await self._read_context(request, bucket_name, object_key)
@@ -171,8 +171,8 @@ class FilesApi:
                 object_key,
                 context=context,
                 options=options,
-                condition=await read_condition(request, bucket_name, object_key),
-                attempt=read_attempt(request),
+                condition=await parse_write_precondition(request, bucket_name, object_key),
+                attempt=read_idempotent_attempt(request),
                 client_left=request.check_client_left,
                 author=permissions_of(request).author(),
             )
@@ -187,9 +187,9 @@ class FilesApi:
         query=_GET_PARAMETERS,
         headers=READ_HEADERS,
         responses={
-            **describe_content({**_VERSION, **READ_RESULT_HEADERS, **SIBLING_COUNT}),
+            **download_response_specs({**_VERSION, **READ_RESULT_HEADERS, **SIBLING_COUNT}),
             300: ResponseSpec(
-                {"application/json": _Siblings, MULTIPART_MIXED: Binary},
+                {"application/json": _SiblingsJson, MULTIPART_MIXED: Binary},
                 "The siblings, newest first. With `Accept: multipart/mixed`, their contents.",
                 {**READ_RESULT_HEADERS, **SIBLING_COUNT},
             ),
@@ -210,7 +210,7 @@ class FilesApi:
         object_key = decode_key(key)
         params = read_query(request, _GET_PARAMETERS)
         request.foreground = True
-        return await serve_with_retries(
+        return await serve_retrying_overwrites(
             lambda: self._serve_file(request, bucket_name, object_key, params)
         )
 
@@ -218,9 +218,9 @@ class FilesApi:
         self, request: Request, bucket: str, key: str, params: Mapping[str, str]
     ) -> HttpResponse | None:
         version_id = params.get("version")
-        if version_id is not None and is_id(version_id):
+        if version_id is not None and is_version_id(version_id):
             return await self._serve_old_version(request, bucket, key, params)
-        options = msgspec.structs.replace(read_options(params), brief=True)
+        options = msgspec.structs.replace(read_request_options(params), brief=True)
         read_result = await self.coordinator.get(bucket, key, options=options)
         headers = read_result_headers(self.coordinator, read_result)
         siblings = read_result.record.siblings()
@@ -241,9 +241,9 @@ class FilesApi:
             for sibling in siblings:
                 permissions_of(request).require_version_readable(bucket, key, sibling)
             context = context_token(self.coordinator, read_result)
-            return json_response(_Siblings(list_siblings(siblings), context), 300, headers)
+            return json_response(_SiblingsJson(list_siblings(siblings), context), 300, headers)
         permissions_of(request).require_version_readable(bucket, key, version)
-        headers.append((b"X-Dynamo-Version", header_value(version.id)))
+        headers.append((b"X-Dynamo-Version", encode_header_value(version.id)))
         content_type = version.content_type or OCTET_STREAM
         return await serve_version(
             request, self.coordinator, read_result, version, content_type, headers
@@ -254,7 +254,7 @@ class FilesApi:
     ) -> HttpResponse | None:
         """Serve a specific object version from a versioned bucket."""
         version_id = params["version"]
-        options = msgspec.structs.replace(read_options(params), brief=True)
+        options = msgspec.structs.replace(read_request_options(params), brief=True)
         read_result = await self.coordinator.get(
             bucket, key, options=options, version_id=version_id
         )
@@ -264,7 +264,7 @@ class FilesApi:
                 f"The version {version_id!r} does not exist, or is a delete marker."
             )
         permissions_of(request).require_version_readable(bucket, key, version)
-        headers = [(b"X-Dynamo-Version", header_value(version_id))]
+        headers = [(b"X-Dynamo-Version", encode_header_value(version_id))]
         content_type = version.content_type or OCTET_STREAM
         return await serve_version(
             request, self.coordinator, read_result, version, content_type, headers
@@ -272,7 +272,11 @@ class FilesApi:
 
     async def _read_context(self, request: Request, bucket: str, key: str) -> Context | None:
         token = request.header(b"x-dynamo-context")
-        return None if token is None else await read_context(self.coordinator, token, bucket, key)
+        return (
+            None
+            if token is None
+            else await decode_context_token(self.coordinator, token, bucket, key)
+        )
 
 
 def _find_sibling(siblings: tuple[Version, ...], version_id: str) -> Version:

@@ -13,7 +13,7 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.formats.metadata import KEY_META, TAGS_ATTRIBUTE
-from dynamo.rest.parameters import WRITE_OPTIONS, read_options
+from dynamo.rest.parameters import WRITE_OPTIONS, read_request_options
 from dynamo.rest.permissions import permissions_of
 
 PUT_PARAMETERS: ParameterTypes = {
@@ -40,7 +40,7 @@ async def keep_attributes(
     if query["keep_attributes"] != "true":
         raise BadRequest("bad_parameter", "keep_attributes must be true or false.")
     read_result = await coordinator.get(
-        bucket, key, options=replace(read_options(query), brief=True)
+        bucket, key, options=replace(read_request_options(query), brief=True)
     )
     siblings = read_result.record.siblings()
     if any(KEY_META in sibling.meta for sibling in siblings):

@@ -19,9 +19,9 @@ from dynamo.rest.parameters import (
     PREFIX_PARAMETER,
     READ_OPTIONS,
     Timestamp,
-    read_count,
-    read_options,
+    parse_bounded_int,
     read_query,
+    read_request_options,
 )
 from dynamo.text.timestamps import timestamp
 
@@ -38,7 +38,7 @@ _LIST_PARAMETERS: ParameterTypes = {
 }
 
 
-class _ListedFile(msgspec.Struct, omit_defaults=True):
+class _ListedFileJson(msgspec.Struct, omit_defaults=True):
     """A file in a listing. If it has siblings, the fields describe the newest."""
 
     key: str
@@ -52,10 +52,10 @@ class _ListedFile(msgspec.Struct, omit_defaults=True):
     """The number of siblings."""
 
 
-class _FilePage(msgspec.Struct):
+class _FilePageJson(msgspec.Struct):
     """A page of files and folders, ordered by the bytes of their names."""
 
-    objects: list[_ListedFile]
+    objects: list[_ListedFileJson]
     prefixes: Sequence[str]
     """The folders, if the request has a delimiter."""
 
@@ -70,26 +70,28 @@ class ListingApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/objects", methods=["GET"])
-    @describe("Files", needs="list", query=_LIST_PARAMETERS, responses={200: _FilePage})
+    @describe("Files", needs="list", query=_LIST_PARAMETERS, responses={200: _FilePageJson})
     async def list_objects(self, request: Request, bucket: str) -> HttpResponse:
         """List the files of a bucket."""
         bucket_name = decode_bucket(bucket)
         params = read_query(request, _LIST_PARAMETERS)
-        limit = read_count("limit", params.get("limit", str(LIST_LIMIT_MAX)), 10**9)
+        limit = parse_bounded_int("limit", params.get("limit", str(LIST_LIMIT_MAX)), 10**9)
         page = await self.coordinator.list(
             bucket_name,
             prefix=params.get("prefix", ""),
             delimiter=params.get("delimiter", ""),
             start_after=params.get("start_after", ""),
             limit=min(limit, LIST_LIMIT_MAX),
-            options=read_options(params),
+            options=read_request_options(params),
             bounded=limit > 1,  # Clients use limit=1 to test whether any file exists.
         )
         objects = [_entry_json(entry) for entry in page.objects]
-        return json_response(_FilePage(objects, page.prefixes, page.next))
+        return json_response(_FilePageJson(objects, page.prefixes, page.next))
 
 
-def _entry_json(entry: ListEntry) -> _ListedFile:
+def _entry_json(entry: ListEntry) -> _ListedFileJson:
     modified = timestamp(entry.modified_ms)
     is_unreadable = not entry.is_readable
-    return _ListedFile(entry.key, entry.size, entry.etag, modified, is_unreadable, entry.versions)
+    return _ListedFileJson(
+        entry.key, entry.size, entry.etag, modified, is_unreadable, entry.versions
+    )

@@ -53,7 +53,9 @@ class SimulatedClient:
         if not operation.again or (response.status and response.status < 500):
             return response
         operation = attrs.evolve(operation, entry=operation.again, patience=0.0)
-        retry_response = await self._send_attempt(operation, requests.second_attempt(request))
+        retry_response = await self._send_attempt(
+            operation, requests.with_next_attempt_number(request)
+        )
         disconnect = retry_response.farewell or response.farewell
         if disconnect is not None and disconnect is not response.farewell:
             disconnect.previous = response.farewell

@@ -15,7 +15,7 @@ from dynamo.errors import DynamoError
 from dynamo.kernel.model.formats.versions import VERSIONING
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.client import SimulatedClient
-from dynamo.sim.clients.feed_readers import SimulatedReader
+from dynamo.sim.clients.feed_readers import SimulatedFeedReader
 from dynamo.sim.clients.http_client import Response
 from dynamo.sim.clients.operations import OPERATIONS, list_versions, read_key
 from dynamo.sim.clients.races import LINEARIZABLE_BUCKETS
@@ -35,7 +35,7 @@ class WorkloadRunner:
         self._plan = plan
         self._clients = [PlannedClient(world, history, number) for number in range(plan.clients)]
         self.readers = [
-            SimulatedReader(world, reader, number) for number, reader in enumerate(plan.readers)
+            SimulatedFeedReader(world, reader, number) for number, reader in enumerate(plan.readers)
         ]
 
     def create_buckets(self) -> None:

@@ -33,7 +33,7 @@ def add_erasure_coding(rng: Random, plan: Plan) -> Plan:
     for bucket in sorted({operation.bucket for operation in plan.operations}):
         is_single = bucket in BUCKETS and BUCKETS[bucket].n == 1
         if bucket and not is_single and rng.random() < CODED_SHARE:
-            _draw_codes(script, bucket, plan)
+            _draw_scheme_changes(script, bucket, plan)
     resized_operations = [_resize_operation(rng, operation) for operation in plan.operations]
     operations = sort_operations((*resized_operations, *script.operations))
     return attrs.evolve(plan, operations=operations, chunk_bytes=CHUNK_BYTES)
@@ -45,7 +45,7 @@ def _resize_operation(rng: Random, operation: Operation) -> Operation:
     return operation
 
 
-def _draw_codes(script: PlanBuilder, bucket: str, plan: Plan) -> None:
+def _draw_scheme_changes(script: PlanBuilder, bucket: str, plan: Plan) -> None:
     rng = script.rng
     change_count = (
         RECREATED_CHANGES

@@ -14,7 +14,7 @@ from dynamo.sim.clients.client import CLIENT_TIMEOUT_S
 from dynamo.sim.clients.http_client import HttpClient, Response
 from dynamo.sim.clients.races import LINEARIZABLE_BUCKETS
 from dynamo.sim.clients.workload import BUCKETS
-from dynamo.sim.world.plan import Operation, PlannedReader
+from dynamo.sim.world.plan import Operation, PlannedFeedReader
 from dynamo.sim.world.reactor import Reactor
 from dynamo.sim.world.world import World
 
@@ -31,13 +31,13 @@ FIRST_MACHINE = 100
 
 def draw_readers(
     rng: Random, operations: Sequence[Operation], seconds: float
-) -> tuple[PlannedReader, ...]:
+) -> tuple[PlannedFeedReader, ...]:
     """Generate a run's feed readers, favoring the buckets with the most operations."""
     buckets = [
         o.bucket for o in operations if o.bucket in BUCKETS or o.bucket in LINEARIZABLE_BUCKETS
     ]
     return tuple(
-        PlannedReader(
+        PlannedFeedReader(
             bucket=rng.choice(buckets),
             at=rng.choice((0.0, rng.uniform(0.0, seconds))),
             wants_all=rng.random() < 0.5,
@@ -63,8 +63,8 @@ class _Page(msgspec.Struct):
     more: bool
 
 
-class SimulatedReader:
-    def __init__(self, world: World, planned: PlannedReader, number: int) -> None:
+class SimulatedFeedReader:
+    def __init__(self, world: World, planned: PlannedFeedReader, number: int) -> None:
         self.world = world
         self.planned = planned
         self.number = number

@@ -15,7 +15,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.protocol import ClientFactory, Protocol
 from twisted.python.failure import Failure
 
-from dynamo.sim.world.history import Disconnect
+from dynamo.sim.world.history import ClientDisconnect
 from dynamo.sim.world.reactor import Reactor
 
 DISCONNECT_POLL_S = 0.25
@@ -55,7 +55,7 @@ class Response:
     again: bool = False
     """True if an earlier, failed attempt may also have reached a node."""
 
-    farewell: Disconnect | None = None
+    farewell: ClientDisconnect | None = None
     """Tracks when the node received the client's disconnect. Set only after a client timeout."""
 
     def header(self, name: bytes) -> str:
@@ -175,11 +175,11 @@ class _Connection(Protocol):
         was_sent = self._is_open
         self._is_finished = True
         ending = self._pending_request.ending
-        disconnect = Disconnect() if was_sent else None
+        disconnect = ClientDisconnect() if was_sent else None
         if not self._is_open:
             self._connector.stopConnecting()  # Also completes the request with a timeout.
         elif ending == "hold":
-            self._reactor.callLater(HOLD_OPEN_S, self._close_held, disconnect)
+            self._reactor.callLater(HOLD_OPEN_S, self._close_after_timeout, disconnect)
         elif ending == "close":
             self.transport.loseConnection()
         else:
@@ -188,12 +188,12 @@ class _Connection(Protocol):
             self._reactor.callLater(DISCONNECT_POLL_S, self._poll_disconnect, disconnect)
         self._complete_request(Response(0, {}, b"", "timeout", was_sent, farewell=disconnect))
 
-    def _close_held(self, disconnect: Disconnect) -> None:
+    def _close_after_timeout(self, disconnect: ClientDisconnect) -> None:
         """Close a connection that was left open after a timeout."""
         self.transport.loseConnection()
         self._poll_disconnect(disconnect)
 
-    def _poll_disconnect(self, disconnect: Disconnect) -> None:
+    def _poll_disconnect(self, disconnect: ClientDisconnect) -> None:
         """Poll until the disconnect has reached the node, and record the time."""
         if self.transport.outbound.queue:
             self._reactor.callLater(DISCONNECT_POLL_S, self._poll_disconnect, disconnect)

@@ -13,16 +13,16 @@ from dynamo.sim.world.history import (
     Write,
     format_file_id,
 )
-from dynamo.sim.world.tally import Tally
+from dynamo.sim.world.tally import InvariantTally
 from dynamo.sim.world.world import World
 
 TRACED_KEY_CHARS = 40
 
 
-class TracingWatcher(HistoryObserver):
+class TracingObserver(HistoryObserver):
     """Traces each history event, forwards it to `next`, and traces any resulting violations."""
 
-    def __init__(self, world: World, tally: Tally, next: HistoryObserver) -> None:
+    def __init__(self, world: World, tally: InvariantTally, next: HistoryObserver) -> None:
         self.counts: Counter[str] = Counter()
         """Requests by kind and result, such as "put 200" and "get timeout"."""
 

@@ -127,7 +127,9 @@ async def _list_objects(client: SimulatedClient, operation: Operation) -> None:
             options["delimiter"] = delimiter
         if start_after:
             options["start_after"] = start_after
-        response = await client.request(operation, requests.get_page(operation.bucket, options))
+        response = await client.request(
+            operation, requests.get_listing_page(operation.bucket, options)
+        )
         if response.status != 200:
             return
         page = msgspec.json.decode(response.body)
@@ -237,7 +239,7 @@ async def _resend_write(client: SimulatedClient, operation: Operation) -> None:
         write.resend_count += 1
     else:
         write.is_idempotent_resend = True
-    response = await client.request(operation, requests.second_attempt(write.request))
+    response = await client.request(operation, requests.with_next_attempt_number(write.request))
     if write.attempt_count > 1 or write.is_delete or response.status not in (200, 409):
         return
     if (
@@ -330,7 +332,7 @@ async def _change_bucket(client: SimulatedClient, operation: Operation) -> None:
 
 
 async def _set_erasure_code(client: SimulatedClient, operation: Operation) -> None:
-    await client.request(operation, requests.put_code(operation.bucket, operation.options))
+    await client.request(operation, requests.put_erasure_code(operation.bucket, operation.options))
 
 
 def classify_outcome(response: Response) -> WriteOutcome:

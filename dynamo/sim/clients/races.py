@@ -59,7 +59,7 @@ FRESH_FILES = 3
 """Number of files whose re-creation races with tombstone purging."""
 
 
-class RaceScript(PlanBuilder):
+class RacePlanBuilder(PlanBuilder):
     """Builds a run's races. Repeat a node in `names` to give it more requests."""
 
     def add_races(

@@ -21,7 +21,7 @@ FIRST_ATTEMPT = (b"amz-sdk-request", b"attempt=1; max=2")
 """The header in which AWS SDKs number their attempts."""
 
 
-def second_attempt(request: bytes) -> bytes:
+def with_next_attempt_number(request: bytes) -> bytes:
     """Return the request with its SDK attempt number incremented."""
     return request.replace(FIRST_ATTEMPT[1], b"attempt=2; max=2", 1)
 
@@ -66,7 +66,7 @@ def get_file(bucket: str, key: str) -> bytes:
     return request_bytes(b"GET", path.encode(), [])
 
 
-def get_page(bucket: str, options: Mapping[str, str]) -> bytes:
+def get_listing_page(bucket: str, options: Mapping[str, str]) -> bytes:
     path = f"/v1/buckets/{encode_segment(bucket)}/objects"
     return request_bytes(b"GET", _request_target(path, options), [])
 
@@ -94,7 +94,7 @@ def put_bucket(bucket: str, properties: BucketProperties) -> bytes:
     return request_bytes(b"PUT", path, [], msgspec.json.encode(settings))
 
 
-def put_code(bucket: str, options: Mapping[str, str]) -> bytes:
+def put_erasure_code(bucket: str, options: Mapping[str, str]) -> bytes:
     """Build a request that sets a bucket's erasure coding scheme (`code`, optional `after_s`)."""
     settings = {name: text if name == "code" else int(text) for name, text in options.items()}
     path = f"/v1/buckets/{encode_segment(bucket)}/code".encode()

@@ -44,7 +44,7 @@ def draw_retry_plan(seed: int, *, links_only: bool) -> Plan:
     """Generate a seed's plan. If `links_only`, use only network faults."""
     rng = Random(f"{seed}:retries")
     names = [f"n{number}" for number in range(1, rng.choice(SIZES) + 1)]
-    script = _RetryScript(rng, names, CLIENTS)
+    script = _RetryPlanBuilder(rng, names, CLIENTS)
     error_s = rng.choice(CLOCK_ERRORS_S)
     script.faults.append(PlannedFault(0.0, "clock_jump", ("n1",), SECONDS, error_s))
     start_s = FIRST_FAULT_S
@@ -63,7 +63,7 @@ def draw_retry_plan(seed: int, *, links_only: bool) -> Plan:
     )
 
 
-class _RetryScript(PlanBuilder):
+class _RetryPlanBuilder(PlanBuilder):
     def add_brief_fault(self, start_s: float, *, links_only: bool) -> float:
         """Add a brief node fault with overlapping requests. Return its duration in seconds."""
         rng = self.rng

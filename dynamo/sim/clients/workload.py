@@ -130,7 +130,7 @@ def draw_workload(
 
     `members` is the minimum ring size during the run, or 0 for all nodes.
     """
-    script = _WorkloadScript(rng, names, clients, members or len(names))
+    script = _WorkloadPlanBuilder(rng, names, clients, members or len(names))
     keys = {bucket: _draw_keys(rng, bucket) for bucket in BUCKET_WEIGHTS}
     for start_s in sorted(rng.uniform(0.0, seconds) for _ in range(int(seconds * rate * 0.9))):
         script.add_random_operation(start_s, keys)
@@ -144,7 +144,7 @@ def draw_workload(
     return sort_operations((*operations, *script.operations[count:]))
 
 
-def draw_around_faults(
+def draw_fault_timed_operations(
     rng: Random, faults: Sequence[PlannedFault], *, names: Sequence[str], clients: int, first: int
 ) -> tuple[Operation, ...]:
     """Generate operations, numbered from `first`, that target each of the `faults`.
@@ -157,7 +157,7 @@ def draw_around_faults(
     - Clock jump or restart: new writes must still supersede stored ones.
     - Ring change: read and write a strict-quorum bucket throughout.
     """
-    script = _FaultTimedScript(rng, names, clients, first)
+    script = _FaultTimedPlanBuilder(rng, names, clients, first)
     for fault in faults:
         node = fault.targets[0]
         end_s = fault.at + fault.seconds
@@ -169,7 +169,7 @@ def draw_around_faults(
         elif fault.kind == "partition" and fault.seconds == UNTIL_END_S:
             script.add_final_writes(fault.at, other_nodes)
         elif fault.kind == "partition" and any(
-            _ends_before_flip(fault, other_fault) for other_fault in faults
+            _ends_before_bit_flip(fault, other_fault) for other_fault in faults
         ):
             script.add_around_partition(fault, end_s, other_nodes)
         elif fault.kind in RING_KINDS:
@@ -216,7 +216,7 @@ def draw_bucket_cycles(
     return sort_operations(script.operations, seconds)
 
 
-def _ends_before_flip(fault: PlannedFault, other_fault: PlannedFault) -> bool:
+def _ends_before_bit_flip(fault: PlannedFault, other_fault: PlannedFault) -> bool:
     """Return whether a network partition ends just before a record is damaged on another node."""
     is_close = 0.0 < other_fault.at - fault.at - fault.seconds < 0.5
     return (
@@ -226,7 +226,7 @@ def _ends_before_flip(fault: PlannedFault, other_fault: PlannedFault) -> bool:
     )
 
 
-class _FaultTimedScript(PlanBuilder):
+class _FaultTimedPlanBuilder(PlanBuilder):
     """Builds operations that are timed to coincide with faults."""
 
     def add_write(
@@ -357,7 +357,7 @@ def _draw_keys(rng: Random, bucket: str) -> list[str]:
     ]
 
 
-class _WorkloadScript(PlanBuilder):
+class _WorkloadPlanBuilder(PlanBuilder):
     """Builds the random workload. `min_members` is the minimum ring size."""
 
     def __init__(self, rng: Random, names: Sequence[str], clients: int, min_members: int) -> None:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import sys
 
-from dynamo.sim.diagnosis.scenario import DiagnosisRun
+from dynamo.sim.diagnosis.scenario import DiagnosisScenario
 from dynamo.sim.scenario_runner import run_seeds
 
 if __name__ == "__main__":
-    sys.exit(run_seeds("dynamo.sim.diagnosis", DiagnosisRun))
+    sys.exit(run_seeds("dynamo.sim.diagnosis", DiagnosisScenario))

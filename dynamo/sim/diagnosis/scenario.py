@@ -30,7 +30,7 @@ SETUP_TIMEOUT_S = 120.0
 RELIEF_COMMAND = re.compile(r"dynamo bucket set (\w+) --([rw]) (\d+) ")
 
 
-class DiagnosisRun:
+class DiagnosisScenario:
     def __init__(self, seed: int) -> None:
         self.rng = rng = Random(f"{seed}:diagnosis")
         self.events: list[str] = []
@@ -134,7 +134,7 @@ class DiagnosisRun:
                 [world.hosts[name].machine.ip for name in side]
                 for side in (victim_members, other_members)
             )
-            for path in world.network.paths_both_ways(*sides):
+            for path in world.network.links_both_ways(*sides):
                 path.cut = True
         elif event == "join":  # It stays in progress if a member is down.
             world.admit(self._newcomer)

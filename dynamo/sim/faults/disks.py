@@ -20,7 +20,7 @@ from dynamo.kernel.storage.records.row_keys import BASE_BYTES
 from dynamo.kernel.storage.row_codec import FRAGMENT
 from dynamo.kernel.storage.salvage.rebuild import DERIVED_TABLES, StoreRebuilder
 from dynamo.kernel.storage.salvage.replacement import RebuildInputs, finish_store
-from dynamo.sim.faults.observer import FaultObserver
+from dynamo.sim.faults.observer import FaultOracle
 from dynamo.sim.faults.processes import ProcessFaultInjector
 from dynamo.sim.world.disk import DriveSnapshot
 from dynamo.sim.world.memory_engine import MemoryEngine
@@ -56,13 +56,11 @@ class DiskFaultInjector:
     """Injects disk faults.
 
     Corruption preferably targets records that have a stale replica
-    (`FaultObserver.has_stale_replica`). A repair that reads too few replicas then loses data, which
+    (`FaultOracle.has_stale_replica`). A repair that reads too few replicas then loses data, which
     the oracle detects.
     """
 
-    def __init__(
-        self, world: World, processes: ProcessFaultInjector, oracle: FaultObserver
-    ) -> None:
+    def __init__(self, world: World, processes: ProcessFaultInjector, oracle: FaultOracle) -> None:
         self._world = world
         self._processes = processes
         self._oracle = oracle
@@ -79,7 +77,7 @@ class DiskFaultInjector:
         if not hosts:
             return f"{', '.join(fault.targets)} down"
         (host,) = hosts
-        if fault.kind in DESTRUCTIVE_KINDS and not self.claim_damage(host.name):
+        if fault.kind in DESTRUCTIVE_KINDS and not self.claim_data_loss_victim(host.name):
             return f"{self._damaged_node} has not recovered yet"
         if fault.kind.endswith("_flip"):
             return self._flip_bit(host, fault.kind)
@@ -91,7 +89,7 @@ class DiskFaultInjector:
         elif fault.kind == "roll_back":
             self._processes.take_down(fault_id, host.name, "kill")
             self._snapshots[fault_id] = host.drive.snapshot()
-            self._processes.restart_nodes_of(fault_id)
+            self._processes.restart_downed_nodes(fault_id)
         else:
             self._apply_faults(host)
         return ""
@@ -102,13 +100,13 @@ class DiskFaultInjector:
             return
         host = self._world.hosts[fault.targets[0]]
         if fault.kind == "wipe":
-            self._processes.restart_nodes_of(fault_id)
+            self._processes.restart_downed_nodes(fault_id)
         elif fault.kind == "roll_back":
             self._roll_back(fault_id, host)
         else:
             self._apply_faults(host)
 
-    def claim_damage(self, name: str) -> bool:
+    def claim_data_loss_victim(self, name: str) -> bool:
         """Select a node for data loss. Return False if another node's loss is not yet repaired."""
         if self._damaged_node not in ("", name) and not self._oracle.check_converged():
             return False
@@ -120,7 +118,7 @@ class DiskFaultInjector:
         running_hosts = [host for host in self._world.hosts.values() if host.node is not None]
         self._rng.shuffle(running_hosts)
         for host in running_hosts:
-            if self.claim_damage(host.name):
+            if self.claim_data_loss_victim(host.name):
                 skip_reasons = [
                     self._flip_bit(host, kind) for kind in ("record_flip", "chunk_flip")
                 ]
@@ -134,7 +132,9 @@ class DiskFaultInjector:
         if kind == "chunk_flip":
             fallback_chunks = {drive: _fallback_chunks(drive.view()) for drive in peer_drives}
 
-            coded_chunks = _coded_chunks(host.drive.view(), [drive.view() for drive in peer_drives])
+            coded_chunks = _reconstructible_chunks(
+                host.drive.view(), [drive.view() for drive in peer_drives]
+            )
 
             def is_recoverable(digest: bytes) -> bool:
                 owner_drives = [
@@ -142,7 +142,7 @@ class DiskFaultInjector:
                 ]
                 return digest in coded_chunks or _has_intact_replica(digest, owner_drives)
 
-            location = host.drive.flip_chunk(self._rng, is_recoverable)
+            location = host.drive.flip_chunk_bit(self._rng, is_recoverable)
             sampled_chunks = (
                 digest
                 for digest in sorted(host.drive.chunks_written)
@@ -154,7 +154,7 @@ class DiskFaultInjector:
             is_replicated = partial(
                 _is_replicated, peer_views=[drive.view() for drive in peer_drives]
             )
-            location = host.drive.flip_record(
+            location = host.drive.flip_record_bit(
                 self._rng, is_replicated, self._oracle.has_stale_replica
             )
         if location is None:
@@ -257,7 +257,7 @@ def _fallback_chunks(view: StoreView) -> set[bytes]:
     return {digest for decoded_row in decoded_rows for digest in decoded_row.record.chunk_digests()}
 
 
-def _coded_chunks(view: StoreView, peer_views: list[StoreView]) -> set[bytes]:
+def _reconstructible_chunks(view: StoreView, peer_views: list[StoreView]) -> set[bytes]:
     """Return the chunks of a node's fragments that erasure coding can reconstruct."""
     digests: set[bytes] = set()
     for row, data in view.scan(FRAGMENTS, b""):

@@ -20,7 +20,7 @@ from dynamo.sim.faults.disks import DESTRUCTIVE_KINDS, DISK_KINDS, DiskFaultInje
 from dynamo.sim.faults.host_disks import HOST_DISK_KINDS, DiskChangeInjector
 from dynamo.sim.faults.hosts import SimulatedSupervisor
 from dynamo.sim.faults.network import FIREWALLS, LINK_KINDS, LinkFaultInjector
-from dynamo.sim.faults.observer import FaultObserver
+from dynamo.sim.faults.observer import FaultOracle
 from dynamo.sim.faults.processes import PROCESS_KINDS, ProcessFaultInjector
 from dynamo.sim.faults.ring_changes import JOIN_KINDS, RING_KINDS, RingChangeInjector
 from dynamo.sim.world.plan import UNTIL_END_S, PlannedFault, rounded_fault
@@ -165,7 +165,7 @@ def draw_final_fault(
     return (rounded_fault(start_s, kind, targets, UNTIL_END_S),)
 
 
-def draw_around_flips(
+def draw_bit_flip_partitions(
     rng: Random, planned_faults: Sequence[PlannedFault], *, names: Sequence[str]
 ) -> tuple[PlannedFault, ...]:
     """Generate partitions around bit flips, to catch repairs that consult too few replicas.
@@ -230,7 +230,7 @@ def _is_minority(group: Iterable[str], all_nodes: Iterable[str]) -> bool:
 class FaultInjector:
     """Starts and ends the planned faults of a run."""
 
-    def __init__(self, world: World, oracle: FaultObserver) -> None:
+    def __init__(self, world: World, oracle: FaultOracle) -> None:
         self._world = world
         self._links = LinkFaultInjector(world)
         self._processes = ProcessFaultInjector(world, self._update_fault_free_times)

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from dynamo.kernel.hosts import member_name
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.sim.faults.disks import DiskFaultInjector
-from dynamo.sim.faults.observer import FaultObserver
+from dynamo.sim.faults.observer import FaultOracle
 from dynamo.sim.faults.processes import ProcessFaultInjector
 from dynamo.sim.world.plan import Plan, PlannedFault, rounded_fault
 
@@ -73,7 +73,7 @@ class DiskChangeInjector:
     world: World
     processes: ProcessFaultInjector
     disks: DiskFaultInjector
-    oracle: FaultObserver
+    oracle: FaultOracle
     _dead_disks: dict[int, tuple[PlannedFault, int]] = attrs.field(factory=dict)
     """Active "disk_dies" faults, each with its disk's index."""
 
@@ -119,7 +119,7 @@ class DiskChangeInjector:
                 self._update_disk(
                     host, replace(disk, fault="", state="lost" if is_declared_lost else disk.state)
                 )
-        self.processes.restart_nodes_of(fault_id)
+        self.processes.restart_downed_nodes(fault_id)
 
     def _fail_disk(
         self, fault_id: int, fault: PlannedFault, candidates: list[HostDisk], rng: Random
@@ -131,7 +131,7 @@ class DiskChangeInjector:
         name = member_name(host, disk.index)
         if not self.processes.available_targets(attrs.evolve(fault, targets=(name,))):
             return f"{name} down"
-        if not self.disks.claim_damage(name):
+        if not self.disks.claim_data_loss_victim(name):
             return "another disk has not recovered yet"
         self.processes.take_down(fault_id, name, "kill")
         self._update_disk(host, replace(disk, fault="is gone"))

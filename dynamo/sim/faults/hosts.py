@@ -1,6 +1,6 @@
 """Simulation of multi-process hosts.
 
-Plans are generated per host; `spread_over_processes` then assigns each request to a process, and
+Plans are generated per host; `to_multiprocess_plan` then assigns each request to a process, and
 each fault to a process or a whole host. A `SimulatedSupervisor` manages the non-primary processes.
 """
 
@@ -16,7 +16,7 @@ from dynamo.kernel.hosts import member_name
 from dynamo.kernel.storage.state.layout_store import OUT_ROW
 from dynamo.sim.faults.host_disks import PERMANENT_FAULT_ID
 from dynamo.sim.faults.network import FIREWALLS
-from dynamo.sim.faults.observer import FaultObserver
+from dynamo.sim.faults.observer import FaultOracle
 from dynamo.sim.faults.processes import ProcessFaultInjector
 from dynamo.sim.faults.ring_changes import RING_KINDS
 from dynamo.sim.world.plan import Operation, Plan, PlannedFault, rounded_fault
@@ -36,14 +36,14 @@ POLL_S = 0.25
 """The supervisor's polling interval."""
 
 
-def spread_over_processes(
+def to_multiprocess_plan(
     rng: Random, plan: Plan, hosts: Sequence[str], *, links_only: bool
 ) -> Plan:
     """Convert a plan to multi-process hosts. If `links_only`, add no process faults."""
     counts = {host: rng.choice(PROCESS_COUNTS) for host in hosts}
     counts[rng.choice(hosts[: plan.founders or None])] = rng.choice((2, 3))
     plan = attrs.evolve(plan, processes=counts, room=max(PROCESS_COUNTS) if plan.founders else 1)
-    mapper = _ProcessMapper(rng, plan, {host: rng.randrange(counts[host]) for host in hosts})
+    mapper = _HostToProcessMapper(rng, plan, {host: rng.randrange(counts[host]) for host in hosts})
     faults = [*plan.faults, *(() if links_only else mapper.draw_extra_faults(hosts))]
     return attrs.evolve(
         plan,
@@ -53,7 +53,7 @@ def spread_over_processes(
 
 
 @attrs.frozen
-class _ProcessMapper:
+class _HostToProcessMapper:
     rng: Random
     plan: Plan
     preferred_indexes: dict[str, int]
@@ -118,7 +118,7 @@ class SimulatedSupervisor:
 
     world: World
     processes: ProcessFaultInjector
-    oracle: FaultObserver
+    oracle: FaultOracle
 
     def reconcile(self) -> None:
         """Reconcile running processes with the configuration, and reschedule this check."""
@@ -133,7 +133,7 @@ class SimulatedSupervisor:
                     continue
                 is_configured = host not in world.absent and name in world.configured_members(host)
                 if name not in world.absent:
-                    self._forget_if_out(name, is_configured)
+                    self._forget_if_departed(name, is_configured)
                 elif (
                     is_configured
                     and primary.node
@@ -157,7 +157,7 @@ class SimulatedSupervisor:
                 if self.processes.held_down_by.get(name) == PERMANENT_FAULT_ID:
                     del self.processes.held_down_by[name]
 
-    def _forget_if_out(self, name: str, is_configured: bool) -> None:
+    def _forget_if_departed(self, name: str, is_configured: bool) -> None:
         """Stop tracking a terminated process that has left the ring and will not reuse its data."""
         is_used_up = self.world.hosts[name].drive.view().get("meta", OUT_ROW) is not None
         if not self.oracle.layout.has_member(name) and (is_used_up or not is_configured):

@@ -70,7 +70,7 @@ class LinkFaultInjector:
             self._active_faults.setdefault(link, {})[fault_id] = fault
             self._apply_faults(link)
         for name in fault.targets if fault.kind == "port_refuses" else ():
-            self._reset_accepted(name)
+            self._reset_inbound_connections(name)
         return "" if links else "no such path"
 
     def end(self, fault_id: int) -> None:
@@ -120,11 +120,11 @@ class LinkFaultInjector:
         if fault.kind in FIREWALLS:
             return network.paths(other_ips, ips)
         if fault.kind in ("partition", "bridge"):
-            return network.paths_both_ways(ips[1:] if fault.kind == "bridge" else ips, other_ips)
+            return network.links_both_ways(ips[1:] if fault.kind == "bridge" else ips, other_ips)
         if fault.kind == "client_cut":
             return self._client_links(ips[0], fault.amount)
         if len(ips) == 1:
-            return network.paths_both_ways(ips, list(network.machines))
+            return network.links_both_ways(ips, list(network.machines))
         return network.paths(ips, ips)
 
     def _client_links(self, node_ip: str, amount: float) -> list[Link]:
@@ -152,7 +152,7 @@ class LinkFaultInjector:
             endpoint.fail_connection(ConnectionLost())
         return "" if endpoints else "no connections"
 
-    def _reset_accepted(self, name: str) -> None:
+    def _reset_inbound_connections(self, name: str) -> None:
         """Reset the connections that other nodes have opened to a node."""
         hosts = self._world.hosts
         network = self._world.network

@@ -7,7 +7,7 @@ from typing import Protocol
 from dynamo.kernel.ring.layout.layout import Layout
 
 
-class FaultObserver(Protocol):
+class FaultOracle(Protocol):
     """The oracle methods that fault injectors use."""
 
     def check_converged(self) -> bool:

@@ -54,7 +54,7 @@ RETRYABLE_KINDS = ("put", "delete")
 """Operation types that can be retried with an idempotency key."""
 
 
-def choose_kinds(rng: Random, *, links_only: bool) -> tuple[str, ...]:
+def choose_pause_kinds(rng: Random, *, links_only: bool) -> tuple[str, ...]:
     """Choose pauses, gray failures or neither for a run. If `links_only`, no disk is filled."""
     roll = rng.random()
     if roll < PAUSE_SHARE:
@@ -76,7 +76,7 @@ def draw_pauses(
 ) -> PlanBuilder:
     """Generate pauses of the members `names`, with concurrent client operations."""
     ring = Ring([RingMember(name, ZONE) for name in names], partitions, COPIES)
-    script = _PauseScript(rng, names, clients, first_number, ring)
+    script = _PausePlanBuilder(rng, names, clients, first_number, ring)
     start_s = rng.uniform(LEAD_S, 0.4 * seconds)
     while start_s < seconds - QUIET_TAIL_S:
         duration_s = _draw_duration(rng)
@@ -94,7 +94,7 @@ def _draw_duration(rng: Random) -> float:
     return log_uniform(rng, SHORTEST_S, LONGEST_S)
 
 
-class _PauseScript(PlanBuilder):
+class _PausePlanBuilder(PlanBuilder):
     """Builds a run's pauses and the client operations around them."""
 
     def __init__(
@@ -111,10 +111,10 @@ class _PauseScript(PlanBuilder):
         kind = self.rng.choice(kinds)
         self.faults.append(rounded_fault(start_s, kind, [paused_node], duration_s))
         for _ in range(KEYS):
-            self._write_key(start_s, duration_s, paused_node)
-        self._change_bucket(start_s, duration_s, paused_node)
+            self._add_paused_owner_writes(start_s, duration_s, paused_node)
+        self._add_bucket_recreation(start_s, duration_s, paused_node)
 
-    def _write_key(self, start_s: float, duration_s: float, paused_node: str) -> None:
+    def _add_paused_owner_writes(self, start_s: float, duration_s: float, paused_node: str) -> None:
         """Add a write whose primary owner is paused, followed by overwrites through other nodes."""
         rng = self.rng
         bucket = self.rng.choice(KEY_BUCKETS)
@@ -147,7 +147,7 @@ class _PauseScript(PlanBuilder):
         read_s = start_s + duration_s + rng.uniform(0.5, 3.0)
         self._add_operation(at=read_s, kind="get", entry=rng.choice(self.names), **fields)
 
-    def _change_bucket(self, start_s: float, duration_s: float, paused_node: str) -> None:
+    def _add_bucket_recreation(self, start_s: float, duration_s: float, paused_node: str) -> None:
         """Delete, recreate and write to a bucket whose coordinator is paused."""
         rng = self.rng
         name = self._new_bucket_name(paused_node)

@@ -122,9 +122,9 @@ class ProcessFaultInjector:
                     self._apply_faults(host)
                 elif fault.kind.startswith("clock"):
                     self._set_clock(host)
-        self.restart_nodes_of(fault_id)
+        self.restart_downed_nodes(fault_id)
 
-    def restart_nodes_of(self, fault_id: int) -> None:
+    def restart_downed_nodes(self, fault_id: int) -> None:
         """Restart the nodes that fault `fault_id` holds down."""
         for name in [
             name for name, holder_id in self.held_down_by.items() if holder_id == fault_id

@@ -17,7 +17,7 @@ from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
 from dynamo.sim.faults.disks import DiskFaultInjector
-from dynamo.sim.faults.observer import FaultObserver
+from dynamo.sim.faults.observer import FaultOracle
 from dynamo.sim.faults.processes import RESTART_S, ProcessFaultInjector
 from dynamo.sim.world.plan import PlannedFault
 from dynamo.sim.world.reactor import Reactor
@@ -84,7 +84,7 @@ class RingChangeInjector:
         world: World,
         processes: ProcessFaultInjector,
         disks: DiskFaultInjector,
-        oracle: FaultObserver,
+        oracle: FaultOracle,
         links_healthy: Callable[[], bool],
     ) -> None:
         self._world = world
@@ -126,7 +126,7 @@ class RingChangeInjector:
             and host.node is None
         ):
             self._wipe_host(name)
-        self._processes.restart_nodes_of(fault_id)
+        self._processes.restart_downed_nodes(fault_id)
 
     # Nodes that join.
 
@@ -165,7 +165,7 @@ class RingChangeInjector:
         ):
             return
         self._processes.take_down(fault_id, name, "power_cut")
-        self._world.schedule.callLater(RESTART_S, self._processes.restart_nodes_of, fault_id)
+        self._world.schedule.callLater(RESTART_S, self._processes.restart_downed_nodes, fault_id)
 
     # Nodes that leave, are removed or replaced, or change weight.
 
@@ -193,7 +193,7 @@ class RingChangeInjector:
             return "too few members would stay"
         if fault.kind == "remove" and not self._is_majority_up(layout, name):
             return "too few members are up"
-        if fault.kind in ("remove", "replace") and not self._disks.claim_damage(name):
+        if fault.kind in ("remove", "replace") and not self._disks.claim_data_loss_victim(name):
             return "another disk has not recovered yet"
         if fault.kind in ("remove", "replace"):
             for member in members:
@@ -243,7 +243,7 @@ class RingChangeInjector:
     def _drive_replacement(self, fault_id: int, name: str) -> None:
         if self._processes.held_down_by.get(name) == fault_id and self._is_seen_dead(name):
             self._wipe_host(name)
-            self._processes.restart_nodes_of(fault_id)
+            self._processes.restart_downed_nodes(fault_id)
 
     def _drive_decommission(self, change: _RingChangeState, name: str) -> None:
         def on_response(response: Response) -> None:
@@ -348,7 +348,7 @@ class RingChangeInjector:
                 )
 
         change.is_requesting = True
-        request = requests.get_page("fast", {"limit": "1", "r": "1"})
+        request = requests.get_listing_page("fast", {"limit": "1", "r": "1"})
         self._send(host.name, request, on_response)
 
     def _check_no_handoff(self, change: _RingChangeState, host: Host) -> None:

@@ -81,13 +81,15 @@ def draw_scenario(
 
     `founders` is the initial ring size, or 0 for all nodes. If `links_only`, no node is killed.
     """
-    script = _ScenarioScript(rng, list(names), founders or len(names), clients, seconds, links_only)
+    script = _ScenarioPlanBuilder(
+        rng, list(names), founders or len(names), clients, seconds, links_only
+    )
     getattr(script, scenario)()
     script.faults = sorted((f for f in script.faults if f.at < seconds), key=lambda fault: fault.at)
     return script
 
 
-class _ScenarioScript(PlanBuilder):
+class _ScenarioPlanBuilder(PlanBuilder):
     """A plan builder with one method per scenario."""
 
     def __init__(

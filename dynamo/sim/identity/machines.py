@@ -20,7 +20,7 @@ WAIT_TIMEOUT_S = 120.0
 REQUEST_TIMEOUT_S = 15.0
 
 
-class Machines:
+class MachineFleet:
     """Machines numbered from 1, each with a fixed address. All have the same `cluster.name`."""
 
     def __init__(self, seed: int, count: int, world: World | None = None) -> None:
@@ -75,7 +75,7 @@ class Machines:
         network = self.world.network
         addresses = [host.machine.ip for host in self.world.hosts.values()]
         unreachable = [addresses[other - 1] for other in others] or addresses
-        for link in network.paths_both_ways([addresses[machine - 1]], unreachable):
+        for link in network.links_both_ways([addresses[machine - 1]], unreachable):
             link.cut = True
             self.world.schedule.callLater(seconds, network.open, link)
 
@@ -112,7 +112,7 @@ class Machines:
             reasons = " ".join(view.not_joined_reason() for view in views)
             raise ScenarioFailure(f"The machines {machines} did not become healthy. {reasons}")
 
-    def await_purge(self, machines: Sequence[int]) -> None:
+    def await_tombstone_purge(self, machines: Sequence[int]) -> None:
         """Wait until these machines have no tombstone left."""
         tasks = [self.world.node(f"n{m}").background.tombstone_collector for m in machines]
         self.wait_until(

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from random import Random
 
 from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
-from dynamo.sim.identity.machines import Machines
+from dynamo.sim.identity.machines import MachineFleet
 from dynamo.sim.scenario_runner import ScenarioFailure
 
 MACHINES = 12
@@ -23,11 +23,11 @@ INCIDENTS_PER_RUN = 2
 WATCHED_READS = 8
 
 
-class IdentityRun:
+class NodeIdentityScenario:
     def __init__(self, seed: int) -> None:
         self.rng = Random(f"{seed}:identity")
         self.events: list[str] = []
-        self.machines = Machines(seed, MACHINES)
+        self.machines = MachineFleet(seed, MACHINES)
         self._members = list(range(1, self.rng.choice((3, 3, 4, 5)) + 1))
         """The machine of each node: n1, n2 and so on."""
         self._files: dict[str, bytes] = {}
@@ -208,7 +208,7 @@ class IdentityRun:
             self.machines.delete(self.rng.choice(self._members), path)
             del self._files[path]
             self._deleted.append(path)
-        self.machines.await_purge(self._members)
+        self.machines.await_tombstone_purge(self._members)
         self._write_files()
 
     def _probe_deleted_files(self) -> None:

@@ -7,7 +7,7 @@ import sys
 from collections import Counter
 
 from dynamo.sim import node_logs
-from dynamo.sim.mirrors.scenario import MirrorRun
+from dynamo.sim.mirrors.scenario import MirrorScenario
 from dynamo.sim.mirrors.sites import MirrorViolation
 
 
@@ -26,7 +26,7 @@ def main() -> int:
     failures = 0
     event_counts = Counter[str]()
     for seed in seeds:
-        scenario = MirrorRun(seed, log_line=None if options.seed is None else print)
+        scenario = MirrorScenario(seed, log_line=None if options.seed is None else print)
         try:
             scenario.play()
         except MirrorViolation as violation:

@@ -16,9 +16,9 @@ from random import Random
 
 import attrs
 
-from dynamo.sim.mirrors.sites import BUCKET, MirrorSite, MirrorViolation, TwoClusters
+from dynamo.sim.mirrors.sites import BUCKET, MirrorSite, MirrorViolation, TwoClusterWorld
 from dynamo.sim.node_logs import watching_logs
-from dynamo.sim.world.tally import Tally
+from dynamo.sim.world.tally import InvariantTally
 
 KEYS = "abcd"
 FAULTS_PER_RUN = 3
@@ -35,7 +35,7 @@ _ENCRYPTION = (
 
 
 @attrs.frozen
-class MirrorSetup:
+class MirrorScenarioConfig:
     """The randomly chosen configuration of a run."""
 
     size: int
@@ -51,7 +51,7 @@ class MirrorSetup:
         return f"{self.size} nodes, {self.mode}, {self.bucket_type}"
 
 
-class MirrorRun:
+class MirrorScenario:
     """The mirror simulation for one seed. `log_line` receives a line for each step."""
 
     def __init__(self, seed: int, log_line: Callable[[str], object] | None = None) -> None:
@@ -62,8 +62,8 @@ class MirrorRun:
         bucket_types = ("plain", "plain", "versions") + ("siblings",) * (
             size == 1 and mode != "both ways"
         )
-        self.setup = MirrorSetup(size, mode, rng.choice(bucket_types))
-        self.world = TwoClusters(seed, size)
+        self.setup = MirrorScenarioConfig(size, mode, rng.choice(bucket_types))
+        self.world = TwoClusterWorld(seed, size)
         self.primary = MirrorSite(self.world, self.world.names[:-1])
         self.secondary = MirrorSite(self.world, self.world.names[-1:])
         self.event_counts = Counter[str]()
@@ -76,7 +76,7 @@ class MirrorRun:
 
     def play(self) -> None:
         """Run the scenario. Raise `MirrorViolation` on a violation."""
-        tally = Tally()
+        tally = InvariantTally()
         # Finalizers of killed nodes must not run while logs are being checked.
         gc.disable()
         try:

@@ -15,7 +15,7 @@ from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
 from dynamo.sim.world.disk import DriveSnapshot
 from dynamo.sim.world.reactor import Reactor
 from dynamo.sim.world.world import API_PORT, S3_PORT, World
-from dynamo.text.xml_tree import read_tree
+from dynamo.text.xml_tree import parse_xml_tree
 
 BUCKET = "box"
 
@@ -27,7 +27,7 @@ class MirrorViolation(Exception):
     """A mirroring guarantee was violated."""
 
 
-class TwoClusters(World):
+class TwoClusterWorld(World):
     """A simulated world with two clusters: one of `size` nodes, and one of a single node."""
 
     def __init__(self, seed: int, size: int) -> None:
@@ -122,7 +122,7 @@ class MirrorSite:
         response = self.request_with_retries("GET", f"/{BUCKET}?versions&prefix={quote(prefix)}")
         entries = (
             element
-            for element in read_tree(response.body)
+            for element in parse_xml_tree(response.body)
             if element.tag in ("Version", "DeleteMarker")
         )
         return [

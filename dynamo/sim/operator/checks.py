@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections import Counter
 
 from dynamo.sim.operator.cluster import OperatedCluster
-from dynamo.sim.operator.files import ClientFile, ClientFiles
+from dynamo.sim.operator.files import ClientFile, ClientFileTracker
 from dynamo.sim.operator.truth import (
     DriveInspector,
-    can_survive,
+    can_survive_host_failures,
     describe_copies,
     has_record,
     is_recoverable,
 )
-from dynamo.sim.world.tally import Tally
+from dynamo.sim.world.tally import InvariantTally
 
 CHECK_INTERVAL_S = 1.0
 
@@ -21,10 +21,12 @@ REPLICATION_S = 5.0
 """Time allowed for an acknowledged write to reach the remaining owners."""
 
 
-class DurabilityChecks:
+class DurabilityChecker:
     """Compares the drives with the client's files and with the cluster's reports."""
 
-    def __init__(self, cluster: OperatedCluster, files: ClientFiles, tally: Tally) -> None:
+    def __init__(
+        self, cluster: OperatedCluster, files: ClientFileTracker, tally: InvariantTally
+    ) -> None:
         self._cluster = cluster
         self._world = cluster.world
         self._files = files
@@ -48,9 +50,9 @@ class DurabilityChecks:
         revisions = [drive.revision for drive in self._cluster.drives.values()]
         if revisions != self._checked_revisions:
             self._checked_revisions = revisions
-            self.check_copies()
+            self.check_files_recoverable()
 
-    def check_copies(self) -> None:
+    def check_files_recoverable(self) -> None:
         """Check that every file can be recovered, and that a damaged one keeps its record."""
         self._check_copies(self._world.present_nodes(), "A node has erased")
 
@@ -61,7 +63,7 @@ class DurabilityChecks:
         )
         return all(
             is_recoverable(file, other_drives)
-            for file in self._files.in_states("stored", "damaged")
+            for file in self._files.files_in_states("stored", "damaged")
         )
 
     def exempt_corrupted(self) -> None:
@@ -70,11 +72,11 @@ class DurabilityChecks:
         Unreferenced chunks from abandoned transfers do not count as replicas, since they expire.
         """
         drives = self.inspector.intact_contents(self._cluster.members())
-        for file in self._files.in_states("stored"):
+        for file in self._files.files_in_states("stored"):
             if not is_recoverable(file, [drive for drive in drives if drive.refers_to(file)]):
                 self._exempt_file(file)
 
-    def check_report(self) -> bool:
+    def check_redundancy_report(self) -> bool:
         """Check the redundancy that a node reports. Return True if it is healthy.
 
         The report is not atomic, so it may match the drives' state before or after the request.
@@ -91,7 +93,7 @@ class DurabilityChecks:
         drives_after = self.inspector.apparent_contents(world.running())
         ring = node.view.ring
         bucket_ids = {bucket.name: bucket_id for bucket_id, bucket in node.buckets.by_id.items()}
-        for file in self._files.in_states("stored", "damaged"):
+        for file in self._files.files_in_states("stored", "damaged"):
             if file.stored_at > started_at - REPLICATION_S or file.bucket.name not in bucket_ids:
                 continue
             grade = report["by_partition"][
@@ -101,7 +103,8 @@ class DurabilityChecks:
             if grade["state"] == "healthy":  # Unforced erasure coding is as durable as N replicas.
                 tolerance = max(tolerance, min(file.bucket.n, host_count, len(ring.hosts)) - 1)
             if tolerance >= 0 and not any(
-                can_survive(file, drives, tolerance) for drives in (drives_before, drives_after)
+                can_survive_host_failures(file, drives, tolerance)
+                for drives in (drives_before, drives_after)
             ):
                 message = (
                     f"{host} reports {grade}, but {file} does not survive {tolerance} failures."
@@ -118,7 +121,7 @@ class DurabilityChecks:
                 self._cluster.pick_host(), f"/v1/buckets/{bucket.name}/objects"
             )
             listed_keys = {summary["key"] for summary in page.get("objects", ())}
-            for file in self._files.in_states("stored", "damaged"):
+            for file in self._files.files_in_states("stored", "damaged"):
                 if file.bucket is bucket:
                     self.record_check(
                         "I12", "" if file.key in listed_keys else f"{file} is not listed."
@@ -126,7 +129,7 @@ class DurabilityChecks:
 
     def check_reads(self) -> None:
         """Check that stored files have their content, and that deleted ones are gone."""
-        for file in self._files.in_states("stored", "deleted"):
+        for file in self._files.files_in_states("stored", "deleted"):
             response = self._world.schedule.wait(self._files.request("GET", file))
             message = (
                 f"A read of the {file.state} file {file} gets {response.failed or response.status}."
@@ -137,7 +140,7 @@ class DurabilityChecks:
                 self.record_check("I3", "" if response.status == 404 else message)
 
     def _check_erasure(self, member: str) -> None:
-        self.check_copies()
+        self.check_files_recoverable()
         other_members = [name for name in self._world.present_nodes() if name != member]
         if member not in self._cluster.lost_members:
             self._check_copies(other_members, f"{member} has left with")
@@ -145,14 +148,14 @@ class DurabilityChecks:
         # The data-loss check cannot know about latent corruption.
         written_drives = self.inspector.written_contents(other_members)
         intact_drives = self.inspector.intact_contents(other_members)
-        for file in self._files.in_states("stored"):
+        for file in self._files.files_in_states("stored"):
             if is_recoverable(file, written_drives) and not is_recoverable(file, intact_drives):
                 self._exempt_file(file)
         self._check_copies(other_members, f"{member} was removed without accept_loss, and had")
 
     def _check_copies(self, members: list[str], event: str) -> None:
         drives = self.inspector.intact_contents(members)
-        for file in self._files.in_states("stored", "damaged"):
+        for file in self._files.files_in_states("stored", "damaged"):
             if (is_recoverable if file.state == "stored" else has_record)(file, drives):
                 self.record_check("I26", "")
             else:

@@ -86,7 +86,7 @@ class OperatedCluster:
         response = self.request(host, "GET", path)
         return msgspec.json.decode(response.body) if response.status == 200 else {}
 
-    def unfinished_change(self) -> str:
+    def describe_unfinished_change(self) -> str:
         """Describe an unfinished ring or disk change, or return "" if there is none."""
         if self.layout.stage != "steady":
             return f"layout {self.layout.version} is in the stage {self.layout.stage!r}"

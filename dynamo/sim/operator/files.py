@@ -48,7 +48,7 @@ class ClientFile:
         return f"{self.bucket.name}/{self.key}"
 
 
-class ClientFiles:
+class ClientFileTracker:
     """Tracks all files of a run, and sends the requests for them."""
 
     def __init__(self, cluster: OperatedCluster, buckets: Sequence[PlannedBucket]) -> None:
@@ -58,7 +58,7 @@ class ClientFiles:
         self.files: list[ClientFile] = []
         self.response_counts: Counter[str] = Counter()
 
-    def in_states(self, *states: str) -> list[ClientFile]:
+    def files_in_states(self, *states: str) -> list[ClientFile]:
         return [file for file in self.files if file.state in states]
 
     async def put(self, bucket: PlannedBucket) -> ClientFile:
@@ -83,7 +83,7 @@ class ClientFiles:
 
     async def run_random_operation(self) -> None:
         """Store, read or delete a random file."""
-        stored_files = self.in_states("stored")
+        stored_files = self.files_in_states("stored")
         choice = self._rng.random()
         if choice < 0.6 or not stored_files:
             await self.put(self._rng.choice(self.buckets))

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from dynamo.features.disks.rules.disk_list import DiskList, DiskProbe, Label, ListedDisk
+from dynamo.features.disks.rules.disk_list import DiskList, DiskProbeResult, Label, ListedDisk
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.sim.world.monitored_disk import AMPLE_BYTES
 
 
 class SimulatedFolders:
-    """An in-memory `DiskFolders`. Any unlabelled path appears as a new, empty disk."""
+    """An in-memory `DiskFileOperations`. Any unlabelled path appears as a new, empty disk."""
 
     def __init__(self, host: str, disks: Iterable[HostDisk]) -> None:
         self.disk_list = DiskList().put(
@@ -24,10 +24,10 @@ class SimulatedFolders:
         )
         self._labels = {disk.folder: disk.label(host) for disk in self.disk_list.disks}
 
-    def read_list(self, data_dir: Path) -> DiskList | None:
+    def read_disk_list(self, data_dir: Path) -> DiskList | None:
         return self.disk_list
 
-    def update_list(
+    def update_disk_list(
         self, data_dir: Path, change: Callable[[DiskList | None], DiskList]
     ) -> DiskList:
         self.disk_list = change(self.disk_list)
@@ -36,9 +36,11 @@ class SimulatedFolders:
     def write_label(self, folder: str, label: Label) -> None:
         self._labels[folder] = label
 
-    def probe_in_thread(self, folder: str, on_result: Callable[[DiskProbe], object]) -> None:
+    def probe_in_thread(self, folder: str, on_result: Callable[[DiskProbeResult], object]) -> None:
         label = self._labels.get(folder)
         size = AMPLE_BYTES
         on_result(
-            DiskProbe(label=label, is_empty=not label, file_system=folder, size=size, free=size)
+            DiskProbeResult(
+                label=label, is_empty=not label, file_system=folder, size=size, free=size
+            )
         )

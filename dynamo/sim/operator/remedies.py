@@ -14,9 +14,9 @@ from typing import NamedTuple
 import attrs
 
 from dynamo.kernel.hosts import host_of
-from dynamo.sim.operator.checks import DurabilityChecks
+from dynamo.sim.operator.checks import DurabilityChecker
 from dynamo.sim.operator.cluster import OperatedCluster
-from dynamo.sim.operator.files import CHUNKS_MAX, ClientFile, ClientFiles
+from dynamo.sim.operator.files import CHUNKS_MAX, ClientFile, ClientFileTracker
 from dynamo.sim.operator.plan import CHUNK_BYTES
 from dynamo.sim.world.monitored_disk import READ_ERROR
 
@@ -29,7 +29,7 @@ STUCK_S = 120.0
 """Time without an applicable fix after which a change counts as stuck."""
 
 
-class Obstacle(NamedTuple):
+class BlockingFault(NamedTuple):
     """An active fault that may block a change, and its fix."""
 
     pattern: str
@@ -44,8 +44,8 @@ class SimulatedOperator:
     """Acts on the cluster's advice after the plan's last step."""
 
     cluster: OperatedCluster
-    files: ClientFiles
-    checks: DurabilityChecks
+    files: ClientFileTracker
+    checks: DurabilityChecker
 
     def finish_changes(self) -> bool:
         """Follow the cluster's advice until no change is left. Return False if one is stuck."""
@@ -53,12 +53,13 @@ class SimulatedOperator:
         world = self.cluster.world
         last_fix_at = world.elapsed()
         deadline = world.elapsed() + 8 * STUCK_S
-        while not world.run_until(lambda: not cluster.unfinished_change(), 0.5, POLL_S):
-            self.checks.check_report()
+        while not world.run_until(lambda: not cluster.describe_unfinished_change(), 0.5, POLL_S):
+            self.checks.check_redundancy_report()
             advice = self._read_advice(is_stalled=world.elapsed() - last_fix_at >= STALLED_S)
             if world.elapsed() > min(last_fix_at + STUCK_S, deadline):
                 message = (
-                    f"A change is stuck: {cluster.unfinished_change()}. {self._describe_unfreed()}"
+                    f"A change is stuck: {cluster.describe_unfinished_change()}. "
+                    f"{self._describe_unfreed()}"
                 )
                 self.checks.record_check(
                     "I28", f"{message} The cluster says: {advice or 'nothing'}"
@@ -97,33 +98,33 @@ class SimulatedOperator:
             sentences += [problem["says"] for problem in problems]
         return " ".join(dict.fromkeys(sentences))
 
-    def _list_faults(self) -> Iterator[Obstacle]:
+    def _list_faults(self) -> Iterator[BlockingFault]:
         cluster = self.cluster
         for down_members in (cluster.powered_off, cluster.unmounted):
             for name in sorted(down_members - cluster.lost_members):
-                yield Obstacle(rf"\b{host_of(name)}\b", partial(down_members.discard, name))
+                yield BlockingFault(rf"\b{host_of(name)}\b", partial(down_members.discard, name))
         for drive in cluster.drives.values():
             if drive.unreadable:
-                yield Obstacle(READ_ERROR, drive.end_read_errors)
+                yield BlockingFault(READ_ERROR, drive.end_read_errors)
         for host, task in dict.fromkeys(self._list_paused_tasks()):
             resume = partial(cluster.request, host, "POST", f"/v1/background/{task}/resume")
-            yield Obstacle(rf"{task}[^.]*paused|paused[^.]*{task}", resume)
+            yield BlockingFault(rf"{task}[^.]*paused|paused[^.]*{task}", resume)
 
     def _list_paused_tasks(self) -> Iterator[tuple[str, str]]:
         for name in self.cluster.world.running():
             runner = self.cluster.world.node(name).background.runner
             yield from ((host_of(name), task) for task in runner.paused)
 
-    def _list_blocking_files(self) -> Iterator[Obstacle]:
+    def _list_blocking_files(self) -> Iterator[BlockingFault]:
         for file in self.files.files:
             if file.was_damaged and file.state != "deleted":
-                yield Obstacle(file.key, partial(self.delete, [file]))
+                yield BlockingFault(file.key, partial(self.delete, [file]))
         # Delete no more files until the previous deletes have freed their space.
         if self._list_full_members() and not self._describe_unfreed():
-            live_files = self.files.in_states("stored", "damaged")
+            live_files = self.files.files_in_states("stored", "damaged")
             victims = [file for file in live_files if file.bucket.code] or live_files[::2]
-            remedy = partial(self.delete, victims + self.files.in_states("uncertain"))
-            yield Obstacle(r"\b(full|space|room|free)\b", remedy)
+            remedy = partial(self.delete, victims + self.files.files_in_states("uncertain"))
+            yield BlockingFault(r"\b(full|space|room|free)\b", remedy)
 
     def _list_full_members(self) -> list[str]:
         """Return the running members on which the largest file may not fit."""
@@ -138,7 +139,7 @@ class SimulatedOperator:
     def _describe_unfreed(self) -> str:
         for drive in self.checks.inspector.written_contents(self._list_full_members()):
             if paths := [
-                str(file) for file in self.files.in_states("deleted") if drive.chunks_of(file)
+                str(file) for file in self.files.files_in_states("deleted") if drive.chunks_of(file)
             ]:
                 return f"{drive.member} is full, and keeps the deleted files {', '.join(paths)}."
         return ""

@@ -5,14 +5,14 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
-from dynamo.sim.operator.checks import DurabilityChecks
+from dynamo.sim.operator.checks import DurabilityChecker
 from dynamo.sim.operator.cluster import OperatedCluster
-from dynamo.sim.operator.files import ClientFiles
+from dynamo.sim.operator.files import ClientFileTracker
 from dynamo.sim.operator.remedies import SimulatedOperator
 from dynamo.sim.operator.steps import StepRunner
 from dynamo.sim.outcome import Outcome
 from dynamo.sim.world.plan import Plan, PlannedBucket
-from dynamo.sim.world.tally import Tally
+from dynamo.sim.world.tally import InvariantTally
 from dynamo.sim.world.world import World
 
 INVARIANTS = ("I1", "I3", "I12", "I15", "I26", "I27", "I28")
@@ -32,14 +32,14 @@ REPORT_INTERVAL_S = 4.0
 
 
 class OperatorRun:
-    def __init__(self, plan: Plan, world: World, tally: Tally) -> None:
+    def __init__(self, plan: Plan, world: World, tally: InvariantTally) -> None:
         self._plan = plan
         self._world = world
         self._tally = tally
         self._rng = Random(f"{plan.seed}:pace")
         self._cluster = OperatedCluster(world, plan.chunk_bytes)
-        self._files = ClientFiles(self._cluster, plan.operator_buckets)
-        self._checks = DurabilityChecks(self._cluster, self._files, tally)
+        self._files = ClientFileTracker(self._cluster, plan.operator_buckets)
+        self._checks = DurabilityChecker(self._cluster, self._files, tally)
         self._steps = StepRunner(self._cluster, self._checks)
         self._operator = SimulatedOperator(self._cluster, self._files, self._checks)
 
@@ -67,7 +67,9 @@ class OperatorRun:
         buckets = self._files.buckets
 
         def is_ready() -> bool:
-            return not self._cluster.unfinished_change() and all(map(self._make_bucket, buckets))
+            return not self._cluster.describe_unfinished_change() and all(
+                map(self._make_bucket, buckets)
+            )
 
         if not world.run_until(is_ready, 1.0, READY_TIMEOUT_S):
             self._checks.record_check(
@@ -112,7 +114,7 @@ class OperatorRun:
             if world.elapsed() + pause_s >= deadline:
                 break
             world.run_for(pause_s)
-            self._checks.check_report()
+            self._checks.check_redundancy_report()
         world.run_for(max(deadline - world.elapsed(), 0.0))
 
     def _recover(self) -> None:
@@ -120,11 +122,11 @@ class OperatorRun:
         cluster = self._cluster
         checks = self._checks
         world = self._world
-        checks.check_report()
+        checks.check_redundancy_report()
 
         def is_healthy() -> bool:
             self._operator.end_faults()  # A restarted process may inherit paused tasks.
-            return checks.check_report() and not cluster.unfinished_change()
+            return checks.check_redundancy_report() and not cluster.describe_unfinished_change()
 
         if damaged_files := [file for file in self._files.files if file.was_damaged]:
             world.run_until(is_healthy, REPORT_INTERVAL_S, READY_TIMEOUT_S)
@@ -139,4 +141,4 @@ class OperatorRun:
         checks.record_check("I15", "")
         checks.check_listings()
         checks.check_reads()
-        checks.check_copies()
+        checks.check_files_recoverable()

@@ -10,7 +10,7 @@ import attrs
 
 from dynamo.features.disks.rules.disk_list import ListedDisk
 from dynamo.kernel.hosts import member_name
-from dynamo.sim.operator.checks import DurabilityChecks
+from dynamo.sim.operator.checks import DurabilityChecker
 from dynamo.sim.operator.cluster import OperatedCluster
 from dynamo.sim.operator.plan import DISK_SIZES, MEMBERS_MAX
 from dynamo.sim.world.plan import PlannedFault
@@ -30,7 +30,7 @@ class StepRunner:
     """Has one method per fault or command, which returns True if it had an effect."""
 
     cluster: OperatedCluster
-    checks: DurabilityChecks
+    checks: DurabilityChecker
     step_counts: Counter[str] = attrs.field(factory=Counter)
     _leaving: set[str] = attrs.field(factory=set)
 
@@ -74,10 +74,10 @@ class StepRunner:
             self.cluster.drives[name].misread_chunks()
 
     def _corrupt(self, host: str, step: PlannedFault) -> bool:
-        if self.cluster.unfinished_change():
+        if self.cluster.describe_unfinished_change():
             return False  # No protocol survives corruption of a replica just after verification.
-        self.checks.check_copies()
-        flipped_bit = self.cluster.drives[self._select_member(host, step)].flip_chunk(
+        self.checks.check_files_recoverable()
+        flipped_bit = self.cluster.drives[self._select_member(host, step)].flip_chunk_bit(
             self._step_rng(step)
         )
         self.checks.exempt_corrupted()
@@ -108,7 +108,10 @@ class StepRunner:
     def _empty_disk(self, host: str, step: PlannedFault) -> bool:
         cluster = self.cluster
         name = self._select_member(host, step)
-        is_calm = not cluster.unfinished_change() and cluster.world.running() == cluster.members()
+        is_calm = (
+            not cluster.describe_unfinished_change()
+            and cluster.world.running() == cluster.members()
+        )
         if is_possible := is_calm and self.checks.is_dispensable(name):
             cluster.erase(name)
         return is_possible

@@ -122,7 +122,9 @@ def is_recoverable(file: ClientFile, drives: Sequence[DriveContents]) -> bool:
     )
 
 
-def can_survive(file: ClientFile, drives: Sequence[DriveContents], failures: int) -> bool:
+def can_survive_host_failures(
+    file: ClientFile, drives: Sequence[DriveContents], failures: int
+) -> bool:
     """Return True if a file is recoverable after every combination of `failures` host failures."""
     hosts = {host_of(drive.member) for drive in drives}
     return len(hosts) > failures and all(

@@ -10,7 +10,7 @@ import attrs
 
 from dynamo.kernel.hosts import host_of
 from dynamo.ops.problems.examiner import not_ready_reason
-from dynamo.sim.oracle.operations import FAULT_FREE_S, OperationChecks
+from dynamo.sim.oracle.operations import FAULT_FREE_S, ClientOperationChecker
 from dynamo.sim.world.history import RequestResult
 from dynamo.sim.world.world import World
 
@@ -22,11 +22,11 @@ DETECTION_S = 8.0
 
 
 @attrs.define(eq=False)
-class AvailabilityChecks:
+class AvailabilityChecker:
     """Checks every request that two of three replicas could have served."""
 
     world: World
-    live_checks: OperationChecks
+    live_checks: ClientOperationChecker
     _ready: dict[str, tuple[int, float]] = attrs.field(factory=dict)
     """For each node, its start count and the time at which it last became ready."""
     _ring_changed_at: float = float("-inf")

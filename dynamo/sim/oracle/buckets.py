@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.oracle import causality
-from dynamo.sim.oracle.quiescent import FinalChecks
+from dynamo.sim.oracle.quiescent import FinalCheckerBase
 from dynamo.sim.world.history import BucketChange, format_file_id
 
 
-class BucketChecks(FinalChecks):
+class BucketChangeChecker(FinalCheckerBase):
     """Checks that no delayed request overrides a later bucket change."""
 
     def check_last_changes(self) -> None:

@@ -8,14 +8,14 @@ import attrs
 
 from dynamo.sim.clients.races import LINEARIZABLE_BUCKETS
 from dynamo.sim.oracle.linearizability import ABSENT, ClientCall, find_contradiction
-from dynamo.sim.oracle.quiescent import FinalChecks
+from dynamo.sim.oracle.quiescent import FinalCheckerBase
 from dynamo.sim.world.history import FileId, History, Write, format_file_id
 
 FINAL_WRITE_BASE = 1_000_000
 """First operation number for the oracle's own writes; above all planned numbers."""
 
 
-class LinearizabilityChecks(FinalChecks):
+class LinearizabilityChecker(FinalCheckerBase):
     """Final checks of all files in linearizable buckets."""
 
     def check(self) -> None:
@@ -52,7 +52,7 @@ class LinearizabilityChecks(FinalChecks):
         kind = "replace_if" if reads and reads[-1].visible_writes else "create_if"
         self.clients.run_operation(number, kind, node, file)
         final_write = self.history.writes_by_file[file][-1]
-        if final_write.outcome != "acked" and not final_write.is_denied:
+        if final_write.outcome != "acked" and not final_write.has_failed_precondition:
             description = (
                 f"{node} answered {final_write.status} to a conditional write of "
                 f"{format_file_id(file)} at rest"
@@ -60,7 +60,7 @@ class LinearizabilityChecks(FinalChecks):
             self.record_violation("I15", description)
 
     def _check_linearizable(self, file: FileId) -> None:
-        calls = list(client_calls(self.history, file))
+        calls = list(history_to_client_calls(self.history, file))
         contradiction = find_contradiction(calls)
         if contradiction is None:
             self.record_pass("I19", len(calls))
@@ -91,7 +91,7 @@ class LinearizabilityChecks(FinalChecks):
             )
 
 
-def client_calls(history: History, file: FileId) -> Iterator[ClientCall]:
+def history_to_client_calls(history: History, file: FileId) -> Iterator[ClientCall]:
     """Convert a file's history to input for the linearizability checker."""
     for read in history.reads.get(file, ()):
         visible_id = min(read.visible_writes, default=ABSENT)
@@ -111,7 +111,7 @@ def client_calls(history: History, file: FileId) -> Iterator[ClientCall]:
             yield call
         elif write.may_have_executed:
             yield attrs.evolve(call, outcome="unknown")
-        elif write.is_denied and write.status == 404:
+        elif write.has_failed_precondition and write.status == 404:
             yield attrs.evolve(call, required_state=ABSENT, new_state=None)
-        elif write.is_denied:
+        elif write.has_failed_precondition:
             yield attrs.evolve(call, outcome="differs")

@@ -11,7 +11,7 @@ from dynamo.sim.world.history import FileId
 
 
 @attrs.define(eq=False)
-class DriveMirror:
+class DriveShadowCopy:
     """A decoded shadow copy of one drive's committed data."""
 
     records: dict[bytes, Record] = attrs.field(factory=dict)

@@ -23,20 +23,20 @@ from dynamo.kernel.storage.state.layout_store import LAYOUT_ROW
 from dynamo.kernel.storage.state.standing_store import STANDING_ROW
 from dynamo.sim.oracle.chunks import describe_chunks_at_risk
 from dynamo.sim.oracle.disk_mirror import (
-    DriveMirror,
+    DriveShadowCopy,
     RowLocation,
     covers,
     describe_record,
     knows_dot,
 )
-from dynamo.sim.oracle.fragments import FragmentChecks
-from dynamo.sim.oracle.hints import HintChecks
-from dynamo.sim.oracle.visibility import ArrivalTimes, Dot, LossTracker
+from dynamo.sim.oracle.fragments import FragmentChecker
+from dynamo.sim.oracle.hints import HintChecker
+from dynamo.sim.oracle.visibility import DataLossTracker, Dot, VersionArrivalTracker
 from dynamo.sim.world.disk import SimulatedDrive
 from dynamo.sim.world.history import FileId, History, format_file_id
 from dynamo.sim.world.memory_tables import Changes
 from dynamo.sim.world.schedule import START_S
-from dynamo.sim.world.tally import Tally
+from dynamo.sim.world.tally import InvariantTally
 
 RESERVED_TILDES = 3
 """Number of "~" characters in an actor name that identifies a dot as reserved.
@@ -51,7 +51,7 @@ class DiskRegistry:
     def __init__(
         self,
         history: History,
-        tally: Tally,
+        tally: InvariantTally,
         now: Callable[[], float],
         drives: Mapping[str, SimulatedDrive],
     ) -> None:
@@ -60,7 +60,7 @@ class DiskRegistry:
         self.record_pass = tally.record_pass
         self.now = now
         self.drives = drives
-        self.mirrors: dict[str, DriveMirror] = {}
+        self.mirrors: dict[str, DriveShadowCopy] = {}
         self.versions: dict[Dot, Version] = {}
         """Every version that was ever on a drive, without its content."""
         self.dots: dict[str, set[Dot]] = {}
@@ -73,10 +73,10 @@ class DiskRegistry:
         """Rows that changed since the last Merkle tree check."""
         self._purged_contexts: dict[bytes, dict[str, int]] = {}
         """Context entries purged from any drive, by row."""
-        self.losses = LossTracker(history, self.mirrors)
-        self.arrivals = ArrivalTimes()
-        self.hint_checks = HintChecks(self)
-        self.fragment_checks = FragmentChecks(self)
+        self.losses = DataLossTracker(history, self.mirrors)
+        self.arrivals = VersionArrivalTracker()
+        self.hint_checks = HintChecker(self)
+        self.fragment_checks = FragmentChecker(self)
         self.owners: Callable[[bytes], tuple[str, ...]] = lambda row: ()
         """Returns the owners of a row."""
         self.on_layout_adopted: Callable[[str, Layout], None] = lambda node, layout: None
@@ -87,7 +87,7 @@ class DiskRegistry:
         """Returns True if the first node believes that the second one is down."""
         self._hidden_dots: set[Dot] = set()
         """Dots that appeared in a context without ever being stored as a version."""
-        self._mirrors_before_loss: dict[str, DriveMirror] = {}
+        self._mirrors_before_loss: dict[str, DriveShadowCopy] = {}
         """The contents of each drive before it last lost data."""
         self._targets: dict[bytes, str] = {}
         """Node names by the target id that prefixes their hint rows."""
@@ -97,7 +97,7 @@ class DiskRegistry:
 
     def watch_drive(self, node: str) -> Callable[[Changes], None]:
         """Start tracking a node's drive, and return its commit callback."""
-        mirror = self.mirrors[node] = DriveMirror()
+        mirror = self.mirrors[node] = DriveShadowCopy()
         self._targets[hints.target_id(node)] = node
         return partial(self.handle_commit, node, mirror)
 
@@ -205,7 +205,7 @@ class DiskRegistry:
 
     # Commits.
 
-    def handle_commit(self, node: str, mirror: DriveMirror, changes: Changes) -> None:
+    def handle_commit(self, node: str, mirror: DriveShadowCopy, changes: Changes) -> None:
         """Apply a commit to the node's shadow copy, and check it."""
         if self.mirrors.get(node) is not mirror:
             return  # The node has left the ring, and is no longer tracked.
@@ -228,7 +228,7 @@ class DiskRegistry:
                     continue  # Marker rows only help to list long keys.
                 self.dirty_rows[row] = self.touched_rows[row] = None
                 old_record = records.get(row, EMPTY)
-                # `QuiescentChecks` ignores chunks that the new record still references.
+                # `QuiescentStateChecker` ignores chunks that the new record still references.
                 for digest in sorted(old_record.chunk_digests()):
                     mirror.unreferenced_at[digest] = self.now()
                 if new_data is None:
@@ -243,9 +243,9 @@ class DiskRegistry:
                 record = records[row] = decoded_row.record
                 self._register_versions(node, row, old_record, record, table == "records")
                 self._check_chunks(node, table, row, old_record, record)
-                self._check_local_write_wins(node, row, old_record, record)
+                self._check_lww_local_write(node, row, old_record, record)
                 if not decoded_row.is_corrupt or covers(record.context, old_record.context):
-                    self._check_history(node, table, row, old_record, record)
+                    self._check_causal_history_kept(node, table, row, old_record, record)
                 else:
                     # The row was corrupt, and now contains only the versions merged into it
                     # afterwards.
@@ -253,14 +253,14 @@ class DiskRegistry:
         self.hint_checks.handle_commit(node, changes)
         self.fragment_checks.handle_commit(node, mirror, changes)
 
-    def _track_standing(self, mirror: DriveMirror, data: bytes) -> None:
+    def _track_standing(self, mirror: DriveShadowCopy, data: bytes) -> None:
         was_outdated = mirror.is_outdated
         mirror.is_outdated = _is_outdated(data)
         if was_outdated and not mirror.is_outdated:
             self.losses.end_rollback()
             self.fragment_checks.end_rollback()
 
-    def _track_bucket(self, mirror: DriveMirror, row: bytes, data: bytes | None) -> None:
+    def _track_bucket(self, mirror: DriveShadowCopy, row: bytes, data: bytes | None) -> None:
         if data is None:
             return
         bucket_name = row.decode()
@@ -331,7 +331,7 @@ class DiskRegistry:
         elif new_chunks:
             self.record_pass("I6")
 
-    def _check_local_write_wins(
+    def _check_lww_local_write(
         self, node: str, row: bytes, old_record: Record, new_record: Record
     ) -> None:
         """In last-write-wins buckets, check that a local write beats the stored version (I1).
@@ -363,7 +363,7 @@ class DiskRegistry:
             )
         self._hidden_dots.update(hidden_dots)
 
-    def _check_history(
+    def _check_causal_history_kept(
         self, node: str, table: str, row: bytes, old_record: Record, new_record: Record
     ) -> None:
         """Check that an updated record retains the old record's causal history (I7)."""
@@ -412,7 +412,9 @@ class DiskRegistry:
             if hint_data is not None or not target or self._hint_row(row, target) != hint:
                 continue
             # The target may have acknowledged the handoff, and then lost its disk.
-            target_record = self._mirrors_before_loss.get(target, DriveMirror()).merged_record(row)
+            target_record = self._mirrors_before_loss.get(target, DriveShadowCopy()).merged_record(
+                row
+            )
             problem = self.hint_checks.delivery_problem(row, old_record.context, target)
             if not problem or covers(target_record.context, old_record.context):
                 self.record_pass("I7")
@@ -488,7 +490,7 @@ class DiskRegistry:
     def reload_drive(self, node: str, view: Any) -> bool:
         """Reload a shadow copy from `view` after a disk fault. Return True if a row is corrupt."""
         mirror = self.mirrors[node]
-        reloaded = DriveMirror()
+        reloaded = DriveShadowCopy()
         has_corrupt_row = False
         tables = (
             ("records", mirror.records, reloaded.records),
@@ -516,7 +518,7 @@ class DiskRegistry:
         mirror.is_outdated = _is_outdated(view.get("meta", STANDING_ROW))
         self.hint_checks.forget_drive(node)
         # Update in place, since the callback from `watch_drive` references this object.
-        old_mirror = DriveMirror(
+        old_mirror = DriveShadowCopy(
             mirror.records, mirror.fallback_records, mirror.hints, mirror.buckets
         )
         mirror.records = reloaded.records

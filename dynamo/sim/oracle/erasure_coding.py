@@ -10,15 +10,20 @@ from dynamo.kernel.model.formats.fragments import content_id
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 from dynamo.kernel.storage.disk.chunks import digest_of
-from dynamo.sim.oracle.fragments import FragmentPlace, RowContent, content_of, describe_places
-from dynamo.sim.oracle.quiescent import FinalChecks
+from dynamo.sim.oracle.fragments import (
+    FragmentPlace,
+    RowContent,
+    describe_fragment_places,
+    fragment_content_id,
+)
+from dynamo.sim.oracle.quiescent import FinalCheckerBase
 from dynamo.sim.world.schedule import EPOCH_S, START_S
 
 
-class ErasureCodingChecks(FinalChecks):
+class ErasureCodingChecker(FinalCheckerBase):
     """Final erasure coding checks. They require a stable ring."""
 
-    def confirm_recovery(self) -> bool:
+    def confirm_fragments_rebuilt(self) -> bool:
         """Return True if all lost fragments have been rebuilt."""
         fragment_checks = self.registry.fragment_checks
         if not fragment_checks.min_parity:
@@ -50,13 +55,16 @@ class ErasureCodingChecks(FinalChecks):
             ):
                 allowed_places[content] = places
             elif version.coded and not allowed_places[content] <= places:
-                yield f"{label} lacks fragments: {describe_places(places)}"
+                yield f"{label} lacks fragments: {describe_fragment_places(places)}"
             elif not version.coded and plan.k > 1 and self._is_due(version):
-                yield f"{node} still has a full replica of {label}: {describe_places(places)}"
+                yield (
+                    f"{node} still has a full replica of {label}: "
+                    f"{describe_fragment_places(places)}"
+                )
         for content, places in fragment_checks.places.items():
             if surplus_places := places - allowed_places.get(content, set()):
                 label = self.registry.describe_row(content[0])
-                yield f"fragments of {label} are left: {describe_places(surplus_places)}"
+                yield f"fragments of {label} are left: {describe_fragment_places(surplus_places)}"
         yield from self._describe_damage()
         for node in self.world.running():
             if self.world.node(node).erasure_coding.builder.builds:
@@ -99,7 +107,7 @@ class ErasureCodingChecks(FinalChecks):
             chunks = self.world.hosts[node].drive.chunks_durable
             is_damaged = node in self.live_checks.data_lost_at
             for row, fragment in mirror.fragments.items():
-                content = content_of(row, fragment)
+                content = fragment_content_id(row, fragment)
                 for digest in (
                     ()
                     if content in self.registry.fragment_checks.revived_bodies

@@ -5,19 +5,19 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import pairwise
 
-from dynamo.sim.clients.feed_readers import ReceivedChange, SimulatedReader
+from dynamo.sim.clients.feed_readers import ReceivedChange, SimulatedFeedReader
 from dynamo.sim.clients.http_client import Response
 from dynamo.sim.clients.workload import BUCKETS
-from dynamo.sim.oracle.listings import FULL_PAGE_SIZE, ListingChecks
-from dynamo.sim.oracle.quiescent import FinalChecks
+from dynamo.sim.oracle.listings import FULL_PAGE_SIZE, ListingChecker
+from dynamo.sim.oracle.quiescent import FinalCheckerBase
 from dynamo.sim.world.history import FileId, Write, format_file_id
 
 PAGES_MAX = 30
 """Maximum number of pages for a reader to catch up with an idle cluster."""
 
 
-class FeedChecks(FinalChecks):
-    def check(self, readers: Sequence[SimulatedReader]) -> None:
+class ChangeFeedChecker(FinalCheckerBase):
+    def check(self, readers: Sequence[SimulatedFeedReader]) -> None:
         """Let each reader catch up, and compare its view with a bucket listing."""
         for reader in readers:
             bucket = reader.planned.bucket
@@ -25,7 +25,7 @@ class FeedChecks(FinalChecks):
             if not self._catch_up(reader):
                 continue
             etags = self.world.schedule.wait(
-                ListingChecks(self.idle_checks).list_bucket(node, bucket)
+                ListingChecker(self.idle_checks).list_bucket(node, bucket)
             )
             if any(
                 earlier.order >= later.order for earlier, later in pairwise(reader.received_changes)
@@ -36,7 +36,7 @@ class FeedChecks(FinalChecks):
                 if etags is not None:
                     self._check_file(reader, file, changes, etags.get(file[1], ""))
 
-    def _catch_up(self, reader: SimulatedReader) -> bool:
+    def _catch_up(self, reader: SimulatedFeedReader) -> bool:
         """Read to the end of the feed, through all nodes in turn. Return False if that fails."""
         schedule = self.world.schedule
         nodes = self.world.running()
@@ -56,7 +56,7 @@ class FeedChecks(FinalChecks):
         return False
 
     def _check_file(
-        self, reader: SimulatedReader, file: FileId, changes: list[ReceivedChange], etag: str
+        self, reader: SimulatedFeedReader, file: FileId, changes: list[ReceivedChange], etag: str
     ) -> None:
         """Check the changes that a reader received for a file against its listed `etag`."""
         live_checks = self.live_checks
@@ -104,7 +104,7 @@ class FeedChecks(FinalChecks):
             else self.idle_checks.was_lost(write)
         )
 
-    def _must_deliver(self, reader: SimulatedReader, write: Write | None) -> bool:
+    def _must_deliver(self, reader: SimulatedFeedReader, write: Write | None) -> bool:
         """Return True if the feed must deliver a write, given the reader's starting position."""
         if reader.planned.wants_all or write is None or reader.started_at is None:
             return True
@@ -124,6 +124,6 @@ class FeedChecks(FinalChecks):
         orders = [[registry.versions[d].order for d in registry.dots[w.id]] for w in (newer, older)]
         return max(orders[1]) < min(orders[0])
 
-    def _record_violation(self, reader: SimulatedReader, message: str) -> None:
+    def _record_violation(self, reader: SimulatedFeedReader, message: str) -> None:
         subject = f"The reader r{reader.number + 1} of {reader.planned.bucket}"
         self.record_violation("I21", f"{subject} {message}")

@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 import attrs
 
-from dynamo.features.erasure_coding.rules.scheme import setting_of
+from dynamo.features.erasure_coding.rules.scheme import code_setting_of
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.fragments import Fragment, content_id
@@ -21,7 +21,7 @@ from dynamo.kernel.storage.records import fragment_rows, row_keys
 from dynamo.kernel.storage.records.row_keys import BASE_BYTES
 from dynamo.kernel.storage.row_codec import FRAGMENT
 from dynamo.sim.oracle.chunks import describe_chunks_at_risk
-from dynamo.sim.oracle.disk_mirror import DriveMirror, RowLocation
+from dynamo.sim.oracle.disk_mirror import DriveShadowCopy, RowLocation
 from dynamo.sim.oracle.hints import DriveRegistry
 from dynamo.sim.world.disk import SimulatedDrive
 from dynamo.sim.world.history import FileId
@@ -35,7 +35,7 @@ FragmentPlace = tuple[str, int, int]
 
 
 class CodedDriveRegistry(DriveRegistry, Protocol):
-    """The interface that `FragmentChecks` requires of `DiskRegistry`."""
+    """The interface that `FragmentChecker` requires of `DiskRegistry`."""
 
     drives: Mapping[str, SimulatedDrive]
 
@@ -47,7 +47,7 @@ class CodedDriveRegistry(DriveRegistry, Protocol):
 
 
 @attrs.define(eq=False)
-class FragmentChecks:
+class FragmentChecker:
     """Tracks and checks the fragments on all drives."""
 
     registry: CodedDriveRegistry
@@ -65,18 +65,18 @@ class FragmentChecks:
     """The members that are being removed, and have been down during their removal."""
 
     def track_bucket(self, bucket: Bucket) -> None:
-        if parity := setting_of(bucket.properties).m:
+        if parity := code_setting_of(bucket.properties).m:
             self.min_parity[bucket.bucket_id] = min(
                 parity, self.min_parity.get(bucket.bucket_id, parity)
             )
 
-    def handle_commit(self, node: str, mirror: DriveMirror, changes: Changes) -> None:
+    def handle_commit(self, node: str, mirror: DriveShadowCopy, changes: Changes) -> None:
         """Track and check a commit whose records are already in the shadow copy."""
         if not self.min_parity:
             return
         for row, (_, new_data) in changes.get(fragment_rows.FRAGMENTS, {}).items():
             if (old_fragment := mirror.fragments.pop(row, None)) is not None:
-                self.places[content_of(row, old_fragment)].discard(
+                self.places[fragment_content_id(row, old_fragment)].discard(
                     (node, old_fragment.k, old_fragment.index)
                 )
                 mirror.unreferenced_at.update(
@@ -90,14 +90,14 @@ class FragmentChecks:
                     self.registry.record_violation("I25", f"{node} stored a fragment, but {risk}")
             elif old_fragment is not None:
                 self._check_redundancy(
-                    content_of(row, old_fragment), f"{node} has freed a fragment"
+                    fragment_content_id(row, old_fragment), f"{node} has freed a fragment"
                 )
         for row in (*changes.get("records", ()), *changes.get("held", ())):
             for version in _coded_versions(mirror, row):
                 self._check_redundancy((row, content_id(version.chunks)), f"{node} has no copy")
 
     def reload_drive(
-        self, node: str, old_mirror: DriveMirror, mirror: DriveMirror, view: Any
+        self, node: str, old_mirror: DriveShadowCopy, mirror: DriveShadowCopy, view: Any
     ) -> None:
         """Reload a drive's fragments after a disk fault."""
         self._drop_fragments(node, old_mirror, is_excused=True)
@@ -115,11 +115,11 @@ class FragmentChecks:
                 (row, content_id(version.chunks)) for version in revived_versions
             )
 
-    def handle_departure(self, node: str, mirror: DriveMirror, *, is_excused: bool) -> None:
+    def handle_departure(self, node: str, mirror: DriveShadowCopy, *, is_excused: bool) -> None:
         """Check that enough fragments remain after a node has left the ring."""
         self._drop_fragments(node, mirror, is_excused=is_excused)
         for row, fragment in mirror.fragments.items():
-            self._check_redundancy(content_of(row, fragment), f"{node} has left")
+            self._check_redundancy(fragment_content_id(row, fragment), f"{node} has left")
 
     def end_rollback(self) -> None:
         """Revoke the exemption of the revived bodies that a node has set aside."""
@@ -184,16 +184,18 @@ class FragmentChecks:
             )
         )
 
-    def _add_fragment(self, node: str, mirror: DriveMirror, row: bytes, data: bytes) -> Fragment:
+    def _add_fragment(
+        self, node: str, mirror: DriveShadowCopy, row: bytes, data: bytes
+    ) -> Fragment:
         fragment = mirror.fragments[row] = FRAGMENT.decode(row, data)
-        self.places.setdefault(content_of(row, fragment), set()).add(
+        self.places.setdefault(fragment_content_id(row, fragment), set()).add(
             (node, fragment.k, fragment.index)
         )
         return fragment
 
-    def _drop_fragments(self, node: str, mirror: DriveMirror, *, is_excused: bool) -> None:
+    def _drop_fragments(self, node: str, mirror: DriveShadowCopy, *, is_excused: bool) -> None:
         for row, fragment in mirror.fragments.items():
-            content = content_of(row, fragment)
+            content = fragment_content_id(row, fragment)
             place = (node, fragment.k, fragment.index)
             self.places[content].discard(place)
             if is_excused:
@@ -219,16 +221,16 @@ class FragmentChecks:
                 f"{parity}"
             )
             registry.record_violation(
-                "I25", f"{message}: {describe_places(self.places.get(content, set()))}"
+                "I25", f"{message}: {describe_fragment_places(self.places.get(content, set()))}"
             )
 
 
-def content_of(row: bytes, fragment: Fragment) -> RowContent:
+def fragment_content_id(row: bytes, fragment: Fragment) -> RowContent:
     """Identify the file body to which a fragment row belongs."""
     return row_keys.row_key(row[:BASE_BYTES], fragment.key), fragment_rows.parse_row_key(row)[0]
 
 
-def describe_places(places: set[FragmentPlace]) -> str:
+def describe_fragment_places(places: set[FragmentPlace]) -> str:
     """Return fragments as text, for example `n1 has 0 of k=2, n3 has 2 of k=2`."""
     return (
         ", ".join(f"{node} has {index} of k={k}" for node, k, index in sorted(places))
@@ -241,6 +243,6 @@ def _is_readable(fragments: set[tuple[int, int]]) -> bool:
     return any(sizes.count(k) >= k for k in sizes)
 
 
-def _coded_versions(mirror: DriveMirror, row: bytes) -> Iterator[Version]:
+def _coded_versions(mirror: DriveShadowCopy, row: bytes) -> Iterator[Version]:
     for records in (mirror.records, mirror.fallback_records):
         yield from (version for version in records.get(row, EMPTY).versions if version.coded)

@@ -15,8 +15,8 @@ from dynamo.errors import Corrupt
 from dynamo.kernel.model.record import Context, Record
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.row_codec import HINT
-from dynamo.sim.oracle.disk_mirror import DriveMirror, covers
-from dynamo.sim.oracle.visibility import LossTracker
+from dynamo.sim.oracle.disk_mirror import DriveShadowCopy, covers
+from dynamo.sim.oracle.visibility import DataLossTracker
 from dynamo.sim.world.memory_tables import Changes
 from dynamo.sim.world.schedule import START_S
 
@@ -35,10 +35,10 @@ class TrackedHint:
 
 
 class DriveRegistry(Protocol):
-    """The interface that `HintChecks` requires of `DiskRegistry`."""
+    """The interface that `HintChecker` requires of `DiskRegistry`."""
 
-    mirrors: dict[str, DriveMirror]
-    losses: LossTracker
+    mirrors: dict[str, DriveShadowCopy]
+    losses: DataLossTracker
     now: Callable[[], float]
     owners: Callable[[bytes], tuple[str, ...]]
 
@@ -55,7 +55,7 @@ class DriveRegistry(Protocol):
 
 
 @attrs.define(eq=False)
-class HintChecks:
+class HintChecker:
     """Tracks the hints on all drives, and checks each deletion."""
 
     registry: DriveRegistry
@@ -86,7 +86,7 @@ class HintChecks:
             key: hint for key, hint in self._pending_hints.items() if key[0] != drive
         }
 
-    def written_before(self, cutoff: float) -> list[tuple[str, TrackedHint]]:
+    def hints_written_before(self, cutoff: float) -> list[tuple[str, TrackedHint]]:
         """Return (node, hint) for each hint last written no later than `cutoff`."""
         return [
             (node, hint)

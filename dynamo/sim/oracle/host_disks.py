@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from dynamo.kernel.hosts import host_of, member_name
-from dynamo.kernel.ring.layout.layout import Layout, on_host
+from dynamo.kernel.ring.layout.layout import Layout, members_on_host
 from dynamo.kernel.ring.ring import Ring
 from dynamo.sim.world.world import World
 
@@ -13,7 +13,7 @@ from dynamo.sim.world.world import World
 def describe_uneven_shares(ring: Ring) -> Iterator[str]:
     """Describe each disk whose partition count is too low for its size."""
     for host in ring.hosts:
-        members = on_host(ring.members, host)
+        members = members_on_host(ring.members, host)
         total_size = sum(member.size for member in members)
         partition_counts = {member.name: ring.partitions_owned(member.name) for member in members}
         for member in members if total_size else ():
@@ -31,7 +31,7 @@ def describe_unrequested_changes(world: World, old_layout: Layout, layout: Layou
     members = {member.name: member for member in layout.next_members}
     for host in dict.fromkeys(map(host_of, members)):
         disks = world.disks[host].entries
-        host_members = on_host(layout.next_members, host)
+        host_members = members_on_host(layout.next_members, host)
         if (
             disks
             and not old_layout.has_member(host)

@@ -55,7 +55,7 @@ class ClientCall:
 
 
 @attrs.frozen
-class Contradiction:
+class LinearizationFailure:
     """The point at which the longest valid linearization gets stuck."""
 
     call: ClientCall
@@ -69,7 +69,7 @@ class Contradiction:
 
 
 @attrs.frozen
-class _PartialOrder:
+class _PartialLinearization:
     """A partial linearization: bitsets of the operations applied, and the resulting state."""
 
     completed_bits: int
@@ -79,10 +79,10 @@ class _PartialOrder:
 
 def find_contradiction(
     calls: Iterable[ClientCall], steps_max: int = STEPS_MAX
-) -> Contradiction | None:
+) -> LinearizationFailure | None:
     """Return None if the history of an initially absent file is linearizable."""
     search = _LinearizationSearch(list(calls))
-    longest_prefix = _PartialOrder(0, 0, ABSENT)
+    longest_prefix = _PartialLinearization(0, 0, ABSENT)
     stack = [longest_prefix]
     is_proven = False
     for _ in range(steps_max):
@@ -104,7 +104,7 @@ def find_contradiction(
         if not stack:
             is_proven = True
             break
-    return Contradiction(
+    return LinearizationFailure(
         search.completed_calls[_lowest_unset_bit(longest_prefix.completed_bits)],
         longest_prefix.state,
         is_proven,
@@ -128,7 +128,7 @@ class _LinearizationSearch:
             self._earliest_starts.append(min(call.started_at, self._earliest_starts[-1]))
         self._earliest_starts.reverse()
 
-    def extend_prefix(self, prefix: _PartialOrder) -> Iterator[_PartialOrder]:
+    def extend_prefix(self, prefix: _PartialLinearization) -> Iterator[_PartialLinearization]:
         """Yield the extensions of a partial linearization by one operation, most promising
         first."""
         first_index = _lowest_unset_bit(prefix.completed_bits)
@@ -143,7 +143,7 @@ class _LinearizationSearch:
             state = call.next_state(prefix.state)
             if state is None:
                 continue
-            extension = _PartialOrder(
+            extension = _PartialLinearization(
                 prefix.completed_bits | 1 << index, prefix.unknown_bits, state
             )
             if call.is_read_only:
@@ -154,8 +154,8 @@ class _LinearizationSearch:
         yield from self._extend_with_unknown(prefix, deadline)
 
     def _extend_with_unknown(
-        self, prefix: _PartialOrder, deadline: float
-    ) -> Iterator[_PartialOrder]:
+        self, prefix: _PartialLinearization, deadline: float
+    ) -> Iterator[_PartialLinearization]:
         """Yield extensions of `prefix` by one operation of unknown outcome, skipping duplicates."""
         tried_effects = set()
         for index, call in enumerate(self._unknown_calls):
@@ -169,9 +169,11 @@ class _LinearizationSearch:
                 and effect not in tried_effects
             ):
                 tried_effects.add(effect)
-                yield _PartialOrder(prefix.completed_bits, prefix.unknown_bits | 1 << index, state)
+                yield _PartialLinearization(
+                    prefix.completed_bits, prefix.unknown_bits | 1 << index, state
+                )
 
-    def visit_prefix(self, prefix: _PartialOrder) -> bool:
+    def visit_prefix(self, prefix: _PartialLinearization) -> bool:
         """Memoize a partial linearization, and return False if it is redundant.
 
         It is redundant if the same state was reached with a subset of its indeterminate operations.

@@ -12,7 +12,7 @@ from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.clients.operations import DELIMITERS
 from dynamo.sim.clients.workload import BUCKETS
-from dynamo.sim.oracle.quiescent import FinalChecks
+from dynamo.sim.oracle.quiescent import FinalCheckerBase
 from dynamo.sim.world.history import FileId, folder_of, format_file_id
 
 FULL_PAGE_SIZE = 1000
@@ -22,7 +22,7 @@ SMALL_PAGE_SIZE = 3
 PAGES_MAX = 50
 
 
-class ListingChecks(FinalChecks):
+class ListingChecker(FinalCheckerBase):
     def check_listings(self, visible_ids: dict[FileId, frozenset[str]]) -> None:
         """Check that every node lists exactly the readable keys, and reports correct totals.
 
@@ -117,7 +117,7 @@ class ListingChecks(FinalChecks):
         etags: dict[str, str] = {}
         for _ in range(PAGES_MAX):
             response = await self.clients.send_reconnecting(
-                node, requests.get_page(bucket, options)
+                node, requests.get_listing_page(bucket, options)
             )
             if response.status != 200:
                 error = response.failed or response.status

@@ -12,7 +12,7 @@ from dynamo.sim.world.world import World
 
 
 @attrs.define(eq=False)
-class NodeViews:
+class LivenessViewTracker:
     """The nodes' views of each other's liveness."""
 
     world: World

@@ -20,7 +20,7 @@ from dynamo.sim.oracle.disk_mirror import RowLocation, describe_record
 
 if TYPE_CHECKING:
     from dynamo.kernel.storage.records.merkle_index import MerkleIndex
-    from dynamo.sim.oracle.ring_changes import RingChecks
+    from dynamo.sim.oracle.ring_changes import RingChangeChecker
 
 CHECK_INTERVAL_S = 1.0
 """Interval between checks."""
@@ -30,10 +30,10 @@ OwnerPair = tuple[bytes, str, str]
 
 
 @attrs.define(eq=False)
-class MerkleTreeChecks:
+class MerkleTreeChecker:
     """Periodically compares Merkle trees with the stored records."""
 
-    rings: RingChecks
+    rings: RingChangeChecker
     _checked_at: float = float("-inf")
     _differing_records: dict[OwnerPair, tuple[Record, Record]] = attrs.field(factory=dict)
     """The records that differed between healthy nodes at the last check."""

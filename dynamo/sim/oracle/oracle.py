@@ -10,27 +10,27 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from dynamo.kernel.ring.layout.layout import Layout
-from dynamo.kernel.wire.context_token import ContextTokens
+from dynamo.kernel.wire.context_token import ContextTokenCodec
 from dynamo.sim.clients.clients import WorkloadRunner
 from dynamo.sim.clients.workload import PARTITION_PREFIX
-from dynamo.sim.oracle.availability import AvailabilityChecks
-from dynamo.sim.oracle.buckets import BucketChecks
-from dynamo.sim.oracle.conditional_writes import LinearizabilityChecks
+from dynamo.sim.oracle.availability import AvailabilityChecker
+from dynamo.sim.oracle.buckets import BucketChangeChecker
+from dynamo.sim.oracle.conditional_writes import LinearizabilityChecker
 from dynamo.sim.oracle.disk_registry import DiskRegistry
-from dynamo.sim.oracle.erasure_coding import ErasureCodingChecks
-from dynamo.sim.oracle.feeds import FeedChecks
-from dynamo.sim.oracle.listings import ListingChecks
-from dynamo.sim.oracle.liveness import NodeViews
-from dynamo.sim.oracle.merkle import MerkleTreeChecks
-from dynamo.sim.oracle.operations import OperationChecks
-from dynamo.sim.oracle.pending_hints import PendingHintChecks
-from dynamo.sim.oracle.quiescent import QuiescentChecks
-from dynamo.sim.oracle.read_repair import ReadRepairChecks
-from dynamo.sim.oracle.ring_changes import RingChecks
-from dynamo.sim.oracle.versions import VersionChecks
+from dynamo.sim.oracle.erasure_coding import ErasureCodingChecker
+from dynamo.sim.oracle.feeds import ChangeFeedChecker
+from dynamo.sim.oracle.listings import ListingChecker
+from dynamo.sim.oracle.liveness import LivenessViewTracker
+from dynamo.sim.oracle.merkle import MerkleTreeChecker
+from dynamo.sim.oracle.operations import ClientOperationChecker
+from dynamo.sim.oracle.pending_hints import PendingHintChecker
+from dynamo.sim.oracle.quiescent import QuiescentStateChecker
+from dynamo.sim.oracle.read_repair import ReadRepairChecker
+from dynamo.sim.oracle.ring_changes import RingChangeChecker
+from dynamo.sim.oracle.versions import VersionListingChecker
 from dynamo.sim.world.history import History
 from dynamo.sim.world.schedule import EPOCH_S, START_S
-from dynamo.sim.world.tally import Tally
+from dynamo.sim.world.tally import InvariantTally
 from dynamo.sim.world.world import World
 
 SETTLE_TIMEOUT_S = 120.0
@@ -59,34 +59,34 @@ class Oracle:
         self,
         world: World,
         history: History,
-        tally: Tally,
+        tally: InvariantTally,
         clients: WorkloadRunner,
         *,
         hints_only: bool = False,
     ) -> None:
         self.world = world
         self._clients = clients
-        self._nodes = NodeViews(world)
+        self._nodes = LivenessViewTracker(world)
         drives = {name: host.drive for name, host in world.hosts.items()}
         self.registry = DiskRegistry(history, tally, world.elapsed, drives)
-        self.live_checks = history.observer = OperationChecks(
+        self.live_checks = history.observer = ClientOperationChecker(
             history, self.registry, tally, self._nodes, len(world.process_counts)
         )
-        self._availability = AvailabilityChecks(world, self.live_checks)
+        self._availability = AvailabilityChecker(world, self.live_checks)
         self.live_checks.check_availability = self._availability.check_outcome
-        self.rings = RingChecks(world, self.live_checks)
-        self._trees = MerkleTreeChecks(self.rings)
-        self._idle_checks = QuiescentChecks(
+        self.rings = RingChangeChecker(world, self.live_checks)
+        self._trees = MerkleTreeChecker(self.rings)
+        self._idle_checks = QuiescentStateChecker(
             world, self.live_checks, clients, rings=self.rings, hints_only=hints_only
         )
-        self._coding_checks = ErasureCodingChecks(self._idle_checks)
+        self._coding_checks = ErasureCodingChecker(self._idle_checks)
         self.registry.on_layout_adopted = self.rings.record_adoption
         self.registry.may_drop_record = self.rings.may_drop_record
         self.registry.owners = self.rings.owners
         self.registry.is_seen_down = self._nodes.is_seen_down
         self.live_checks.owners = self.rings.all_owners
         self.live_checks.check_ring_quorums = self.rings.check_ring_quorums
-        self.live_checks.tokens = ContextTokens([None], self)
+        self.live_checks.tokens = ContextTokenCodec([None], self)
         self.checks_read_repair = True
         """True if `settle` tests read repair. Otherwise it avoids reads that would mask failures of
         anti-entropy."""
@@ -159,9 +159,9 @@ class Oracle:
             return False
         if self._update_diverged_rows() or self._has_orphaned_uploads() or self._is_purge_pending():
             return False
-        return self._coding_checks.confirm_recovery()
+        return self._coding_checks.confirm_fragments_rebuilt()
 
-    def _finish_coding(self) -> None:
+    def _await_erasure_coding(self) -> None:
         """Advance time until erasure coding has finished, and check the result."""
         if self.registry.fragment_checks.min_parity and not self.rings.unsteady_reason():
             self.world.run_until(
@@ -211,7 +211,7 @@ class Oracle:
             rows = dict.fromkeys(
                 row for mirror in self.registry.mirrors.values() for row in mirror.records
             )
-            PendingHintChecks(self._idle_checks).check_reachable(list(rows), isolated_nodes)
+            PendingHintChecker(self._idle_checks).check_reachable(list(rows), isolated_nodes)
 
     def settle(
         self,
@@ -224,13 +224,13 @@ class Oracle:
         `inject_bit_rot` is called later, to corrupt unread data that the scrub must repair.
         """
         idle_checks = self._idle_checks
-        repair_checks = ReadRepairChecks(self._idle_checks)
+        repair_checks = ReadRepairChecker(self._idle_checks)
         if self.checks_read_repair:
             # Hints and anti-entropy would repair the keys before the reads could.
             repair_checks.pause()
         self.world.run_until(self._nodes.is_recovered, LIVENESS_POLL_S, LIVENESS_TIMEOUT_S)
         if self._nodes.is_recovered() and not self.rings.unsteady_reason():
-            hint_checks = PendingHintChecks(idle_checks)
+            hint_checks = PendingHintChecker(idle_checks)
             rows = self._update_diverged_rows()
             # When testing anti-entropy, leave some keys untouched by read repair.
             hint_checks.check_readable(
@@ -242,7 +242,7 @@ class Oracle:
                 repair_checks.check_repaired(self._update_diverged_rows())
             repair_checks.resume()
         self.world.run_until(self.check_converged, SETTLE_POLL_S, SETTLE_TIMEOUT_S)
-        self._finish_coding()
+        self._await_erasure_coding()
         self.world.run_until(
             lambda: not idle_checks.is_freeing_chunks(), SETTLE_POLL_S, SETTLE_TIMEOUT_S
         )
@@ -260,19 +260,19 @@ class Oracle:
         if reason:
             self.live_checks.record_violation("I16", f"The ring change does not complete. {reason}")
         idle_checks.check_converged()
-        ListingChecks(idle_checks).check_listings(idle_checks.read_all())
-        BucketChecks(idle_checks).check_last_changes()
+        ListingChecker(idle_checks).check_listings(idle_checks.read_and_check_all_keys())
+        BucketChangeChecker(idle_checks).check_last_changes()
         if self.check_converged():
             inject_bit_rot()
             self.world.run_until(self.check_converged, SETTLE_POLL_S, SETTLE_TIMEOUT_S)
             idle_checks.check_repaired()
-            self._finish_coding()
-        LinearizabilityChecks(idle_checks).check()
-        VersionChecks(idle_checks).check()
+            self._await_erasure_coding()
+        LinearizabilityChecker(idle_checks).check()
+        VersionListingChecker(idle_checks).check()
         if self._clients.readers:
             self.world.run_until(self.check_converged, SETTLE_POLL_S, SETTLE_TIMEOUT_S)
-            FeedChecks(idle_checks).check(self._clients.readers)
-        LinearizabilityChecks(idle_checks).check_idempotency()
+            ChangeFeedChecker(idle_checks).check(self._clients.readers)
+        LinearizabilityChecker(idle_checks).check_idempotency()
         if not self.world.run_until(
             lambda: not self._nodes.describe_stale_views(), SETTLE_POLL_S, SETTLE_TIMEOUT_S
         ):

@@ -17,17 +17,17 @@ from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.sim.oracle import causality
 from dynamo.sim.oracle.disk_mirror import covers, knows_dot
-from dynamo.sim.oracle.operations import OperationChecks, keeps_siblings
+from dynamo.sim.oracle.operations import ClientOperationChecker, keeps_siblings
 from dynamo.sim.oracle.visibility import Dot
 from dynamo.sim.world.history import Write, format_file_id
 from dynamo.sim.world.world import World
 
 
-class AdoptedLayouts(Protocol):
-    """The interface that `OwnershipTransferChecks` requires of `RingChecks`."""
+class AdoptedLayoutView(Protocol):
+    """The interface that `OwnershipTransferChecker` requires of `RingChangeChecker`."""
 
     world: World
-    live_checks: OperationChecks
+    live_checks: ClientOperationChecker
     latest: Layout
 
     def owners(self, row: bytes) -> tuple[str, ...]: ...
@@ -46,10 +46,10 @@ class MissedWrite:
 
 
 @attrs.define(eq=False)
-class OwnershipTransferChecks:
+class OwnershipTransferChecker:
     """Checks the data transfers of a ring change."""
 
-    rings: AdoptedLayouts
+    rings: AdoptedLayoutView
     cutoff_at: float = float("-inf")
     """The last time that a live node used an outdated layout. Data written before it must move."""
 
@@ -183,7 +183,7 @@ class OwnershipTransferChecks:
     def _check_hints_forwarded(self, pending_layout: Layout, down_nodes: set[str]) -> None:
         """Check that the data of all pending hints has been forwarded to the new owners."""
         registry = self.rings.live_checks.registry
-        for holder, hint in registry.hint_checks.written_before(self.cutoff_at):
+        for holder, hint in registry.hint_checks.hints_written_before(self.cutoff_at):
             if holder in down_nodes or holder not in registry.mirrors:
                 continue
             for owner in self.rings.owners_among(pending_layout.second_members, hint.row):

@@ -11,9 +11,9 @@ from functools import partial
 import attrs
 
 from dynamo.sim.oracle import causality
-from dynamo.sim.oracle.listings import ListingChecks
+from dynamo.sim.oracle.listings import ListingChecker
 from dynamo.sim.oracle.operations import effective_quorums, keeps_siblings
-from dynamo.sim.oracle.quiescent import FinalChecks
+from dynamo.sim.oracle.quiescent import FinalCheckerBase
 from dynamo.sim.world.history import FileId, Write, format_file_id
 from dynamo.sim.world.schedule import START_S
 
@@ -43,7 +43,7 @@ class VisibleVersions:
         return f"{source} by {self.node} at R={self.r}, which shows {sorted(self.ids)}"
 
 
-class PendingHintChecks(FinalChecks):
+class PendingHintChecker(FinalCheckerBase):
     # When all nodes are back.
 
     def hinted_rows(self, rows: Sequence[bytes]) -> list[bytes]:
@@ -208,7 +208,7 @@ class PendingHintChecks(FinalChecks):
         listings: list[tuple[str, str, int, dict[str, str]]] = []
 
         async def list_through(node: str, bucket: str, r: int) -> None:
-            etags = await ListingChecks(self.idle_checks).list_bucket(
+            etags = await ListingChecker(self.idle_checks).list_bucket(
                 node, bucket, must_succeed=False, r=r
             )
             if etags is not None:

@@ -17,7 +17,7 @@ from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import Response, request_bytes
 from dynamo.sim.oracle.disk_mirror import covers, describe_record
-from dynamo.sim.oracle.quiescent import FinalChecks
+from dynamo.sim.oracle.quiescent import FinalCheckerBase
 
 TASKS = ("handoff", "antientropy", "tombstones")
 """The background tasks that could otherwise modify the records under test."""
@@ -43,7 +43,7 @@ class RepairProbe:
     """The merge of all owners' records before the read."""
 
 
-class ReadRepairChecks(FinalChecks):
+class ReadRepairChecker(FinalCheckerBase):
     is_paused: bool = False
     """True if every node has confirmed that its tasks are paused."""
 

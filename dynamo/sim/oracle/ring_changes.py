@@ -21,8 +21,8 @@ from dynamo.sim.oracle.disk_mirror import covers, describe_record
 from dynamo.sim.oracle.disk_registry import DiskRegistry
 from dynamo.sim.oracle.host_disks import describe_uneven_shares, describe_unrequested_changes
 from dynamo.sim.oracle.liveness import is_seen_up
-from dynamo.sim.oracle.operations import OperationChecks, effective_quorums, keeps_siblings
-from dynamo.sim.oracle.ownership_transfer import OwnershipTransferChecks
+from dynamo.sim.oracle.operations import ClientOperationChecker, effective_quorums, keeps_siblings
+from dynamo.sim.oracle.ownership_transfer import OwnershipTransferChecker
 from dynamo.sim.world.history import Write, format_file_id
 from dynamo.sim.world.world import World
 
@@ -31,11 +31,11 @@ MARGIN_S = 0.3
 
 
 @attrs.define(eq=False)
-class RingChecks:
+class RingChangeChecker:
     """Tracks the layout on each drive, and checks each transition."""
 
     world: World
-    live_checks: OperationChecks
+    live_checks: ClientOperationChecker
     latest: Layout = NONE
     """The newest layout that any drive has adopted."""
 
@@ -45,7 +45,7 @@ class RingChecks:
     latest_at: float = float("-inf")
     """Time at which the first drive adopted `latest`."""
 
-    transfer_checks: OwnershipTransferChecks = attrs.field(init=False)
+    transfer_checks: OwnershipTransferChecker = attrs.field(init=False)
 
     _pending_ring_at: float = float("-inf")
     """Time at which the last pending ring was decided."""
@@ -65,7 +65,7 @@ class RingChecks:
     _rings: dict[tuple[RingMember, ...], Ring] = attrs.field(factory=dict)
 
     def __attrs_post_init__(self) -> None:
-        self.transfer_checks = OwnershipTransferChecks(self)
+        self.transfer_checks = OwnershipTransferChecker(self)
 
     @property
     def _registry(self) -> DiskRegistry:
@@ -144,7 +144,7 @@ class RingChecks:
     def _track_down_members(self, layout: Layout) -> None:
         views = [h.node.view for h in self.world.hosts.values() if h.node is not None]
         # Ignore the views of isolated nodes, which consider all others down.
-        views = [view for view in views if _is_widely_seen(view.name, views)]
+        views = [view for view in views if _is_widely_seen_up(view.name, views)]
         for member in layout.names():
             is_running = self.world.hosts[member].node is not None
             if not is_running or not all(
@@ -457,7 +457,7 @@ class RingChecks:
         self.live_checks.record_violation("I16", message)
 
 
-def _is_widely_seen(name: str, views: Sequence[ClusterView]) -> bool:
+def _is_widely_seen_up(name: str, views: Sequence[ClusterView]) -> bool:
     """Return True if at least half of the other hosts believe that a member is up or suspect."""
     peer_views = [view for view in views if host_of(view.name) != host_of(name)]
     witness_hosts = {host_of(view.name) for view in peer_views if is_seen_up(view, name)}

@@ -6,11 +6,11 @@ from collections import Counter
 
 from dynamo.kernel.model.formats.versions import NULL, version_id_of
 from dynamo.sim.clients.races import LINEARIZABLE_BUCKETS
-from dynamo.sim.oracle.quiescent import FinalChecks
+from dynamo.sim.oracle.quiescent import FinalCheckerBase
 from dynamo.sim.world.history import VersionListing, format_file_id
 
 
-class VersionChecks(FinalChecks):
+class VersionListingChecker(FinalCheckerBase):
     def check(self) -> None:
         """List each file's versions, and check that listing and all earlier ones."""
         nodes = self.world.running()
@@ -29,12 +29,12 @@ class VersionChecks(FinalChecks):
                     "I15", f"{node} does not list the versions of {format_file_id(file)} at rest"
                 )
             else:
-                self._require_stored(final_listing)
+                self._check_stored_are_listed(final_listing)
             for listing in self.history.version_listings.get(file, ()):
-                self._require_acknowledged(listing)
-                self._require_no_extras(listing)
+                self._check_acked_are_listed(listing)
+                self._check_no_extra_versions(listing)
 
-    def _require_stored(self, listing: VersionListing) -> None:
+    def _check_stored_are_listed(self, listing: VersionListing) -> None:
         """Check that every version ever stored is listed, including those of unanswered
         attempts."""
         removed_ids = {
@@ -56,7 +56,7 @@ class VersionChecks(FinalChecks):
                 message = f"The version {version_id} of {format_file_id(listing.file)} is gone"
                 self.record_violation("I23", f"{message}, although nobody deleted it")
 
-    def _require_acknowledged(self, listing: VersionListing) -> None:
+    def _check_acked_are_listed(self, listing: VersionListing) -> None:
         """Check that a listing includes all previously acknowledged, undeleted versions."""
         removals = self.history.removals.get(listing.file, ())
         removed_etags = {
@@ -78,7 +78,7 @@ class VersionChecks(FinalChecks):
                     "I23", f"{message}, is not among the versions at {listing.started_at:.3f}"
                 )
 
-    def _require_no_extras(self, listing: VersionListing) -> None:
+    def _check_no_extra_versions(self, listing: VersionListing) -> None:
         """Check for duplicate versions from one attempt (I11), and for resurrected ones (I3)."""
         for etag, count in Counter(filter(None, listing.etags.values())).items():
             write = self.history.by_etag.get(etag)

@@ -1,7 +1,7 @@
 """Tracks when versions reached their owners, and which data disk faults destroyed.
 
-A version stored on all owners must be visible with any R; `ArrivalTimes` determines when that
-holds. `LossTracker` records unavoidable data loss, which the oracle exempts.
+A version stored on all owners must be visible with any R; `VersionArrivalTracker` determines when
+that holds. `DataLossTracker` records unavoidable data loss, which the oracle exempts.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 import attrs
 
 from dynamo.kernel.model.record import Context, Record, Version
-from dynamo.sim.oracle.disk_mirror import DriveMirror, dots_of, knows_dot
+from dynamo.sim.oracle.disk_mirror import DriveShadowCopy, dots_of, knows_dot
 from dynamo.sim.world.history import History
 
 Dot = tuple[bytes, str, int]
@@ -19,7 +19,7 @@ Dot = tuple[bytes, str, int]
 
 
 @attrs.define(eq=False)
-class ArrivalTimes:
+class VersionArrivalTracker:
     """When each version last arrived on each owner's drive."""
 
     _arrived_at: dict[Dot, dict[str, float]] = attrs.field(factory=dict)
@@ -53,11 +53,11 @@ class ArrivalTimes:
 
 
 @attrs.define(eq=False)
-class LossTracker:
+class DataLossTracker:
     """Data destroyed by disk faults, and versions resurrected by disk rollbacks."""
 
     history: History
-    mirrors: dict[str, DriveMirror]
+    mirrors: dict[str, DriveShadowCopy]
     lost_contexts: dict[bytes, list[Context]] = attrs.field(factory=dict)
     """Causal contexts whose only replica was lost, by row."""
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import sys
 
-from dynamo.sim.rebuild.scenario import RebuildRun
+from dynamo.sim.rebuild.scenario import RebuildScenario
 from dynamo.sim.scenario_runner import run_seeds
 
 if __name__ == "__main__":
-    sys.exit(run_seeds("dynamo.sim.rebuild", RebuildRun))
+    sys.exit(run_seeds("dynamo.sim.rebuild", RebuildScenario))

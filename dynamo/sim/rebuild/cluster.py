@@ -9,12 +9,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from dynamo.kernel.hosts import host_of, index_of, is_first
+from dynamo.kernel.hosts import host_of, is_first, process_index_of
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.storage.records import set_aside
 from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
 from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.identity.machines import Machines
+from dynamo.sim.identity.machines import MachineFleet
 from dynamo.sim.world.monitored_disk import MonitoredDrive
 from dynamo.sim.world.reactor import ThreadScheduler
 from dynamo.sim.world.world import World
@@ -25,7 +25,7 @@ DISK_SIZES = (0, 2**30, 2**30)
 """A host whose primary process stores nothing, with two disks."""
 
 
-class HealingCluster(Machines):
+class RebuildScenarioCluster(MachineFleet):
     """`size` hosts, all running. The last `with_disks` have two disks each."""
 
     def __init__(
@@ -76,7 +76,7 @@ class HealingCluster(Machines):
         isolated_ips, other_ips = (
             [self.world.hosts[name].machine.ip for name in side] for side in sides
         )
-        links = list(self.world.network.paths_both_ways(isolated_ips, other_ips))
+        links = list(self.world.network.links_both_ways(isolated_ips, other_ips))
         for link in links:
             link.cut = True
         return links
@@ -91,7 +91,7 @@ class HealingCluster(Machines):
         layouts = (self.world.node(name).view.layout for name in self.world.running())
         return max(layouts, key=lambda layout: layout.order)
 
-    def list_without(self, *units: str) -> list[str]:
+    def members_except(self, *units: str) -> list[str]:
         """Return all members but those of these hosts or disks."""
         absent_members = {name for unit in units for name in self.members_of(unit)}
         return [name for name in self.world.names if name not in absent_members]
@@ -109,14 +109,14 @@ class HealingCluster(Machines):
 
         self.wait_until(lambda: all(map(is_converged, names)), f"The ring did not become {names}")
 
-    def await_collection(self, names: Sequence[str]) -> None:
+    def await_members_purged(self, names: Sequence[str]) -> None:
         """Wait until these members have purged all tombstones."""
         tasks = [self.world.node(name).background.tombstone_collector for name in names]
         self.wait_until(
             lambda: not any(task.pending() for task in tasks), "Tombstones were not purged"
         )
 
-    def list_set_aside(self) -> set[bytes]:
+    def list_set_aside_keys(self) -> set[bytes]:
         """Return the keys that any member has set aside."""
         views = (host.drive.view() for host in self.world.hosts.values())
         return {file.key for view in views for _, file in set_aside.walk_files(view)}
@@ -131,6 +131,6 @@ class HealingCluster(Machines):
         if not is_first(unit):
             disks = self.world.disks[host_of(unit)]
             disks.entries = tuple(
-                replace(disk, fault=fault) if disk.index == index_of(unit) else disk
+                replace(disk, fault=fault) if disk.index == process_index_of(unit) else disk
                 for disk in disks.entries
             )

@@ -13,19 +13,19 @@ from random import Random
 from dynamo.kernel.hosts import host_of, is_first
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
-from dynamo.sim.rebuild.cluster import REBUILD_AFTER_S, HealingCluster
+from dynamo.sim.rebuild.cluster import REBUILD_AFTER_S, RebuildScenarioCluster
 from dynamo.sim.scenario_runner import ScenarioFailure
 
 BUCKETS = {"siblings": {}, "latest": {"conflicts": "latest", "quorum": "strict"}, "coded": {}}
 WATCHED_READS = 6
 
 
-class RebuildRun:
+class RebuildScenario:
     def __init__(self, seed: int) -> None:
         self.rng = Random(f"{seed}:rebuild")
         self.events: list[str] = []
         size = self.rng.choice((4, 4, 4, 5, 5, 6))
-        self.cluster = HealingCluster(seed, size, with_disks=self.rng.choice((0, 0, 1)))
+        self.cluster = RebuildScenarioCluster(seed, size, with_disks=self.rng.choice((0, 0, 1)))
         self._hosts = [f"n{number}" for number in range(1, size + 1)]
         self._files: dict[str, bytes] = {}
         self._deleted: list[str] = []
@@ -38,7 +38,7 @@ class RebuildRun:
         for bucket, properties in BUCKETS.items():
             cluster.create_bucket(1, bucket, **properties)
         if self._draw_event("erasure coding", 0.4):
-            cluster.send(1, requests.put_code("coded", {"code": "2+1", "after_s": "0"}))
+            cluster.send(1, requests.put_erasure_code("coded", {"code": "2+1", "after_s": "0"}))
         self._write_files(self._hosts)
         outages: dict[str, Callable[[], None]] = {
             "a node fails": lambda: self._fail(self.rng.choice(self._hosts)),
@@ -108,17 +108,17 @@ class RebuildRun:
             cluster.world.run_for(self.rng.expovariate(1.0))
         self._inject_extra_fault([unit])
         if stage == "late":
-            cluster.await_ring(cluster.list_without(unit))
+            cluster.await_ring(cluster.members_except(unit))
             self._change_files(other_hosts)
             # A node that starts with a wrong clock may date a tombstone ahead, which then stays.
             if not {"a clock jumps", "the cluster restarts"}.issubset(self.events):
-                cluster.await_collection(cluster.list_without(unit))
+                cluster.await_members_purged(cluster.members_except(unit))
             self._check_files(other_hosts)
 
     def _inject_extra_fault(self, absent_units: Sequence[str]) -> None:
         """Add a fault that ends by itself."""
         world = self.cluster.world
-        members = self.cluster.list_without(*absent_units)
+        members = self.cluster.members_except(*absent_units)
         name = self.rng.choice(members)
         if self._draw_event("a clock jumps", 0.3):
             clocks = [
@@ -175,7 +175,7 @@ class RebuildRun:
         cluster = self.cluster
         expected_bodies = {**self._files, **dict.fromkeys(self._deleted)}
         if not hosts:
-            set_aside = cluster.list_set_aside()
+            set_aside = cluster.list_set_aside_keys()
             writes = self._isolated_writes.items()
             expected_bodies |= {
                 path: body for path, body in writes if path.split("/")[1].encode() not in set_aside

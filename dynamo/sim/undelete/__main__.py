@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 
 from dynamo.sim.scenario_runner import run_seeds
-from dynamo.sim.undelete.scenario import UndeleteRun
+from dynamo.sim.undelete.scenario import UndeleteScenario
 
 if __name__ == "__main__":
-    sys.exit(run_seeds("dynamo.sim.undelete", UndeleteRun))
+    sys.exit(run_seeds("dynamo.sim.undelete", UndeleteScenario))

@@ -19,7 +19,7 @@ from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
 from dynamo.sim.scenario_runner import ScenarioFailure
 from dynamo.sim.world.reactor import Reactor
 from dynamo.sim.world.world import API_PORT, S3_PORT, World
-from dynamo.text.xml_tree import read_tree
+from dynamo.text.xml_tree import parse_xml_tree
 
 VERSIONS = "versions"
 SIBLINGS = "siblings"
@@ -31,7 +31,7 @@ ENCRYPTION = (b"x-amz-server-side-encryption", b"AES256")
 Headers = Sequence[tuple[bytes, bytes]]
 
 
-class UndeleteRun:
+class UndeleteScenario:
     def __init__(self, seed: int) -> None:
         self.rng = Random(f"{seed}:undelete")
         self.events: list[str] = []
@@ -159,7 +159,7 @@ class UndeleteRun:
         paths = [f"{base}/settings", *(f"{base}/objects/{key}" for key in KEYS)]
         paths += [
             f"/{bucket}/{element.findtext('Key')}?versionId={element.findtext('VersionId')}"
-            for element in read_tree(self._request("GET", f"/{bucket}?versions").body)
+            for element in parse_xml_tree(self._request("GET", f"/{bucket}?versions").body)
             if element.tag == "Version"
         ]
         while paths:

@@ -17,23 +17,29 @@ import attrs
 from twisted.internet.defer import Deferred, succeed
 
 from dynamo.errors import StorageFault
-from dynamo.kernel.storage.disk.health import DiskHealth
+from dynamo.kernel.storage.disk.health import DiskHealthTracker
 from dynamo.runtime.worker_threads import Executor
-from dynamo.sim.world.disk_chunks import ChunkFiles, SimChunks
+from dynamo.sim.world.disk_chunks import SimChunkFileSystem, SimChunkStore
 from dynamo.sim.world.disk_timing import (
-    DiskLatency,
-    DiskProcess,
+    DiskLatencyModel,
+    DiskThreadScheduler,
     Scheduler,
+    SimCommitThread,
     SimPreloader,
-    SimWriter,
 )
 from dynamo.sim.world.memory_engine import SimEngine
-from dynamo.sim.world.memory_tables import Changes, DriveReader, MemoryStore, MemoryTable, StoreView
+from dynamo.sim.world.memory_tables import (
+    Changes,
+    DriveReadHandle,
+    MemoryStore,
+    MemoryTable,
+    StoreView,
+)
 
 LATENCY_S = (0.0002, 0.002)
 """The normal range of I/O latency, in seconds."""
 RECORD_TABLES = ("records", "held")
-"""The tables whose records `flip_record` may corrupt."""
+"""The tables whose records `flip_record_bit` may corrupt."""
 
 
 @attrs.frozen
@@ -50,14 +56,16 @@ class DriveSnapshot:
 class SimDisk:
     """An opened drive, as the `Disk` of a node."""
 
-    def __init__(self, process: DiskProcess, engine: SimEngine, chunks: SimChunks) -> None:
+    def __init__(
+        self, process: DiskThreadScheduler, engine: SimEngine, chunks: SimChunkStore
+    ) -> None:
         self.process = process
         self.engine = engine
         self.chunks = chunks
-        self.writer = SimWriter(process, engine)
+        self.writer = SimCommitThread(process, engine)
         self.run: Executor = self.writer.run
         self.preloader = SimPreloader(process)
-        self.health = DiskHealth(lambda: 0.0)
+        self.health = DiskHealthTracker(lambda: 0.0)
         self._is_stopped = False
 
     @property
@@ -97,10 +105,10 @@ class SimulatedDrive:
         has_cold_cache: bool = False,
     ) -> None:
         self._rng = rng
-        self._latency = DiskLatency(scheduler, rng, latency_s, has_cold_cache)
+        self._latency = DiskLatencyModel(scheduler, rng, latency_s, has_cold_cache)
         self._store = MemoryStore()
-        self._chunk_files = ChunkFiles(scheduler.seconds)
-        self._oracle_reader = DriveReader()
+        self._chunk_files = SimChunkFileSystem(scheduler.seconds)
+        self._oracle_reader = DriveReadHandle()
         self._disk: SimDisk | None = None
         self.full = False
         """If True, every operation that needs space fails with `StorageFull`."""
@@ -126,14 +134,14 @@ class SimulatedDrive:
         """Open the drive for a new process. Raises `StorageFault` if it is still in use."""
         if self.is_open:
             raise StorageFault("The data directory is in use by another process.")
-        process = DiskProcess(self._latency, self.dead_references)
+        process = DiskThreadScheduler(self._latency, self.dead_references)
         self._disk = self._make_disk(
             process, SimEngine(self._store, self.free_space, lambda: self.has_reserve)
         )
         return self._disk
 
-    def _make_disk(self, process: DiskProcess, engine: SimEngine) -> SimDisk:
-        return SimDisk(process, engine, SimChunks(self._chunk_files, process, self.free_space))
+    def _make_disk(self, process: DiskThreadScheduler, engine: SimEngine) -> SimDisk:
+        return SimDisk(process, engine, SimChunkStore(self._chunk_files, process, self.free_space))
 
     @property
     def is_open(self) -> bool:
@@ -156,14 +164,14 @@ class SimulatedDrive:
     def crash(self) -> None:
         """Cut the power: a random subset of unsynced changes survives, and no Deferred fires."""
         self.counts["crash"] += 1
-        self._end_commit(lambda: self._rng.random() < 0.5)
+        self._resolve_inflight_commit(lambda: self._rng.random() < 0.5)
         self._chunk_files.crash(self._rng, self.counts)
         self._end_process()
 
     def kill(self) -> None:
         """Kill the process: all written data survives, synced or not, and no Deferred fires."""
         self.counts["kill"] += 1
-        self._end_commit(lambda: True)
+        self._resolve_inflight_commit(lambda: True)
         self.counts["torn"] += sum(data is None for data in self._chunk_files.temp_files.values())
         self._end_process()
 
@@ -187,7 +195,7 @@ class SimulatedDrive:
         if not stalled and self._disk is not None:
             self._disk.process.resume()
 
-    def flip_chunk(
+    def flip_chunk_bit(
         self, rng: random.Random, is_eligible: Callable[[bytes], bool] = lambda digest: True
     ) -> str | None:
         """Flip a bit in a random chunk whose digest satisfies the given predicate.
@@ -211,7 +219,7 @@ class SimulatedDrive:
         """Return wrong bits for exactly these chunks from now on. Their files stay intact."""
         self._chunk_files.misread = set(digests)
 
-    def flip_record(
+    def flip_record_bit(
         self,
         rng: random.Random,
         is_eligible: Callable[[str, bytes, bytes], bool] = lambda table, row, value: True,
@@ -296,7 +304,7 @@ class SimulatedDrive:
         """Return a snapshot of the durable tables."""
         return self._store.view(self._oracle_reader)
 
-    def _end_commit(self, survives: Callable[[], bool]) -> None:
+    def _resolve_inflight_commit(self, survives: Callable[[], bool]) -> None:
         """Decide whether the commit in flight survives the death of its process.
 
         It is lost during its first half, the data sync. During the second half, the meta page

@@ -24,7 +24,7 @@ from dynamo.errors import MissingChunks, StorageFault, StorageFull
 from dynamo.kernel.storage.disk.chunks import IN_QUARANTINE, ChunkSize, verify_digest
 from dynamo.kernel.storage.disk.disk import CHUNK_THREADS
 from dynamo.kernel.storage.disk.staging import StagedChunk, StagingArea
-from dynamo.sim.world.disk_timing import DiskProcess
+from dynamo.sim.world.disk_timing import DiskThreadScheduler
 
 WRITEBACK_S = 30.0
 """The delay after which the kernel has written back a directory change."""
@@ -43,7 +43,7 @@ BlockingCall = Generator[float, None, Any]
 
 
 @attrs.define
-class ChunkChange:
+class ChunkFileChange:
     """A directory change: a chunk file was created, replaced or deleted."""
 
     number: int
@@ -55,7 +55,7 @@ class ChunkChange:
     """The file's new content, or None if it was deleted."""
 
 
-class ChunkFiles:
+class SimChunkFileSystem:
     """The chunk files of a drive. There is one directory for each first byte of a digest."""
 
     def __init__(self, seconds: Callable[[], float]) -> None:
@@ -63,7 +63,7 @@ class ChunkFiles:
         """The chunk files that exist now, including those whose names are not synced."""
         self.durable: dict[bytes, bytes] = {}
         """The content of all synced chunks, by digest."""
-        self.unsynced: dict[int, list[ChunkChange]] = {}
+        self.unsynced: dict[int, list[ChunkFileChange]] = {}
         """The changes that are not durable yet, in order, by directory."""
         self.temp_files: dict[str, bytes | None] = {}
         """The content of each temporary file, or None while it is being written."""
@@ -120,7 +120,7 @@ class ChunkFiles:
             self.flipped.discard(digest)
         self._live_bytes += len(data or b"") - len(old_data)
         self.change_count += 1
-        change = ChunkChange(self.change_count, now, digest, data)
+        change = ChunkFileChange(self.change_count, now, digest, data)
         self.unsynced.setdefault(digest[0], []).append(change)
 
     def sync(self, directory: int, number: int) -> None:
@@ -136,7 +136,7 @@ class ChunkFiles:
         """Simulate a power cut: a random prefix of each file's unsynced changes survives."""
         self._write_back(self._seconds())
         for directory in sorted(self.unsynced):
-            by_name: dict[bytes, list[ChunkChange]] = {}
+            by_name: dict[bytes, list[ChunkFileChange]] = {}
             for change in self.unsynced[directory]:
                 by_name.setdefault(change.digest, []).append(change)
             for changes in by_name.values():
@@ -195,7 +195,7 @@ class ChunkFiles:
                 self.sync(directory, due_numbers[-1])
 
 
-class SimChunks:
+class SimChunkStore:
     """A `Chunks` implementation with a simulated thread pool.
 
     `free_space` returns the free bytes: None if unlimited, and negative if the drive is full.
@@ -208,7 +208,10 @@ class SimChunks:
     """Simulated drives do not compress."""
 
     def __init__(
-        self, files: ChunkFiles, process: DiskProcess, free_space: Callable[[bool], int | None]
+        self,
+        files: SimChunkFileSystem,
+        process: DiskThreadScheduler,
+        free_space: Callable[[bool], int | None],
     ) -> None:
         self._files = files
         self._process = process
@@ -242,8 +245,8 @@ class SimChunks:
     def flush(self, digests: Iterable[bytes]) -> Deferred[None]:
         return self._submit(self._flush(*digests))
 
-    def find_pending(self, digests: Iterable[bytes]) -> set[bytes]:
-        return self._staging.find_pending(digests)
+    def find_unsynced(self, digests: Iterable[bytes]) -> set[bytes]:
+        return self._staging.find_unsynced(digests)
 
     def free_bytes(self, *, uses_reserve: bool = False) -> int | None:
         free_bytes = self._free_space(uses_reserve)
@@ -323,12 +326,12 @@ class SimChunks:
     def _flush(self, *digests: bytes) -> BlockingCall:
         """Flush pending chunks. Time passes before each step, so faults can strike there."""
         for step in self._staging.flush_steps():
-            if self.find_pending(digests):
+            if self.find_unsynced(digests):
                 yield self._process.latency.draw_io_delay()
                 step()
 
     def _flush_overdue(self, digest: bytes) -> None:
-        if self.find_pending([digest]):
+        if self.find_unsynced([digest]):
             self._submit(self._flush(digest))
 
     def _read(self, digest: bytes, start: int, stop: int | None) -> BlockingCall:
@@ -407,7 +410,7 @@ class SimChunks:
             self._stopped.callback(None)
 
 
-def _apply_change(files: dict[bytes, bytes], change: ChunkChange) -> None:
+def _apply_change(files: dict[bytes, bytes], change: ChunkFileChange) -> None:
     if change.data is None:
         files.pop(change.digest, None)
     else:

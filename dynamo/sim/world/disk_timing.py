@@ -41,7 +41,7 @@ class Scheduler(Protocol):
 
 
 @attrs.define
-class DiskLatency:
+class DiskLatencyModel:
     scheduler: Scheduler
     rng: random.Random
 
@@ -68,10 +68,10 @@ class DiskLatency:
         return WAKE_S * self.rng.random()
 
 
-class DiskProcess:
+class DiskThreadScheduler:
     """The simulated threads of one node process, until it ends or dies."""
 
-    def __init__(self, latency: DiskLatency, dead_references: list[Any]) -> None:
+    def __init__(self, latency: DiskLatencyModel, dead_references: list[Any]) -> None:
         self.latency = latency
         self.dead = False
         self._dead_references = dead_references
@@ -81,7 +81,7 @@ class DiskProcess:
         """Run a step after `delay` seconds, or later if the disk is slow."""
         self.latency.scheduler.callLater(delay * self.latency.slowdown, self._run_step, step)
 
-    def read_memory(self, step: Callable[[], object]) -> None:
+    def schedule_cached_read(self, step: Callable[[], object]) -> None:
         """Schedule a cached read, which takes the minimum latency even on a stalled disk."""
         delay = self.latency.latency_s[0] * self.latency.slowdown
         self.latency.scheduler.callLater(
@@ -112,7 +112,7 @@ class DiskProcess:
 class SimPreloader(Preloader):
     """Simulated reader threads, used while the disk is slow. All their reads hit the cache."""
 
-    def __init__(self, process: DiskProcess) -> None:
+    def __init__(self, process: DiskThreadScheduler) -> None:
         # The host's real page faults must not affect a run.
         super().__init__(self._read, seconds=lambda: 0.0, count_faults=lambda: 0)
         self._process = process
@@ -129,18 +129,18 @@ class SimPreloader(Preloader):
         if self._process.dead:
             return self._process.never_fire()
         deferred: Deferred[T] = Deferred()
-        self._process.read_memory(lambda: run_inline(call).chainDeferred(deferred))
+        self._process.schedule_cached_read(lambda: run_inline(call).chainDeferred(deferred))
         return deferred
 
 
-class SimWriter:
+class SimCommitThread:
     """The simulated commit thread, with the interface of `WorkerThreads`.
 
     A commit becomes visible after its sync latency. The caller gets the result at the next reactor
     wake-up, when the following call may already be running.
     """
 
-    def __init__(self, process: DiskProcess, engine: SimEngine) -> None:
+    def __init__(self, process: DiskThreadScheduler, engine: SimEngine) -> None:
         self._process = process
         self._latency = process.latency
         self._engine = engine

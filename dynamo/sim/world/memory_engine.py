@@ -6,11 +6,11 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from dynamo.errors import StorageFault, StorageFull
-from dynamo.kernel.storage.disk.changed_rows import ChangedRows
-from dynamo.kernel.storage.disk.engine import Job, PageRun, TouchedPages
+from dynamo.kernel.storage.disk.changed_rows import RowBeforeImages
+from dynamo.kernel.storage.disk.engine import Job, LeafPageRun, TouchedPages
 from dynamo.kernel.storage.disk.transaction import commit_jobs, is_freeing_job
 from dynamo.sim.world.memory_tables import (
-    DriveReader,
+    DriveReadHandle,
     MemoryStore,
     MemoryTable,
     MemoryTransaction,
@@ -19,7 +19,7 @@ from dynamo.sim.world.memory_tables import (
 )
 
 
-class SimEngine(DriveReader):
+class SimEngine(DriveReadHandle):
     """An `Engine` on an in-memory `MemoryStore`.
 
     `free_space()` returns the free bytes, or None if unlimited. A negative value means a full disk:
@@ -37,7 +37,7 @@ class SimEngine(DriveReader):
         self._has_reserve = has_reserve
         self._free_space = free_space
         self._is_holding = False
-        self._changes: ChangedRows | None = None
+        self._changes: RowBeforeImages | None = None
         self._loaded: set[tuple[str, bytes]] = set()
         self.pending_commit: dict[str, Rows] | None = None
         """The changes of the prepared commit, or None."""
@@ -56,7 +56,7 @@ class SimEngine(DriveReader):
     def snapshot(self) -> StoreView:
         return self.view()
 
-    def track_changes(self, changes: ChangedRows | None) -> None:
+    def track_changes(self, changes: RowBeforeImages | None) -> None:
         self._changes = changes
 
     def commit(self, jobs: Sequence[Job]) -> list[Any]:
@@ -110,8 +110,8 @@ class SimEngine(DriveReader):
     def count_pages(self, table: str) -> int:
         return 0
 
-    def measure_pages(self, table: str, start: bytes, count: int) -> PageRun:
-        return PageRun(b"", 1.0)
+    def measure_pages(self, table: str, start: bytes, count: int) -> LeafPageRun:
+        return LeafPageRun(b"", 1.0)
 
     def _attempt_commit(self, jobs: Sequence[Job]) -> list[Any]:
         if self.pending_commit is not None:

@@ -110,7 +110,7 @@ class MemoryStore:
         """Receives the changes of each commit when it becomes visible."""
         self._views: list[weakref.ref[StoreView]] = []
 
-    def view(self, reader: DriveReader) -> StoreView:
+    def view(self, reader: DriveReadHandle) -> StoreView:
         """Return a snapshot of the tables, which can be read until `reader` is closed."""
         while self._views and self._views[-1]() is None:
             self._views.pop()
@@ -144,7 +144,7 @@ class MemoryStore:
         return {name: table.copy() for name, table in self.tables.items()}
 
 
-class DriveReader:
+class DriveReadHandle:
     """A read handle on a drive. Closing it invalidates the snapshots opened through it."""
 
     closed = False
@@ -153,7 +153,7 @@ class DriveReader:
 class StoreView:
     __slots__ = ("__weakref__", "_tables", "old_rows", "reader")
 
-    def __init__(self, tables: dict[str, MemoryTable], reader: DriveReader) -> None:
+    def __init__(self, tables: dict[str, MemoryTable], reader: DriveReadHandle) -> None:
         self._tables = tables
         self.reader = reader
         self.old_rows: dict[str, Rows] = {}
@@ -189,7 +189,7 @@ class StoreView:
     def keys(self, table: str, start: bytes) -> Iterator[bytes]:
         return (key for key, _ in self.scan(table, start))
 
-    def is_current(self, tables: dict[str, MemoryTable], reader: DriveReader) -> bool:
+    def is_current(self, tables: dict[str, MemoryTable], reader: DriveReadHandle) -> bool:
         """Return True if a new snapshot for `reader` would be the same as this one."""
         return not self.old_rows and self.reader is reader and self._tables is tables
 

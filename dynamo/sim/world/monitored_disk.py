@@ -9,11 +9,11 @@ from twisted.internet.defer import Deferred, succeed
 
 from dynamo.errors import StorageFault, StorageFull
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
-from dynamo.kernel.storage.disk.health import DiskHealth
+from dynamo.kernel.storage.disk.health import DiskHealthTracker
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.sim.world.disk import SimDisk, SimulatedDrive
-from dynamo.sim.world.disk_chunks import BlockingCall, SimChunks
-from dynamo.sim.world.disk_timing import DiskProcess, Scheduler
+from dynamo.sim.world.disk_chunks import BlockingCall, SimChunkStore
+from dynamo.sim.world.disk_timing import DiskThreadScheduler, Scheduler
 from dynamo.sim.world.memory_engine import SimEngine
 
 READ_ERROR = "Input/output error"
@@ -23,7 +23,7 @@ AMPLE_BYTES = 2**30
 
 
 class MonitoredDrive(SimulatedDrive):
-    """A drive that feeds `DiskHealth` as `LocalDisk` does. It is full if no chunk fits."""
+    """A drive that feeds `DiskHealthTracker` as `LocalDisk` does. It is full if no chunk fits."""
 
     def __init__(
         self, scheduler: Scheduler, rng: random.Random, name: str, chunk_bytes: int
@@ -65,16 +65,18 @@ class MonitoredDrive(SimulatedDrive):
         self.unreadable.clear()
         self.failed_reads.clear()
 
-    def _make_disk(self, process: DiskProcess, engine: SimEngine) -> SimDisk:
+    def _make_disk(self, process: DiskThreadScheduler, engine: SimEngine) -> SimDisk:
         self.failed_reads.clear()
         return _MonitoredDisk(self, process, engine)
 
 
 class _MonitoredDisk(SimDisk):
-    def __init__(self, drive: MonitoredDrive, process: DiskProcess, engine: SimEngine) -> None:
-        health = DiskHealth(drive.seconds)
+    def __init__(
+        self, drive: MonitoredDrive, process: DiskThreadScheduler, engine: SimEngine
+    ) -> None:
+        health = DiskHealthTracker(drive.seconds)
         health.space = drive.measure_space()
-        super().__init__(process, engine, _MonitoredChunks(drive, process, health))
+        super().__init__(process, engine, _MonitoredChunkStore(drive, process, health))
         self._drive = drive
         self.health = health
         self.run = health.watch("store", self.writer.run)
@@ -86,8 +88,10 @@ class _MonitoredDisk(SimDisk):
         return succeed(None)
 
 
-class _MonitoredChunks(SimChunks):
-    def __init__(self, drive: MonitoredDrive, process: DiskProcess, health: DiskHealth) -> None:
+class _MonitoredChunkStore(SimChunkStore):
+    def __init__(
+        self, drive: MonitoredDrive, process: DiskThreadScheduler, health: DiskHealthTracker
+    ) -> None:
         super().__init__(drive._chunk_files, process, drive.free_space)
         self._drive = drive
         # Simulated calls are generators and not functions, but `watch` only passes them on.

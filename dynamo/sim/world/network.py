@@ -13,8 +13,8 @@ from typing import Any, Literal, Protocol
 import attrs
 from twisted.internet.interfaces import IDelayedCall
 
-from dynamo.sim.world.schedule import Schedule, ScheduledCall
-from dynamo.sim.world.trace import Trace
+from dynamo.sim.world.schedule import ScheduledCall, VirtualTimeScheduler
+from dynamo.sim.world.trace import TraceRecorder
 
 TCP_TIMEOUT_S = 924.6
 """TCP retransmission timeout, as with Linux's default `tcp_retries2` of 15 (ip-sysctl.rst)."""
@@ -140,7 +140,7 @@ class Machine:
             self._deferred_calls.append(call)
         return self.paused
 
-    def charge_message(self) -> None:
+    def charge_message_cpu(self) -> None:
         """Keep the process busy for the cost of one message, which delays its later calls."""
         if self.message_cost_s:
             self.cpu_s += self.message_cost_s
@@ -175,7 +175,7 @@ class SocketOwner(Protocol):
 
 
 class Network:
-    def __init__(self, schedule: Schedule, rng: Random, trace: Trace) -> None:
+    def __init__(self, schedule: VirtualTimeScheduler, rng: Random, trace: TraceRecorder) -> None:
         self.schedule = schedule
         self.rng = rng
         self.trace = trace
@@ -206,7 +206,7 @@ class Network:
         destination_ips = list(destinations)
         return [self.path(a, b) for a in sources for b in destination_ips if a != b]
 
-    def paths_both_ways(self, side_a: Sequence[str], side_b: Sequence[str]) -> list[Link]:
+    def links_both_ways(self, side_a: Sequence[str], side_b: Sequence[str]) -> list[Link]:
         return self.paths(side_a, side_b) + self.paths(side_b, side_a)
 
     def open(self, path: Link) -> None:

@@ -8,7 +8,7 @@ from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.node import Node
 
 
-class OpenNode(Node):
+class InspectableNode(Node):
     """A `Node` with shortcut attributes for its components, available after `build`."""
 
     def build(self, make_cluster: Callable[..., ClusterParts] = ClusterParts) -> None:

@@ -92,7 +92,7 @@ def rounded_fault(
 
 
 @attrs.frozen(kw_only=True)
-class PlannedReader:
+class PlannedFeedReader:
     """A planned consumer of a bucket's change feed."""
 
     bucket: str
@@ -140,7 +140,7 @@ class Plan:
     operations: tuple[Operation, ...]
     faults: tuple[PlannedFault, ...]
 
-    readers: tuple[PlannedReader, ...] = ()
+    readers: tuple[PlannedFeedReader, ...] = ()
 
     founders: int = 0
     """Initial number of nodes if the ring changes during the run, otherwise 0."""

@@ -24,7 +24,7 @@ CANCELLED_MIN = 10_000
 """Minimum number of cancelled entries before the heap is compacted."""
 
 WAIT_MAX_S = 3600.0
-"""Timeout of `Schedule.wait`; far above any client timeout."""
+"""Timeout of `VirtualTimeScheduler.wait`; far above any client timeout."""
 
 T = TypeVar("T")
 
@@ -47,7 +47,7 @@ class ScheduledCall:
 
     def __init__(
         self,
-        schedule: Schedule,
+        schedule: VirtualTimeScheduler,
         time: float,
         owner: Any,
         func: Callable[..., Any],
@@ -99,7 +99,7 @@ class ScheduledCall:
             raise AlreadyCalled
 
 
-class Schedule:
+class VirtualTimeScheduler:
     def __init__(self) -> None:
         self.now = START_S
         """The virtual time in seconds."""
@@ -210,7 +210,9 @@ EPOCH_S = 1_800_000_000.0
 class WallClock:
     """A callable that returns Unix time, with an initial `offset` and a `drift` per second."""
 
-    def __init__(self, schedule: Schedule, offset: float = 0.0, drift: float = 0.0) -> None:
+    def __init__(
+        self, schedule: VirtualTimeScheduler, offset: float = 0.0, drift: float = 0.0
+    ) -> None:
         self._schedule = schedule
         self._set_at = START_S
         self._base_time = EPOCH_S + offset

@@ -18,7 +18,7 @@ class Violation:
 
 
 @attrs.define
-class Tally:
+class InvariantTally:
     exercised: Counter[str] = attrs.field(factory=Counter)
     """Number of checks per invariant, whether passed or failed."""
 

@@ -196,7 +196,7 @@ class TcpEndpoint:
             self.unread_bytes -= len(segment)
             self._send_window_update()
             has_delivered = True
-            self.machine.charge_message()
+            self.machine.charge_message_cpu()
             self.protocol.dataReceived(bytes(segment))
 
     def _handle_peer_close(self) -> None:
@@ -250,7 +250,7 @@ class TcpEndpoint:
         assert isinstance(data, bytes | bytearray | memoryview), type(data)
         if not data or not self.connected or self._write_closed or self.reactor.dead:
             return
-        self.machine.charge_message()
+        self.machine.charge_message_cpu()
         self.outbound.write(bytes(data))
         if (
             self._producer is not None

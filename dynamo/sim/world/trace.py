@@ -9,7 +9,7 @@ import hashlib
 from collections.abc import Callable
 
 
-class Trace:
+class TraceRecorder:
     """The recorder of the trace. It ignores all events while `on` is false.
 
     `seconds` returns the virtual time. `write` receives each line, if it is given.

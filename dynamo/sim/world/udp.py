@@ -57,7 +57,7 @@ class DatagramPort:
             raise OverflowError("port must be 0-65535")
         if self._reactor.dead or host not in network.machines:
             return
-        self._machine.charge_message()
+        self._machine.charge_message_cpu()
         path = network.path(self._machine.ip, host)
         if network.trace.on:
             name = network.machines[host].name
@@ -89,7 +89,7 @@ class DatagramPort:
     def _deliver(self, packet: bytes, sender: tuple[str, int]) -> None:
         self._buffered_bytes -= len(packet) + PACKET_BYTES
         if self._machine.udp.get(self._port) is self:
-            self._machine.charge_message()
+            self._machine.charge_message_cpu()
             self._protocol.datagramReceived(packet, sender)
 
     def connect(self, host: str, port: int) -> None:

@@ -29,17 +29,17 @@ from twisted.internet.defer import Deferred
 from dynamo.config import Config, build
 from dynamo.config.first_start import Preparation
 from dynamo.kernel.assembly.environment import Environment
-from dynamo.kernel.hosts import host_of, index_of, is_first, member_name, members_by_host
-from dynamo.kernel.ring.layout.host_disks import HostDisk, HostDisks
+from dynamo.kernel.hosts import host_of, is_first, member_name, members_by_host, process_index_of
+from dynamo.kernel.ring.layout.host_disks import HostDisk, HostDiskList
 from dynamo.runtime.folder import MemoryFolder
 from dynamo.sim.world.disk import SimulatedDrive
 from dynamo.sim.world.message_text import CLUSTER
 from dynamo.sim.world.network import Machine, Network
-from dynamo.sim.world.open_node import OpenNode
+from dynamo.sim.world.open_node import InspectableNode
 from dynamo.sim.world.reactor import Reactor, ThreadScheduler, current_machine
-from dynamo.sim.world.schedule import START_S, Schedule, WallClock
+from dynamo.sim.world.schedule import START_S, VirtualTimeScheduler, WallClock
 from dynamo.sim.world.tcp_pipe import FIN
-from dynamo.sim.world.trace import Trace
+from dynamo.sim.world.trace import TraceRecorder
 
 API_PORT = 8001
 S3_PORT = 9001
@@ -62,7 +62,7 @@ class Host:
 
     config: Config
 
-    node: OpenNode | None = None
+    node: InspectableNode | None = None
     reactor: Reactor | None = None
     """The node's reactor, or None while the node is down."""
 
@@ -97,8 +97,8 @@ class World:
     ) -> None:
         self.seed = seed
         self._chunk_bytes = chunk_bytes
-        self.schedule = Schedule()
-        self.trace = Trace(self.schedule.seconds, write, on=traced)
+        self.schedule = VirtualTimeScheduler()
+        self.trace = TraceRecorder(self.schedule.seconds, write, on=traced)
         self.network = Network(self.schedule, Random(f"{seed}:network"), self.trace)
         self.hosts: dict[str, Host] = {}
         self.calm_since: float | None = self.schedule.now
@@ -110,7 +110,7 @@ class World:
         hosts = [f"n{number}" for number in range(1, size + 1)]
         self.process_counts = {host: (processes or {}).get(host, 1) for host in hosts}
         """The number of processes in the configuration of each host."""
-        self.disks = {host: HostDisks() for host in hosts}
+        self.disks = {host: HostDiskList() for host in hosts}
         """Each host's configured disks. If present, they override its process count."""
         for host, sizes in (disks or {}).items():
             self.disks[host].entries = tuple(HostDisk(i, s, i) for i, s in enumerate(sizes) if s)
@@ -135,7 +135,7 @@ class World:
     # The machines.
 
     def _make_host(self, name: str, number: int) -> Host:
-        subnet = 0 if is_first(name) else 100 + index_of(name)
+        subnet = 0 if is_first(name) else 100 + process_index_of(name)
         ip = f"10.{subnet}.{number // 250}.{number % 250 + 1}"
         machine = self.network.add_machine(name, ip)
         has_cold_cache = Random(f"{self.seed}:memory:{name}").random() < COLD_CACHE_ODDS
@@ -241,7 +241,7 @@ class World:
             disks=self.disks[host_of(name)],
             data_folder=host.data_folder,
         )
-        node = OpenNode(preparation, env)
+        node = InspectableNode(preparation, env)
         # A node that has left the cluster ends its process.
         node.on_left = partial(self.schedule.callLater, 0.0, self._stop_departed, name, node)
         self.trace.add(name, f"starts ({host.start_count})")
@@ -262,7 +262,7 @@ class World:
             bodies.chunk_bytes = self._chunk_bytes
         return True
 
-    def _stop_departed(self, name: str, node: OpenNode) -> None:
+    def _stop_departed(self, name: str, node: InspectableNode) -> None:
         if self.hosts[name].node is node and node.running:
             self.stop(name)
 
@@ -322,7 +322,7 @@ class World:
     def running(self) -> list[str]:
         return [name for name, host in self.hosts.items() if host.node is not None]
 
-    def node(self, name: str) -> OpenNode:
+    def node(self, name: str) -> InspectableNode:
         node = self.hosts[name].node
         assert node is not None, f"{name} is not running"
         return node

@@ -14,11 +14,11 @@ from dynamo.errors import AccessDenied, BucketExists, NoSuchBucket
 from dynamo.features.access.access_api import AccessApi
 from dynamo.features.access.credentials import Credentials
 from dynamo.features.access.gate import AccessGate
-from dynamo.features.access.keys import AccessKeys, NewKey, NoSuchKey
+from dynamo.features.access.keys import AccessKeyManager, NewKey, NoSuchKey
 from dynamo.features.access.keys_api import KeysApi
 from dynamo.features.access.rules.entries import Right, RightName
 from dynamo.features.access.rules.signature_v4 import presign_query
-from dynamo.features.encryption.sealing_keys import SealingKeys
+from dynamo.features.encryption.sealing_keys import SealingKeyring
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request import Request
 from dynamo.http.site import ApiRoutes, Site, site
@@ -297,8 +297,8 @@ class Node:
         self.table = open_table()
         self.buckets = LocalBuckets(self.table)
         self.random = 0
-        sealing = SealingKeys(self.buckets, (), self._random_bytes)
-        self.keys = AccessKeys(self.buckets, sealing, self._random_bytes)
+        sealing = SealingKeyring(self.buckets, (), self._random_bytes)
+        self.keys = AccessKeyManager(self.buckets, sealing, self._random_bytes)
         self.gate = AccessGate(
             Credentials(self.keys, self.clock.seconds, "the admin's token", "the metrics's token"),
             self.table,
@@ -432,7 +432,7 @@ def test_sending_a_file_before_its_bucket_requires_write_permission() -> None:
 
     def check(request: Request, arguments: Any) -> Any:
         checked = node.gate.check(request, arguments)
-        if permissions_of(request).can_store():
+        if permissions_of(request).can_write_any_bucket():
             found.add(client)
         return checked
 

@@ -14,7 +14,7 @@ from twisted.logger import LogEvent, formatEvent
 from dynamo.config.secret_folder import SecretFolder
 from dynamo.features.access.keys import token_digest
 from dynamo.features.access.rules.entries import FIRST_KEY_ENTRY
-from dynamo.features.access.setup import RECHECK_S, AccessSetup
+from dynamo.features.access.setup import RECHECK_S, AccessBootstrapTask
 from dynamo.features.access.token_delivery import deliver_token
 from dynamo.kernel.model.formats.entries import ADMIN
 from tests.support.cluster import GossipCluster, TestCluster
@@ -22,7 +22,7 @@ from tests.support.logs import hearing
 from tests.support.s3 import S3Cluster
 
 
-def offer_tokens(cluster: TestCluster, folder: Path) -> list[AccessSetup]:
+def offer_tokens(cluster: TestCluster, folder: Path) -> list[AccessBootstrapTask]:
     """Give each node a token for a cluster without one, and a folder of its own."""
     setups = [node.access_setup for node in cluster.nodes.values()]
     for setup in setups:
@@ -142,7 +142,9 @@ def give_folder(cluster: TestCluster, name: str, folder: Path) -> Path:
     place = SecretFolder(folder / name)
     token = str(place.read("admin") or "")
     preparation = attrs.evolve(before.preparation, folder=place, shared_admin_token=token)
-    AccessSetup(preparation, before.keys, before.view, before.clock, requires_keys=True).start()
+    AccessBootstrapTask(
+        preparation, before.keys, before.view, before.clock, requires_keys=True
+    ).start()
     place.path.mkdir(parents=True, exist_ok=True)
     return place.path / "admin"
 

@@ -11,7 +11,7 @@ import pytest
 
 from dynamo.features.access.keys import KeyExists
 from dynamo.features.access.rules.signature_v4 import presign_query
-from dynamo.text.keys import join_key
+from dynamo.text.keys import join_id_and_secret
 from tests.support.cluster import API_PORT
 from tests.support.s3 import ADMIN, WITH_KEYS, S3Cluster
 
@@ -50,7 +50,7 @@ def test_each_id_that_minio_takes_works_in_each_kind_of_credential(
     store.api("PUT", f"/v1/buckets/box/keys/{quote(key_id, safe='')}", {"right": "write"})
     assert store.signed("PUT", "/box/k", key_id, SECRET) == ""
     assert store.signed("PUT", "/box/k", key_id, "another secret") == "SignatureDoesNotMatch"
-    for text in (f"{key_id}.{SECRET}", join_key(key_id, SECRET)):
+    for text in (f"{key_id}.{SECRET}", join_id_and_secret(key_id, SECRET)):
         assert store.api("GET", "/v1/access", who=text)[1]["key"]["id"] == key_id
         assert store.api("GET", "/v1/access", who=text + "x")[1]["code"] == "wrong_secret"
     basic = {"Authorization": b"Basic " + base64.b64encode(f"{key_id}:{SECRET}".encode())}

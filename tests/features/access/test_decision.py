@@ -11,7 +11,7 @@ from dynamo.features.access.rules.acl import Acl, canned_acl, encode_acl
 from dynamo.features.access.rules.decision import (
     COMPOSITE_ACTIONS,
     decide,
-    decide_listing,
+    decide_list_buckets,
     is_guest_writer,
     owner_of_upload,
 )
@@ -19,7 +19,7 @@ from dynamo.features.access.rules.entries import ALL_BUCKETS, KeyPolicy, Right, 
 from dynamo.features.access.rules.identity_policy import (
     KEY_POLICY_BYTES_MAX,
     denies_everything,
-    review_policy,
+    list_policy_warnings,
     validate_policy,
 )
 from dynamo.features.access.rules.operation import AccessOperation, Arguments, ObjectPermissions
@@ -229,7 +229,7 @@ def test_who_sees_a_bucket():
 
 def test_who_lists_and_creates_buckets():
     def lists(table, **more):
-        return decide_listing(
+        return decide_list_buckets(
             table, operation("ListAllMyBuckets", Bucket("x"), **more), [box()]
         ).is_allowed
 
@@ -312,8 +312,8 @@ def test_an_identity_policy_as_a_whole():
     for unusable in (policy(ALL, session=[deny("*", "*")]), policy({"Later": 1})):
         assert denies_everything(unusable)
     assert not denies_everything(policy(ALL, deny("*", "box"), deny("*", "*", Condition=TAGGED)))
-    assert "cannot read" in review_policy(policy({"Later": 1}))[0]
-    assert len(review_policy(policy(allow("GetObject", "box")))) == 1
+    assert "cannot read" in list_policy_warnings(policy({"Later": 1}))[0]
+    assert len(list_policy_warnings(policy(allow("GetObject", "box")))) == 1
     largest = text([ALL]).ljust(KEY_POLICY_BYTES_MAX)
     assert len(validate_policy(KeyPolicy((), largest))) == 1
     with pytest.raises(PolicyError, match="at most"):

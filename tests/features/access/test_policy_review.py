@@ -8,7 +8,7 @@ import pytest
 
 from dynamo.features.access.rules.bucket_policy import parse_identity_policy, parse_policy
 from dynamo.features.access.rules.policy_conditions import PolicyError
-from dynamo.features.access.rules.policy_review import list_corrections, list_warnings
+from dynamo.features.access.rules.policy_review import list_changed_semantics, list_warnings
 from dynamo.features.access.rules.statements import PolicyRequest
 from tests.features.access.policies import allow, document
 
@@ -127,7 +127,7 @@ def test_a_statement_that_cannot_match_gives_a_warning(change, words):
 )
 def test_a_condition_that_matches_other_clients_than_before(condition, is_corrected, is_public):
     policy = parse(Principal="*", Condition=condition)
-    assert bool(list_corrections(policy, is_bucket_policy=True)) == is_corrected
+    assert bool(list_changed_semantics(policy, is_bucket_policy=True)) == is_corrected
     assert policy.is_public == is_public
 
 

@@ -8,8 +8,8 @@ from email.utils import parsedate_to_datetime
 import pytest
 
 from dynamo.errors import AccessDenied
-from dynamo.features.access.rules.signature_v2 import read_signature_v2, require_covered
-from dynamo.features.access.rules.signature_v4 import RequestLine
+from dynamo.features.access.rules.signature_v2 import read_signature_v2, require_signed_subresources
+from dynamo.features.access.rules.signature_v4 import SignedRequestParts
 
 SECRET = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
 NOW = datetime(2007, 3, 27, 19, 36, 42, tzinfo=UTC).timestamp()
@@ -21,14 +21,14 @@ LINK = (
 
 def line(
     method: bytes, path: bytes, value: bytes, query: bytes = b"", **fields: bytes
-) -> RequestLine:
+) -> SignedRequestParts:
     """Return a request to the bucket `johnsmith`, which the Host header names."""
     known = {name.replace("_", "-").encode(): text for name, text in fields.items()}
     known[b"authorization"] = b"AWS AKIAIOSFODNN7EXAMPLE:" + value
-    return RequestLine(method, path, query, known, b"/johnsmith")
+    return SignedRequestParts(method, path, query, known, b"/johnsmith")
 
 
-def is_valid(request: RequestLine, now: float = NOW, secret: str = SECRET) -> bool:
+def is_valid(request: SignedRequestParts, now: float = NOW, secret: str = SECRET) -> bool:
     signature = read_signature_v2(request, now)
     assert signature is not None
     return signature.is_signed_with(secret, request)
@@ -68,14 +68,14 @@ def is_valid(request: RequestLine, now: float = NOW, secret: str = SECRET) -> bo
     ],
     ids=["get", "put", "list", "acl"],
 )
-def test_the_examples_of_the_documentation_are_valid(request_line: RequestLine) -> None:
+def test_the_examples_of_the_documentation_are_valid(request_line: SignedRequestParts) -> None:
     now = parsedate_to_datetime(request_line.fields[b"date"].decode()).timestamp()
     assert is_valid(request_line, now)
     assert not is_valid(request_line, now, "another secret")
 
 
 def test_the_presigned_url_of_the_documentation_is_valid_until_it_ends() -> None:
-    request = RequestLine(b"GET", b"/photos/puppy.jpg", LINK, {}, b"/johnsmith")
+    request = SignedRequestParts(b"GET", b"/photos/puppy.jpg", LINK, {}, b"/johnsmith")
     assert is_valid(request, 1175139620)
     with pytest.raises(AccessDenied, match="has expired"):
         is_valid(request, 1175139621)
@@ -84,7 +84,7 @@ def test_the_presigned_url_of_the_documentation_is_valid_until_it_ends() -> None
 
 def test_a_client_cannot_add_headers_to_a_presigned_url() -> None:
     fields = {b"x-amz-acl": b"public-read"}
-    request = RequestLine(b"GET", b"/photos/puppy.jpg", LINK, fields, b"/johnsmith")
+    request = SignedRequestParts(b"GET", b"/photos/puppy.jpg", LINK, fields, b"/johnsmith")
     assert not is_valid(request, 1175139620)
 
 
@@ -107,12 +107,12 @@ def test_rejected_signatures_say_why(fields: dict[str, bytes], code: str) -> Non
 @pytest.mark.parametrize("more", [b"&acl", b"&%61cl", b"&%61cl=", b"&version%49d=1"])
 def test_a_presigned_url_is_for_one_operation_only(more: bytes) -> None:
     """A parameter chooses the operation, also if its name is escaped."""
-    request = RequestLine(b"GET", b"/photos/puppy.jpg", LINK + more, {}, b"/johnsmith")
+    request = SignedRequestParts(b"GET", b"/photos/puppy.jpg", LINK + more, {}, b"/johnsmith")
     assert not is_valid(request, 1175139620)
 
 
 def test_a_presigned_url_must_not_choose_an_operation_that_the_signature_does_not_cover() -> None:
     with pytest.raises(AccessDenied, match=r"\?retention needs signature version 4"):
-        require_covered(LINK + b"&%72etention", ["retention", "versionId"])
-    require_covered(LINK + b"&acl", ["acl"])
-    require_covered(b"retention", ["retention"])
+        require_signed_subresources(LINK + b"&%72etention", ["retention", "versionId"])
+    require_signed_subresources(LINK + b"&acl", ["acl"])
+    require_signed_subresources(b"retention", ["retention"])

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from dynamo.errors import AccessDenied
 from dynamo.features.access.rules.signature_v4 import (
     EMPTY_SHA256,
-    RequestLine,
+    SignedRequestParts,
     presign_query,
     read_signature,
 )
@@ -22,7 +22,9 @@ NOW = datetime(2013, 5, 24, tzinfo=UTC).timestamp()
 SCOPE = b"AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request"
 
 
-def signed(method: bytes, path: bytes, query: bytes, value: bytes, **more: bytes) -> RequestLine:
+def signed(
+    method: bytes, path: bytes, query: bytes, value: bytes, **more: bytes
+) -> SignedRequestParts:
     fields = {
         b"host": b"examplebucket.s3.amazonaws.com",
         b"x-amz-content-sha256": EMPTY_SHA256,
@@ -35,10 +37,10 @@ def signed(method: bytes, path: bytes, query: bytes, value: bytes, **more: bytes
         names,
         value,
     )
-    return RequestLine(method, path, query, fields)
+    return SignedRequestParts(method, path, query, fields)
 
 
-def is_valid(line: RequestLine, secret: str = SECRET, now: float = NOW) -> bool:
+def is_valid(line: SignedRequestParts, secret: str = SECRET, now: float = NOW) -> bool:
     signature = read_signature(line, now)
     assert signature is not None
     return signature.is_signed_with(secret, line)
@@ -69,10 +71,10 @@ def is_valid(line: RequestLine, secret: str = SECRET, now: float = NOW) -> bool:
     ],
     ids=["object", "lifecycle", "listing"],
 )
-def test_the_examples_of_the_documentation_are_valid(line: RequestLine) -> None:
+def test_the_examples_of_the_documentation_are_valid(line: SignedRequestParts) -> None:
     assert is_valid(line)
     assert not is_valid(line, "another secret")
-    assert not is_valid(RequestLine(b"PUT", line.path, line.query, line.fields))
+    assert not is_valid(SignedRequestParts(b"PUT", line.path, line.query, line.fields))
 
 
 def test_the_presigned_url_of_the_documentation_is_valid_for_a_day() -> None:
@@ -82,7 +84,9 @@ def test_the_presigned_url_of_the_documentation_is_valid_for_a_day() -> None:
         + b"&X-Amz-Date=20130524T000000Z&X-Amz-Expires=86400&X-Amz-SignedHeaders=host"
         b"&X-Amz-Signature=aeeed9bbccd4d02ee5c0109b86d86835f995330da4c265957d157751f604d404"
     )
-    line = RequestLine(b"GET", b"/test.txt", query, {b"host": b"examplebucket.s3.amazonaws.com"})
+    line = SignedRequestParts(
+        b"GET", b"/test.txt", query, {b"host": b"examplebucket.s3.amazonaws.com"}
+    )
     assert is_valid(line, now=NOW + 86400)
     with pytest.raises(AccessDenied, match="has expired"):
         is_valid(line, now=NOW + 86401)
@@ -92,22 +96,24 @@ def test_the_presigned_url_of_the_documentation_is_valid_for_a_day() -> None:
 def test_a_presigned_url_is_good_for_its_own_file_only(key: bytes, seconds: int) -> None:
     path = b"/b/" + b"".join(b"%%%02X" % byte for byte in key)
     link = presign_query(b"GET", path, b"n1:80", "DK1", SECRET, NOW, seconds)
-    assert is_valid(RequestLine(b"GET", path, link, {b"host": b"n1:80"}))
-    assert not is_valid(RequestLine(b"GET", path + b"x", link, {b"host": b"n1:80"}))
-    assert not is_valid(RequestLine(b"GET", path, link, {b"host": b"n2:80"}))
-    assert not is_valid(RequestLine(b"PUT", path, link, {b"host": b"n1:80"}))
+    assert is_valid(SignedRequestParts(b"GET", path, link, {b"host": b"n1:80"}))
+    assert not is_valid(SignedRequestParts(b"GET", path + b"x", link, {b"host": b"n1:80"}))
+    assert not is_valid(SignedRequestParts(b"GET", path, link, {b"host": b"n2:80"}))
+    assert not is_valid(SignedRequestParts(b"PUT", path, link, {b"host": b"n1:80"}))
 
 
 def test_a_plus_in_a_presigned_url_is_a_space_as_for_the_handlers() -> None:
     """Otherwise a link for one name could be changed into one for another."""
     host = {b"host": b"n1:80"}
     link = presign_query(b"GET", b"/b", b"n1:80", "DK1", SECRET, NOW, 60, [(b"prefix", b"a+b")])
-    assert is_valid(RequestLine(b"GET", b"/b", link, host))
-    assert not is_valid(RequestLine(b"GET", b"/b", link.replace(b"a%2Bb", b"a+b"), host))
+    assert is_valid(SignedRequestParts(b"GET", b"/b", link, host))
+    assert not is_valid(SignedRequestParts(b"GET", b"/b", link.replace(b"a%2Bb", b"a+b"), host))
 
 
 def test_unsigned_request_yields_no_signature() -> None:
-    assert read_signature(RequestLine(b"GET", b"/", b"prefix=a", {b"host": b"n1"}), NOW) is None
+    assert (
+        read_signature(SignedRequestParts(b"GET", b"/", b"prefix=a", {b"host": b"n1"}), NOW) is None
+    )
 
 
 def test_rejected_signatures_say_why() -> None:
@@ -119,7 +125,7 @@ def test_rejected_signatures_say_why() -> None:
         ({b"x-amz-acl": b"public-read"}, "unsigned_header"),
         ({b"authorization": b"AWS4-HMAC-SHA256 Credential=x"}, "bad_signature"),
     ):
-        line = RequestLine(b"GET", b"/", b"", {**good.fields, **change})
+        line = SignedRequestParts(b"GET", b"/", b"", {**good.fields, **change})
         with pytest.raises(AccessDenied) as caught:
             read_signature(line, NOW)
         assert caught.value.code == code
@@ -130,13 +136,15 @@ def test_a_signature_names_each_header_once() -> None:
     line = signed(b"GET", b"/", b"", b"0" * 64)
     many = line.fields[b"authorization"].replace(b"=host", b"=host;host")
     with pytest.raises(AccessDenied, match="names a header twice"):
-        read_signature(RequestLine(b"GET", b"/", b"", {**line.fields, b"authorization": many}), NOW)
+        read_signature(
+            SignedRequestParts(b"GET", b"/", b"", {**line.fields, b"authorization": many}), NOW
+        )
     query = (
         b"X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential=%s&X-Amz-Date=20130524T000000Z"
         b"&X-Amz-SignedHeaders=host;host&X-Amz-Signature=%s" % (SCOPE, b"0" * 64)
     )
     with pytest.raises(AccessDenied, match="names a header twice"):
-        read_signature(RequestLine(b"GET", b"/", query, {b"host": b"n1"}), NOW)
+        read_signature(SignedRequestParts(b"GET", b"/", query, {b"host": b"n1"}), NOW)
 
 
 @pytest.mark.parametrize(
@@ -157,7 +165,7 @@ def test_a_proxy_may_remove_only_signed_framing_headers(removed, added, is_accep
     kept = {name: value for name, value in sent.items() if name not in removed}
     received = {"host": "store", **kept, **added}
     fields = {name.encode(): value.encode() for name, value in received.items()}
-    assert is_valid(RequestLine(b"PUT", b"/b/k", b"", fields)) == is_accepted
+    assert is_valid(SignedRequestParts(b"PUT", b"/b/k", b"", fields)) == is_accepted
 
 
 @pytest.mark.parametrize(
@@ -173,4 +181,4 @@ def test_a_proxy_may_remove_only_signed_framing_headers(removed, added, is_accep
 )
 def test_a_proxy_may_remove_only_a_default_port(signed, received, is_accepted) -> None:
     query = presign_query(b"GET", b"/b/k", signed, "key", SECRET, NOW, 60)
-    assert is_valid(RequestLine(b"GET", b"/b/k", query, {b"host": received})) == is_accepted
+    assert is_valid(SignedRequestParts(b"GET", b"/b/k", query, {b"host": received})) == is_accepted

@@ -13,7 +13,7 @@ from urllib3 import HTTPResponse
 from dynamo.client.transport import ConnectionPools, StreamedResponse
 from dynamo.features.aside import service
 from dynamo.kernel.storage.records import set_aside
-from dynamo.kernel.storage.records.record_rows import mark_coded
+from dynamo.kernel.storage.records.record_rows import mark_erasure_coded
 from tests.cli.conftest import _own_environment  # noqa: F401
 from tests.support.cluster import API_PORT, body_of
 from tests.support.s3 import BUCKET, MIB, S3Cluster, customer_key
@@ -130,7 +130,7 @@ def test_an_erasure_coded_file_without_fragments_is_named(store, tmp_path, is_pu
     records = store.cluster.nodes["n2"].records
     bucket_id = records.buckets.get(BUCKET).bucket_id
     ids = [version.id for version in records.read(bucket_id, b"coded").versions]
-    encode = partial(mark_coded, bucket_id=bucket_id, key=b"coded", version_ids=ids)
+    encode = partial(mark_erasure_coded, bucket_id=bucket_id, key=b"coded", version_ids=ids)
     store.cluster.wait(records.submit(encode, frees_space=True))
     set_all_aside(store.cluster, "n2")
     if is_purged:

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from dynamo.features.audit.rules import NUMBER_MAX, AuditEntry, AuditQuery, SortKey, merge_entries
-from dynamo.features.audit.segments import AuditSegments
+from dynamo.features.audit.segments import AuditSegmentStore
 from dynamo.runtime.folder import DiskFolder, MemoryFolder
 
 LIMIT = 400_000
@@ -18,7 +18,7 @@ def entry(number: int, kind: Any = "delete", file: str = "b/f", key: str = "K") 
     return AuditEntry(number=number, kind=kind, file=file, target=file, key=key, **fields)
 
 
-def numbers(log: AuditSegments, limit: int = 10_000, **query: Any) -> list[int]:
+def numbers(log: AuditSegmentStore, limit: int = 10_000, **query: Any) -> list[int]:
     return [each.number for each in log.search(AuditQuery(**query), limit)]
 
 
@@ -33,7 +33,7 @@ def test_search_matches_a_full_scan(tmp_path: Path) -> None:
             entry(number, rng.choice(("delete", "change")), rng.choice(files), rng.choice("KL"))
             for number in sorted(every[at : at + 150]) + sorted(every[at + 150 : at + 300])
         ]
-        log = AuditSegments(folder, 2 * LIMIT)
+        log = AuditSegmentStore(folder, 2 * LIMIT)
         log.append(part)
         written += part
     for _ in range(15):
@@ -49,7 +49,7 @@ def test_search_matches_a_full_scan(tmp_path: Path) -> None:
 
 
 def test_the_latest_entries_are_found_without_reading_old_segments_again(monkeypatch) -> None:
-    log = AuditSegments(MemoryFolder(), LIMIT)
+    log = AuditSegmentStore(MemoryFolder(), LIMIT)
     log.append(map(entry, range(1, 1300)))
     assert numbers(log, 1) == [1299]
     log.append([entry(1300)])
@@ -63,7 +63,7 @@ def test_the_latest_entries_are_found_without_reading_old_segments_again(monkeyp
 
 
 def test_file_is_found_by_key_prefix_and_bucket_deletion() -> None:
-    log = AuditSegments(MemoryFolder(), LIMIT)
+    log = AuditSegmentStore(MemoryFolder(), LIMIT)
     files = ("b/d/f", "b/d/f2", "b/d2/f", "b2/d/f", "b/")
     log.append(
         [*(entry(n, file=file) for n, file in enumerate(files, 1)), entry(6, "change", "b/")]
@@ -75,7 +75,7 @@ def test_file_is_found_by_key_prefix_and_bucket_deletion() -> None:
 
 def test_log_size_is_bounded_and_floods_evict_only_their_own_category() -> None:
     folder = MemoryFolder()
-    log = AuditSegments(folder, LIMIT)
+    log = AuditSegmentStore(folder, LIMIT)
     log.append([entry(1)])
     log.append(entry(number, "refusal") for number in range(2, 2000))
     assert (numbers(log, kinds=("delete",)), list(log.first_retained_numbers())) == (
@@ -91,7 +91,7 @@ def test_log_size_is_bounded_and_floods_evict_only_their_own_category() -> None:
 
 def test_the_first_process_finds_the_entries_of_all_and_they_share_the_space() -> None:
     folder = MemoryFolder()
-    first, second = (AuditSegments(folder, LIMIT, name, 2) for name in ("n1", "n1/2"))
+    first, second = (AuditSegmentStore(folder, LIMIT, name, 2) for name in ("n1", "n1/2"))
     first.append([entry(1), entry(2)])
     second.append([entry(1), entry(3)])
     assert numbers(second) == [3, 1]
@@ -108,7 +108,7 @@ def test_the_first_process_finds_the_entries_of_all_and_they_share_the_space() -
 
 def test_busy_process_evicts_no_newer_entry_of_a_quiet_one() -> None:
     folder = MemoryFolder()
-    busy, quiet = (AuditSegments(folder, LIMIT, name, 2) for name in ("n1", "n1/2"))
+    busy, quiet = (AuditSegmentStore(folder, LIMIT, name, 2) for name in ("n1", "n1/2"))
     for number in range(1, 4000):
         (busy if number % 100 else quiet).append([entry(number)])
     beginning = busy.first_retained_numbers()["delete"]
@@ -119,7 +119,7 @@ def test_busy_process_evicts_no_newer_entry_of_a_quiet_one() -> None:
 
 def test_the_log_stops_growing_on_a_full_disk() -> None:
     folder = MemoryFolder(free=0)
-    log = AuditSegments(folder, 100 * 1000**2)
+    log = AuditSegmentStore(folder, 100 * 1000**2)
     log.append(entry(number, file="b/" + "f" * 5000) for number in range(1, 700))
     assert sum(folder.sizes().values()) <= 4 * 1000**2
     assert numbers(log, 1) == [699]
@@ -127,9 +127,9 @@ def test_the_log_stops_growing_on_a_full_disk() -> None:
 
 def test_damaged_lines_and_other_files_are_skipped() -> None:
     folder = MemoryFolder({"notes.txt": b"x"})
-    AuditSegments(folder, LIMIT).append([entry(1), entry(2)])
+    AuditSegmentStore(folder, LIMIT).append([entry(1), entry(2)])
     folder.append("delete-0000000000000001.log", b'\0\xff\n[]\n{"time":"20')
-    log = AuditSegments(folder, LIMIT)
+    log = AuditSegmentStore(folder, LIMIT)
     log.append([entry(3)])
     assert numbers(log) == [3, 2, 1]
 

@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from dynamo.features.backup.catalog import ClusterCatalog
+from dynamo.features.backup.catalog import CatalogService
 from dynamo.features.bootstrap.rules import BOOTSTRAP_PREFIX
 from tests.features.backup.conftest import Operator
 from tests.support.s3 import ADMIN, WITH_KEYS
@@ -29,14 +29,14 @@ def statement(effect, resource, key=None):
 
 @contextmanager
 def catalogs_of_release_0_4():
-    read = ClusterCatalog.read
+    read = CatalogService.read
 
     async def read_without_revocations(self, wanted):
         catalog = await read(self)
         entries = tuple(e for e in catalog.entries if not e.name.startswith(BOOTSTRAP_PREFIX))
         return replace(catalog, permissions=None, entries=entries)
 
-    with patch.object(ClusterCatalog, "read", read_without_revocations):
+    with patch.object(CatalogService, "read", read_without_revocations):
         yield
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dynamo.features.backup.ingest import RestoreTarget
+from dynamo.features.backup.ingest import RecordImporter
 from dynamo.kernel.coordinator.requests import STRICT, PutRequest, Upload
 from tests.features.backup.conftest import Operator
 from tests.features.erasure_coding.cluster import content
@@ -95,7 +95,7 @@ def test_a_file_that_stays_unreadable_is_reported_and_fails_the_restore(old, mon
     old.s3.put("film", BODY)
     old.run("make dir")
     corrupt_chunks(*old.s3.cluster.up)
-    monkeypatch.setattr(RestoreTarget, "_write_version", write_nothing)
+    monkeypatch.setattr(RecordImporter, "_write_version", write_nothing)
     assert "film: The cluster still cannot read it" in old.run("restore dir", 1).stderr
 
 

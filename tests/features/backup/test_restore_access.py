@@ -66,7 +66,7 @@ def test_a_node_that_missed_the_restore_does_not_bring_the_bootstrap_secret_back
 
 
 def test_an_imported_key_keeps_a_later_session_policy_and_gains_no_later_statement():
-    wide, narrow = (statements.write_statements([statement("Allow", r)]) for r in ("*", "shop/*"))
+    wide, narrow = (statements.encode_statements([statement("Allow", r)]) for r in ("*", "shop/*"))
     saved, later = KeyPolicy((), "", "user"), KeyPolicy((("p", wide),), narrow, "user")
     assert statements.intersect_key_policies(later, saved) == KeyPolicy((), narrow, "user")
 
@@ -272,7 +272,7 @@ def random_policy(rng):
         found.append(statement(rng.choice(("Allow", "Allow", "Deny")), resource, rng.choice("*k")))
         if rng.random() < 0.2:
             found[-1]["NotResource"] = found[-1].pop("Resource")
-    return {"policy": statements.write_statements(found)}
+    return {"policy": statements.encode_statements(found)}
 
 
 def verdicts(found, bucket):
@@ -293,7 +293,7 @@ def test_a_renamed_policy_decides_the_same_and_an_intersection_allows_no_more():
     rng = Random(1)
     for _ in range(200):
         first, second = random_policy(rng), random_policy(rng)
-        renamed = settings.rename_settings(first, "ab", "ba", [])
+        renamed = settings.settings_for_renamed_bucket(first, "ab", "ba", [])
         assert verdicts(renamed, "ba") == verdicts(first, "ab")
         common = settings.intersect_settings("ab", first, second)
         for found, *both in zip(*(verdicts(p, "ab") for p in (common, first, second)), strict=True):

@@ -155,7 +155,7 @@ def test_a_logout_is_restored_and_never_made_older(site):
         return table.read_permissions(list(buckets.table.states.values()), buckets.table).logouts
 
     before = read_logouts()
-    new.s3.cluster.run(table.PermissionTable(buckets).record_logout(min(before), 1))
+    new.s3.cluster.run(table.PermissionChangeApplier(buckets).record_logout(min(before), 1))
     new.run("restore dir")
     assert read_logouts() == before
 

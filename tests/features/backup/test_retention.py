@@ -7,17 +7,17 @@ from random import Random
 import pytest
 
 from dynamo.features.backup.rules import retention
-from dynamo.features.backup.rules.retention import SnapshotUsage, find_expired
+from dynamo.features.backup.rules.retention import SnapshotUsage, find_expired_snapshots
 
 HOUR, DAY = 3_600_000, 86_400_000
 
 
 def test_retention_starts_with_the_next_complete_snapshot():
-    assert find_expired([0], 30, 1000) == find_expired([0, 990], 30, 1000) == {}
-    assert find_expired([0, 969, 970, 971], 30, 1000) == {0: 999, 969: 1000}
-    assert find_expired([0, 1, 2, 990], 30, 1000, incomplete={1, 2}) == {1: 32}
-    assert not retention.is_batch_due({0: 1000}, 30, 1000)
-    assert retention.is_batch_due({0: 999}, 30, 1000)
+    assert find_expired_snapshots([0], 30, 1000) == find_expired_snapshots([0, 990], 30, 1000) == {}
+    assert find_expired_snapshots([0, 969, 970, 971], 30, 1000) == {0: 999, 969: 1000}
+    assert find_expired_snapshots([0, 1, 2, 990], 30, 1000, incomplete={1, 2}) == {1: 32}
+    assert not retention.is_prune_due({0: 1000}, 30, 1000)
+    assert retention.is_prune_due({0: 999}, 30, 1000)
 
 
 @pytest.mark.parametrize(
@@ -28,8 +28,8 @@ def test_a_regular_schedule_never_needs_confirmation(hours, days, skips):
     rng, times, keep = Random(hours), [], days * DAY
     for run in (run for run in range(500) if run % 7 >= skips):
         times.append(now := run * hours * HOUR + rng.randrange(HOUR // 4))
-        expired = find_expired(times, keep, now)
-        if retention.is_batch_due(expired, keep, now):
+        expired = find_expired_snapshots(times, keep, now)
+        if retention.is_prune_due(expired, keep, now):
             assert retention.explain_unusual_timing(times, expired, keep, now) == ""
             times = times[len(expired) :]
     assert now - times[0] < 1.1 * keep + 4 * hours * HOUR
@@ -43,7 +43,7 @@ def test_a_pause_needs_confirmation_however_often_the_backup_runs(count, interva
     start = times[-1] + pause_days * DAY
     for now in range(start, start + 60 * DAY, DAY):
         times.append(now)
-        expired = find_expired(times, 30 * DAY, now)
+        expired = find_expired_snapshots(times, 30 * DAY, now)
         assert retention.explain_unusual_timing(times, expired, 30 * DAY, now)
 
 

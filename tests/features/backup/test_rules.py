@@ -24,7 +24,7 @@ def test_pages_have_all_records_and_stay_small_whatever_the_sizes():
     sizes = [rng.choice([0, 0, 60_000, 60_000, 10**5, rng.randrange(10**7)]) for _ in range(5000)]
     sizes[100:103] = [10**11] * 3
     records = [SavedRecord(str(n), versions=(SavedVersion(1, s, ""),)) for n, s in enumerate(sizes)]
-    pages = list(snapshots.cut_pages(records))
+    pages = list(snapshots.split_into_pages(records))
     assert [record for page in pages for record in page] == records
     assert all(0 < len(page) <= snapshots.PAGE_VERSIONS for page in pages)
     assert all(sum(r.size for r in page[:-1]) <= snapshots.PAGE_LARGE_BYTES for page in pages)
@@ -37,13 +37,16 @@ def test_a_file_counts_for_each_range_that_may_have_one_of_its_versions():
         for after, until in zip(names, [*names[1:], None], strict=True):
             records = (key, *(f"{key}\0#{n}" for n in range(4)))
             may_have = any(after < name and (until is None or name <= until) for name in records)
-            assert snapshots.has_file_in([key], after, until) == may_have, (key, after)
+            assert snapshots.has_key_in_range([key], after, until) == may_have, (key, after)
 
 
 def test_bundle_is_sparse_below_one_quarter():
     bundle = StoredPiece(b"", 100)
     used = [SavedRecord("a", versions=(SavedVersion(1, 1, "", bundled=BundlePart(bundle, 0, 13)),))]
-    assert (snapshots.thin_bundles(used), snapshots.thin_bundles(used * 2)) == ({bundle}, set())
+    assert (snapshots.find_sparse_bundles(used), snapshots.find_sparse_bundles(used * 2)) == (
+        {bundle},
+        set(),
+    )
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from dynamo.ops.problems.rules.cluster_rules import find_problems
-from dynamo.ops.problems.rules.snapshot import Snapshot
+from dynamo.ops.problems.rules.snapshot import HealthSnapshot
 from tests.support.fake_cluster import delivery_problems, made_up_deliveries
 
 NOW = 1_800_000_000
@@ -14,7 +14,7 @@ CURRENT, REFUSING, FAILING, UNSERVED, UNKNOWN = made_up_deliveries(NOW)
 
 
 def found(*deliveries):
-    return find_problems(Snapshot(name="n1"), delivery_problems(deliveries, NOW))
+    return find_problems(HealthSnapshot(name="n1"), delivery_problems(deliveries, NOW))
 
 
 def test_a_receiver_that_does_not_respond_is_one_problem_for_all_its_buckets() -> None:

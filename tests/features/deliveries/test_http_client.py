@@ -11,9 +11,13 @@ from treq.client import HTTPClient
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import CancelledError, Deferred
 
-from dynamo.features.deliveries.http_client.client import RESPONSE_BYTES_MAX, TIMEOUT_S, HttpClients
+from dynamo.features.deliveries.http_client.client import (
+    RESPONSE_BYTES_MAX,
+    TIMEOUT_S,
+    HttpClientFactory,
+)
 from dynamo.features.deliveries.interfaces import DeliveryFailed
-from dynamo.features.deliveries.rules.addresses import can_reach, read_ip
+from dynamo.features.deliveries.rules.addresses import can_reach, parse_ip_literal
 from dynamo.sim.world.reactor import MachineResolver
 from dynamo.text.urls import parse_url
 from tests.support.cluster import GossipCluster, body_of
@@ -26,7 +30,7 @@ class Scene:
     def __init__(self) -> None:
         self.time = GossipCluster()
         self.receiver, self.own = Receiver(self.time.network), []
-        self.http = HttpClients(self.time.clock, self.own)
+        self.http = HttpClientFactory(self.time.clock, self.own)
         self.client = self.http.make_client(URL)
 
     def ask(self, method=b"POST", body=b"{}", **more):
@@ -228,8 +232,8 @@ def test_a_name_server_that_hangs_is_asked_once(scene: Scene, monkeypatch) -> No
 def test_a_listener_on_all_interfaces_has_every_address_of_its_machine() -> None:
     everywhere, here = ip_address("0.0.0.0"), ip_address("192.0.2.1")
     assert can_reach(everywhere, here, here)
-    assert can_reach(everywhere, read_ip("127.9.9.9"), read_ip("127.0.0.1"))
-    assert not can_reach(everywhere, read_ip("192.0.2.2"), here)
+    assert can_reach(everywhere, parse_ip_literal("127.9.9.9"), parse_ip_literal("127.0.0.1"))
+    assert not can_reach(everywhere, parse_ip_literal("192.0.2.2"), here)
 
 
 def test_a_url_is_shown_without_its_path() -> None:

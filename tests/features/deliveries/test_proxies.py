@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dynamo.config.schema import Proxies
-from dynamo.features.deliveries.http_client.client import HttpClients
+from dynamo.features.deliveries.http_client.client import HttpClientFactory
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.proxies import find_proxy
 from dynamo.sim.world.reactor import Reactor
@@ -30,7 +30,7 @@ class Scene:
         self.proxy = ProxyServer(reactor, (IP, 443 if scheme == "https" else PORT))
         reactor.listenTCP(3128, self.proxy)
         proxies = Proxies.read({f"{scheme}_proxy": proxy})
-        self.http = HttpClients(self.time.clock, self.own, proxies)
+        self.http = HttpClientFactory(self.time.clock, self.own, proxies)
         self.scheme = scheme
 
     def ask(self, host="far.example", body=b"{}", times=1):

@@ -9,7 +9,7 @@ import pytest
 from dynamo.config import Config, build
 from dynamo.features.disks import folders
 from dynamo.features.disks.rules.changes import RESERVED_BYTES
-from dynamo.features.disks.start import StartupDisks, find_disks
+from dynamo.features.disks.start import StartupDisks, prepare_startup_disks
 from dynamo.kernel.wire.node_info import DiskSpace
 
 GB = 10**9
@@ -48,7 +48,7 @@ class Machine:
 
     def start(self, *names: str, seeds: tuple[str, ...] = ()) -> StartupDisks:
         """Find the disks as a start does, and leave stores behind as a run does."""
-        found = find_disks(self.configure(*names, seeds=seeds))
+        found = prepare_startup_disks(self.configure(*names, seeds=seeds))
         labelled = (Path(folder) for folder, seen in found.probes.items() if seen.label)
         for folder in (self.data_dir, *labelled):
             (folder / "store").mkdir(exist_ok=True)

@@ -54,7 +54,7 @@ class Host:
 
     def set_state(self, state: str) -> None:
         """Let an operator remove the disk `a`."""
-        folders.update_list(
+        folders.update_disk_list(
             self._machine.data_dir,
             lambda listed: listed.put(replace(listed.disks[0], state=state)),  # type: ignore[union-attr]
         )

@@ -107,7 +107,7 @@ def damaged(tmp_path) -> CodedCluster:
 
 
 def test_replicas_are_repaired_from_data_that_was_set_aside(damaged, tmp_path) -> None:
-    directories.set_aside(tmp_path)
+    directories.quarantine_member_data(tmp_path)
     done = salvage(damaged, tmp_path)
     assert (done.examined, done.chunks, done.errors) == (10, 30, [])
     assert not any(node.background.corruption_repair.unreadable for node in damaged.up)

@@ -22,7 +22,7 @@ from dynamo.features.disks.rules.changes import RESERVED_BYTES
 from dynamo.features.disks.rules.disk_list import TIMED_OUT_PROBE
 from dynamo.features.disks.service import DiskChange, DiskPlan, DiskService
 from dynamo.kernel.hosts import member_name
-from dynamo.kernel.ring.layout.host_disks import HostDisks
+from dynamo.kernel.ring.layout.host_disks import HostDiskList
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.wire.node_info import DiskSpace
@@ -41,7 +41,7 @@ def change(
     **asked: Any,
 ) -> DiskPlan:
     """Ask n1 for a change. It has `others` beside it, of 100 GB each, and `files` are stored."""
-    listed = folders.read_list(machine.data_dir)
+    listed = folders.read_disk_list(machine.data_dir)
     disks = [disk.with_fault("") for disk in listed.disks] if listed else []
     own = {member_name("n1", disk.index): disk for disk in disks}
     members = [RingMember(f"n{number + 1}") for number in range(others + 1)]
@@ -59,7 +59,7 @@ def change(
     view = Mock(layout=layout, ring=ring, members=lambda: statuses, copy_counts=lambda: {copies})
     view.name, view.refresh = "n1", lambda: succeed(None)
     reactor = Mock(callFromThread=lambda call, seen: call(seen))
-    env = Mock(reactor=reactor, in_thread=run_inline, disks=HostDisks(tuple(disks)))
+    env = Mock(reactor=reactor, in_thread=run_inline, disks=HostDiskList(tuple(disks)))
     redundancy = Mock(survey=lambda: succeed(survey_of(ring, down, copies)))
     service = DiskService(
         Mock(env=env, redundancy=redundancy, cluster=Mock(view=view)), machine.data_dir
@@ -74,7 +74,7 @@ def change(
 
 def states(machine: Machine) -> list[tuple[str, str, int]]:
     """Return the folder's name, the state and the place of each listed disk."""
-    listed = folders.read_list(machine.data_dir)
+    listed = folders.read_disk_list(machine.data_dir)
     assert listed is not None
     return [(Path(disk.folder).name, disk.state, disk.place) for disk in listed.disks]
 

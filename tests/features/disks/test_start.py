@@ -16,9 +16,9 @@ from dynamo.features.disks.rules.disk_list import (
     Label,
     ListedDisk,
     find_fault,
-    follow_labels,
+    update_paths_from_labels,
 )
-from dynamo.features.disks.start import StartupDisks, find_disks
+from dynamo.features.disks.start import StartupDisks, prepare_startup_disks
 from tests.features.disks.conftest import GB, Machine
 
 
@@ -32,7 +32,7 @@ def summary(found: StartupDisks) -> dict[int, tuple[str, int, str]]:
 
 
 def test_a_node_without_disks_stores_nothing_about_them(machine: Machine) -> None:
-    assert find_disks(machine.configure()).disk_list is None
+    assert prepare_startup_disks(machine.configure()).disk_list is None
     assert not machine.data_dir.exists()
 
 
@@ -94,7 +94,7 @@ def test_a_later_start_adds_only_a_mounted_directory_that_was_never_a_disk(
     old, _ = machine.mount("a"), machine.mount("b")
     listed = machine.start("a", "b").disk_list
     assert listed is not None
-    folders.update_list(machine.data_dir, lambda _: listed.without(listed.disks[:1]))
+    folders.update_disk_list(machine.data_dir, lambda _: listed.without(listed.disks[:1]))
     for name in os.listdir(old):
         os.rename(Path(old, name), machine.root / name)
     machine.mount("c", 3)
@@ -119,7 +119,7 @@ def test_a_lost_list_does_not_make_the_data_directory_a_disk(machine: Machine) -
     machine.unmount("a")
     (machine.data_dir / folders.LIST).unlink()
     assert machine.start("a").disk_list is None
-    folders.update_list(machine.data_dir, lambda _: DiskList())  # The ring has told of disks.
+    folders.update_disk_list(machine.data_dir, lambda _: DiskList())  # The ring has told of disks.
     assert machine.start("a").disk_list == DiskList()
 
 
@@ -135,7 +135,7 @@ def test_lost_disk_list_is_rebuilt_from_the_labels(machine: Machine, loss: str) 
         (machine.data_dir / folders.LIST).unlink()
     else:
         (machine.data_dir / folders.LIST).write_text("{")
-        assert folders.read_list(machine.data_dir) == DiskList()
+        assert folders.read_disk_list(machine.data_dir) == DiskList()
     assert machine.start("b", "a", seeds=("10.0.0.2:7001",)).disk_list == before
 
 
@@ -148,8 +148,8 @@ def test_rebuilt_list_does_not_confuse_retired_disk_and_replacement(machine: Mac
     found = machine.start("a", "b", "old")
     assert (summary(found), len(found.warnings)) == ({2: ("b", 1, "")}, 2)
     of_ring = DiskList().put(ListedDisk(1, GB, 1))
-    assert follow_labels(of_ring, "n1", found.probes) == of_ring
-    assert follow_labels(of_ring, "n1", {a: found.probes[a]}).disks[0].folder == a
+    assert update_paths_from_labels(of_ring, "n1", found.probes) == of_ring
+    assert update_paths_from_labels(of_ring, "n1", {a: found.probes[a]}).disks[0].folder == a
 
 
 @pytest.mark.parametrize("given", [["a", "a"], ["~/a"], [""], [3], {"a": 1}, 7])

@@ -7,9 +7,9 @@ import os
 import pytest
 
 from dynamo.errors import NotReady
-from dynamo.features.access.keys import AccessKeys
+from dynamo.features.access.keys import AccessKeyManager
 from dynamo.features.encryption.rules.sealing import unseal, unwrap
-from dynamo.features.encryption.sealing_keys import SEALING, SealingKeys
+from dynamo.features.encryption.sealing_keys import SEALING, SealingKeyring
 from dynamo.features.encryption.service import CLUSTER_KEY, Encryption
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.formats.metadata import KEY_META
@@ -17,8 +17,8 @@ from dynamo.kernel.model.record import make_draft
 from tests.support.cluster import TestCluster
 
 
-def keys_of(buckets: BucketCoordinator, secrets: list[str]) -> AccessKeys:
-    return AccessKeys(buckets, SealingKeys(buckets, secrets, os.urandom), os.urandom)
+def keys_of(buckets: BucketCoordinator, secrets: list[str]) -> AccessKeyManager:
+    return AccessKeyManager(buckets, SealingKeyring(buckets, secrets, os.urandom), os.urandom)
 
 
 def test_secrets_stay_readable_if_two_nodes_make_a_sealing_key_at_once() -> None:
@@ -43,7 +43,7 @@ def test_a_file_can_be_read_later_if_its_sealing_key_has_not_arrived_yet() -> No
     """The client must not be told that its own key is wrong."""
     clusters = [TestCluster(), TestCluster()]
     one, other = (
-        Encryption(SealingKeys(each.nodes["n1"].coordinator.buckets, [], os.urandom), os.urandom)
+        Encryption(SealingKeyring(each.nodes["n1"].coordinator.buckets, [], os.urandom), os.urandom)
         for each in clusters
     )
     text = clusters[0].run(one.wrap(bytes(32), CLUSTER_KEY))

@@ -11,7 +11,7 @@ from blake3 import blake3
 from msgspec.structs import replace
 
 from dynamo.errors import StorageFull
-from dynamo.features.erasure_coding.rules.scheme import CODE, read_code
+from dynamo.features.erasure_coding.rules.scheme import CODE, parse_code_setting
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.storage.records import fragment_rows
 from tests.support.cluster import TestCluster
@@ -50,7 +50,7 @@ class CodedCluster(TestCluster):
         """Give the bucket a code, on all nodes or on some."""
         self._stamp += 1
         state = self.nodes[self.names[0]].buckets.get("b")
-        texts = {CODE: read_code(code, after_s).text}
+        texts = {CODE: parse_code_setting(code, after_s).text}
         self.latest = replace(state, properties=state.properties.with_documents(self._stamp, texts))
         self.spread_code(at)
 

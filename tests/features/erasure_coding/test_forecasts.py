@@ -9,13 +9,13 @@ from itertools import combinations
 import pytest
 
 from dynamo.features.disks.rules.changes import RESERVED_BYTES, DiskUsage
-from dynamo.features.disks.rules.plan import find_capacity, find_shares
+from dynamo.features.disks.rules.plan import compute_storage_shares, find_capacity
 from dynamo.features.erasure_coding.rules.descriptions import describe_code
 from dynamo.features.erasure_coding.rules.forecast import CodedFilesForecast, MemberSpace
 from dynamo.features.erasure_coding.rules.placement import CodePlan
-from dynamo.features.erasure_coding.rules.scheme import CODE, read_code
+from dynamo.features.erasure_coding.rules.scheme import CODE, parse_code_setting
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
-from dynamo.kernel.redundancy.rules.shards import count_spare, group_shards
+from dynamo.kernel.redundancy.rules.shards import count_tolerable_failures, group_shards
 from dynamo.kernel.ring.ring import Ring, RingMember
 from tests.features.erasure_coding.cluster import BODY, CodedCluster
 
@@ -28,7 +28,7 @@ def ring_of(zones: Sequence[str]) -> Ring:
 
 
 def plan_of(zones: str, code: str = "4+2") -> CodePlan:
-    properties = BucketProperties().with_documents(1, {CODE: read_code(code).text})
+    properties = BucketProperties().with_documents(1, {CODE: parse_code_setting(code).text})
     return CodePlan.make(Bucket("b", 1, False, properties=properties), 3, 1, ring_of(zones))
 
 
@@ -79,7 +79,9 @@ def test_zone_tolerance_reflects_actual_holders(zones: str) -> None:
 def test_fragments_of_different_schemes_do_not_add_up() -> None:
     def spare(*fragments: tuple[int, int]) -> int:
         held = {f"n{at}": each for at, each in enumerate(fragments)}
-        return count_spare(group_shards((name, *each) for name, each in held.items()), held)
+        return count_tolerable_failures(
+            group_shards((name, *each) for name, each in held.items()), held
+        )
 
     assert spare((4, 0), (4, 1), (4, 2), (4, 2), (3, 0), (3, 1)) == -1
     assert spare(*[(4, index) for index in range(6)]) == 2
@@ -134,7 +136,7 @@ def test_capacity_forecast_assumes_the_current_file_mix() -> None:
     uses = {name: DiskUsage(name, 100 * GB + RESERVED_BYTES, 0) for name in names(plan.ring)}
     copied = largest_share(plan.ring)
     for plain, coded, share in ((0, 0, copied), (0, GB, 1 / 4), (GB, GB, (copied + 1 / 4) / 2)):
-        shares = find_shares(plan.ring, plain, CodedFilesForecast({plan: coded}))
+        shares = compute_storage_shares(plan.ring, plain, CodedFilesForecast({plan: coded}))
         memory = find_capacity(plan.ring, uses, shares)
         assert memory is not None
         assert memory.size == pytest.approx(100 * GB / share)

@@ -9,7 +9,7 @@ import pytest
 
 from dynamo.errors import Overloaded
 from dynamo.features.erasure_coding import scanner
-from dynamo.features.erasure_coding.checkpoint import Checkpoint
+from dynamo.features.erasure_coding.checkpoint import CodingCheckpointer
 from dynamo.features.erasure_coding.messages import FragmentPurge, KeepFragments
 from dynamo.kernel.redundancy import inventory
 from dynamo.kernel.storage.facts import write_fact
@@ -62,7 +62,9 @@ def restart(cluster, name, *, is_clean=True):
         cluster.run(cluster.nodes[name].erasure_coding.checkpoint.save())
     cluster.cut(name)
     settle(cluster, [each for each in cluster.names if each != name])
-    with patch.object(Checkpoint, "restore"):  # A scripted node gets its layout only afterwards.
+    with patch.object(
+        CodingCheckpointer, "restore"
+    ):  # A scripted node gets its layout only afterwards.
         node = cluster.restart(name)
     node.node_state.incarnation -= 1
     node.erasure_coding.checkpoint.restore()

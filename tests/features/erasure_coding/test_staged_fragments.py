@@ -12,8 +12,8 @@ def defer_syncs(chunks) -> None:
     """Make `has` deny new chunks until they are synced, as it does on a real disk."""
     durable = set(chunks.stored)
     chunks.has = lambda digest: digest in durable and digest in chunks.stored
-    chunks.find_pending = lambda digests: (chunks.stored.keys() & set(digests)) - durable
-    chunks.sync = lambda digests: durable.update(chunks.find_pending(digests))
+    chunks.find_unsynced = lambda digests: (chunks.stored.keys() & set(digests)) - durable
+    chunks.sync = lambda digests: durable.update(chunks.find_unsynced(digests))
     chunks.flush = lambda digests: succeed(chunks.sync(digests))
 
 

@@ -6,7 +6,11 @@ from random import Random
 
 import pytest
 
-from dynamo.features.erasure_coding.rules.tail_split import cut_stripe, locate_pieces, longest_chunk
+from dynamo.features.erasure_coding.rules.tail_split import (
+    locate_pieces,
+    split_tail_stripe,
+    tail_parity_size,
+)
 from dynamo.kernel.storage.disk.chunks import digest_of
 
 MIB, BLOCK = 1024 * 1024, 4096
@@ -15,7 +19,7 @@ MIB, BLOCK = 1024 * 1024, 4096
 def memory(sizes: list[int], k: int = 4, m: int = 2) -> int:
     """Return the bytes that the chunks of a file take with a code, in whole blocks of a disk."""
     *stripes, last = (sizes[at : at + k] for at in range(0, len(sizes), k))
-    length = longest_chunk(k, len(stripes) + 1, last)
+    length = tail_parity_size(k, len(stripes) + 1, last)
     stored = [size for each in stripes for size in (*each, *[max(each)] * m)]
     stored += [*(last if length == max(last) else [length] * k), *[length] * m]
     return sum(-(-size // BLOCK) * BLOCK for size in stored)
@@ -33,8 +37,8 @@ def test_each_file_of_8_mib_and_more_takes_less_than_1_58_times_its_size(
 
 def test_tail_split_rule_is_stable() -> None:
     cases = (4, 3, [100]), (4, 6, [100]), (4, 7, [100]), (4, 3, [100] * 3), (4, 2, [100] * 3)
-    assert [longest_chunk(*case) for case in cases] == [25, 25, 100, 100, 75]
-    assert longest_chunk(1, 2, [7]) == 7
+    assert [tail_parity_size(*case) for case in cases] == [25, 25, 100, 100, 75]
+    assert tail_parity_size(1, 2, [7]) == 7
 
 
 def test_tail_chunks_serve_every_range_of_every_chunk() -> None:
@@ -42,7 +46,7 @@ def test_tail_chunks_serve_every_range_of_every_chunk() -> None:
     for _ in range(300):
         k = rng.randint(2, 16)
         chunks = [rng.randbytes(rng.randint(1, 40)) for _ in range(rng.randint(1, k))]
-        if found := cut_stripe(k, 1, [*map(digest_of, chunks)], chunks):
+        if found := split_tail_stripe(k, 1, [*map(digest_of, chunks)], chunks):
             (cut, pieces), chunk, cuts = found, rng.choice(chunks), cuts + 1
             start, stop = sorted(rng.sample(range(len(chunk) + 1), 2))
             spans = locate_pieces(cut, digest_of(chunk), start, stop)

@@ -13,11 +13,15 @@ import pytest
 from click.testing import CliRunner
 
 from dynamo.cli.root import root
-from dynamo.features.access.limited_access import LimitedAccess
+from dynamo.features.access.limited_access import EnforcedRequestAccess
 from dynamo.features.audit.rules import AuditEntry, AuditQuery
 from dynamo.features.identity import logouts
 from dynamo.features.identity.sessions import VerifiedLogin
-from dynamo.features.rollback.rules import bucket_obstacles, identity_obstacles, key_obstacles
+from dynamo.features.rollback.rules import (
+    access_key_obstacles,
+    bucket_obstacles,
+    identity_obstacles,
+)
 from dynamo.kernel.wire.protocol import RELEASE_0_7
 from tests.features.access.policies import allow, deny, document
 from tests.features.access.test_identity_policies import APP, ROOT, request
@@ -365,7 +369,7 @@ def test_the_audit_log_finds_entries_of_release_0_6_by_the_issuers_name(store, m
         access.subject = person.subject
         access.issuer = person.issuer
 
-    monkeypatch.setattr(LimitedAccess, "attribute_to", attribute_to)
+    monkeypatch.setattr(EnforcedRequestAccess, "attribute_to", attribute_to)
     store.call(store.start_session(), "DELETE /box/open")
     store.add_other()
     for issuer, expected in (("idp", [None]), ("other", []), ("none", [])):
@@ -403,7 +407,7 @@ def test_what_release_0_6_would_misread_needs_an_upgrade_and_prevents_a_rollback
     now_ms = store.cluster.wall_ms()
     obstacles = (
         *bucket_obstacles(states),
-        *key_obstacles(keys.table.keys),
+        *access_key_obstacles(keys.table.keys),
         *identity_obstacles(states, now_ms),
     )
     assert sum(each.needs == "0.7.0" for each in obstacles) == 4

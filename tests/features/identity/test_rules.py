@@ -67,10 +67,10 @@ def parse_keys(*keys):
 
 def test_a_token_is_valid_from_a_minute_before_its_start_until_its_expiry():
     token = parse_token(sign(nbf=500))
-    token.require_current(440)
-    token.require_current(999.9)
-    early = refusal(token.require_current, 439)
-    late = refusal(token.require_current, 1000)
+    token.check_validity_period(440)
+    token.check_validity_period(999.9)
+    early = refusal(token.check_validity_period, 439)
+    late = refusal(token.check_validity_period, 1000)
     assert early.startswith(
         "bad_identity_token: The token is not valid before 1970-01-01T00:08:20.0"
     )
@@ -327,7 +327,7 @@ def test_a_qualifier_is_shared_only_by_trusted_issuers_with_other_users():
     trusted = {"one": ("A", "twin"), "two": ("A", "b"), "three": ("k8s",)}
     rules = [TrustRule(name, "", {}, key_id) for key_id in trusted for name in trusted[key_id]]
     index = QualifierIndex(issuers, rules)
-    shared = [index.list_shared(key_id) for key_id in ("one", "two", "none", None)]
+    shared = [index.list_shared_qualifiers(key_id) for key_id in ("one", "two", "none", None)]
     assert shared == [set(), {"jwt"}, set(), {"jwt", "a"}]
     assert index.list_providers("b", "two") == {issuers["b"].provider}
     assert index.list_providers("b", "one") == index.list_providers("b", "none") == set()
@@ -336,16 +336,16 @@ def test_a_qualifier_is_shared_only_by_trusted_issuers_with_other_users():
     ann = index.qualify(ann, "two")
     keys = ("jwt:sub", "twin:sub", "a:sub", "b:sub", "a:name", "b:name")
     assert list(map(ann.find_values, keys)) == [("ann",)] * 3 + [()] * 3
-    assert ann.list_unknown(keys) == {"a:name"}
-    assert ann.list_ambiguous(keys, is_for_one_key=True) == {"jwt:sub"}
+    assert ann.list_unknown_keys(keys) == {"a:name"}
+    assert ann.list_ambiguous_keys(keys, is_for_one_key=True) == {"jwt:sub"}
     with_port = replace(ann, qualifiers=frozenset(["a:1"]))
-    assert (with_port.find_values("a:1:sub"), with_port.list_unknown(["a:1:sub"])) == (
+    assert (with_port.find_values("a:1:sub"), with_port.list_unknown_keys(["a:1:sub"])) == (
         ("ann",),
         set(),
     )
     with_issuer = ("jwt:iss", "twin:sub")
-    assert ann.list_ambiguous(with_issuer, is_for_one_key=True) == set()
-    assert ann.list_ambiguous(with_issuer, is_for_one_key=False) == {"jwt:iss"}
+    assert ann.list_ambiguous_keys(with_issuer, is_for_one_key=True) == set()
+    assert ann.list_ambiguous_keys(with_issuer, is_for_one_key=False) == {"jwt:iss"}
 
 
 def test_claim_keys_and_values_are_normalized():

@@ -12,7 +12,7 @@ import pytest
 
 from dynamo.errors import DynamoError, NotReady, QuorumNotMet
 from dynamo.features.lifecycle import task as task_module
-from dynamo.features.lifecycle.expiry import FileExpiry
+from dynamo.features.lifecycle.expiry import FileExpirer
 from dynamo.features.lifecycle.rules import (
     ABANDONED_DAYS,
     LIFECYCLE,
@@ -55,7 +55,7 @@ class Expiring:
         self.cluster.run(coordinator.change_documents("b", lambda _: texts))
         nodes = self.cluster.nodes.items()
         self.expiries = {
-            n: FileExpiry(node.coordinator, int(DAY_S * 1000), node.features.audit)
+            n: FileExpirer(node.coordinator, int(DAY_S * 1000), node.features.audit)
             for n, node in nodes
         }
         self.tasks = {
@@ -70,7 +70,7 @@ class Expiring:
             while self.cluster.run(self.tasks[name].step()):
                 pass
 
-    def expiring(self, expiry: FileExpiry) -> Coroutine[Any, Any, None]:
+    def expiring(self, expiry: FileExpirer) -> Coroutine[Any, Any, None]:
         """Find the due versions of the file "k" now, and return the work that expires them."""
         review = expiry._start_review(self.cluster.nodes["n1"].buckets.get("b"))
         files = self.bucket.page().versions
@@ -86,7 +86,7 @@ class Expiring:
     def expire(self, meanwhile: Callable[[], Awaitable[object]]) -> None:
         """Apply the rules to the file "k". Do something else right before it is changed."""
         racing: Any = Racing(self.cluster.nodes["n1"].coordinator, meanwhile)
-        expiry = FileExpiry(racing, int(DAY_S * 1000), self.expiries["n1"].audit)
+        expiry = FileExpirer(racing, int(DAY_S * 1000), self.expiries["n1"].audit)
         self.cluster.run(self.expiring(expiry))
 
     def delete_rules(self, at: str) -> None:

@@ -11,11 +11,11 @@ import pytest
 
 from dynamo.errors import NotReady
 from dynamo.features.lifecycle import task as task_module
-from dynamo.features.lifecycle.expiry import FileExpiry
-from dynamo.features.lifecycle.rules import FileReview, Filter, LifecycleRule
+from dynamo.features.lifecycle.expiry import FileExpirer
+from dynamo.features.lifecycle.rules import FileExpiryEvaluator, Filter, LifecycleRule
 from dynamo.features.versioning.rules.file_versions import FileVersion
-from dynamo.features.versioning.version_counts import OwnedVersions
-from dynamo.kernel.model.formats.versions import NULL, make_id, record_key
+from dynamo.features.versioning.version_counts import LocalVersionReader
+from dynamo.kernel.model.formats.versions import NULL, make_version_id, record_key
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import Version
 from dynamo.kernel.storage.records.record_store import RecordStore
@@ -29,7 +29,7 @@ def add_versions(world: Expiring, count: int) -> None:
     bucket_id = world.cluster.nodes["n1"].buckets.get("b").bucket_id
     record = world.cluster.nodes["n1"].owned(record_key("k", version_id))
     stamp = record.versions[0].stamp
-    keys = [record_key("k", make_id(stamp + 1, salt)).encode() for salt in range(count - 1)]
+    keys = [record_key("k", make_version_id(stamp + 1, salt)).encode() for salt in range(count - 1)]
     for node, at in product(world.cluster.nodes.values(), range(0, len(keys), 50)):
         batch = [(bucket_id, key, record, True) for key in keys[at : at + 50]]
         world.cluster.wait(node.records.merge_all(batch))
@@ -88,12 +88,14 @@ def test_omitting_versions_makes_no_noncurrent_version_due(seed: int) -> None:
     ]
     stamps = [ms << LOGICAL_BITS for ms in sorted(rng.sample(range(1, 100), 30), reverse=True)]
     files = [
-        FileVersion("k", make_id(s, 0), s, Version("a", 1, s, b"w", rng.randint(1, 2), ""), False)
+        FileVersion(
+            "k", make_version_id(s, 0), s, Version("a", 1, s, b"w", rng.randint(1, 2), ""), False
+        )
         for s in stamps
     ]
 
     def find_due(chosen: list[FileVersion], *, skips: bool = False) -> dict[str, tuple[str, ...]]:
-        review = FileReview(rules, "Enabled", 100, 1)
+        review = FileExpiryEvaluator(rules, "Enabled", 100, 1)
         due = {}
         for file in chosen:
             after_ms = review.skippable_after_ms() if skips else None
@@ -151,15 +153,15 @@ def test_a_failed_removal_does_not_stop_the_older_versions(monkeypatch: pytest.M
     world = Expiring(rule(noncurrent_days=1))
     ids = [world.bucket.put("k", b"x") for _ in range(12)]
     task = world.tasks[world.cluster.ranking("k")[0]]
-    expire = FileExpiry.expire_noncurrent
+    expire = FileExpirer.expire_noncurrent
 
-    async def fail_one(expiry: FileExpiry, *arguments: Any) -> None:
+    async def fail_one(expiry: FileExpirer, *arguments: Any) -> None:
         if ids[-2] in arguments:
             raise NotReady("Too slow.")
         await expire(expiry, *arguments)
 
     with monkeypatch.context() as patch:
-        patch.setattr(FileExpiry, "expire_noncurrent", fail_one)
+        patch.setattr(FileExpirer, "expire_noncurrent", fail_one)
         world.pass_days(2)
         assert (count_versions(world), task.failure_reason()) == (2, "")
         world.pass_days(0.2)
@@ -174,6 +176,6 @@ def test_purging_a_tombstone_reads_no_other_version(monkeypatch: pytest.MonkeyPa
     for version_id in [world.bucket.put("k", b"x") for _ in range(3)]:
         world.bucket.delete("k", version_id)
     world.cluster.pass_time(1)
-    walks: list[OwnedVersions] = []
-    monkeypatch.setattr(OwnedVersions, "walk", lambda file: walks.append(file) or ())
+    walks: list[LocalVersionReader] = []
+    monkeypatch.setattr(LocalVersionReader, "walk", lambda file: walks.append(file) or ())
     assert (world.cluster.reap(), walks) == (0, [])

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from dynamo.features.lifecycle.rules import (
     ABANDONED_DAYS,
     DAY_MS,
-    FileReview,
+    FileExpiryEvaluator,
     Filter,
     LifecycleRule,
     abort_time_of,
@@ -56,7 +56,7 @@ def review(
     rules: list[LifecycleRule], now_ms: int, *versions: Version, versioning: Any = "Enabled"
 ) -> Any:
     """Return what happens to each version, and if the only one, a delete marker, is removed."""
-    found = FileReview(rules, versioning, now_ms, DAY)
+    found = FileExpiryEvaluator(rules, versioning, now_ms, DAY)
     return [found.review(each) for each in files(*versions)], found.finish() is not None
 
 

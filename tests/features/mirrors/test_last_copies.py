@@ -12,11 +12,11 @@ from dynamo.features.mirrors.rules.last_copies import (
     SPOTS_MAX,
     BlindSpot,
     OverwriteGuard,
-    SourceSummary,
+    SourceRecordSummary,
     TargetCopy,
     add_blind_spot,
 )
-from dynamo.features.mirrors.rules.version_plan import MARKER, fit_markers
+from dynamo.features.mirrors.rules.version_plan import MARKER, omit_dropped_markers
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 
 
@@ -24,12 +24,12 @@ def ours(ms: int) -> TargetCopy:
     return TargetCopy(f"etag {ms}", ms << LOGICAL_BITS, ms + 1, is_ours=True)
 
 
-def written(ms: int) -> SourceSummary:
-    return SourceSummary(ms << LOGICAL_BITS, f"etag {ms}")
+def written(ms: int) -> SourceRecordSummary:
+    return SourceRecordSummary(ms << LOGICAL_BITS, f"etag {ms}")
 
 
-def deleted(ms: int) -> SourceSummary:
-    return SourceSummary(ms << LOGICAL_BITS)
+def deleted(ms: int) -> SourceRecordSummary:
+    return SourceRecordSummary(ms << LOGICAL_BITS)
 
 
 THEIRS = TargetCopy("theirs", 0, 70, is_ours=False)
@@ -45,18 +45,18 @@ PUT_BACK = OverwriteGuard(spots=(BlindSpot(20, 40),), foreign_after_ms=50, delet
         ({}, ours(30), deleted(60), ("hold", "lost")),
         ({}, ours(15), written(10), ("hold", "lost")),
         ({}, ours(15), written(10)._replace(may_step_back=True), ("go", "")),
-        ({}, ours(10), SourceSummary(None), ("extra", "")),
-        ({"remembered_after_ms": 9}, ours(10), SourceSummary(None), ("hold", "lost")),
+        ({}, ours(10), SourceRecordSummary(None), ("extra", "")),
+        ({"remembered_after_ms": 9}, ours(10), SourceRecordSummary(None), ("hold", "lost")),
         ({"spots": (BlindSpot(20, 40, "key"),)}, ours(30), written(60), ("go", "")),
         ({"is_stopped": True}, ours(10), written(60), ("wait", "")),
-        ({"released_ms": 30}, ours(30), SourceSummary(None), ("go", "")),
-        ({"released_ms": 29}, ours(30), SourceSummary(None), ("hold", "lost")),
+        ({"released_ms": 30}, ours(30), SourceRecordSummary(None), ("go", "")),
+        ({"released_ms": 29}, ours(30), SourceRecordSummary(None), ("hold", "lost")),
         ({"is_repair": True}, ours(30), written(60), ("hold", "lost")),
         ({"deletes": "markers"}, ours(10), deleted(60), ("kept", "")),
         ({"deletes_since_ms": 61}, ours(10), deleted(60), ("extra", "")),
         ({}, THEIRS, written(80), ("hold", "foreign")),
-        ({}, THEIRS, SourceSummary(None), ("extra", "foreign")),
-        ({"is_repair": True}, THEIRS, SourceSummary(None), ("go", "")),
+        ({}, THEIRS, SourceRecordSummary(None), ("extra", "foreign")),
+        ({"is_repair": True}, THEIRS, SourceRecordSummary(None), ("go", "")),
         ({"is_two_way": True}, THEIRS, written(80), ("go", "")),
         ({"drops_labels": True}, THEIRS, written(80), ("go", "")),
     ],
@@ -127,4 +127,6 @@ def test_only_markers_that_hide_nothing_may_be_missing(here, there, has_tried, e
     def labels(text):
         return [MARKER if sign == "-" else sign for sign in text]
 
-    assert fit_markers(labels(here), labels(there), has_tried=has_tried) == labels(expected)
+    assert omit_dropped_markers(labels(here), labels(there), has_tried=has_tried) == labels(
+        expected
+    )

@@ -9,7 +9,7 @@ from dynamo.features.mirrors.rules.last_copies import (
     TIME_MARGIN_MS,
     BlindSpot,
     OverwriteGuard,
-    SourceSummary,
+    SourceRecordSummary,
     TargetCopy,
     add_blind_spot,
 )
@@ -19,8 +19,8 @@ STAMP = 5000 << LOGICAL_BITS
 OURS = TargetCopy("copy", STAMP, 6000, is_ours=True)
 THEIRS = OURS._replace(is_ours=False)
 VERSION = OURS._replace(id="v1", target_version="t1")
-LIVE = SourceSummary(STAMP, "source")
-DELETED = SourceSummary(STAMP)
+LIVE = SourceRecordSummary(STAMP, "source")
+DELETED = SourceRecordSummary(STAMP)
 UNLABELLED = {"drops_labels": True, "offset_ms": 100}
 
 
@@ -40,7 +40,7 @@ def blind(after_ms, checked=""):
         (blind(5900 - TIME_MARGIN_MS) | UNLABELLED, THEIRS, LIVE, ""),
         ({"foreign_after_ms": 6000}, THEIRS, LIVE, "foreign"),
         ({"foreign_after_ms": 6001}, THEIRS, LIVE, ""),
-        ({"remembered_after_ms": 5000}, OURS, SourceSummary(None), ""),
+        ({"remembered_after_ms": 5000}, OURS, SourceRecordSummary(None), ""),
         (blind(1), VERSION, DELETED, ""),
         (blind(1), VERSION, LIVE, "lost"),
         (blind(5000), OURS, LIVE, ""),
@@ -53,7 +53,7 @@ def test_the_risk_of_replacing_a_copy(guard, copy, source, risk):
 @pytest.mark.parametrize(
     ("guard", "copy", "source", "ruling"),
     [
-        ({"released_ms": 9000}, OURS, SourceSummary(None), "extra"),
+        ({"released_ms": 9000}, OURS, SourceRecordSummary(None), "extra"),
         ({"deletes": "none"}, OURS, DELETED, "kept"),
         ({"is_stopped": True}, OURS._replace(etag="source"), LIVE, "go"),
         ({"deletes_since_ms": 5900, "offset_ms": 100}, OURS, DELETED, "go"),

@@ -11,8 +11,8 @@ from twisted.logger import capturedLogs
 from dynamo.features.deliveries import service, worker
 from dynamo.features.mirrors import paired_listing, replicator
 from dynamo.features.mirrors.s3_client import listing
-from dynamo.features.mirrors.s3_client.errors import StoreRefused, StoreRequest
-from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket
+from dynamo.features.mirrors.s3_client.errors import FailedRequestInfo, StoreRefused
+from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucketClient
 from tests.features.mirrors.test_mirror_last_copies import sites, state_of  # noqa: F401
 from tests.features.mirrors.test_mirror_targets import habit  # noqa: F401
 from tests.features.mirrors.test_mirrors import TAGS
@@ -57,7 +57,7 @@ def test_a_verification_compares_tags_and_if_asked_contents(sites, monkeypatch):
     mirror = here.mirror_to(there)
     settle(here)
     there.ask("PUT", "/box/tagged?tagging", TAGS % b"theirs")
-    ask, is_rotten = RemoteBucket.request, [True]
+    ask, is_rotten = RemoteBucketClient.request, [True]
 
     async def rot(target, method, key="", query={}, **more):  # noqa: B006
         answer = await ask(target, method, key, query, **more)
@@ -67,7 +67,7 @@ def test_a_verification_compares_tags_and_if_asked_contents(sites, monkeypatch):
             is_rotten.clear()
         return answer
 
-    monkeypatch.setattr(RemoteBucket, "request", rot)
+    monkeypatch.setattr(RemoteBucketClient, "request", rot)
     assert here.verify(mirror) == {"tagged": "different"}
     both = dict.fromkeys(("tagged", "rotten"), "different")
     assert here.verify(mirror, depth="content") == both
@@ -134,7 +134,7 @@ def refusing(habit):
             return await ask(method, key, query, **more)
         tries[key] += 1
         answer = await ask("GET", "missing", accept=(404,))
-        raise StoreRefused(answer._replace(status=413, body=b""), StoreRequest(method))
+        raise StoreRefused(answer._replace(status=413, body=b""), FailedRequestInfo(method))
 
     return refused, tries
 

@@ -6,7 +6,7 @@ import pytest
 
 from dynamo.errors import NotReady
 from dynamo.features.mirrors import replicator
-from dynamo.features.mirrors.fetch import CopyFetcher
+from dynamo.features.mirrors.fetch import TargetCopyImporter
 from tests.support.cluster import body_of
 from tests.support.s3 import ADMIN, MIB, WITH_KEYS
 from tests.support.sites import Site, make_sites, settle
@@ -160,7 +160,7 @@ def test_a_fetch_that_is_interrupted_brings_no_deleted_file_back(sites, monkeypa
     here.ask("DELETE", "/box/file")
     here.mirror_to(there)
     settle(here)
-    copies, store = there.history(), CopyFetcher._import_version
+    copies, store = there.history(), TargetCopyImporter._import_version
     here.restart(wipe=True)
     here.cluster.pass_time(2)
     here.make_bucket()
@@ -170,7 +170,7 @@ def test_a_fetch_that_is_interrupted_brings_no_deleted_file_back(sites, monkeypa
         await store(*arguments)
         raise NotReady("The node stops.")
 
-    monkeypatch.setattr(CopyFetcher, "_import_version", store_and_fail)
+    monkeypatch.setattr(TargetCopyImporter, "_import_version", store_and_fail)
     mirror = here.mirror_to(there)
     for _ in range(4):
         here.resume(mirror, "fetch")

@@ -11,10 +11,10 @@ from dynamo.errors import CallersFault
 from dynamo.features.mirrors.rules.offer_checks import check_offer
 from dynamo.features.mirrors.rules.offers import (
     Offer,
+    choose_offer_action,
     choose_stamp,
     is_copied_from,
     is_echo,
-    judge_offer,
     make_attributes,
     make_offer,
 )
@@ -25,7 +25,7 @@ from dynamo.kernel.model.record import make_draft
 
 def take(held, offer, sender, now):
     """Return what a site holds after an offer."""
-    step = judge_offer(held, offer, sender)
+    step = choose_offer_action(held, offer, sender)
     if step == "join notes":
         return held.change(b"", make_attributes(offer, sender, held.stamp, now))
     if step != "replace":
@@ -91,12 +91,12 @@ def test_sender_can_retract_a_version_only_explicitly():
     assert (is_copied_from(held, "a"), is_copied_from(held, "b")) == (True, False)
     assert not is_copied_from(held.removal(b"", 21), "a")
     assert (
-        judge_offer(held, older, "a")
-        == judge_offer(held, replace(older, over=8), "a")
+        choose_offer_action(held, older, "a")
+        == choose_offer_action(held, replace(older, over=8), "a")
         == "keep newer"
     )
     held = take(held, replace(older, over=9), "a", 21)
-    assert (held.stamp, held.etag, judge_offer(held, older, "a")) == (10, "aa", "nothing")
+    assert (held.stamp, held.etag, choose_offer_action(held, older, "a")) == (10, "aa", "nothing")
 
 
 @pytest.mark.parametrize(

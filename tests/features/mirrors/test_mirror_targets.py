@@ -9,7 +9,7 @@ import pytest
 
 from dynamo.features.mirrors import replicator
 from dynamo.features.mirrors.s3_client.errors import StoreRefused
-from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket
+from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucketClient
 from tests.support.sites import make_sites, settle
 
 
@@ -22,14 +22,14 @@ def sites(monkeypatch):
 
 @pytest.fixture
 def habit(monkeypatch):
-    """Return a decorator for a function that stands in for `RemoteBucket.request`."""
-    ask = RemoteBucket.request
+    """Return a decorator for a function that stands in for `RemoteBucketClient.request`."""
+    ask = RemoteBucketClient.request
 
     def use(changed):
         def asking(target, method, key="", query={}, **more):  # noqa: B006
             return changed(ask.__get__(target), method, key, query, more)
 
-        monkeypatch.setattr(RemoteBucket, "request", asking)
+        monkeypatch.setattr(RemoteBucketClient, "request", asking)
 
     return use
 

@@ -13,7 +13,7 @@ import pytest
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.mirrors import replicator
 from dynamo.features.mirrors.rules.offers import Offer, Offers, Reply
-from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket
+from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucketClient
 from tests.support.cluster import body_of
 from tests.support.s3 import ADMIN, MIB, WITH_KEYS, customer_key
 from tests.support.sites import Site, make_sites, settle
@@ -197,13 +197,13 @@ def test_a_bucket_that_keeps_versions_keeps_those_that_the_original_has_lost():
 def test_the_bandwidth_is_limited_and_an_interrupted_file_continues(differing, monkeypatch):
     here, there = make_sites(1, 1)
     body = put_in_parts(here, "large", [8 * MIB, 8 * MIB])
-    begun, put_part, clock = [], RemoteBucket.put_part, here.cluster.clock
+    begun, put_part, clock = [], RemoteBucketClient.put_part, here.cluster.clock
 
     def note(target, key, upload_id, number, body):
         begun.append((number, clock.seconds()))
         return put_part(target, key, upload_id, number, body)
 
-    monkeypatch.setattr(RemoteBucket, "put_part", note)
+    monkeypatch.setattr(RemoteBucketClient, "put_part", note)
     here.mirror_to(there, limit=MIB)
     here.cluster.pass_time(12)
     there.restart()
@@ -244,7 +244,7 @@ def test_a_request_that_is_late_does_not_overwrite_a_newer_copy(differing, monke
     here, there = make_sites(1, 1)
     here.mirror_to(there)
     settle(here)
-    late, ask = [], RemoteBucket.request
+    late, ask = [], RemoteBucketClient.request
 
     async def hold_back(target, method, *where, **more):
         if method in ("PUT", "POST") and not late:
@@ -252,7 +252,7 @@ def test_a_request_that_is_late_does_not_overwrite_a_newer_copy(differing, monke
             raise DeliveryFailed("No answer came.")
         return await ask(target, method, *where, **more)
 
-    monkeypatch.setattr(RemoteBucket, "request", hold_back)
+    monkeypatch.setattr(RemoteBucketClient, "request", hold_back)
     for body in (b"old", b"new"):
         here.put("file", body)
         settle(here)
@@ -277,9 +277,9 @@ def test_mirrored_write_does_not_loop_back(monkeypatch):
     here.mirror_to(there)
     there.mirror_to(here)
     settle(*sites)
-    sent, send = [], replicator.ClusterSync._send_offers
+    sent, send = [], replicator.ClusterSyncBatch._send_offers
     monkeypatch.setattr(
-        replicator.ClusterSync, "_send_offers", lambda s, o: sent.extend(o) or send(s, o)
+        replicator.ClusterSyncBatch, "_send_offers", lambda s, o: sent.extend(o) or send(s, o)
     )
     here.put("file")
     settle(*sites)

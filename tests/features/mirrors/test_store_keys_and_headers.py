@@ -13,7 +13,7 @@ from dynamo.features.mirrors.s3_client.header_encoding import (
     is_same_header,
 )
 from dynamo.features.mirrors.s3_client.signing import guess_region
-from dynamo.text.keys import read_store_key
+from dynamo.text.keys import parse_store_credentials
 from dynamo.text.urls import parse_url
 
 
@@ -26,13 +26,13 @@ from dynamo.text.urls import parse_url
     ],
 )
 def test_a_temporary_key_is_read_as_stores_hand_it_out(text):
-    assert read_store_key(text) == ("a.b", "c", "d")
+    assert parse_store_credentials(text) == ("a.b", "c", "d")
 
 
 @pytest.mark.parametrize("text", ["{", '{"AccessKeyId": "a", "SecretAccessKey": 1}'])
 def test_json_without_a_key_is_rejected(text):
     with pytest.raises(ValueError, match="give JSON with AccessKeyId"):
-        read_store_key(text)
+        parse_store_credentials(text)
 
 
 @pytest.mark.parametrize(

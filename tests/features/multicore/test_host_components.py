@@ -22,10 +22,10 @@ from dynamo.config.machine_check import check_usable
 from dynamo.config.member_settings import member_config
 from dynamo.features.multicore import directories, ports
 from dynamo.features.multicore.log_relay import LogRelay
-from dynamo.features.multicore.processes import join_pages
+from dynamo.features.multicore.processes import merge_metrics_pages
 from dynamo.kernel.metrics import Gauge, Metrics
 from dynamo.kernel.peers.member_tls import certified_names
-from dynamo.kernel.wire.member_certificates import certified_name
+from dynamo.kernel.wire.member_certificates import member_common_name
 from tests.support.processes import free_ports
 
 MIB = 1 << 20
@@ -189,7 +189,7 @@ def test_the_metrics_of_a_host_name_each_process_and_count_buckets_once() -> Non
         metrics.add_gauges(lambda: gauges)
         return metrics.text()
 
-    text = join_pages({"n1": page(1), "n1/2": page(2)}, "n1/2").decode()
+    text = merge_metrics_pages({"n1": page(1), "n1/2": page(2)}, "n1/2").decode()
     found = {family.name: family.samples for family in text_string_to_metric_families(text)}
     for name in ("dynamo_objects", "dynamo_problems"):
         assert [(each.labels["process"], each.value) for each in found[name]] == [
@@ -212,7 +212,7 @@ def test_an_interrupted_deletion_is_found_and_a_removed_member_keeps_its_data(
     assert directories.find_used_indexes(tmp_path) == {1, 2, 3}
     directories.delete(tmp_path / "process-2")
     directories.delete(tmp_path / "process-4")
-    kept = directories.set_aside(tmp_path / "process-3")
+    kept = directories.quarantine_member_data(tmp_path / "process-3")
     assert directories.find_used_indexes(tmp_path) == set()
     left = {path for path in tmp_path.rglob("*") if path.is_file()}
     assert left == {tmp_path / "process-2/notes", kept / "store/data.mdb"}
@@ -222,11 +222,11 @@ def test_a_certificate_with_the_name_of_a_host_is_good_for_its_members() -> None
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "n1")])
     certificate: Any = SimpleNamespace(subject=name, extensions=x509.Extensions([]))
     names = certified_names(certificate)
-    assert {certified_name("n1"), certified_name("n1/64")} <= names
-    assert certified_name("n2/2") not in names
+    assert {member_common_name("n1"), member_common_name("n1/64")} <= names
+    assert member_common_name("n2/2") not in names
 
 
 def test_processes_are_pinned_only_if_each_has_a_core() -> None:
     """A process above the count only hands over its data."""
-    assert [cores.find_own_core({9, 4, 6}, 3, index) for index in range(4)] == [4, 6, 9, None]
-    assert {cores.find_own_core({9, 4, 6}, count, 0) for count in (1, 2, 4)} == {None}
+    assert [cores.choose_core_to_pin({9, 4, 6}, 3, index) for index in range(4)] == [4, 6, 9, None]
+    assert {cores.choose_core_to_pin({9, 4, 6}, count, 0) for count in (1, 2, 4)} == {None}

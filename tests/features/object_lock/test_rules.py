@@ -9,14 +9,14 @@ from dynamo.features.object_lock.rules import (
     Retention,
     can_change_retention,
     default_retention,
-    encode_lock,
+    encode_lock_config,
     lock_reason,
     retention_of,
 )
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.documents import make_documents
 from dynamo.kernel.model.formats.merge_attributes import RETENTION
-from dynamo.kernel.model.formats.versions import LOCK, can_lock
+from dynamo.kernel.model.formats.versions import LOCK, supports_object_lock
 from dynamo.kernel.model.record import Version
 
 GOVERNED, FIXED = Retention("GOVERNANCE", 100), Retention("COMPLIANCE", 100)
@@ -75,12 +75,12 @@ def test_a_retention_can_only_become_stricter(
 
 def test_new_files_get_the_default_of_their_bucket() -> None:
     plain = BucketProperties()
-    assert not can_lock(plain)
+    assert not supports_object_lock(plain)
     assert default_retention(plain) is None
-    locked = plain.with_documents(1, {LOCK: encode_lock(None)})
-    assert can_lock(locked)
+    locked = plain.with_documents(1, {LOCK: encode_lock_config(None)})
+    assert supports_object_lock(locked)
     assert default_retention(locked) is None
     default = DefaultRetention("COMPLIANCE", "Years", 2)
-    properties = plain.with_documents(1, {LOCK: encode_lock(default)})
+    properties = plain.with_documents(1, {LOCK: encode_lock_config(default)})
     assert default_retention(properties) == default
     assert default.retention_from(5) == Retention("COMPLIANCE", 5 + 730 * 86_400_000)

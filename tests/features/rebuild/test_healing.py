@@ -7,14 +7,14 @@ import pytest
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.kernel.storage.state.store_format import EVICTION_BARRIER
 from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.rebuild.cluster import REBUILD_AFTER_S, HealingCluster
-from dynamo.sim.rebuild.scenario import RebuildRun
+from dynamo.sim.rebuild.cluster import REBUILD_AFTER_S, RebuildScenarioCluster
+from dynamo.sim.rebuild.scenario import RebuildScenario
 from tests.support.commanded_cluster import CommandedCluster
 
 PATHS = [f"b/k{number}" for number in range(8)]
 
 
-class OperatedHealing(HealingCluster, CommandedCluster):
+class OperatedHealing(RebuildScenarioCluster, CommandedCluster):
     """Has the files `PATHS` in a strict bucket, and runs `dynamo` commands."""
 
     transcript = ""
@@ -32,12 +32,12 @@ class OperatedHealing(HealingCluster, CommandedCluster):
         return [path for path in paths if self.get(machine, path).status == 200]
 
     def await_eviction(self, *units):
-        self.await_ring(self.list_without(*units))
+        self.await_ring(self.members_except(*units))
 
     def purge(self, paths, absent):
         for path in paths:
             self.delete(1, path)
-        self.await_collection(self.list_without(absent))
+        self.await_members_purged(self.members_except(absent))
 
 
 def test_a_second_failure_after_a_rebuild_fails_no_request():
@@ -59,7 +59,7 @@ def test_a_second_failure_after_a_rebuild_fails_no_request():
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_random_outages_lose_and_resurrect_nothing(seed):
-    scenario = RebuildRun(seed)
+    scenario = RebuildScenario(seed)
     scenario.run()
     assert not scenario.cluster.layout.evicted
 
@@ -81,7 +81,7 @@ def test_a_node_that_was_cut_off_sets_aside_its_own_purged_and_unreplicated_writ
     cluster.reconnect(links)
     cluster.await_ring(cluster.world.names)
     assert cluster.served(4, [*own, *PATHS]) == PATHS
-    assert b"alone" in cluster.list_set_aside()
+    assert b"alone" in cluster.list_set_aside_keys()
     assert "n4 has set aside" in cluster.say("doctor")
     assert "Readmission n4" in cluster.say("audit --key rebuild")
 
@@ -97,7 +97,7 @@ def test_a_node_that_has_missed_no_purge_brings_its_writes_back():
     cluster.reconnect(links)
     cluster.await_ring(cluster.world.names)
     cluster.wait_until(lambda: cluster.served(1, ["b/alone"]), "The write did not return")
-    assert not cluster.list_set_aside()
+    assert not cluster.list_set_aside_keys()
     assert not cluster.world.hosts["n1"].drive.view().get("meta", EVICTION_BARRIER)
 
 
@@ -114,7 +114,7 @@ def test_a_node_that_returns_during_the_rebuild_cancels_it():
     assert cluster.layout.version == version + 2
     for name in cluster.world.names:
         cluster.fail(name)
-    for name in cluster.list_without("n4"):
+    for name in cluster.members_except("n4"):
         cluster.revive(name)
     cluster.run(1.9 * REBUILD_AFTER_S)
     assert not cluster.layout.evicted, "the second wait is twice as long, also after a restart"
@@ -140,7 +140,7 @@ def test_an_operators_removal_is_final(is_rebuilt):
         removal = request_bytes(b"POST", b"/v1/cluster/remove", [], b'{"name": "n4"}')
         assert cluster.send(1, removal).status == 202
         runner.resume("transfer")
-        cluster.await_ring(cluster.list_without("n4"))
+        cluster.await_ring(cluster.members_except("n4"))
     assert "evicted" not in cluster.say("doctor")
     cluster.revive("n4")
     cluster.wait_until(lambda: not cluster.is_running(4), "n4 did not stop")
@@ -155,7 +155,7 @@ def test_a_pause_survives_a_restart_and_a_clock_jump_and_ends_by_itself():
     assert "paused until" in cluster.say("rebuild pause 1h")
     for name in cluster.world.names:
         cluster.fail(name)
-    for name in cluster.list_without("n4"):
+    for name in cluster.members_except("n4"):
         cluster.revive(name)
     cluster.run(REBUILD_AFTER_S)
     for host in cluster.world.hosts.values():

@@ -5,9 +5,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.features.rebuild.rules.decision import Outage, OutageFindings, wait_reason
-from dynamo.features.rebuild.rules.downtime import HISTORY_MS, STEP_MAX_S, Downtimes
-from dynamo.kernel.ring.layout.layout import NONE, count_hosts, with_host_members
+from dynamo.features.rebuild.rules.decision import EvictionPollResult, Outage, wait_reason
+from dynamo.features.rebuild.rules.downtime import HISTORY_MS, STEP_MAX_S, DowntimeTracker
+from dynamo.kernel.ring.layout.layout import NONE, count_hosts, replace_host_members
 from dynamo.kernel.ring.layout.paxos import exempt_acceptors
 from dynamo.kernel.ring.ring import Ring, RingMember
 
@@ -41,7 +41,7 @@ def after_eviction(layout, *units):
 
 def reason_for(layout, *down, **facts):
     outage = outage_of(layout, *down, **facts)
-    return wait_reason(outage, outage.list_units())
+    return wait_reason(outage, outage.list_down_units())
 
 
 @pytest.mark.parametrize(
@@ -99,9 +99,9 @@ def test_serial_failures_evict_at_most_a_third(size):
 
 def test_a_disk_is_evicted_alone_and_the_last_one_with_its_host():
     layout = layout_with_disks(4)
-    assert outage_of(layout, "n4/2").list_units() == ("n4/2",)
-    assert outage_of(layout, "n4/2", "n4/3").list_units() == ("n4",)
-    assert outage_of(layout, "n4").list_units() == ()
+    assert outage_of(layout, "n4/2").list_down_units() == ("n4/2",)
+    assert outage_of(layout, "n4/2", "n4/3").list_down_units() == ("n4",)
+    assert outage_of(layout, "n4").list_down_units() == ()
     assert reason_for(layout_with_disks(3), "n3/2") == ""
     layout = after_eviction(after_eviction(layout, "n4/2"), "n3/2")
     assert "a third" in reason_for(layout, "n2/2")
@@ -119,7 +119,7 @@ def test_a_disk_is_evicted_alone_and_the_last_one_with_its_host():
     ],
 )
 def test_the_findings_decide(change, words):
-    findings = OutageFindings(votes=3, silent=frozenset(["n5"]), usage=0.9)
+    findings = EvictionPollResult(votes=3, silent=frozenset(["n5"]), usage=0.9)
     outage = outage_of(layout_in("aaaaa"), "n5")
     reason = wait_reason(outage, ("n5",), attrs.evolve(findings, **change))
     assert words in reason
@@ -137,7 +137,9 @@ def test_a_member_stays_evicted_until_it_rejoins_or_is_removed():
     assert done.is_evicted("n4")
     assert not done.has_member("n4")
     for layout in (pending, done):
-        assert not layout.change(with_host_members(layout.next_members, start.members[-1])).evicted
+        assert not layout.change(
+            replace_host_members(layout.next_members, start.members[-1])
+        ).evicted
         final = layout.remove_hosts(["n4"])
         assert (final.version, final.stage) == (layout.version + 1, layout.stage)
         assert not final.evicted
@@ -160,7 +162,7 @@ def test_only_an_operator_exempts_an_acceptor():
 
 
 def test_only_continuous_downtime_counts():
-    downtimes = Downtimes(10.0)
+    downtimes = DowntimeTracker(10.0)
     for second in range(100):
         downtimes.observe(["n1"] if second % 10 else [], second)
         assert downtimes.list_due() == ()
@@ -169,14 +171,14 @@ def test_only_continuous_downtime_counts():
 
 
 def test_a_suspended_machine_counts_little():
-    downtimes = Downtimes(3600.0)
+    downtimes = DowntimeTracker(3600.0)
     downtimes.observe(["n1"], 0)
     downtimes.observe(["n1"], 86400)
     assert downtimes.seconds_left("n1") == 3600 - STEP_MAX_S
 
 
 def test_a_flapping_member_is_evicted_only_a_few_times():
-    downtimes = Downtimes(10.0)
+    downtimes = DowntimeTracker(10.0)
     for second in range(10_000):
         downtimes.observe(["n1"] if second % 100 < 50 else [], second)
         if downtimes.list_due():

@@ -270,7 +270,7 @@ def test_versions_that_an_earlier_release_has_stored_are_counted(stale, monkeypa
     records = box.s3.cluster.nodes["n1"].records
 
     def forget(txn, effects):
-        (bucket_id,) = version_counts.list_counted(txn)
+        (bucket_id,) = version_counts.list_counted_buckets(txn)
         txn.delete("meta", b"versions:" + bucket_id)
         if stale:
             write_fact(txn, b"versions:" + bucket_id, msgspec.msgpack.encode(stale))

@@ -66,7 +66,7 @@ def test_an_identity_policy_needs_the_release_that_reads_it(key, needs):
     statement = {"Effect": "Allow", "Action": "s3:*", "Resource": "*"}
     text = json.dumps({"Statement": [statement | {"Condition": {"Null": {key: "false"}}}]})
     keys = {"id": StoredKey("name", b"", policy=KeyPolicy((("policy", text),)))}
-    assert max(each.needs for each in rules.key_obstacles(keys)) == needs
+    assert max(each.needs for each in rules.access_key_obstacles(keys)) == needs
 
 
 def test_a_bucket_policy_with_new_elements_needs_this_release():

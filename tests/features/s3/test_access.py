@@ -15,7 +15,7 @@ import pytest
 from twisted.internet.protocol import ClientFactory
 from twisted.internet.testing import AccumulatingProtocol
 
-from dynamo.features.access.limited_access import AccessState
+from dynamo.features.access.limited_access import AuthorizationSources
 from dynamo.features.access.rules.signature_v2 import sign_v2
 from dynamo.http.request import Request
 from tests.support.cluster import API_PORT, S3_PORT
@@ -140,7 +140,7 @@ def test_guest_spares_a_file_created_after_the_permission_check(users, monkeypat
     async def find_nothing(bucket, key, *options):
         return []
 
-    monkeypatch.setattr(AccessState, "find_file", staticmethod(find_nothing))
+    monkeypatch.setattr(AuthorizationSources, "find_file", staticmethod(find_nothing))
     bucket, public = users.make_bucket(x_amz_acl="public-read-write"), {"x-amz-acl": "public-read"}
     users.ask("main", "PUT", f"{bucket}/source", b"new", public)
     users.ask("main", "PUT", f"{bucket}/k", b"old")

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from dynamo.errors import AccessDenied
-from dynamo.features.access.rules.signature_v4 import FrameSigner, signing_key
-from dynamo.features.s3.aws_chunked import FramedBody
+from dynamo.features.access.rules.signature_v4 import ChunkSignatureVerifier, signing_key
+from dynamo.features.s3.aws_chunked import AwsChunkedDecoder
 from dynamo.features.s3.errors import S3Error
 from dynamo.http.request_body import BufferedBody
 
@@ -29,8 +29,8 @@ def read_signed(trailers: bytes) -> tuple[bytes, dict[str, str]]:
     """Return the content and the trailers of the example's body, which ends in `trailers`."""
     key = signing_key("wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", SCOPE)
     frames = b"".join(b"%x;chunk-signature=%s\r\n%s\r\n" % (len(d), s, d) for d, s in FRAMES)
-    signer = FrameSigner(key, b"20130524T000000Z", SCOPE, REQUEST)
-    body = FramedBody(BufferedBody(frames + END + trailers), 66560, signer)
+    signer = ChunkSignatureVerifier(key, b"20130524T000000Z", SCOPE, REQUEST)
+    body = AwsChunkedDecoder(BufferedBody(frames + END + trailers), 66560, signer)
     with pytest.raises(StopIteration) as done:
         body.read(10**6).send(None)
     content: bytes = done.value.value
@@ -68,6 +68,6 @@ def test_trailers_need_their_signature(trailers: bytes) -> None:
 @pytest.mark.parametrize("size", [b"-3", b"+3", b"0x3", b"0_3", b"", b"3" * 17])
 def test_a_frame_has_a_plain_size(size: bytes) -> None:
     """With a negative one, a node would read the same frame for ever."""
-    body = FramedBody(BufferedBody(size + b"\r\nnew\r\n0\r\n\r\n"), 3)
+    body = AwsChunkedDecoder(BufferedBody(size + b"\r\nnew\r\n0\r\n\r\n"), 3)
     with pytest.raises(S3Error, match="malformed"):
         body.read(7).send(None)

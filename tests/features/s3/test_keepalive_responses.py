@@ -20,7 +20,7 @@ from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import site
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import PutRequest, Upload
-from dynamo.kernel.model.formats.upload_names import list_key, marker_key, parts_prefix
+from dynamo.kernel.model.formats.upload_names import marker_key, parts_prefix, receipts_key
 from tests.support.cluster import Body
 from tests.support.http import Client, logged_errors, request_bytes
 from tests.support.rest import Calls
@@ -104,7 +104,7 @@ class Race:
 
     def __init__(self, s3: S3Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
         self.id, self.answer = s3.begin("k").id, succeed(None)
-        self.part, self.list = f"{parts_prefix('k', self.id)}00001", list_key("k", self.id)
+        self.part, self.list = f"{parts_prefix('k', self.id)}00001", receipts_key("k", self.id)
         self._node, self._monkeypatch = s3.cluster.nodes["n1"], monkeypatch
 
     def while_storing(self) -> bytes:

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from dynamo.rest.parameters import read_attempt
+from dynamo.rest.parameters import read_idempotent_attempt
 from tests.support.cluster import API_PORT
 from tests.support.s3 import ADMIN, BUCKET, WITH_KEYS, Answer, S3Cluster
 
@@ -53,7 +53,7 @@ def test_the_first_attempt_is_known_by_its_number(header: str, first: bool) -> N
     """It needs no search for earlier ones. boto3 sends no `max` with it."""
     fields = {b"amz-sdk-invocation-id": b"id", b"amz-sdk-request": header.encode()}
     request: Any = SimpleNamespace(head=SimpleNamespace(method=b"PUT", fields=fields))
-    attempt = read_attempt(request)
+    attempt = read_idempotent_attempt(request)
     assert attempt is not None
     assert attempt.first == first
 

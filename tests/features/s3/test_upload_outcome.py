@@ -6,8 +6,8 @@ import pytest
 from twisted.internet.defer import Deferred, fail
 
 from dynamo.errors import NotReady
-from dynamo.features.lifecycle.expiry import FileExpiry
-from dynamo.features.s3.multipart.outcome import UploadOutcome
+from dynamo.features.lifecycle.expiry import FileExpirer
+from dynamo.features.s3.multipart.outcome import UploadFinalizer
 from dynamo.kernel.model.dead_keys import DeadRule
 from tests.support.cluster import API_PORT
 from tests.support.s3 import BUCKET, S3Cluster, request_of
@@ -48,7 +48,7 @@ def leftovers(store, key, bucket=BUCKET):
 def stall_completion(store, upload, parts):
     """Stall a completion after its claim. Return a Deferred that resumes it, and its responses."""
     resume = Deferred()
-    claim = UploadOutcome.await_claim
+    claim = UploadFinalizer.await_claim
 
     async def claim_and_stall(self):
         is_claimed = await claim(self)
@@ -56,7 +56,7 @@ def stall_completion(store, upload, parts):
         return is_claimed
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(UploadOutcome, "await_claim", claim_and_stall)
+        patch.setattr(UploadFinalizer, "await_claim", claim_and_stall)
         responses = store.begin_sending(upload.completion(parts), at="n3")
         store.cluster.pass_time(0.2)
     return resume, responses
@@ -157,7 +157,7 @@ def test_a_lifecycle_abort_never_damages_a_completed_object(store, lead_ms) -> N
     upload = store.begin(key)
     parts = {1: upload.put(1, key.encode())}
     node = store.cluster.nodes["n2"]
-    expiry = FileExpiry(node.coordinator, 1000, node.features.audit)
+    expiry = FileExpirer(node.coordinator, 1000, node.features.audit)
     resume = Deferred()
     if lead_ms is None:
         resume, responses = stall_completion(store, upload, parts)
@@ -185,11 +185,11 @@ def test_only_its_own_parts_repeat_an_overwritten_completion(store, bucket, numb
     upload = store.begin(key, bucket)
     etags = {n: upload.put(n, b"%d" % n) for n in (1, 2)}
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(UploadOutcome, "finish", lambda *_: fail(NotReady("The node is stopping.")))
+        patch.setattr(UploadFinalizer, "finish", lambda *_: fail(NotReady("The node is stopping.")))
         assert upload.complete({1: etags[1]}).status == 503
     store.put(key, b"newer", bucket)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(UploadOutcome, "_is_recent", lambda *_: False)
+        patch.setattr(UploadFinalizer, "_is_recent", lambda *_: False)
         assert upload.complete({number: etags[number]}).status == status
     assert store.get(key, bucket).body == b"newer"
     assert not leftovers(store, key, bucket)
@@ -220,7 +220,7 @@ def test_a_slow_completion_renews_its_claim(is_overtaken) -> None:
     upload = store.begin("k")
     parts = {1: upload.put(1, b"rival")}
     coordinator = store.cluster.nodes["n1"].coordinator
-    slow = UploadOutcome(coordinator, BUCKET, "k", upload.id)
+    slow = UploadFinalizer(coordinator, BUCKET, "k", upload.id)
     store.cluster.run(slow.claiming("other parts").__aenter__())
     store.cluster.pass_time(2 * coordinator.buckets.defaults.timeout + 1)
     if is_overtaken:

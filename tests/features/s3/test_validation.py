@@ -12,7 +12,7 @@ import pytest
 
 from dynamo.features.s3.api import OPERATIONS
 from dynamo.features.s3.errors import S3Error
-from dynamo.features.s3.validation.documents import SCHEMAS, read_children
+from dynamo.features.s3.validation.documents import SCHEMAS, parse_schema_children
 from dynamo.features.s3.xml import parse_xml
 from tests.support.logs import hearing
 from tests.support.s3 import API_PORT, S3Cluster
@@ -141,7 +141,7 @@ def test_only_known_gaps_of_the_aws_model_are_rejected(
 
 def paths_in(schema: dict[str, str], *path: str) -> Iterator[tuple[str, ...]]:
     yield path
-    for child, suffix in read_children(schema.get(path[-1], "")).items():
+    for child, suffix in parse_schema_children(schema.get(path[-1], "")).items():
         if child and suffix not in ("!", "?"):
             yield from paths_in(schema, *path, child)
 
@@ -156,7 +156,7 @@ def nested(path: tuple[str, ...], inner: str) -> bytes:
 def test_an_unknown_element_is_removed_unless_it_is_in_a_rule_or_a_value(root: str) -> None:
     for path in paths_in(SCHEMAS[root], root):
         document = nested(path, "<Invented/>")
-        if "" in read_children(SCHEMAS[root].get(path[-1], ".")):
+        if "" in parse_schema_children(SCHEMAS[root].get(path[-1], ".")):
             with pytest.raises(S3Error, match="Invented"):
                 parse_xml(document, root)
         else:
@@ -181,7 +181,7 @@ def test_a_mistyped_restriction_is_rejected(path: str, inner: str) -> None:
 
 def test_the_schemas_cover_the_aws_model(aws_operations: list[Any]) -> None:
     def compare(schema: dict[str, str], name: str, shape: Any) -> None:
-        known = read_children(schema.get(name, ""))
+        known = parse_schema_children(schema.get(name, ""))
         members = {"": shape.member} if shape.type_name == "list" else getattr(shape, "members", {})
         for field, member in members.items():
             child = member.serialization.get("name", field)

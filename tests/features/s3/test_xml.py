@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dynamo.features.s3.errors import S3Error
-from dynamo.features.s3.multipart.completion import read_parts
+from dynamo.features.s3.multipart.completion import parse_part_list
 from dynamo.features.s3.xml import parse_xml
 
 
@@ -47,4 +47,4 @@ def test_the_longest_list_of_parts_is_read() -> None:
     part = f"<ChecksumSHA1>{'A' * 27}=</ChecksumSHA1><ETag>x</ETag>"
     parts = [f"<Part>{part}<PartNumber>{n}</PartNumber></Part>" for n in range(1, 10_001)]
     body = f"<CompleteMultipartUpload>{''.join(parts)}</CompleteMultipartUpload>"
-    assert len(read_parts(body.encode())) == 10_000
+    assert len(parse_part_list(body.encode())) == 10_000

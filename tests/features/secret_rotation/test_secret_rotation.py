@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from dynamo.config import Config
-from dynamo.config.first_start import Preparation, with_secret
+from dynamo.config.first_start import Preparation, with_effective_secret
 from dynamo.config.secret_folder import SecretFolder
 from dynamo.errors import OperationRefused
 from dynamo.features.encryption.rules.sealing import unwrap
@@ -34,7 +34,9 @@ class Rotating(Cluster):
 
     def _prepare(self, config: Config) -> Preparation:
         folder = SecretFolder(self.folder / config.node.name)
-        found = with_secret(replace(config, node=replace(config.node, data_dir=folder.data_dir)))
+        found = with_effective_secret(
+            replace(config, node=replace(config.node, data_dir=folder.data_dir))
+        )
         return Preparation(
             replace(config, cluster=found.cluster),
             folder=folder,
@@ -231,6 +233,6 @@ def test_each_authority_stays_valid_until_it_is_dropped(cluster: Rotating) -> No
         cluster.reach(DROP)
         secrets.append(cluster.check_end(*NAMES))
     assert own.current.certificate_secrets(own.current.secrets) == (*secrets,)
-    finish(cluster.world, cluster.part("n2").drop_authority())
+    finish(cluster.world, cluster.part("n2").retire_former_ca())
     cluster.run(1)
     assert own.current.certificate_secrets(own.current.secrets) == (secrets[-1],)

@@ -11,7 +11,7 @@ import pytest
 from cryptography import x509
 
 from dynamo.config import ConfigError
-from dynamo.config.client_certificates import client_authorities, issue_chain
+from dynamo.config.client_certificates import derive_client_ca_pems, issue_chain
 from dynamo.config.rotated_secrets import RotatedSecrets
 from dynamo.config.secret_folder import SecretFolder
 from dynamo.features.secret_rotation.rules import (
@@ -66,7 +66,7 @@ def is_trusted(folder: Path, secrets: list[str], trusted: str) -> bool:
     (folder / "node.pem").write_bytes(made.certificate + made.key)
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.load_cert_chain(folder / "node.pem")
-    client = ssl.create_default_context(cadata=client_authorities([trusted], "demo").decode())
+    client = ssl.create_default_context(cadata=derive_client_ca_pems([trusted], "demo").decode())
     client.verify_flags |= ssl.VERIFY_X509_STRICT
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
     asking = client.wrap_bio(down, up, server_hostname="localhost")
@@ -93,8 +93,8 @@ def test_clients_trust_a_node_by_any_authority_of_several_rotations(tmp_path: Pa
 
 
 def test_the_authorities_suit_keytool_go_and_nss() -> None:
-    first, second = x509.load_pem_x509_certificates(client_authorities(["old", "new"], "demo"))
-    new = x509.load_pem_x509_certificate(client_authorities(["new"], "demo"))
+    first, second = x509.load_pem_x509_certificates(derive_client_ca_pems(["old", "new"], "demo"))
+    new = x509.load_pem_x509_certificate(derive_client_ca_pems(["new"], "demo"))
     assert first.public_key() == new.public_key()
     assert len({each.serial_number for each in (first, second, new)}) == 3
     assert new.extensions.get_extension_for_class(x509.BasicConstraints).value.path_length is None

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from dynamo.config.first_start import Preparation, with_inherited_access
-from dynamo.config.inherited_access import AccessMarkers
+from dynamo.config.inherited_access import AccessMarkerFiles
 from dynamo.config.restart_request import is_restart_requested
 from dynamo.config.secret_folder import SecretFolder
 from dynamo.features.shared_settings import new_node
@@ -31,7 +31,7 @@ def markers(tmp_path, monkeypatch):
 
     monkeypatch.setattr(cluster_node, "Preparation", prepare)
     monkeypatch.setattr(Settings, "is_exposed", False)
-    markers = AccessMarkers(tmp_path)
+    markers = AccessMarkerFiles(tmp_path)
     markers.write_undecided()
     return markers
 

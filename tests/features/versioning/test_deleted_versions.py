@@ -13,7 +13,7 @@ from dynamo.features.versioning.reader import find_attempts
 from dynamo.kernel.coordinator import file_scan, scans, skipping_scan
 from dynamo.kernel.coordinator.replica_selector import ReplicaSelector
 from dynamo.kernel.coordinator.requests import Attempt
-from dynamo.kernel.model.formats.versions import make_id, record_key
+from dynamo.kernel.model.formats.versions import make_version_id, record_key
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import EMPTY, Record, make_draft
 from dynamo.kernel.storage.records import record_jobs
@@ -43,7 +43,7 @@ def reads_by_name(monkeypatch):
 
 
 def version_key(stamp):
-    return record_key("k", make_id(stamp, 0))
+    return record_key("k", make_version_id(stamp, 0))
 
 
 def make_bucket(deleted, size=3):
@@ -64,25 +64,28 @@ def read(bucket):
 
 
 def write(bucket):
-    assert bucket.put("k", b"new") < make_id(1, 0)
+    assert bucket.put("k", b"new") < make_version_id(1, 0)
 
 
 def delete_with_idempotency_key(bucket):
     coordinator = bucket.cluster.nodes["n1"].coordinator
     deleting = coordinator.delete("b", "k", options=STRICT, attempt=Attempt(b"a" * 16))
-    assert bucket.cluster.run(deleting).version_id < make_id(1, 0)
+    assert bucket.cluster.run(deleting).version_id < make_version_id(1, 0)
 
 
 def resume_listing(bucket):
-    page = bucket.page(start_after=("k", make_id(2, 0)))
-    assert [(each.id, each.is_latest) for each in page.versions] == [(make_id(1, 0), True)]
+    page = bucket.page(start_after=("k", make_version_id(2, 0)))
+    assert [(each.id, each.is_latest) for each in page.versions] == [(make_version_id(1, 0), True)]
 
 
 def list_for_backup(bucket):
     node = bucket.cluster.nodes["n1"]
-    source = export.BackupSource(node.coordinator, node.buckets.get("b"))
+    source = export.BucketExporter(node.coordinator, node.buckets.get("b"))
     listed = bucket.cluster.run(source.list_records("", None))
-    assert ([each.version_id for each in listed.records], listed.next) == ([make_id(1, 0)], None)
+    assert ([each.version_id for each in listed.records], listed.next) == (
+        [make_version_id(1, 0)],
+        None,
+    )
 
 
 @pytest.mark.parametrize(
@@ -103,7 +106,9 @@ def test_a_live_version_in_a_run_that_was_skipped_before_is_found(holders):
     bucket = make_bucket(40)
     read(bucket)
     store(bucket.cluster, [version_key(31)], FILE, *holders)
-    assert {bucket.get("k", at=at).version_id for at in bucket.cluster.names} == {make_id(31, 0)}
+    assert {bucket.get("k", at=at).version_id for at in bucket.cluster.names} == {
+        make_version_id(31, 0)
+    }
 
 
 @pytest.mark.parametrize("is_third_down", [False, True])
@@ -115,10 +120,10 @@ def test_a_read_spreads_a_delete_on_which_it_relies(reads_by_name, is_third_down
     store(cluster, [version_key(31)], TOMBSTONE, "n1")
     if is_third_down:
         cluster.cut("n3")
-    assert bucket.get("k").version_id == make_id(1, 0)
+    assert bucket.get("k").version_id == make_version_id(1, 0)
     cluster.heal("n3")
     cluster.cut("n1")
-    assert bucket.get("k", at="n2").version_id == make_id(1, 0)
+    assert bucket.get("k", at="n2").version_id == make_version_id(1, 0)
 
 
 def test_a_silent_owner_is_asked_once(reads_by_name):
@@ -197,4 +202,4 @@ def test_a_retry_finds_its_deleted_version_behind_many_recent_tombstones():
     state = cluster.nodes["n1"].buckets.get("b")
     quorum = replicas.quorum_for(state, STRICT, "read")
     _, attempts = cluster.run(find_attempts(replicas, state.bucket_id, quorum, "k", write_id))
-    assert [version_id for version_id, _ in attempts] == [make_id(stamp, 0)]
+    assert [version_id for version_id, _ in attempts] == [make_version_id(stamp, 0)]

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.features.zips.rules.paths import ZipPaths, safe_name
+from dynamo.features.zips.rules.paths import ZipPathMapper, safe_name
 from dynamo.features.zips.rules.records import ZipEntry, end_of_directory
 
 WALL_S = 1_700_000_000
@@ -26,7 +26,11 @@ def make_zip(files: dict[str, bytes], start: int = 0) -> bytes:
     data, directory = bytearray(), bytearray()
     for path, content in files.items():
         entry = ZipEntry(path, len(content), WALL_S, start + len(data))
-        data += entry.header() + (entry.pack(content) if content else b"") + entry.trailer()
+        data += (
+            entry.header()
+            + (entry.frame_stored_blocks(content) if content else b"")
+            + entry.trailer()
+        )
         directory += entry.directory_record()
     return bytes(data + directory + end_of_directory(len(files), start + len(data), len(directory)))
 
@@ -68,7 +72,7 @@ def test_a_file_may_have_more_than_4_gib() -> None:
 
 def test_a_zip64_entry_just_below_4_gib_is_padded_beyond_it() -> None:
     piece, pieces = bytes(1_000_000), 4290
-    packed = ZipEntry("large", len(piece) * pieces, WALL_S, 0).pack(piece)
+    packed = ZipEntry("large", len(piece) * pieces, WALL_S, 0).frame_stored_blocks(piece)
     assert abs(len(packed) - 2**32 // pieces) < 5
     assert zlib.decompressobj(-15).decompress(packed) == piece
 
@@ -86,7 +90,7 @@ def test_a_plain_name_stays(name: str) -> None:
 
 @pytest.mark.parametrize("seed", range(10))
 def test_paths_are_unique_and_stay_inside_the_directory(seed: int) -> None:
-    dice, paths = random.Random(seed), ZipPaths()
+    dice, paths = random.Random(seed), ZipPathMapper()
     keys = sorted({"/".join(dice.choices(PARTS, k=dice.randint(1, 3))) for _ in range(300)})
     made = [paths.path_of(key, is_empty=dice.random() < 0.5) for key in keys]
     assert len(set(made)) == len(keys)

@@ -33,6 +33,6 @@ def start_node(name: str, ip: str, seed_ip: str, env: Environment) -> Kernel:
     kernel = Kernel(settings, env, ExtensionPoints())
     kernel.start()
     guard = make_rest_guard(settings.host_names)
-    site = kernel.limits.serve_clients(rest_apps(kernel.coordinator), guard)
+    site = kernel.limits.build_client_site(rest_apps(kernel.coordinator), guard)
     env.reactor.listenTCP(API_PORT, site, interface=ip)
     return kernel

@@ -21,8 +21,8 @@ from dynamo.sim.clients.requests import post_fields, post_multipart
 from dynamo.sim.world.disk import SimulatedDrive
 from dynamo.sim.world.network import Network
 from dynamo.sim.world.reactor import Reactor, ThreadScheduler
-from dynamo.sim.world.schedule import Schedule, WallClock
-from dynamo.sim.world.trace import Trace
+from dynamo.sim.world.schedule import VirtualTimeScheduler, WallClock
+from dynamo.sim.world.trace import TraceRecorder
 from tests.kernel.assembly.small_store import API_PORT, start_node
 
 IPS = {f"n{number}": f"10.0.0.{number}" for number in range(1, 5)}
@@ -35,9 +35,9 @@ class SmallCluster:
     """Four nodes, so that a fallback can keep the copies of one that is dead."""
 
     def __init__(self) -> None:
-        self.schedule = Schedule()
+        self.schedule = VirtualTimeScheduler()
         self._network = Network(
-            self.schedule, Random(1), Trace(self.schedule.seconds, None, on=False)
+            self.schedule, Random(1), TraceRecorder(self.schedule.seconds, None, on=False)
         )
         self._machines = {name: self._network.add_machine(name, ip) for name, ip in IPS.items()}
         self._drives = {

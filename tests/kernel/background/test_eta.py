@@ -14,7 +14,7 @@ from dynamo.kernel.background.admission import (
     INITIAL_GUARANTEE,
     guaranteed_share,
 )
-from dynamo.kernel.background.eta import WINDOW_S, WorkEstimate, seconds_until
+from dynamo.kernel.background.eta import WINDOW_S, EtaEstimator, estimate_wall_time
 
 costs = st.floats(0.001, 10)
 
@@ -24,7 +24,7 @@ def test_the_estimate_is_exact_if_all_units_cost_the_same(
     cost: float, group: int, steps: int, units: int
 ) -> None:
     """This holds however many units are finished in each step."""
-    estimate = WorkEstimate()
+    estimate = EtaEstimator()
     assert estimate.seconds_left(1) is None
     for step in range(1, steps + 1):
         estimate.add_step(cost * group, step * group)
@@ -36,7 +36,7 @@ def test_the_estimate_is_wrong_by_at_most_one_group_of_units(
     cost: float, steps: int, groups: int
 ) -> None:
     """Units may be finished in groups, with several steps before each group."""
-    estimate, done, total = WorkEstimate(), 0, 10 * groups
+    estimate, done, total = EtaEstimator(), 0, 10 * groups
     for group in range(groups):
         for step in range(1, steps + 1):
             done = 10 * (group + (step == steps))
@@ -49,7 +49,7 @@ def test_the_estimate_is_wrong_by_at_most_one_group_of_units(
 
 
 def test_work_without_progress_is_expected_to_take_longer() -> None:
-    estimate = WorkEstimate()
+    estimate = EtaEstimator()
     estimate.add_step(1.0, 10)
     told: list[Any] = []
     for _ in range(50):
@@ -61,7 +61,7 @@ def test_work_without_progress_is_expected_to_take_longer() -> None:
 
 def test_only_recent_steps_of_the_same_work_count() -> None:
     """So the estimate follows a cost that changes, and starts again if the work does."""
-    estimate = WorkEstimate()
+    estimate = EtaEstimator()
     for step in range(1, 101):
         estimate.add_step(1.0, step)
     for step in range(1, int(10 * WINDOW_S) + 20):
@@ -85,7 +85,7 @@ def test_the_work_is_done_in_the_predicted_time(
 ) -> None:
     """The work is summed up over small slices of that time. There is also an upper bound, because
     part of the time is guaranteed."""
-    seconds = seconds_until(work, waited, tasks, share)
+    seconds = estimate_wall_time(work, waited, tasks, share)
     slices = 2000
     each = seconds / slices
     done = sum(
@@ -98,7 +98,7 @@ def test_the_work_is_done_in_the_predicted_time(
 
 
 def test_a_task_with_very_short_steps_keeps_few_samples() -> None:
-    estimate = WorkEstimate()
+    estimate = EtaEstimator()
     for done in range(1, 30_001):
         estimate.add_step(0.001, done)
     assert len(estimate._samples) < 500

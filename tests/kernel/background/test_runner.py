@@ -14,7 +14,13 @@ from twisted.logger import LogLevel
 from dynamo.errors import QuorumNotMet
 from dynamo.kernel.background.admission import FULL_GUARANTEE, GROWTH_S, AdmissionControl
 from dynamo.kernel.background.admission import PAUSE_MAX_S as THROTTLE_MAX_S
-from dynamo.kernel.background.runner import PAUSE_MAX_S, Runner, TaskRun, TaskStatus, ThrottleStatus
+from dynamo.kernel.background.runner import (
+    PAUSE_MAX_S,
+    Runner,
+    ScheduledTask,
+    TaskStatus,
+    ThrottleStatus,
+)
 from tests.support.examples import examples
 from tests.support.http import Errors, logged_errors
 from tests.support.logs import hearing
@@ -173,7 +179,7 @@ class Works:
         self._clock, self._runner = clock, runner
         self.worked: dict[str, float] = {}
 
-    def add(self, name: str, seconds: float, **more: Any) -> TaskRun:
+    def add(self, name: str, seconds: float, **more: Any) -> ScheduledTask:
         self.worked[name] = 0.0
 
         async def step() -> bool:

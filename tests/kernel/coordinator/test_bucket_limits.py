@@ -8,10 +8,10 @@ import attrs
 import pytest
 
 from dynamo.errors import BadRequest, SettingsFull, TooManyBuckets
-from dynamo.features.access.keys import GRANTS_PER_BUCKET_MAX, AccessKeys
+from dynamo.features.access.keys import GRANTS_PER_BUCKET_MAX, AccessKeyManager
 from dynamo.features.access.rules.entries import Right
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
-from dynamo.kernel.model.bucket_limits import size_of
+from dynamo.kernel.model.bucket_limits import estimate_entry_size
 from tests.support.cluster import TestCluster
 
 
@@ -36,7 +36,7 @@ def keep(cluster: TestCluster, name: str, chars: int) -> None:
     cluster.run(coordinator.change_documents(name, lambda _: {"tags": "a" * chars}))
 
 
-def make_key(cluster: TestCluster) -> tuple[AccessKeys, str]:
+def make_key(cluster: TestCluster) -> tuple[AccessKeyManager, str]:
     keys = cluster.nodes["n1"].access_setup.keys
     return keys, cluster.run(keys.make("", None, create_buckets=True)).id
 
@@ -106,7 +106,7 @@ def test_deleted_buckets_and_permissions_leave_room_for_others() -> None:
         delete(cluster, bucket.name)
     for node in cluster.nodes.values():
         table = node.buckets
-        assert [table.sizes[each] for each in table.live] == [size_of(table.get("b"))]
+        assert [table.sizes[each] for each in table.live] == [estimate_entry_size(table.get("b"))]
 
 
 def test_permissions_count_for_the_owner_of_their_bucket() -> None:

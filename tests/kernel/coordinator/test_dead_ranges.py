@@ -11,12 +11,12 @@ from msgspec.structs import replace
 
 from dynamo.errors import NotReady
 from dynamo.features.versioning import api
-from dynamo.features.versioning.rules.file_versions import VersionOrder, make_delete_marker
+from dynamo.features.versioning.rules.file_versions import VersionSorter, make_delete_marker
 from dynamo.kernel.coordinator import listing, scans, skipping_scan
 from dynamo.kernel.model.dead_keys import DeadRule, is_dead_file
 from dynamo.kernel.model.folders import position_before
 from dynamo.kernel.model.formats.upload_names import marker_key
-from dynamo.kernel.model.formats.versions import make_id, record_key
+from dynamo.kernel.model.formats.versions import make_version_id, record_key
 from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.replica import dead_range_search, scanning
 from dynamo.kernel.storage.records import dead_ranges, row_keys
@@ -54,7 +54,7 @@ def small_batches(monkeypatch):
 
 
 def version_key(key, stamp):
-    return record_key(key, make_id(stamp, 0)) if stamp else key
+    return record_key(key, make_version_id(stamp, 0)) if stamp else key
 
 
 def populated(history, size=3):
@@ -91,7 +91,7 @@ def test_a_file_that_is_dead_on_two_replicas_is_dead_when_they_are_merged(rule):
         replicas = [{k: r for k, r in zip(keys, s, strict=True) if r is not EMPTY} for s in states]
         dead = [each for each in replicas if is_dead_file(rule, each.items())]
         for one, other in product(dead, repeat=2):
-            order = VersionOrder()
+            order = VersionSorter()
             versions = []
             for key in keys:
                 merged = one.get(key, EMPTY).merge(other.get(key, EMPTY), latest=True)
@@ -104,7 +104,7 @@ def test_a_file_that_is_dead_on_two_replicas_is_dead_when_they_are_merged(rule):
 def test_key_ranges_equal_a_set_or_a_subset_if_full(capacity, monkeypatch):
     monkeypatch.setattr(dead_ranges, "RANGES_MAX", capacity)
     rng = Random(0)
-    ranges = dead_ranges.KeyRanges()
+    ranges = dead_ranges.KeyRangeSet()
     model = set()
     for _ in range(1000):
         low = rng.randrange(30)

@@ -10,7 +10,7 @@ from dynamo.errors import AccessDenied, UnsupportedFeature
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.extension_points import CoordinatorExtensions
 from dynamo.kernel.coordinator.requests import STRICT, PutRequest, Upload
-from dynamo.kernel.model.conditions import Guard
+from dynamo.kernel.model.conditions import PermissionGuard
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
 from dynamo.kernel.model.formats.versions import VERSIONING
 from tests.support.cluster import Body, TestCluster
@@ -35,7 +35,7 @@ def test_condition_is_rejected_and_guard_is_ignored() -> None:
     with pytest.raises(UnsupportedFeature, match="conditional writes"):
         cluster.delete("n1", "k", condition=lambda current: None)
     assert cluster.bodies("n1", "k") == [b"one"]
-    guard = Guard(lambda version: False, lambda: AccessDenied("denied", "No."))
+    guard = PermissionGuard(lambda version: False, lambda: AccessDenied("denied", "No."))
     cluster.put("n1", "k", b"three", condition=guard)
     assert cluster.bodies("n1", "k") == [b"three"]
 

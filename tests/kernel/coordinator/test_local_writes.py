@@ -18,7 +18,7 @@ from tests.support.hanging_sync import HangingSync
 @pytest.fixture
 def cluster() -> TestCluster:
     made = TestCluster(3)
-    made.wait(made.nodes["n1"].kernel.replica.reserver.persist_marker())
+    made.wait(made.nodes["n1"].kernel.replica.reserver.persist_crash_marker())
     return made
 
 

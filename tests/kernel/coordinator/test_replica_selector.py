@@ -52,7 +52,7 @@ def test_the_own_zone_comes_first_unless_it_is_much_slower(near_s, cost, far_s, 
     view.respond("near", near_s, cost)
     view.respond("far", far_s)
     assert view.selector.rank(ZONES) == order
-    assert view.selector.find_outlier(ZONES) == (("near",) if order == FAR_FIRST else ())
+    assert view.selector.find_slow_host(ZONES) == (("near",) if order == FAR_FIRST else ())
 
 
 def test_a_stall_counts_before_it_ends_and_is_forgotten_only_with_time():

@@ -11,7 +11,7 @@ from dynamo.errors import MissingChunks
 from dynamo.kernel.coordinator.bodies.downloads import PIECE_BYTES
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
-from dynamo.kernel.storage.records.chunk_pins import ChunkPins
+from dynamo.kernel.storage.records.chunk_pins import ChunkPinTracker
 from dynamo.runtime.memory_budget import MemoryBudget
 from tests.support.cluster import Body, TestCluster, body_of
 
@@ -117,7 +117,7 @@ def test_slow_clients_cannot_fill_a_disk() -> None:
     """Above the limit their downloads break off, and the chunks are deleted."""
     cluster = TestCluster(3)
     for node in cluster.nodes.values():
-        node.records.pins = ChunkPins(retained_max=2)
+        node.records.pins = ChunkPinTracker(retained_max=2)
     cluster.put("n1", "k", OLD)
     cluster.pass_time(1)
     pieces = begin(cluster, "n1")

@@ -78,7 +78,7 @@ def test_a_purge_must_relieve_the_shortage(content, usable, is_purged) -> None:
 @pytest.mark.parametrize("is_full", [False, True])
 def test_an_unfinished_upload_causes_no_purge_but_replication_does(upload, is_purged, is_full):
     cluster = with_deleted_bucket()
-    cluster.nodes["n1"].records.pins.add_upload(bytes(32), upload)
+    cluster.nodes["n1"].records.pins.pin_for_upload(bytes(32), upload)
     assert (
         is_purged_after(cluster, SHORTAGE_MIN_S + 1, 900_000, rejects_writes=is_full) == is_purged
     )
@@ -86,7 +86,7 @@ def test_an_unfinished_upload_causes_no_purge_but_replication_does(upload, is_pu
 
 def test_an_unfinished_upload_does_not_make_a_useless_purge_sufficient():
     cluster = with_deleted_bucket()
-    cluster.nodes["n1"].records.pins.add_upload(bytes(32), b"client")
+    cluster.nodes["n1"].records.pins.pin_for_upload(bytes(32), b"client")
     assert not is_purged_after(cluster, SHORTAGE_MIN_S + 1, -150_000)
 
 

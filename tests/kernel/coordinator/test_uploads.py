@@ -33,7 +33,7 @@ from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Uploa
 from dynamo.kernel.replica.transfer import NOTIFY_RETRY_S, deliver_record
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.peer_messages import ChunksDiscard
-from dynamo.rest.digests import check_digests
+from dynamo.rest.digests import with_digest_checks
 from dynamo.runtime.memory_budget import MemoryBudget
 from tests.support.cluster import Body, TestCluster, body_of
 from tests.support.disk import sweep_chunks
@@ -282,7 +282,7 @@ def checked(body: bytes, algorithm: str, claimed: bytes) -> dict[str, Any]:
     """Return the fields of an upload whose client has sent the digest of `claimed`."""
     header = {"md5": b"content-md5", "sha256": b"x-amz-checksum-sha256"}[algorithm]
     digest = base64.b64encode(hashlib.new(algorithm, claimed).digest())
-    return {"body": check_digests(Body(body), {header: digest})}
+    return {"body": with_digest_checks(Body(body), {header: digest})}
 
 
 @pytest.mark.parametrize("claim", ["md5", "sha256"])

@@ -10,7 +10,7 @@ import pytest
 from twisted.internet.address import IPv4Address, IPv6Address
 
 from dynamo.kernel.gossip.resolver import TTL_S
-from dynamo.kernel.gossip.seeds import Seeds
+from dynamo.kernel.gossip.seeds import SeedResolver
 from dynamo.kernel.settings import Address
 from dynamo.sim.world.reactor import MachineResolver
 from tests.support.cluster import CLUSTER_PORT, SECRET, GossipCluster
@@ -92,7 +92,7 @@ def test_a_node_does_not_wait_for_its_own_address_in_the_other_family(
 ) -> None:
     cluster = GossipCluster()
     is_local = {"127.0.0.1", "127.0.0.2", "::1"}.__contains__
-    seeds = Seeds([("store.test", 1)], cluster.clock, Mock(), bound, is_local)
+    seeds = SeedResolver([("store.test", 1)], cluster.clock, Mock(), bound, is_local)
     dns += ips.split()
     seeds.start()
     cluster.pass_time(1)
@@ -101,7 +101,7 @@ def test_a_node_does_not_wait_for_its_own_address_in_the_other_family(
 
 def test_addresses_of_both_families_follow_dns_and_outlast_its_failure(dns: list[str]) -> None:
     cluster = GossipCluster()
-    seeds = Seeds([Address("store.test", 1)], cluster.clock, Mock(needs_seeds=False))
+    seeds = SeedResolver([Address("store.test", 1)], cluster.clock, Mock(needs_seeds=False))
     dns += ["192.0.2.1", "2001:db8::1"]
     seeds.start()
     cluster.pass_time(1)

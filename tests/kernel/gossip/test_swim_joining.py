@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from dynamo.kernel.gossip.swim.effects import (
-    ExchangeState,
     GossipStopped,
     OperatorNotice,
     PersistIncarnation,
     PersistMembers,
+    StartPushPull,
 )
 from dynamo.kernel.gossip.swim.machine import SwimMachine
 from dynamo.kernel.gossip.swim.member import Liveness, Role, Update
@@ -38,7 +38,7 @@ def newcomer(
 
 def asked(effects: list[Any]) -> list[str]:
     """Return the addresses that are asked for a full exchange."""
-    return [e.address for e in effects if isinstance(e, ExchangeState)]
+    return [e.address for e in effects if isinstance(e, StartPushPull)]
 
 
 def test_a_node_without_seeds_bootstraps_a_cluster() -> None:

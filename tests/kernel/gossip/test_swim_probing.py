@@ -12,7 +12,7 @@ import attrs
 import pytest
 
 from dynamo.kernel.gossip.swim import suspicion
-from dynamo.kernel.gossip.swim.effects import ExchangeState, OperatorNotice, ProbeByStream
+from dynamo.kernel.gossip.swim.effects import OperatorNotice, ProbeByStream, StartPushPull
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, Update
 from dynamo.kernel.gossip.swim.messages import Ack, GossipMessage, Nack, Ping, PingRequest
 from dynamo.kernel.gossip.swim.settings import LAN
@@ -130,7 +130,7 @@ def test_a_member_that_answers_only_over_tcp_stays_alive() -> None:
         bed.run(LAN.probe_timeout + 0.01)
         effects = bed.swim.stream_probe_ended(bed.now, ping.number, "answered")
         notices += [e for e in effects if isinstance(e, OperatorNotice)]
-        assert ExchangeState("b:7000", "b") in effects
+        assert StartPushPull("b:7000", "b") in effects
     assert notices == [OperatorNotice("udp_blocked", "b")]
     assert bed.liveness("b") == "alive"
     ping = bed.until_ping("b")

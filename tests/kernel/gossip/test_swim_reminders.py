@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from dynamo.kernel.gossip.swim.effects import ReminderEnded, ReminderReceived
 from dynamo.kernel.gossip.swim.member import Liveness, Update
 from dynamo.kernel.gossip.swim.messages import Ack, Reminder
-from dynamo.kernel.membership.peer_health import Observation, PeerHealth
+from dynamo.kernel.membership.peer_health import HealthObservation, PeerHealth
 from tests.support.swim_machine import Bed, origin, record, sent, told
 
 B = record("b")
@@ -50,13 +50,17 @@ def test_a_node_begins_to_catch_up_before_it_answers_a_reminder() -> None:
     assert [(address, ack.number) for address, ack in sent(effects, Ack)] == [(B.address, 7)]
 
 
-@given(st.lists(st.sampled_from(Observation)))
+@given(st.lists(st.sampled_from(HealthObservation)))
 def test_abandoned_member_is_trusted_again_only_after_a_handshake(
-    signs: list[Observation],
+    signs: list[HealthObservation],
 ) -> None:
     health, has_handshake = PeerHealth.DOWN, False
     for sign in signs:
         health = health.next_state(sign)
-        is_lost = sign in (Observation.APPEARED, Observation.WENT_DOWN, Observation.TIMED_OUT)
-        has_handshake = sign is Observation.HANDSHAKE_DONE or (has_handshake and not is_lost)
+        is_lost = sign in (
+            HealthObservation.APPEARED,
+            HealthObservation.WENT_DOWN,
+            HealthObservation.TIMED_OUT,
+        )
+        has_handshake = sign is HealthObservation.HANDSHAKE_DONE or (has_handshake and not is_lost)
         assert has_handshake or health is not PeerHealth.READY

@@ -15,7 +15,7 @@ def test_each_member_is_probed_within_two_rounds() -> None:
         table.put(record(f"m{i}"), 0.0)
     last = dict.fromkeys((f"m{i}" for i in range(10)), 0)
     for round_ in range(1, 500):
-        entry = table.next_target()
+        entry = table.next_probe_target()
         assert entry is not None
         assert round_ - last[entry.member.name] <= 19
         last[entry.member.name] = round_
@@ -37,12 +37,12 @@ def test_dead_members_are_not_probed_in_turn() -> None:
     """Neither are members that left."""
     bed = Bed()
     table = MemberTable(bed.swim._local.rng)
-    assert table.next_target() is None
+    assert table.next_probe_target() is None
     table.put(record("d", 1, Liveness.DEAD), 0.0)
     table.put(record("l", 1, Liveness.LEFT), 0.0)
-    assert table.next_target() is None
+    assert table.next_probe_target() is None
     table.put(record("a"), 0.0)
-    assert {table.next_target().member.name for _ in range(9)} == {"a"}  # type: ignore[union-attr]
+    assert {table.next_probe_target().member.name for _ in range(9)} == {"a"}  # type: ignore[union-attr]
 
 
 def test_a_random_choice_has_different_members_that_match() -> None:
@@ -69,7 +69,7 @@ def test_joins_and_leaves_do_not_disturb_the_present_round() -> None:
         for i in range(20):
             table.put(record(f"m{i}"), 0.0)
         while table._next_index < len(table._probe_order):
-            table.next_target()
+            table.next_probe_target()
         visited = [_name(table) for _ in range(10)]
         for i in range(10):
             table.put(record(f"new{i}"), 0.0)
@@ -86,12 +86,12 @@ def test_the_order_is_shuffled_after_each_round() -> None:
     for i in range(12):
         table.put(record(f"m{i}"), 0.0)
     while table._next_index < len(table._probe_order):
-        table.next_target()
+        table.next_probe_target()
     rounds = [tuple(_name(table) for _ in range(12)) for _ in range(5)]
     assert len(set(rounds)) == 5
 
 
 def _name(table: MemberTable) -> str:
-    entry = table.next_target()
+    entry = table.next_probe_target()
     assert entry is not None
     return entry.member.name

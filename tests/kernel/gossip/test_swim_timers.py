@@ -14,9 +14,9 @@ from hypothesis import strategies as st
 
 from dynamo.kernel.gossip.swim import suspicion
 from dynamo.kernel.gossip.swim.broadcast_queue import retransmit_limit
-from dynamo.kernel.gossip.swim.joining import exchange_scale
+from dynamo.kernel.gossip.swim.joining import exchange_interval_scale
 from dynamo.kernel.gossip.swim.settings import LAN, LOCAL, PROFILES, WAN, GossipSettings
-from dynamo.kernel.gossip.swim.state import NEVER, Awareness, Timers
+from dynamo.kernel.gossip.swim.state import NEVER, LocalHealthScore, TimerHeap
 from dynamo.kernel.gossip.swim.suspicion import Suspicion
 
 
@@ -77,7 +77,7 @@ def test_a_late_confirmation_ends_a_suspicion_immediately() -> None:
     """The shortened time may be over already."""
     running = Suspicion(0.0, 2.0, 30.0, 1, "a")
     running.confirm("b")
-    timers = Timers()
+    timers = TimerHeap()
     timers.set(("suspicion", "x"), running.ends_at)
     assert timers.pop_due(20.0) == ("suspicion", "x")
 
@@ -111,7 +111,7 @@ def test_a_refused_connection_shortens_only_the_shortest_time() -> None:
 
 def test_the_health_score_stays_between_0_and_7() -> None:
     """Times are multiplied by the score plus 1."""
-    health = Awareness(8)
+    health = LocalHealthScore(8)
     seen = []
     for delta in (0, -1, -10, 1, 10, -1, 1, 1, -20):
         health.change_by(delta)
@@ -120,7 +120,7 @@ def test_the_health_score_stays_between_0_and_7() -> None:
 
 
 def test_the_health_score_can_be_switched_off() -> None:
-    health = Awareness(1)
+    health = LocalHealthScore(1)
     health.change_by(5)
     assert health.scale(2.0) == 2.0
 
@@ -136,7 +136,7 @@ def test_updates_are_sent_more_often_in_larger_clusters(members: int, limit: int
 )
 def test_full_exchanges_are_less_frequent_in_larger_clusters(members: int, factor: int) -> None:
     """Above 32 members, the factor grows by 1 with each doubling."""
-    assert exchange_scale(members) == factor
+    assert exchange_interval_scale(members) == factor
 
 
 @pytest.mark.parametrize(
@@ -197,7 +197,7 @@ class TestTimers:
     def test_each_key_has_one_timer(self) -> None:
         """A new time replaces the old one. `set_earlier` only does this if the new time is
         earlier."""
-        timers = Timers()
+        timers = TimerHeap()
         timers.set(("a", ""), 5.0)
         timers.set(("a", ""), 3.0)
         timers.set_earlier(("a", ""), 4.0)
@@ -211,7 +211,7 @@ class TestTimers:
 
     def test_postponed_timers_keep_their_order(self) -> None:
         """Timers for the same time are due in the order in which they were set."""
-        timers = Timers()
+        timers = TimerHeap()
         for name in "cab":
             timers.set((name, ""), 1.0)
         timers.set(("first", ""), 0.5)
@@ -224,7 +224,7 @@ class TestTimers:
 
     @given(st.lists(st.tuples(st.integers(0, 5), st.floats(0, 100))))
     def test_the_queue_agrees_with_a_plain_dict(self, sets: list[tuple[int, float]]) -> None:
-        timers, plain = Timers(), dict[tuple[str, str], float]()
+        timers, plain = TimerHeap(), dict[tuple[str, str], float]()
         for number, at in sets:
             timers.set((str(number), ""), at)
             plain[(str(number), "")] = at

@@ -12,10 +12,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynamo.kernel.gossip.swim.effects import (
-    ExchangeState,
     GossipStopped,
     ProbeByStream,
     SendDatagram,
+    StartPushPull,
 )
 from dynamo.kernel.gossip.swim.introductions import CHALLENGES_MAX, LEAP_MAX
 from dynamo.kernel.gossip.swim.member import (
@@ -88,7 +88,7 @@ def test_invented_members_are_not_accepted(forged: bool) -> None:
         if at % 1200 == 0:
             net.run(0.01)
     assert not [e for e in asked if isinstance(e, ProbeByStream)]
-    assert {e.address for e in asked if isinstance(e, ExchangeState)} <= {STRANGER}
+    assert {e.address for e in asked if isinstance(e, StartPushPull)} <= {STRANGER}
     pings = [e for e in asked if isinstance(e, SendDatagram) and e.address == VICTIM]
     assert len(pings) <= (len(members) if forged else 0)
     net.run(10)

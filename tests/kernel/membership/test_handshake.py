@@ -18,13 +18,13 @@ from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, Role
 from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.membership.handshake import CONCURRENCY, POLL_S, RETRY_S, Handshakes
 from dynamo.kernel.membership.peer_table import PeerState, PeerTable
-from dynamo.kernel.membership.protocol_versions import ProtocolVersions
+from dynamo.kernel.membership.protocol_versions import ProtocolVersionTracker
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
-from dynamo.kernel.storage.state.protocol_store import ProtocolStore
+from dynamo.kernel.storage.state.protocol_store import ProtocolVersionStore
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.node_info import DiskSpace, NodeInfo
 from dynamo.kernel.wire.protocol import SPEAKS
@@ -134,9 +134,9 @@ class Bench:
         self.changes = 0
         self.settled: list[str] = []
         self.learnt: list[tuple[str, int]] = []
-        store = ProtocolStore(self.buckets.engine, self.buckets.committer)
+        store = ProtocolVersionStore(self.buckets.engine, self.buckets.committer)
         layouts: Any = SimpleNamespace(layout=Layout())
-        protocol, mine = ProtocolVersions("me", SPEAKS, store, layouts), hello("me", "")
+        protocol, mine = ProtocolVersionTracker("me", SPEAKS, store, layouts), hello("me", "")
         self.peers = peers = PeerTable("me", protocol, self.clock, self)
         self.handshakes = Handshakes(mine, peers, protocol, self.buckets, self.clock, 1.0, self)
         self.peers.use_layout(LAYOUT)

@@ -341,15 +341,17 @@ def test_a_granted_vote_leaves_out_what_the_proposer_already_has() -> None:
     members = tuple(RingMember(name) for name in MANY)
     layout, value = Layout(3, 5, members), Layout(4, 5, members, members[1:], True)
     mine, theirs = (2, "n1"), (1, "n2")
-    promised = control_messages.make_vote(
+    promised = control_messages.make_acceptor_reply(
         layout, AcceptorState(4, mine, theirs, value), True, False
     )
     assert promised.layout == Layout(3, 5)
     assert promised.promise.value == value
-    accepted = control_messages.make_vote(layout, AcceptorState(4, mine, mine, value), True, False)
+    accepted = control_messages.make_acceptor_reply(
+        layout, AcceptorState(4, mine, mine, value), True, False
+    )
     assert accepted.yes
     assert (accepted.layout, accepted.promise.value) == (Layout(3, 5), None)
-    refused = control_messages.make_vote(layout, AcceptorState(4, mine), False, False)
+    refused = control_messages.make_acceptor_reply(layout, AcceptorState(4, mine), False, False)
     assert refused.layout == layout
-    overtaken = control_messages.make_vote(value, AcceptorState(4, mine), True, False)
+    overtaken = control_messages.make_acceptor_reply(value, AcceptorState(4, mine), True, False)
     assert overtaken.layout == value

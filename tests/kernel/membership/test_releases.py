@@ -105,7 +105,7 @@ def test_the_version_of_a_member_that_is_down_is_known_after_a_restart_and_to_a_
 def test_a_raised_version_spreads_and_keeps_an_older_release_out() -> None:
     cluster = GossipCluster()
     n1, n2, _ = cluster.form("n1", "n2", "n3")
-    cluster.run(n1.view.protocol.raise_oldest(CONDITIONAL_WRITES))
+    cluster.run(n1.view.protocol.raise_min_version(CONDITIONAL_WRITES))
     n1 = cluster.start("n1", "n2")
     assert n1.protocol.speaks[0] == CONDITIONAL_WRITES
     cluster.until(lambda: n2.protocol.speaks[0] == CONDITIONAL_WRITES, "n2 follows")

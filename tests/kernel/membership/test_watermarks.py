@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dynamo.kernel.storage.disk.engine import Transaction
-from dynamo.kernel.storage.records.commit_summary import WATERMARK_PREFIX, WatermarkStore
+from dynamo.kernel.storage.records.commit_summary import WATERMARK_PREFIX, CommitWatermarkStore
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.sim.world.memory_engine import MemoryEngine
 
@@ -13,14 +13,14 @@ def origin(commit: int, name: str = "n2", boot: str = "b") -> MessageOrigin:
 
 
 def loaded(engine: MemoryEngine) -> dict[str, dict[str, MessageOrigin]]:
-    book = WatermarkStore()
+    book = CommitWatermarkStore()
     book.load(engine.view())
     assert not book.sightings.unsaved
     return book.sightings.by_name
 
 
 def test_the_latest_commit_number_of_each_member_survives_a_restart() -> None:
-    engine, book = MemoryEngine(), WatermarkStore()
+    engine, book = MemoryEngine(), CommitWatermarkStore()
     for seen in (origin(3), origin(5), origin(4), origin(1, "n3")):
         book.sightings.record_message(seen)
     engine.commit([book.write])
@@ -31,7 +31,7 @@ def test_the_latest_commit_number_of_each_member_survives_a_restart() -> None:
 
 
 def test_numbers_of_a_failed_commit_are_stored_by_the_next_one() -> None:
-    engine, book = MemoryEngine(), WatermarkStore()
+    engine, book = MemoryEngine(), CommitWatermarkStore()
     book.sightings.record_message(origin(3))
 
     def undone(txn: Transaction) -> None:
@@ -45,7 +45,7 @@ def test_numbers_of_a_failed_commit_are_stored_by_the_next_one() -> None:
 
 
 def test_a_stored_number_is_not_written_again() -> None:
-    engine, book = MemoryEngine(), WatermarkStore()
+    engine, book = MemoryEngine(), CommitWatermarkStore()
     book.sightings.record_message(origin(3))
     engine.commit([book.write])
     engine.commit([book.write])
@@ -55,7 +55,7 @@ def test_a_stored_number_is_not_written_again() -> None:
 
 
 def test_a_corrupt_row_is_ignored() -> None:
-    engine, book = MemoryEngine(), WatermarkStore()
+    engine, book = MemoryEngine(), CommitWatermarkStore()
     for name in ("n2", "n3"):
         book.sightings.record_message(origin(3, name))
     engine.commit([book.write])

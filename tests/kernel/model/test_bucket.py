@@ -14,7 +14,7 @@ from dynamo.kernel.model.bucket import (
     PAGE_BUCKETS_MAX,
     Bucket,
     BucketProperties,
-    first_page,
+    fit_into_message,
 )
 from dynamo.kernel.model.documents import Document
 from dynamo.kernel.storage.row_codec import BUCKET
@@ -140,5 +140,5 @@ def test_deleted_configuration_entry_is_not_resurrected() -> None:
 def test_large_bucket_states_are_split_across_messages() -> None:
     large = BucketProperties(documents=(Document("policy", 1, "x" * 400_000),))
     buckets = [Bucket(f"b{i}").create(1, 1, large) for i in range(5)]
-    assert first_page(buckets) == tuple(buckets[:2])
-    assert len(first_page([Bucket("b")] * 2 * PAGE_BUCKETS_MAX)) == PAGE_BUCKETS_MAX
+    assert fit_into_message(buckets) == tuple(buckets[:2])
+    assert len(fit_into_message([Bucket("b")] * 2 * PAGE_BUCKETS_MAX)) == PAGE_BUCKETS_MAX

@@ -28,7 +28,7 @@ def written(at_ms: int, *, isolated: bool = True, actor: str = "n1", body: bytes
 def move(
     record: Record, present: Bucket = NEW, key: bytes = b"k", missed: bool = False
 ) -> tuple[bytes, Record]:
-    return isolated_writes.carry_over(
+    return isolated_writes.carry_to_next_generation(
         OLD.bucket_id, key, record, present, now_ms=9000, missed=missed
     )
 

@@ -15,7 +15,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.kernel.model.bucket import Bucket, BucketProperties, Claims
+from dynamo.kernel.model.bucket import Bucket, BucketLeaseTable, BucketProperties
 
 MEMBERS = 5
 MOST = 3
@@ -195,7 +195,7 @@ def test_only_one_request_at_a_time_can_claim_a_generation(
 ) -> None:
     """The same request may ask again. A claim ends after some time, or when a later generation is
     claimed."""
-    claims, now = Claims(2.0), 0.0
+    claims, now = BucketLeaseTable(2.0), 0.0
     held: dict[int, tuple[str, float]] = {}
     for generation, request, later in asked:
         now += later
@@ -208,7 +208,7 @@ def test_only_one_request_at_a_time_can_claim_a_generation(
 
 
 def test_expired_claims_are_forgotten() -> None:
-    claims = Claims(2.0)
+    claims = BucketLeaseTable(2.0)
     for i in range(100):
         assert claims.grant(f"b{i}", 1, "r", i * 0.1)
     assert len(claims) <= 21

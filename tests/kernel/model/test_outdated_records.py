@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynamo.kernel.model.outdated_records import may_keep
+from dynamo.kernel.model.outdated_records import is_safe_to_keep
 from dynamo.kernel.model.record import EMPTY, make_draft
 
 
@@ -19,25 +19,25 @@ def delete(record, stamp, *, latest):
 def test_a_record_stays_only_if_another_owner_vouches_for_it(latest):
     first = put(EMPTY, 1, latest=latest)
     second = put(first, 2, latest=latest)
-    assert may_keep(first, first, latest=latest)
-    assert may_keep(first, second, latest=latest), "the others have replaced it"
-    assert may_keep(first, delete(first, 2, latest=latest), latest=latest)
-    assert may_keep(second, first, latest=latest), "it replaces what the others have"
-    assert may_keep(delete(first, 2, latest=latest), first, latest=latest)
-    assert not may_keep(first, EMPTY, latest=latest)
+    assert is_safe_to_keep(first, first, latest=latest)
+    assert is_safe_to_keep(first, second, latest=latest), "the others have replaced it"
+    assert is_safe_to_keep(first, delete(first, 2, latest=latest), latest=latest)
+    assert is_safe_to_keep(second, first, latest=latest), "it replaces what the others have"
+    assert is_safe_to_keep(delete(first, 2, latest=latest), first, latest=latest)
+    assert not is_safe_to_keep(first, EMPTY, latest=latest)
 
 
 def test_a_purged_file_does_not_become_a_sibling_of_its_successor():
     old = put(EMPTY, 1, latest=False)
-    assert not may_keep(old, put(EMPTY, 5, latest=False, actor="n2"), latest=False)
+    assert not is_safe_to_keep(old, put(EMPTY, 5, latest=False, actor="n2"), latest=False)
 
 
 def test_a_settled_tombstone_does_not_protect_against_an_old_version():
     old = put(EMPTY, 1, latest=True)
-    assert not may_keep(old, delete(old, 2, latest=True).as_settled(), latest=True)
+    assert not is_safe_to_keep(old, delete(old, 2, latest=True).as_settled(), latest=True)
 
 
 def test_a_purged_tombstone_does_not_return():
     tombstone = delete(put(EMPTY, 1, latest=True), 2, latest=True)
-    assert may_keep(tombstone, tombstone, latest=True)
-    assert not may_keep(tombstone, EMPTY, latest=True)
+    assert is_safe_to_keep(tombstone, tombstone, latest=True)
+    assert not is_safe_to_keep(tombstone, EMPTY, latest=True)

@@ -324,13 +324,13 @@ def test_own_records_that_cover_each_other_keep_the_latest_version(writes: tuple
         for write, actor, stamp in zip(writes, "ab", (1, 2), strict=True)
     )
     for one, other in ((old, new), (new, old)):
-        assert one.merge_own(other, may_be_latest=True).versions == new.versions
-        assert one.merge_own(other, may_be_latest=False).versions == ()
+        assert one.merge_local(other, may_be_latest=True).versions == new.versions
+        assert one.merge_local(other, may_be_latest=False).versions == ()
 
 
 def test_own_records_keep_their_siblings_even_if_the_bucket_may_keep_the_latest() -> None:
     one, other = (EMPTY.put(draft(n), actor=f"a{n}", stamp=n) for n in (1, 2))
-    assert len(one.merge_own(other, may_be_latest=True).siblings()) == 2
+    assert len(one.merge_local(other, may_be_latest=True).siblings()) == 2
 
 
 def test_a_new_dot_is_higher_than_all_dots_that_the_client_has_seen() -> None:

@@ -23,7 +23,7 @@ from dynamo.kernel.peers.batch_queue import (
     PIPELINED_MAX,
     BatchQueue,
 )
-from dynamo.kernel.quorum.round_trip import RoundTripTime
+from dynamo.kernel.quorum.round_trip import MinRttEstimator
 from dynamo.kernel.wire import error_codec
 from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.message import PeerReply, PeerRequest
@@ -43,7 +43,7 @@ class Peer:
         self.heard: dict[str, Any] = {}
         self.broken_off: list[object] = []
         self.is_slow = self.is_quiet = False
-        self.round_trip = RoundTripTime()
+        self.round_trip = MinRttEstimator()
         self.queue = BatchQueue(
             "n2",
             self.clock,

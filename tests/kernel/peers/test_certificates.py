@@ -32,18 +32,18 @@ from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
 from dynamo.config import build
-from dynamo.config.client_certificates import client_authorities, issue_server_certificate
-from dynamo.http.certificates import RELOAD_CHECK_S, RENEW_S, BadCertificate, FileCertificate
-from dynamo.http.connections import Connections
+from dynamo.config.client_certificates import derive_client_ca_pems, issue_server_certificate
+from dynamo.http.certificates import RELOAD_CHECK_S, RENEW_S, BadCertificate, ReloadingCertificate
+from dynamo.http.connections import ConnectionTracker
 from dynamo.http.optional_tls import FIRST_BYTE_TIMEOUT_S, TLS_REQUIRED_RESPONSE, OptionalTlsFactory
 from dynamo.kernel.gossip.swim.member import MemberRecord
 from dynamo.kernel.peers.member_tls import (
     MemberTls,
     accepts_plaintext,
-    dial_member,
+    make_tls_client_connection,
     member_certificate,
 )
-from dynamo.kernel.wire.member_certificates import certified_name, make_ca_certificate
+from dynamo.kernel.wire.member_certificates import make_ca_certificate, member_common_name
 from dynamo.node.client_ports import client_certificate
 from tests.support.logs import hearing
 
@@ -90,7 +90,7 @@ def certificate(clock: Clock, *secrets: str, **sections: Any) -> Any:
 def test_clients_trust_a_node_under_all_its_names(host: str) -> None:
     """The name of a bucket may stand before a host name, as S3 clients write it."""
     made = certificate(Clock(), SECRET, advertise={"names": ["s3.example.com"]})
-    talk(made.getContext(), client_authorities([SECRET], "demo"), host)
+    talk(made.getContext(), derive_client_ca_pems([SECRET], "demo"), host)
 
 
 def test_clients_do_not_trust_others() -> None:
@@ -101,17 +101,17 @@ def test_clients_do_not_trust_others() -> None:
         (SECRET, "demo", "n2"),
     ):
         with pytest.raises(ssl.SSLCertVerificationError):
-            talk(made.getContext(), client_authorities([secret], cluster), host)
+            talk(made.getContext(), derive_client_ca_pems([secret], cluster), host)
 
 
 def test_clients_know_the_authorities_of_all_secrets_while_a_secret_is_changed() -> None:
-    both = client_authorities(["old", "new"], "demo")
+    both = derive_client_ca_pems(["old", "new"], "demo")
     for secret in ("old", "new"):
         talk(certificate(Clock(), secret).getContext(), both, "localhost")
 
 
 def test_a_node_renews_its_own_certificate() -> None:
-    clock, authority = Clock(), client_authorities([SECRET], "demo")
+    clock, authority = Clock(), derive_client_ca_pems([SECRET], "demo")
     made = certificate(clock, SECRET)
     first = talk(made.getContext(), authority, "localhost")
     assert talk(made.getContext(), authority, "localhost") == first
@@ -135,7 +135,7 @@ def test_new_files_are_used_without_a_restart_and_broken_ones_are_not(tmp_path: 
     store(tmp_path, "old")
     clock, tls = Clock(), {"cert": str(tmp_path / "cert.pem"), "key": str(tmp_path / "key.pem")}
     made = certificate(clock, tls=tls)
-    old, newer = (client_authorities([secret], "demo") for secret in ("old", "newer"))
+    old, newer = (derive_client_ca_pems([secret], "demo") for secret in ("old", "newer"))
     talk(made.getContext(), old, "localhost")
     (tmp_path / "key.pem").write_bytes(
         issue_server_certificate("x", "demo", ["localhost"], NOW).key
@@ -163,7 +163,7 @@ def test_files_that_could_not_be_read_are_read_again_until_they_work(tmp_path: P
             raise BadCertificate(problems[0])
         return None, 0.0, b""
 
-    made = FileCertificate([file], load, clock.seconds)
+    made = ReloadingCertificate([file], load, clock.seconds)
     file.write_bytes(b"new")
     events: list[Any] = []
     with hearing(events.append):
@@ -242,7 +242,7 @@ def test_one_file_from_windows_may_have_the_key_and_the_chain_in_any_order(
 ) -> None:
     made, ca = (
         issue_server_certificate(SECRET, "demo", ["localhost"], NOW),
-        client_authorities([SECRET], "demo"),
+        derive_client_ca_pems([SECRET], "demo"),
     )
     file = tmp_path / "all.pem"
     file.write_text((ca + made.key + made.certificate).decode(), encoding, newline="\r\n")
@@ -260,8 +260,8 @@ def member(name: str, *secrets: str) -> MemberTls:
 def meet(dialler: IOpenSSLContextFactory, dialled: IOpenSSLContextFactory, expected: str) -> bytes:
     """Connect two members, and return what the second one hears. Raise `SSL.Error` if one of them
     refuses the other."""
-    certified = certified_name(expected) if expected else ""
-    here = dial_member(dialler, certified)
+    certified = member_common_name(expected) if expected else ""
+    here = make_tls_client_connection(dialler, certified)
     there = SSL.Connection(dialled.getContext(), None)
     there.set_accept_state()
     for _ in range(4):
@@ -463,7 +463,7 @@ def connect(listener: OptionalTlsFactory) -> tuple[Any, StringTransport]:
 def listen(clock: Clock, accepts_plaintext: bool = True, limit: int = 10) -> OptionalTlsFactory:
     echo, tls = Factory.forProtocol(Echo), member("n1", SECRET)
     return OptionalTlsFactory(
-        echo, tls, clock, lambda: accepts_plaintext, Connections(clock, limit)
+        echo, tls, clock, lambda: accepts_plaintext, ConnectionTracker(clock, limit)
     )
 
 

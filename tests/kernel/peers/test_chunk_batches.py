@@ -15,7 +15,12 @@ from dynamo.errors import Corrupt, PeerProtocolError, PeerUnreachable, StorageFu
 from dynamo.http.site import site
 from dynamo.kernel.peers.chunk_queue import BATCH_BYTES
 from dynamo.kernel.peers.peer_agent import PeerResponse
-from dynamo.kernel.wire.chunk_batches import CHUNK_BYTES_MAX, CHUNKS_MAX, ListedChunk, encode_head
+from dynamo.kernel.wire.chunk_batches import (
+    CHUNK_BYTES_MAX,
+    CHUNKS_MAX,
+    ListedChunk,
+    encode_batch_header,
+)
 from dynamo.kernel.wire.protocol import CHUNK_BATCHES
 from dynamo.kernel.wire.request_signing import Signer
 from dynamo.runtime.memory_budget import MemoryBudget
@@ -137,11 +142,11 @@ def test_with_a_secret_and_without_tls_each_chunk_is_signed() -> None:
     [
         b"",
         b"\xff\xff\xff\xffjunk",
-        encode_head([ListedChunk(b"a", b"", 2)]) + b"x",
-        encode_head([ListedChunk(b"a", b"", 2)]) + b"xyz",
-        encode_head([ListedChunk(b"a", b"", 2), ListedChunk(b"b", b"", -1)]) + b"x",
-        encode_head([ListedChunk(b"a", b"", CHUNK_BYTES_MAX + 1)]),
-        encode_head([ListedChunk(b"a", b"", 0)] * (CHUNKS_MAX + 1)),
+        encode_batch_header([ListedChunk(b"a", b"", 2)]) + b"x",
+        encode_batch_header([ListedChunk(b"a", b"", 2)]) + b"xyz",
+        encode_batch_header([ListedChunk(b"a", b"", 2), ListedChunk(b"b", b"", -1)]) + b"x",
+        encode_batch_header([ListedChunk(b"a", b"", CHUNK_BYTES_MAX + 1)]),
+        encode_batch_header([ListedChunk(b"a", b"", 0)] * (CHUNKS_MAX + 1)),
     ],
     ids=range(7),
 )
@@ -154,7 +159,7 @@ def test_a_body_that_does_not_fit_its_list_is_rejected(body: bytes) -> None:
 def test_a_request_that_is_larger_than_the_memory_is_read_as_the_disk_takes_it() -> None:
     peer = Peer(memory=3 * MIB)
     peer.slow, client = [], Client(peer.site)
-    body = encode_head([ListedChunk(b"a", b"", MIB)] * 4) + bytes(4 * MIB)
+    body = encode_batch_header([ListedChunk(b"a", b"", MIB)] * 4) + bytes(4 * MIB)
     left = b"POST /peer/chunks HTTP/1.1\r\nHost: n\r\nContent-Length: %d\r\n\r\n" % len(body) + body
     while left:
         if client.wire.paused:

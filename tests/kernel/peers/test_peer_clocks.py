@@ -13,7 +13,7 @@ from twisted.web.client import ResponseDone
 from twisted.web.http_headers import Headers
 
 from dynamo.errors import PeerProtocolError
-from dynamo.kernel.membership.cluster_clock import find_correction
+from dynamo.kernel.membership.cluster_clock import compute_clock_correction
 from dynamo.kernel.peers.remote import RemoteReplica
 from dynamo.kernel.wire.request_signing import FRESH_S, HEADER, TIME, Signer
 from tests.support.messages import dial
@@ -107,7 +107,7 @@ def test_a_request_signed_with_another_secret_fails(tells_time: bool) -> None:
 def test_a_clock_is_corrected_only_if_a_majority_of_members_agree(
     others: list[float], correction: float
 ) -> None:
-    assert find_correction(others) == correction
+    assert compute_clock_correction(others) == correction
 
 
 def test_range_is_signed_and_sliced_from_whole_chunk_of_an_older_release() -> None:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from functools import partial
 
-from dynamo.kernel.quorum.round_trip import PERIOD_S, RoundTripTime
+from dynamo.kernel.quorum.round_trip import PERIOD_S, MinRttEstimator
 from tests.support.distant_sites import KIB, DistantSites
 
 
 def test_the_estimate_ignores_slow_responses_but_follows_a_route_change() -> None:
-    estimate = RoundTripTime()
+    estimate = MinRttEstimator()
     estimate.add_sample(0, 0.001)
     for now in (1, PERIOD_S + 1):
         estimate.add_sample(now, now + 0.25)
@@ -19,7 +19,7 @@ def test_the_estimate_ignores_slow_responses_but_follows_a_route_change() -> Non
 
 
 def test_sustained_queueing_does_not_make_a_peer_distant() -> None:
-    estimate = RoundTripTime()
+    estimate = MinRttEstimator()
     estimate.add_sample(0, 0.001)
     for now in range(1, int(10 * PERIOD_S)):
         estimate.add_sample(now, now + (0.05, 0.2, 0.5)[now % 3])

@@ -10,7 +10,7 @@ from dynamo.kernel.quorum import hedging
 from dynamo.kernel.quorum.hedging import JITTER_S, overdue_after_s
 from dynamo.kernel.quorum.latency import HALF_LIFE_S, LOOKUP_COST, PeerLatency
 from dynamo.kernel.quorum.scatter_gather import POSTPONEMENT_MIN_S, HedgedRequest
-from dynamo.sim.world.schedule import Schedule
+from dynamo.sim.world.schedule import VirtualTimeScheduler
 
 FAST_S = 0.001
 FROZEN_S = 1e6
@@ -18,13 +18,13 @@ FROZEN_S = 1e6
 
 class Replicas:
     def __init__(self):
-        self.clock = Schedule()
+        self.clock = VirtualTimeScheduler()
         self.latencies = {"a": PeerLatency(), "b": PeerLatency()}
         self.timer = hedging.HedgeTimer(self.clock, JITTER_S, self)
         self.hedges = 0
 
     def fastest_s(self, names, cost):
-        return min(self.latencies[name].recent_s(self.clock.now, cost) for name in names)
+        return min(self.latencies[name].recent_peak_s(self.clock.now, cost) for name in names)
 
     def send(self, name, seconds):
         request = (self.clock.now, LOOKUP_COST)
@@ -99,7 +99,10 @@ def test_a_process_that_was_paused_reads_its_responses_before_it_hedges():
 
 def test_the_load_delays_hedges_before_there_are_samples():
     load = SimpleNamespace(silence_grace_s=lambda: 1.0)
-    assert hedging.HedgeTimer(Schedule(), JITTER_S, Replicas(), load=load).delay_s("a") == 1.0
+    assert (
+        hedging.HedgeTimer(VirtualTimeScheduler(), JITTER_S, Replicas(), load=load).delay_s("a")
+        == 1.0
+    )
 
 
 def test_a_hedge_leaves_half_of_the_timeout():

@@ -4,12 +4,12 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
 from dynamo.kernel.quorum.retry_budget import INTERVAL_MIN_S, RetryBudget
-from dynamo.sim.world.schedule import Schedule
+from dynamo.sim.world.schedule import VirtualTimeScheduler
 
 
 @pytest.mark.parametrize(("blocked", "per_second"), [(1, 10), (20, 200), (100, 200), (400, 400)])
 def test_the_interval_grows_with_the_number_of_blocked_requests(blocked, per_second):
-    clock = Schedule()
+    clock = VirtualTimeScheduler()
     budget = RetryBudget(clock)
     attempts = []
 

@@ -299,7 +299,7 @@ def test_a_recovery_starts_over_if_the_node_misses_more_before_its_end(during_a_
     if during_a_pull:
         count(cluster)
         steps = [cluster.begin(recovery.step())]
-        while not recovery.puller.partitions_moving(0.0):
+        while not recovery.puller.active_pull_progress(0.0):
             cluster.pass_time(0.001)
             steps += [cluster.begin(recovery.step())] if steps[-1].called else []
         node.node_state.begin_refill()

@@ -10,9 +10,14 @@ import pytest
 from dynamo.errors import DynamoError, PeerRefused, TooManyVersions
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.model.record import Record, make_draft
-from dynamo.kernel.model.size_limits import CHUNKS_MAX, RECORD_BYTES_MAX, VERSIONS_MAX, size_of
+from dynamo.kernel.model.size_limits import (
+    CHUNKS_MAX,
+    RECORD_BYTES_MAX,
+    VERSIONS_MAX,
+    estimate_record_size,
+)
 from dynamo.kernel.peers.api import BATCH_BYTES_MAX
-from dynamo.kernel.replica.local import REPLIES_BYTES_MAX, fit_replies
+from dynamo.kernel.replica.local import REPLIES_BYTES_MAX, limit_reply_bytes
 from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.error_codec import RETRY_REPLY
 from dynamo.kernel.wire.peer_messages import Merge, MergeReply, ReadReply
@@ -58,7 +63,7 @@ def test_a_client_cannot_make_a_record_too_large_to_be_sent() -> None:
 
     with pytest.raises(TooManyVersions):
         fill()
-    assert size_of(cluster.nodes["n1"].owned("k")) <= RECORD_BYTES_MAX
+    assert estimate_record_size(cluster.nodes["n1"].owned("k")) <= RECORD_BYTES_MAX
     cluster.delete("n1", "k")
     assert not cluster.live("n2", "k")
 
@@ -95,14 +100,14 @@ def test_a_rejected_hint_does_not_block_the_others() -> None:
     link.refuse = refuses(b"k050", PeerRefused("n3", "answered 413"))
     cluster.hand_off()
     assert cluster.hints() == {"n1": {"n3": 1}}
-    assert hinted_handoff.undeliverable() == {"n3": 1}
+    assert hinted_handoff.undeliverable_counts() == {"n3": 1}
     sent = len(cluster.sent)
     cluster.hand_off()
     assert len(cluster.sent) == sent, "it is not sent again without a change"
     cluster.put("n1", "k050", b"smaller")
     link.refuse = lambda op: None
     cluster.hand_off()
-    assert cluster.hints() == {} == hinted_handoff.undeliverable()
+    assert cluster.hints() == {} == hinted_handoff.undeliverable_counts()
 
 
 def test_a_rejected_hint_is_sent_again_after_the_owner_has_restarted() -> None:
@@ -123,9 +128,16 @@ def test_a_rejected_hint_is_sent_again_after_the_owner_has_restarted() -> None:
 def test_replies_that_do_not_fit_are_left_for_another_request() -> None:
     large = ReadReply(siblings(3, REPLIES_BYTES_MAX // 4))
     small = MergeReply({"a": 1})
-    assert fit_replies([large, large, small, large]) == [large, RETRY_REPLY, small, RETRY_REPLY]
-    assert fit_replies([ReadReply(siblings(5, REPLIES_BYTES_MAX // 4)), large])[1] == RETRY_REPLY
-    assert len(encode_batch(fit_replies([large] * 9))) < 2 * REPLIES_BYTES_MAX
+    assert limit_reply_bytes([large, large, small, large]) == [
+        large,
+        RETRY_REPLY,
+        small,
+        RETRY_REPLY,
+    ]
+    assert (
+        limit_reply_bytes([ReadReply(siblings(5, REPLIES_BYTES_MAX // 4)), large])[1] == RETRY_REPLY
+    )
+    assert len(encode_batch(limit_reply_bytes([large] * 9))) < 2 * REPLIES_BYTES_MAX
 
 
 def test_the_record_of_the_largest_file_fits_into_a_request_between_nodes() -> None:

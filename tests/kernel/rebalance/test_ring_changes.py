@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import NoSuchMember, NotReady, OperationRefused
 from dynamo.kernel.interfaces import RingChangeStatus
-from dynamo.kernel.membership.layout.ring_changes import RingChanges
+from dynamo.kernel.membership.layout.ring_changes import HostRemovalService
 from dynamo.kernel.membership.layout.service import MAY_FOLLOW, LayoutBuilder
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.ring.layout.data_requirements import Moving, TransferReport
@@ -164,7 +164,9 @@ def late(asked: str, *layouts: Layout) -> Layout:
     """Return the result of a change of `a` that was asked for under the first of these layouts."""
     deciding: Any = Deciding(*layouts)
     members = [SimpleNamespace(name=name, liveness="alive") for name in "abcde"]
-    changing = RingChanges(deciding, Mock(members=lambda: members), Mock(max_copies=lambda n: 1))
+    changing = HostRemovalService(
+        deciding, Mock(members=lambda: members), Mock(max_copies=lambda n: 1)
+    )
     work = changing.leave() if asked == "leave" else changing.cancel_leave()
     outcome: list[Any] = []
     Deferred.fromCoroutine(work).addBoth(outcome.append)

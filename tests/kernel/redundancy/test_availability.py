@@ -11,8 +11,8 @@ import pytest
 from dynamo.kernel.coordinator.quorum_options import Defaults, resolve_options
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.kernel.redundancy.rules.availability import BucketNeeds, RingOutage
-from dynamo.kernel.redundancy.rules.shards import Scheme
+from dynamo.kernel.redundancy.rules.availability import BucketRequirements, RingOutage
+from dynamo.kernel.redundancy.rules.shards import FragmentPlacement
 from dynamo.kernel.ring.preference_list import make_preference_list
 from dynamo.kernel.ring.ring import Ring, RingMember
 
@@ -23,13 +23,17 @@ def ring_of(names: str) -> Ring:
     return Ring(map(RingMember, names), 16, 3)
 
 
-def needs_of(ring: Ring, scheme: Scheme | None = None, **properties) -> BucketNeeds:
+def needs_of(
+    ring: Ring, scheme: FragmentPlacement | None = None, **properties
+) -> BucketRequirements:
     settings = RequestOptions(), BucketProperties(**properties), Defaults(), len(ring.hosts)
     read, write = (resolve_options(*settings, kind) for kind in ("read", "write"))
-    return BucketNeeds(read, write, scheme=scheme)
+    return BucketRequirements(read, write, scheme=scheme)
 
 
-def list_failures(ring: Ring, needs: BucketNeeds, down: set[str]) -> tuple[set[int], set[int]]:
+def list_failures(
+    ring: Ring, needs: BucketRequirements, down: set[str]
+) -> tuple[set[int], set[int]]:
     """Return the partitions in which reads fail, and those in which writes do."""
     unreadable, unwritable = set(), set()
     for partition in range(ring.partitions):
@@ -65,7 +69,7 @@ def test_the_spare_is_the_most_failures_that_fail_no_request(seed: int) -> None:
 
 def test_missing_fragments_fail_only_reads() -> None:
     ring = ring_of("abcdef")
-    needs = needs_of(ring, Scheme(ring, 5, 6, 5), n=5, quorum="strict")
+    needs = needs_of(ring, FragmentPlacement(ring, 5, 6, 5), n=5, quorum="strict")
     assert RingOutage(ring, None, frozenset()).assess(needs).spare == 1
     prospect = RingOutage(ring, None, frozenset("ab")).assess(needs)
     assert (len(prospect.unreadable), prospect.unwritable, prospect.can_list) == (16, set(), True)

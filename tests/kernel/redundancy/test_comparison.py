@@ -12,7 +12,7 @@ from twisted.internet.task import deferLater
 from dynamo.errors import StorageFull
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.redundancy_messages import ReadRedundancy
-from dynamo.ops.redundancy.rules import is_settled, list_reasons
+from dynamo.ops.redundancy.rules import is_settled, list_unhealthy_reasons
 from tests.kernel.redundancy.test_inventory import checked, stored
 from tests.support.surveys import survey
 
@@ -52,7 +52,7 @@ def test_a_write_whose_hint_was_rejected_is_degraded(key):
     cluster = with_refused_hint(key)
     found = survey(cluster)
     assert (cluster.hints(), found.grade, is_settled(found)) == ({}, ("degraded", 1), False)
-    assert list_reasons(found) == ["Replicas have yet to be copied to n3."]
+    assert list_unhealthy_reasons(found) == ["Replicas have yet to be copied to n3."]
     cluster.compare_all()
     assert survey(cluster).grade == ("healthy", 2)
 

@@ -6,7 +6,12 @@ import attrs
 import pytest
 
 from dynamo.kernel.hosts import member_name
-from dynamo.kernel.redundancy.rules.shards import Location, Scheme, count_spare, group_shards
+from dynamo.kernel.redundancy.rules.shards import (
+    FragmentPlacement,
+    Location,
+    count_tolerable_failures,
+    group_shards,
+)
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.wire.redundancy_messages import (
     FileRef,
@@ -23,14 +28,14 @@ def ring_of(names, partitions=8):
 
 
 RING = ring_of("abc")
-CODED = {"schemes": {b"id": Scheme(RING, 2, 3, 3)}, "bucket_names": {b"id": "bucket"}}
+CODED = {"schemes": {b"id": FragmentPlacement(RING, 2, 3, 3)}, "bucket_names": {b"id": "bucket"}}
 LAST = {3: (7,)}
 """The last partition of the buckets with three replicas."""
 
 
 def test_two_replicas_on_one_host_count_once():
     members = [member_name("a", 0), member_name("a", 1), "b"]
-    assert count_spare(group_shards((name, 1, 0) for name in members), members) == 1
+    assert count_tolerable_failures(group_shards((name, 1, 0) for name in members), members) == 1
 
 
 @pytest.mark.parametrize(
@@ -51,7 +56,7 @@ def test_two_replicas_on_one_host_count_once():
 def test_the_hosts_with_the_most_fragments_fail_first(k, holders, spare):
     """`holders` has one word for each fragment, with one letter for each of its hosts."""
     shards = [(name, k, index) for index, names in enumerate(holders.split()) for name in names]
-    assert count_spare(group_shards(shards), "abcd") == spare
+    assert count_tolerable_failures(group_shards(shards), "abcd") == spare
 
 
 def locate(*shards, target=1, is_live=True):

@@ -9,15 +9,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.kernel.redundancy.rules.shards import Location, Scheme
+from dynamo.kernel.redundancy.rules.shards import FragmentPlacement, Location
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.wire.redundancy_messages import FileRef, Holding, Shard
-from dynamo.ops.redundancy.rules import find_problems, is_settled, list_reasons
+from dynamo.ops.redundancy.rules import find_problems, is_settled, list_unhealthy_reasons
 from tests.support.surveys import survey_of
 
 NAMES = [f"n{number}" for number in range(1, 7)]
 RING = Ring([RingMember(name) for name in NAMES], 32, 3)
-CODED = {"schemes": {b"id": Scheme(RING, 4, 6, 3)}, "bucket_names": {b"id": "b"}}
+CODED = {"schemes": {b"id": FragmentPlacement(RING, 4, 6, 3)}, "bucket_names": {b"id": "b"}}
 CHUNKS = 7
 EVERYWHERE = tuple(range(RING.partitions))
 FAULTS = [
@@ -65,7 +65,7 @@ def test_silence_or_a_read_error_is_no_evidence_of_loss(is_complete, is_uncertai
 def test_any_fault_or_doubt_is_a_problem_with_a_reason(reported):
     survey = survey_of(RING, reported=reported, **CODED)
     assert (survey.grade == ("healthy", 2)) == is_settled(survey) == (not reported)
-    assert bool(list_reasons(survey)) == bool(reported)
+    assert bool(list_unhealthy_reasons(survey)) == bool(reported)
     assert any(problem.severity != "note" for problem in find_problems(survey)) == bool(reported)
 
 
@@ -116,4 +116,4 @@ def test_missing_fragments_are_no_reason_to_remove_a_node():
 def test_a_default_replication_factor_that_no_bucket_has_does_not_limit_durability():
     survey = survey_of(RING, RING.owners(0, 3), is_default_unused=True)
     survey = attrs.evolve(survey, copy_counts=[3, 5])
-    assert (survey.grade.spare, survey.durability, survey.without_replica) == (-1, 1, 0)
+    assert (survey.grade.spare, survey.durability, survey.dataless_partition_count) == (-1, 1, 0)

@@ -381,7 +381,7 @@ def test_keys_of_deleted_buckets_are_not_copied() -> None:
         cluster.wait(node.buckets.merge([gone.delete(gone.stamp + 1)]))
     cluster.compare_all()
     for name in ("n2", "n3"):
-        record = cluster.nodes[name].records.read_owned_and_held(gone.bucket_id, b"k")[0]
+        record = cluster.nodes[name].records.read_owned_and_fallback(gone.bucket_id, b"k")[0]
         assert record == EMPTY
     assert tally(cluster, "read") == 0
 

@@ -27,7 +27,7 @@ def test_the_removal_rule(references, stale, is_pinned):
     digest = disk.chunk(b"chunk")
     miscount(disk, {digest: references})
     if is_pinned:
-        disk.records.pins.add_upload(digest)
+        disk.records.pins.pin_for_upload(digest)
     now(disk.records.discard_chunks([digest], {} if stale is None else {digest: stale}))
     stays = is_pinned or references > (stale or 0)
     assert disk.chunks.has(digest) == stays
@@ -55,7 +55,7 @@ def test_a_running_upload_keeps_the_chunks_whose_pins_were_evicted():
     uses = disk.records.pins
     uses.uploads_max = 1
     for data in (b"first", b"second"):
-        uses.add_upload(disk.chunk(data), b"upload")
+        uses.pin_for_upload(disk.chunk(data), b"upload")
     finish(sweep := build_sweep(disk.records))
     assert len(disk.chunks.stored) == 2
     for _ in range(ABANDONED_CHECKS + 1):

@@ -220,7 +220,7 @@ def test_a_file_that_was_replaced_during_its_delivery_is_no_fault() -> None:
     cluster.pass_time(0.2)
     cluster.put("n1", "k", b"new")
     cluster.wait(stepping)
-    assert node.hinted_handoff.undeliverable() == {}
+    assert node.hinted_handoff.undeliverable_counts() == {}
     cluster.hand_off()
     assert cluster.nodes["n3"].owned("k").siblings()[0].body == b"new"
 
@@ -268,10 +268,12 @@ def test_a_hint_that_cannot_be_delivered_does_not_block_the_others() -> None:
         cluster.run(node.hinted_handoff.step())
     assert missing(cluster, "n3", 100) == 0
     assert cluster.hints() == {"n1": {"n3": 2}}
-    assert node.hinted_handoff.undeliverable() == {}, "Chunks that are missing often turn up."
+    assert node.hinted_handoff.undeliverable_counts() == {}, (
+        "Chunks that are missing often turn up."
+    )
     cluster.pass_time(MISSING_GRACE_S)
     cluster.run(node.hinted_handoff.step())
-    assert node.hinted_handoff.undeliverable() == {"n3": 1}
+    assert node.hinted_handoff.undeliverable_counts() == {"n3": 1}
 
 
 def test_hints_for_a_full_node_are_kept_until_it_has_space() -> None:

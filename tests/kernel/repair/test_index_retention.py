@@ -12,7 +12,7 @@ from dynamo.kernel.repair.index_retention import (
     MISSING_COST,
     TOUCHED_AT_ONCE,
     TOUCHES,
-    IndexRetention,
+    IndexCacheWarmer,
     count_io_pages,
 )
 from dynamo.kernel.storage.disk.engine import TouchedPages
@@ -54,7 +54,7 @@ class Machine(Preloader):
         self.all = [("records", n) for n in range(records)] + [("bodies", n) for n in range(bodies)]
         self.moved = 10_000
         store = build_records(self.engine, MemoryChunks(), preloader=self)
-        self.task = IndexRetention(store, lambda: self.moved, **more)
+        self.task = IndexCacheWarmer(store, lambda: self.moved, **more)
 
     def step(self) -> bool:
         return now(Deferred.fromCoroutine(self.task.step()))

@@ -344,7 +344,7 @@ def test_a_delete_from_before_does_not_hide_a_file_in_the_new_bucket(missed: boo
     cluster.run(coordinator.delete_bucket("b"))
     cluster.run(coordinator.create_bucket("b", BucketProperties(conflicts="latest")))
     cluster.put(here, key, b"new")
-    assert wall_ms_of(stamp) > cluster.nodes[here].buckets.get("b").emptied_ms + 500
+    assert wall_ms_of(stamp) > cluster.nodes[here].buckets.get("b").last_emptied_at_ms + 500
     assert bool(cluster.hints()) is missed
     cluster.heal()
     cluster.pass_time(30)

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.quorum.barriers import KeyWatches, WorkInFlight
-from dynamo.kernel.replica.fences import RequestFences
+from dynamo.kernel.replica.fences import RequestFenceTable
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from tests.kernel.model.test_record import REPLICAS, History, World
 from tests.support.examples import examples
@@ -140,7 +140,7 @@ class Member:
     number: int
     holds: int
     in_flight: WorkInFlight = attrs.field(factory=WorkInFlight)
-    fences: RequestFences = attrs.field(factory=RequestFences)
+    fences: RequestFenceTable = attrs.field(factory=RequestFenceTable)
     watches: KeyWatches = attrs.field(factory=KeyWatches)
     messages: int = 0
 

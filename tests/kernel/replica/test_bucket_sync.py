@@ -10,7 +10,11 @@ from twisted.internet.task import Clock
 from dynamo.errors import Corrupt, PeerProtocolError
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.replica import bucket_sync
-from dynamo.kernel.replica.bucket_sync import BucketSync, list_difference, list_page
+from dynamo.kernel.replica.bucket_sync import (
+    BucketSync,
+    handle_bucket_difference,
+    handle_bucket_list,
+)
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.peer_messages import (
     BucketDifference,
@@ -35,9 +39,9 @@ class CountingPeer:
     def call(self, op):
         self.requests += 1
         if isinstance(op, BucketDifference):
-            reply = list_difference(self.table, op)
+            reply = handle_bucket_difference(self.table, op)
         elif isinstance(op, BucketList):
-            reply = list_page(self.table, op.after)
+            reply = handle_bucket_list(self.table, op.after)
         else:
             return self.table.merge(op.buckets).addCallback(lambda _: BucketsReply(()))
         self.states_sent += len(reply.buckets)

@@ -22,7 +22,7 @@ from dynamo.kernel.ring.layout.change_plan import (
     members_after,
     refusal_reason,
 )
-from dynamo.kernel.ring.layout.layout import Layout, with_host_members, without_members
+from dynamo.kernel.ring.layout.layout import Layout, replace_host_members, without_members
 from dynamo.kernel.ring.ring import Ring, RingMember
 from tests.support.examples import examples
 
@@ -214,15 +214,15 @@ def test_members_after_each_kind_of_change() -> None:
     """A joining node brings its own zone and weight, unless the request names others."""
     e = RingMember("e", "east", 2.0)
     abcd = STEADY.members
-    assert members_after(RingChange("join", "e"), STEADY, e) == with_host_members(abcd, e)
+    assert members_after(RingChange("join", "e"), STEADY, e) == replace_host_members(abcd, e)
     asked = RingChange("join", "e", zone="west", weight=0.5)
     assert members_after(asked, STEADY, e)[-1] == RingMember("e", "west", 0.5)
     for kind in ("leave", "remove"):
         assert members_after(RingChange(kind, "b"), STEADY, e) == without_members(abcd, "b")
     heavier = members_after(RingChange("weight", "b", weight=2.0), STEADY, e)
-    assert heavier == with_host_members(abcd, RingMember("b", "", 2.0))
+    assert heavier == replace_host_members(abcd, RingMember("b", "", 2.0))
     moved = members_after(RingChange("zone", "b", zone="west"), STEADY, e)
-    assert moved == with_host_members(abcd, RingMember("b", "west", 1.0))
+    assert moved == replace_host_members(abcd, RingMember("b", "west", 1.0))
 
 
 def test_a_change_is_planned_on_top_of_the_one_in_progress() -> None:

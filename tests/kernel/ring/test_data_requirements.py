@@ -12,7 +12,7 @@ from dynamo.kernel.ring.layout.data_requirements import (
     PullRequirements,
     find_stale_owners,
     gained_partitions,
-    owners_without_data,
+    owners_of_unpulled_partition,
     pull_requirements,
     shrunk_partitions,
 )
@@ -137,7 +137,7 @@ def test_reads_do_not_move_to_owners_without_data(
 ) -> None:
     """At least one new owner of each partition must have its data. Partitions whose data nobody
     can provide any more are ignored."""
-    missed = owners_without_data(
+    missed = owners_of_unpulled_partition(
         ring,
         coming,
         CLASSES,
@@ -164,7 +164,7 @@ def test_the_ring_change_waits_until_the_only_replica_was_pulled() -> None:
     def missed(
         ring: Ring, coming: Ring, there: set[str], synced: set[str], removed: tuple[str, ...] = ()
     ) -> tuple[str, ...]:
-        return owners_without_data(
+        return owners_of_unpulled_partition(
             ring,
             coming,
             (1,),

@@ -21,7 +21,7 @@ from dynamo.kernel.ring.layout.layout import (
     Layout,
     are_compatible,
     keeps_majorities,
-    with_host_members,
+    replace_host_members,
     without_members,
 )
 from dynamo.kernel.ring.ring import Ring, RingMember
@@ -91,7 +91,7 @@ def test_the_steps_of_a_change_have_a_fixed_order() -> None:
 
 def test_a_second_join_extends_the_pending_ring() -> None:
     begun = coming("ab", "abc")
-    both = begun.change(with_host_members(begun.next_members, RingMember("d")))
+    both = begun.change(replace_host_members(begun.next_members, RingMember("d")))
     assert both == Layout(3, 5, plain("ab"), plain("abcd"), coming=True)
 
 
@@ -101,7 +101,7 @@ def test_a_change_back_to_the_present_ring_cancels_the_first_one() -> None:
     cancelled = begun.change(without_members(begun.next_members, "c"))
     assert cancelled == Layout(3, 5, plain("ab"))
     leaving = coming("abc", "ab")
-    assert leaving.change(with_host_members(leaving.next_members, RingMember("c"))) == Layout(
+    assert leaving.change(replace_host_members(leaving.next_members, RingMember("c"))) == Layout(
         3, 5, plain("abc")
     )
 
@@ -114,12 +114,12 @@ def test_a_removed_member_is_marked_until_it_is_out() -> None:
     assert removing is not None
     assert removing.removed == ("d",)
     assert removing.change(removing.next_members, removed="d") is None
-    joined = removing.change(with_host_members(removing.next_members, RingMember("e")))
+    joined = removing.change(replace_host_members(removing.next_members, RingMember("e")))
     assert joined is not None
     assert joined.removed == ("d",)
     assert joined.switch_reads().removed == ("d",)
     assert joined.switch_reads().finish().removed == ()
-    kept = removing.change(with_host_members(removing.next_members, RingMember("d")))
+    kept = removing.change(replace_host_members(removing.next_members, RingMember("d")))
     assert kept is not None
     assert kept.removed == ()
     joining = coming("ab", "abc")
@@ -161,10 +161,10 @@ def test_a_change_without_effect_makes_no_layout() -> None:
     first = steady("abc")
     assert first.change(plain("cba")) is None
     assert coming("ab", "abc").change(plain("cab")) is None
-    heavier = first.change(with_host_members(first.members, RingMember("b", "", 2.0)))
+    heavier = first.change(replace_host_members(first.members, RingMember("b", "", 2.0)))
     assert heavier is not None
     assert [m.weight for m in heavier.next_members] == [1.0, 2.0, 1.0]
-    moved = first.change(with_host_members(first.members, RingMember("b", "z2")))
+    moved = first.change(replace_host_members(first.members, RingMember("b", "z2")))
     assert moved is not None
     assert moved.names() == ("a", "b", "c")
 
@@ -409,11 +409,11 @@ def test_reads_miss_writes_if_new_owners_copy_nothing() -> None:
 def test_members_are_added_and_removed_by_name(name: str, other: str) -> None:
     members = plain("abc")
     assert without_members(
-        with_host_members(members, RingMember(name, "z")), name
+        replace_host_members(members, RingMember(name, "z")), name
     ) == without_members(members, name)
-    assert [m for m in with_host_members(members, RingMember(name, "z")) if m.name == name] == [
+    assert [m for m in replace_host_members(members, RingMember(name, "z")) if m.name == name] == [
         RingMember(name, "z")
     ]
     assume(other != name)
     kept = [m for m in members if m.name == other]
-    assert [m for m in with_host_members(members, RingMember(name)) if m.name == other] == kept
+    assert [m for m in replace_host_members(members, RingMember(name)) if m.name == other] == kept

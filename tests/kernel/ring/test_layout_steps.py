@@ -5,7 +5,12 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.kernel.ring.layout.layout import LAGGING_ADVICE, Layout, describe_waiting, missing_step
+from dynamo.kernel.ring.layout.layout import (
+    LAGGING_ADVICE,
+    Layout,
+    describe_awaited_members,
+    missing_step,
+)
 from dynamo.kernel.ring.ring import RingMember
 
 FOUR, OTHERS = (tuple([RingMember(name) for name in names]) for names in ("abcd", "abce"))
@@ -27,7 +32,7 @@ def waits(layout: Layout, uses: dict[str, int], synced: str = "", away: str = ""
         )
         for name in layout.names()
     ]
-    return " ".join(describe_waiting(layout, found))
+    return " ".join(describe_awaited_members(layout, found))
 
 
 def test_a_step_waits_until_all_use_the_layout_and_hold_their_data() -> None:

@@ -15,7 +15,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynamo.kernel.ring.layout.layout import NONE, Layout, with_host_members, without_members
+from dynamo.kernel.ring.layout.layout import NONE, Layout, replace_host_members, without_members
 from dynamo.kernel.ring.layout.paxos import (
     NO_BALLOT,
     AcceptorState,
@@ -38,7 +38,7 @@ def layout_of(names: Iterable[str]) -> Layout:
 
 def joined_by(base: Layout, name: str) -> Layout:
     """Return the layout by which a new node starts to join."""
-    changed = base.change(with_host_members(base.next_members, RingMember(name)))
+    changed = base.change(replace_host_members(base.next_members, RingMember(name)))
     assert changed is not None
     return changed
 

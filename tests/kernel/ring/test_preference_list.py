@@ -62,10 +62,10 @@ def test_names_and_quorums_are_cached_correctly() -> None:
     for _ in range(2):
         assert found.names == ("a", "b", "c")
         for w in (1, 2, 4):
-            assert found.quorums(w) == JointQuorum.of_group(["a", "b", "c"], min(w, 3))
+            assert found.write_quorum(w) == JointQuorum.of_group(["a", "b", "c"], min(w, 3))
     both = attrs.evolve(
         found, second_ring=make_preference_list("bcde", 3, lambda name: True, False)
     )
     assert both.names == ("a", "b", "c", "d")
-    assert both.quorums(2) != found.quorums(2)
+    assert both.write_quorum(2) != found.write_quorum(2)
     assert hash(found) == hash(make_preference_list("abcd", 3, lambda name: True, False))

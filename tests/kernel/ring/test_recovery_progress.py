@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.kernel.ring.recovery import RecoveryProgress
+from dynamo.kernel.ring.recovery import PartitionPullTracker
 
 OWNERS = ("n1", "n2", "n3", "n4")
 PAIRS = st.tuples(st.integers(0, 5), st.sampled_from(OWNERS[1:]), st.integers(2, 3))
@@ -19,7 +19,7 @@ def test_expected_pairs_are_incomplete_until_they_were_copied(
     taken: list[tuple[int, str, int]],
     then: set[tuple[int, str, int]],
 ) -> None:
-    state = RecoveryProgress("n1")
+    state = PartitionPullTracker("n1")
     assert not state.is_done, "the pairs to copy are not known yet"
     state.expect(sorted(first))
     for pair in taken:
@@ -43,11 +43,11 @@ def test_expected_pairs_are_incomplete_until_they_were_copied(
 
 
 def test_a_node_misses_no_data_of_partitions_that_it_does_not_own() -> None:
-    assert RecoveryProgress("n1").owners_with_missed_writes(0, 3, ("n2", "n3", "n4")) == ()
+    assert PartitionPullTracker("n1").owners_with_missed_writes(0, 3, ("n2", "n3", "n4")) == ()
 
 
 def test_restarted_recovery_copies_everything() -> None:
-    state = RecoveryProgress("n1")
+    state = PartitionPullTracker("n1")
     state.expect([(0, "n2", 3)])
     state.mark_complete((0, "n2", 3))
     assert state.is_done
@@ -57,7 +57,7 @@ def test_restarted_recovery_copies_everything() -> None:
 
 
 def test_rates_cover_the_last_seconds() -> None:
-    state = RecoveryProgress("n1")
+    state = PartitionPullTracker("n1")
     state.expect([(partition, "n2", 3) for partition in range(100)])
     for second in range(40):
         state.sample(float(second))

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
-from dynamo.kernel.ring.capacity import split_by_weight, spread_over_zones, target_copies
+from dynamo.kernel.ring.capacity import split_by_weight, spread_over_zones, target_replica_shares
 from dynamo.kernel.ring.placement import CAP
 from dynamo.kernel.ring.rendezvous import minus_ln
 from dynamo.kernel.ring.ring import PARTITIONS_MAX, Ring, RingMember
@@ -357,7 +357,9 @@ def test_a_node_alone_in_its_zone_gets_a_replica_of_each_partition() -> None:
     spread = spread_over_zones(["a", "a", "a", "b"], 3)
 
     assert (spread.low, spread.high) == ([2, 1], [3, 1])
-    assert target_copies([1, 1, 1, 1], spread, 300, 3) == pytest.approx([200, 200, 200, 300])
+    assert target_replica_shares([1, 1, 1, 1], spread, 300, 3) == pytest.approx(
+        [200, 200, 200, 300]
+    )
 
 
 @properties

@@ -7,7 +7,7 @@ from collections import Counter
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynamo.kernel.hosts import divide_partitions, host_of, index_of, member_name
+from dynamo.kernel.hosts import divide_partitions, host_of, member_name, process_index_of
 from dynamo.kernel.ring.layout.change_plan import (
     ReceiveRates,
     RingChange,
@@ -39,7 +39,10 @@ def test_hosts_are_ranked_as_if_each_had_one_process(hosts: list[tuple[int, str,
         for number, (count, zone, weight) in enumerate(hosts)
         for index in range(count)
     ]
-    ring, plain = Ring(every, 16, 3), Ring([m for m in every if not index_of(m.name)], 16, 3)
+    ring, plain = (
+        Ring(every, 16, 3),
+        Ring([m for m in every if not process_index_of(m.name)], 16, 3),
+    )
     for partition in range(16):
         ranking = ring.ranking(partition)
         assert tuple(map(host_of, ranking)) == plain.ranking(partition)

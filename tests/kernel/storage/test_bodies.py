@@ -23,7 +23,7 @@ from dynamo.kernel.storage.records.bodies import (
 )
 from dynamo.kernel.storage.records.record_reader import CORRUPT_ROW
 from dynamo.kernel.storage.records.record_rows import load_owned
-from dynamo.kernel.storage.records.row_repair import RowRepair
+from dynamo.kernel.storage.records.row_repair import CorruptRowRepairer
 from dynamo.kernel.storage.row_codec import RECORD_ROWS, RowCodec
 from dynamo.runtime.worker_threads import run_inline
 from tests.support.disk import BUCKET_ID, DamageHeard, Disk, draft, now
@@ -95,7 +95,7 @@ def test_a_damaged_or_missing_body_is_never_served() -> None:
     table.set(place, bytes(rotten))
     with pytest.raises(Corrupt):
         disk.records.read(BUCKET_ID, KEY)
-    assert disk.records.rows_to_send([(BUCKET_ID, KEY)], 1) == [CORRUPT_ROW]
+    assert disk.records.encode_pulled_records([(BUCKET_ID, KEY)], 1) == [CORRUPT_ROW]
     assert reports == [KEY]
     assert disk.records.read(BUCKET_ID, KEY, with_body=False).has_history()
 
@@ -120,7 +120,7 @@ def test_only_a_corrupt_record_leaves_a_body_and_the_scrub_deletes_it() -> None:
     for key in (lost, kept):
         disk.put(key, draft("1", LONG))
     before = disk.read(kept)
-    repair = RowRepair(disk.records)
+    repair = CorruptRowRepairer(disk.records)
     for key in (lost, kept):
         disk.engine.tables["records"].set(row_keys.row_key(BUCKET_ID, key), b"\x04rotten")
         assert now(repair.store_verdict(BUCKET_ID, key))
@@ -154,7 +154,7 @@ def test_a_record_of_an_older_program_is_read_and_converted() -> None:
     disk.engine.tables["records"].set(row, RECORD_ROWS["records"].encode(row, record))
     assert disk.read(KEY) == record
     sent = RECORD_ROWS["records"].encode(row, record)
-    assert disk.records.rows_to_send([(BUCKET_ID, KEY)], 1) == [sent]
+    assert disk.records.encode_pulled_records([(BUCKET_ID, KEY)], 1) == [sent]
     both = disk.put(KEY, draft("2", b"short"), context={})
     assert one_version.versions[0] in both.versions
     assert disk.read(KEY) == both

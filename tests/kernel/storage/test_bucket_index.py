@@ -38,7 +38,7 @@ def random_changes(rng: Random, count: int) -> list[Bucket]:
             state = retention.undelete(state, state.retained[-1], stamp)
         elif state.deleted:
             state = state.create(stamp, 1, BucketProperties())
-        elif not state.is_entry and rng.random() < 0.6:
+        elif not state.is_system_entry and rng.random() < 0.6:
             state = retention.delete(state, stamp, 100)
         else:
             state = state.delete(stamp)
@@ -51,7 +51,7 @@ def digest_as_release_0_6(states) -> str:
     hasher = hashlib.blake2b(digest_size=8)
     for state in sorted(states, key=lambda state: state.name):
         common = FORMAT + msgspec.msgpack.encode(msgspec.structs.astuple(state)[:9])
-        hasher.update(BUCKET.encode(state) if state.is_retaining else common)
+        hasher.update(BUCKET.encode(state) if state.retains_deleted_data else common)
     return hasher.hexdigest()
 
 
@@ -151,7 +151,7 @@ def test_the_cleanup_of_a_purged_bucket_survives_a_restart_and_then_ends() -> No
     table = open_table(table.engine)
     assert table.purged.uncleaned == {LIVE.bucket_id: "live"}
     assert table.expects_files(successor.bucket_id)
-    now(table.end_cleanup(LIVE.bucket_id))
+    now(table.mark_cleanup_done(LIVE.bucket_id))
     assert not table.expects_files(successor.bucket_id)
     assert not open_table(table.engine).purged.uncleaned
 

@@ -69,5 +69,5 @@ def test_the_data_of_other_programs_is_not_written_back(monkeypatch, paths, dirt
     monkeypatch.setattr(bulk_sync, "syncfs", synced.append)
     monkeypatch.setattr(bulk_sync, "_fsync", synced.append)
     mount_point = "/dev"  # Other programs may write below one, too.
-    bulk_sync.BulkSync(mount_point).sync(["file"] * paths)
+    bulk_sync.BulkFileSyncer(mount_point).sync(["file"] * paths)
     assert len(synced) == calls

@@ -218,7 +218,7 @@ def test_a_chunk_that_was_open_a_moment_ago_is_read_without_a_thread(
         return bool(threaded)
 
     monkeypatch.setattr(warm_chunks, "read_nowait", read_nowait)
-    shelf.chunks = FileChunks(tmp_path, run, warm=warm_chunks.WarmChunks(clock.seconds))
+    shelf.chunks = FileChunks(tmp_path, run, warm=warm_chunks.WarmChunkReader(clock.seconds))
     assert [takes_a_thread(), takes_a_thread(), takes_a_thread(SIZE)] == [True, False, True]
     clock.advance(warm_chunks.WARM_S)
     assert [takes_a_thread(), takes_a_thread()] == [True, False]

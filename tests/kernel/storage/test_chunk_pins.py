@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.kernel.storage.records import chunk_pins
-from dynamo.kernel.storage.records.chunk_pins import IDLE_CHECKS_MAX, ChunkPins
+from dynamo.kernel.storage.records.chunk_pins import IDLE_CHECKS_MAX, ChunkPinTracker
 
 DIGESTS = [b"a", b"b", b"c", b"d"]
 SOME = st.lists(st.sampled_from(DIGESTS), max_size=5)
@@ -26,7 +26,7 @@ STEPS = st.lists(
 @given(STEPS)
 def test_no_chunk_is_freed_while_it_is_in_use(steps: list[tuple[str, str, list[bytes]]]) -> None:
     """The events may come in any order. When all uses have ended, no chunk is kept."""
-    uses = ChunkPins()
+    uses = ChunkPinTracker()
     uploads: set[tuple[str, bytes]] = set()
     for what, who, digests in steps:
         freed: list[bytes] = []
@@ -34,13 +34,13 @@ def test_no_chunk_is_freed_while_it_is_in_use(steps: list[tuple[str, str, list[b
             freed = uses.renew_reader(who, digests, 1.0)
         elif what == "upload":
             for digest in digests:
-                freed += uses.add_upload(digest, who.encode())
+                freed += uses.pin_for_upload(digest, who.encode())
                 uploads.add((who, digest))
         elif what == "end":
-            freed = uses.end_upload(digests, who.encode())
+            freed = uses.unpin_aborted_upload(digests, who.encode())
             uploads -= {(who, digest) for digest in digests}
         elif what == "store":
-            freed = uses.release_stored(who.encode(), digests)
+            freed = uses.unpin_stored_version(who.encode(), digests)
             uploads -= {(who, digest) for digest in digests}
         else:
             freed = uses.retain_pinned(digests)
@@ -48,13 +48,13 @@ def test_no_chunk_is_freed_while_it_is_in_use(steps: list[tuple[str, str, list[b
         assert all(uses.is_pinned(digest) for _, digest in uploads)
     uses.expire(1.0)
     for who in "xyz":
-        uses.end_upload(DIGESTS, who.encode())
+        uses.unpin_aborted_upload(DIGESTS, who.encode())
     assert len(uses) == 0
     assert not any(uses.is_pinned(digest) for digest in DIGESTS)
 
 
 def test_a_reader_that_is_not_renewed_expires() -> None:
-    uses = ChunkPins()
+    uses = ChunkPinTracker()
     uses.renew_reader("x", [b"a", b"b"], 10.0)
     assert uses.retain_pinned([b"a"]) == []
     assert uses.expire(9.9) == []
@@ -63,9 +63,9 @@ def test_a_reader_that_is_not_renewed_expires() -> None:
 
 
 def test_idle_upload_expires_and_an_active_one_does_not() -> None:
-    uses = ChunkPins()
-    uses.add_upload(b"a", b"dead")
-    uses.add_upload(b"b", b"slow")
+    uses = ChunkPinTracker()
+    uses.pin_for_upload(b"a", b"dead")
+    uses.pin_for_upload(b"b", b"slow")
     uses.retain_pinned([b"a", b"b"])
     freed = []
     for look in range(3 * IDLE_CHECKS_MAX):
@@ -77,7 +77,7 @@ def test_idle_upload_expires_and_an_active_one_does_not() -> None:
 
 
 def test_a_chunk_is_freed_when_its_reader_no_longer_needs_it() -> None:
-    uses = ChunkPins()
+    uses = ChunkPinTracker()
     uses.renew_reader("x", [b"a", b"b"], 10.0)
     uses.retain_pinned([b"a", b"b"])
     assert uses.renew_reader("x", [b"b"], 20.0) == [b"a"]
@@ -86,7 +86,7 @@ def test_a_chunk_is_freed_when_its_reader_no_longer_needs_it() -> None:
 
 def test_slow_readers_cannot_fill_the_disk() -> None:
     """Above the limit, the oldest chunks are freed although a reader needs them."""
-    uses = ChunkPins(retained_max=2)
+    uses = ChunkPinTracker(retained_max=2)
     uses.renew_reader("x", DIGESTS, 10.0)
     assert uses.retain_pinned(DIGESTS[:3]) == [b"a"]
     assert uses.retain_pinned(DIGESTS[3:]) == [b"b"]
@@ -96,50 +96,50 @@ def test_slow_readers_cannot_fill_the_disk() -> None:
 def test_two_upload_attempts_pin_a_chunk_separately() -> None:
     """A client may retry while its first upload is being cleaned up. That must not free the chunks
     of the retry."""
-    uses = ChunkPins()
-    uses.add_upload(b"a", b"write 1")
-    uses.add_upload(b"a", b"write 2")
-    assert uses.end_upload([b"a"], b"write 1") == []
+    uses = ChunkPinTracker()
+    uses.pin_for_upload(b"a", b"write 1")
+    uses.pin_for_upload(b"a", b"write 2")
+    assert uses.unpin_aborted_upload([b"a"], b"write 1") == []
     assert uses.is_pinned(b"a")
     uses.retain_pinned([b"a"])
-    assert uses.end_upload([b"a"], b"write 2") == [b"a"]
+    assert uses.unpin_aborted_upload([b"a"], b"write 2") == [b"a"]
 
 
 def test_a_stored_version_ends_all_uploads_of_its_write_and_no_others() -> None:
     """Another file with the same chunk may come and go during an upload."""
-    uses = ChunkPins()
+    uses = ChunkPinTracker()
     for upload in (b"write 1", b"write 2", b"other 1", b""):
-        uses.add_upload(b"a", upload)
-    assert uses.release_stored(b"write", [b"a"]) == []
+        uses.pin_for_upload(b"a", upload)
+    assert uses.unpin_stored_version(b"write", [b"a"]) == []
     assert uses.retain_pinned([b"a"]) == []
-    assert uses.release_stored(b"other", [b"a"]) == [b"a"]
+    assert uses.unpin_stored_version(b"other", [b"a"]) == [b"a"]
     assert not uses.is_pinned(b"a")
 
 
 def test_any_record_releases_the_pin_of_a_transferred_chunk() -> None:
-    uses = ChunkPins()
-    uses.add_upload(b"a")
-    assert uses.release_stored(b"write", [b"a"]) == []
+    uses = ChunkPinTracker()
+    uses.pin_for_upload(b"a")
+    assert uses.unpin_stored_version(b"write", [b"a"]) == []
     assert not uses.is_pinned(b"a")
 
 
 def test_uploads_that_never_end_are_forgotten_one_after_another() -> None:
     """Their nodes have died. A chunk that others keep storing is not forgotten for that."""
-    uses = ChunkPins(uploads_max=3)
-    uses.add_upload(b"a", b"1")
-    uses.add_upload(b"a", b"2")
-    uses.add_upload(b"b", b"3")
+    uses = ChunkPinTracker(uploads_max=3)
+    uses.pin_for_upload(b"a", b"1")
+    uses.pin_for_upload(b"a", b"2")
+    uses.pin_for_upload(b"b", b"3")
     uses.retain_pinned([b"a", b"b"])
-    assert uses.add_upload(b"c", b"4") == []
+    assert uses.pin_for_upload(b"c", b"4") == []
     assert uses.is_pinned(b"a")
-    assert uses.add_upload(b"c", b"5") == [b"a"]
+    assert uses.pin_for_upload(b"c", b"5") == [b"a"]
     assert uses.is_pinned(b"b")
 
 
 def test_on_a_full_disk_only_uploads_that_are_not_renewed_expire() -> None:
-    uses, freed = ChunkPins(), list[bytes]()
-    uses.add_upload(b"a", b"renewed")
-    uses.add_upload(b"b", b"ended")
+    uses, freed = ChunkPinTracker(), list[bytes]()
+    uses.pin_for_upload(b"a", b"renewed")
+    uses.pin_for_upload(b"b", b"ended")
     for _ in range(10):
         freed += uses.retain_pinned(uses.handle_disk_full()) + uses.expire(0.0)
         uses.renew_upload(b"renewed")
@@ -150,14 +150,14 @@ def test_on_a_full_disk_only_uploads_that_are_not_renewed_expire() -> None:
 def test_abandoned_replication_expires_while_other_chunks_arrive(monkeypatch, is_full) -> None:
     hour = chunk_pins.ABANDONED_CHECKS
     monkeypatch.setattr(chunk_pins, "REPLICATION_PIN_CHECKS", 2 * hour)
-    uses = ChunkPins(uploads_max=2)
-    uses.add_upload(b"evicted")
-    uses.add_upload(b"abandoned")
+    uses = ChunkPinTracker(uploads_max=2)
+    uses.pin_for_upload(b"evicted")
+    uses.pin_for_upload(b"abandoned")
     if is_full:
         uses.retain_pinned(uses.handle_disk_full())
     freed = {}
     for check in range(1, 4 * hour):
-        uses.add_upload(b"current")
+        uses.pin_for_upload(b"current")
         freed |= dict.fromkeys(uses.expire(0.0), check)
     assert freed == {b"abandoned": IDLE_CHECKS_MAX + 1 if is_full else 3 * hour}
     assert not uses.evicted, "or the sweep would wait forever"

@@ -20,7 +20,7 @@ from dynamo.kernel.storage.disk import chunks as chunks_module
 from dynamo.kernel.storage.disk import files as files_module
 from dynamo.kernel.storage.disk.chunks import Chunks, FileChunks, digest_of
 from dynamo.runtime.worker_threads import run_inline
-from dynamo.sim.world.disk_chunks import ChunkFiles, SimChunks
+from dynamo.sim.world.disk_chunks import SimChunkFileSystem, SimChunkStore
 from tests.support.memory_chunks import MemoryChunks
 from tests.support.prerequisites import require
 from tests.support.sim_disk import WaitingChunks, step
@@ -35,7 +35,7 @@ class Fixture:
         self.kind, self.path = kind, path
         self.stored: dict[bytes, bytes] = {}
         self.clock = Clock()
-        self.shelves = ChunkFiles(self.clock.seconds)
+        self.shelves = SimChunkFileSystem(self.clock.seconds)
         self.chunks = self.open()
 
     def open(self) -> Chunks:
@@ -144,9 +144,9 @@ def test_a_start_syncs_the_chunks_that_a_killed_process_has_left(tmp_path, monke
 
 def test_has_of_the_simulated_store_is_true_only_once_a_chunk_is_durable() -> None:
     clock = Clock()
-    shelves, digest = ChunkFiles(clock.seconds), digest_of(WHOLE)
+    shelves, digest = SimChunkFileSystem(clock.seconds), digest_of(WHOLE)
     chunks = WaitingChunks(shelves, clock)
-    done, seen = SimChunks.write(chunks, digest, WHOLE), set[tuple[bool, bool, bool]]()
+    done, seen = SimChunkStore.write(chunks, digest, WHOLE), set[tuple[bool, bool, bool]]()
     while not done.called:
         seen.add((digest in shelves.live, digest in shelves.durable, chunks.has(digest)))
         step(clock)

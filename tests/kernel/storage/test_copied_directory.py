@@ -18,7 +18,7 @@ from twisted.logger import formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from dynamo.errors import PeerUnreachable
-from dynamo.kernel.membership.duplicate_node import TIED_S, check_for_clone, must_yield
+from dynamo.kernel.membership.duplicate_node import TIED_S, check_for_clone, must_yield_to_clone
 from dynamo.kernel.storage.directory.identity import detect_copied_directory
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records import actor_epochs
@@ -60,9 +60,9 @@ def test_exactly_one_of_two_duplicate_nodes_stops(one: float, other: float, swap
     boots = ("a", "b") if swapped else ("b", "a")
     first = msgspec.structs.replace(MINE, uptime=one, boot=boots[0])
     second = msgspec.structs.replace(MINE, uptime=other, boot=boots[1])
-    assert must_yield(first, second) != must_yield(second, first)
+    assert must_yield_to_clone(first, second) != must_yield_to_clone(second, first)
     if abs(one - other) > TIED_S:
-        assert must_yield(first, second) == (one < other)
+        assert must_yield_to_clone(first, second) == (one < other)
 
 
 def is_yielding(mine: NodeInfo, there: Any) -> bool:

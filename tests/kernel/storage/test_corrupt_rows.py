@@ -16,8 +16,8 @@ from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records import actor_epochs, bucket_sizes, row_keys
 from dynamo.kernel.storage.records.hints import HintStore, repair_hints
 from dynamo.kernel.storage.records.purge import purge_bucket_records
-from dynamo.kernel.storage.records.recount import Recount, needs_recount
-from dynamo.kernel.storage.records.row_repair import RowRepair, read_scrub_position
+from dynamo.kernel.storage.records.recount import ReferenceRecounter, needs_recount
+from dynamo.kernel.storage.records.row_repair import CorruptRowRepairer, read_scrub_position
 from dynamo.kernel.storage.records.verdicts import UNRECOVERABLE
 from dynamo.kernel.storage.row_codec import ScrubPosition
 from dynamo.kernel.storage.state.node_state import NodeState
@@ -50,11 +50,11 @@ def heard(disk: Disk) -> list[Any]:
 
 
 def judge(disk: Disk, key: bytes) -> bool:
-    return now(RowRepair(disk.records).store_verdict(BUCKET_ID, key))
+    return now(CorruptRowRepairer(disk.records).store_verdict(BUCKET_ID, key))
 
 
 def mend(disk: Disk, key: bytes, known: Record) -> None:
-    now(RowRepair(disk.records).restore_record(BUCKET_ID, key, known))
+    now(CorruptRowRepairer(disk.records).restore_record(BUCKET_ID, key, known))
 
 
 def signs_as(disk: Disk) -> str:
@@ -107,7 +107,7 @@ def test_a_corrupt_record_stays_unreadable_until_it_is_repaired() -> None:
             with pytest.raises(Corrupt):
                 again.keys()
             with pytest.raises(Corrupt):
-                again.records.read_owned_and_held(BUCKET_ID, b"k")
+                again.records.read_owned_and_fallback(BUCKET_ID, b"k")
     assert reports.count("record") == 1
     assert b"k" in reports
     mend(disk, b"k", was)
@@ -205,7 +205,7 @@ def test_a_corrupt_record_without_other_owners_can_be_overwritten() -> None:
         disk.put(key, draft("1"))
         break_record(disk, key)
         judge(disk, key)
-        now(RowRepair(disk.records).store_verdict(BUCKET_ID, key, UNRECOVERABLE))
+        now(CorruptRowRepairer(disk.records).store_verdict(BUCKET_ID, key, UNRECOVERABLE))
         with pytest.raises(Corrupt):
             disk.read(key)
     assert [v.etag for v in disk.put(b"k", draft("2")).versions] == ["2"]
@@ -290,7 +290,7 @@ def test_a_recount_is_right_although_records_change_meanwhile(
     break_record(disk, b"0")
     judge(disk, b"0")
     mend(disk, b"0", was)
-    recount = Recount(disk.engine)
+    recount = ReferenceRecounter(disk.engine)
     for change in changes[:before]:
         write(change)
     while step_recount(recount):
@@ -428,7 +428,11 @@ def test_the_position_of_the_scrub_survives_a_restart() -> None:
     """If the stored position is corrupt, the scrub starts again from the beginning."""
     disk = Disk()
     assert read_scrub_position(disk.engine.view()) == ScrubPosition()
-    now(RowRepair(disk.records).store_scrub_position(ScrubPosition(2, BUCKET_ID, b"k"), b""))
+    now(
+        CorruptRowRepairer(disk.records).store_scrub_position(
+            ScrubPosition(2, BUCKET_ID, b"k"), b""
+        )
+    )
     assert read_scrub_position(Disk(disk).engine.view()) == ScrubPosition(2, BUCKET_ID, b"k")
     damage(disk, "meta", b"scrubbing")
     assert read_scrub_position(disk.engine.view()) == ScrubPosition()

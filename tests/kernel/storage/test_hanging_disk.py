@@ -11,7 +11,7 @@ from twisted.internet.task import Clock
 
 from dynamo.errors import NotReady, StorageFault
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
-from dynamo.kernel.storage.disk.health import HANG_TIMEOUT_S, DiskHealth
+from dynamo.kernel.storage.disk.health import HANG_TIMEOUT_S, DiskHealthTracker
 from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.support.disk import now
 
@@ -21,7 +21,7 @@ class Threads:
 
     def __init__(self) -> None:
         self.clock, self.calls = Clock(), list[Deferred[Any]]()
-        self.health = DiskHealth(self.clock.seconds)
+        self.health = DiskHealthTracker(self.clock.seconds)
 
     def run(self, call: Any) -> Deferred[Any]:
         self.calls.append(Deferred().addCallback(lambda _: call()))

@@ -22,7 +22,7 @@ from dynamo.kernel.storage.records.key_index import KeyIndex
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.purge import purge_bucket_records
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.storage.records.row_repair import RowRepair
+from dynamo.kernel.storage.records.row_repair import CorruptRowRepairer
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
 from dynamo.runtime.worker_threads import run_inline
 from dynamo.sim.world.memory_engine import MemoryEngine
@@ -50,7 +50,7 @@ class Counted:
 
     def rows(self, table: str) -> int:
         """Return the number of rows in `places` or `changes`, without the guard."""
-        return self.disk.rows(table) - key_index.has_guards(self.disk.engine.view())
+        return self.disk.rows(table) - key_index.has_sentinel_rows(self.disk.engine.view())
 
     def scrub(self) -> bool:
         """Return True if the scrub finds the stored trees intact."""
@@ -271,9 +271,9 @@ def test_keys_are_counted_by_the_number_of_replicas_that_their_bucket_has() -> N
         return sum(1 for p in range(PARTITIONS) for leaf in merkle_index.leaves(copies, p) if leaf)
 
     assert (found(3), found(1)) == (1, 3)
-    assert merkle_index.check_copies([BUCKET_ID, OTHER])
+    assert merkle_index.reset_if_copies_changed([BUCKET_ID, OTHER])
     wanted[OTHER] = 3
-    assert not merkle_index.check_copies([BUCKET_ID, OTHER])
+    assert not merkle_index.reset_if_copies_changed([BUCKET_ID, OTHER])
     assert merkle_index.root(3, 0) == b""
     counted.work(3, "replace", b"k", "")
     counted.step()
@@ -369,9 +369,9 @@ def test_a_repaired_record_is_counted_once(flushed: bool) -> None:
     rotten = bytearray(disk.engine.tables["records"].values[row])
     rotten[-1] ^= 1
     disk.engine.tables["records"].set(row, bytes(rotten))
-    now(RowRepair(disk.records).store_verdict(BUCKET_ID, b"k1"))
+    now(CorruptRowRepairer(disk.records).store_verdict(BUCKET_ID, b"k1"))
     disk.merge(b"k1", record("since", "b"))
-    now(RowRepair(disk.records).restore_record(BUCKET_ID, b"k1", record("told", "c")))
+    now(CorruptRowRepairer(disk.records).restore_record(BUCKET_ID, b"k1", record("told", "c")))
     counted.settle()
     counted.check()
 

@@ -1,4 +1,5 @@
-"""`LmdbPages` finds pages in LMDB's file, and lets the system read them while the node works."""
+"""`LmdbPageAccessor` finds pages in LMDB's file, and lets the system read them while the node
+works."""
 
 from __future__ import annotations
 
@@ -24,10 +25,10 @@ from dynamo.kernel.storage.disk.lmdb_pages import (
     CAN_READ_NOWAIT,
     PAGE_BYTES,
     PAGE_HEADER_BYTES,
-    LmdbPages,
+    LmdbPageAccessor,
     read_nowait,
 )
-from dynamo.kernel.storage.disk.loaded_values import PAGES_MAX, LoadedValues
+from dynamo.kernel.storage.disk.loaded_values import PAGES_MAX, ValueAddressCache
 from tests.support.examples import examples
 
 IS_LEAF = 2
@@ -37,7 +38,7 @@ LOOKS_MAX = 1_000_000
 """The disk has read a page long before the system was asked for it so often."""
 
 
-class WatchedPages(LmdbPages):
+class WatchedPages(LmdbPageAccessor):
     """Notes which pages are touched."""
 
     def __init__(self, path: str) -> None:
@@ -293,7 +294,7 @@ def forget(path: Path) -> None:
 
 def is_in_memory(pages: mmap.mmap, number: int, count: int) -> bool:
     """Return True if the system has `count` pages of a file in memory, from `number` on."""
-    loaded, size = LoadedValues(), count * PAGE_BYTES
+    loaded, size = ValueAddressCache(), count * PAGE_BYTES
     with memoryview(pages) as view, view[number * PAGE_BYTES :][:size] as part:
         loaded.add(b"", part)
         return loaded.has(b"", size)

@@ -6,7 +6,7 @@ import mmap
 
 import pytest
 
-from dynamo.kernel.storage.disk.loaded_values import PAGES_MAX, LoadedValues
+from dynamo.kernel.storage.disk.loaded_values import PAGES_MAX, ValueAddressCache
 
 PAGE = mmap.PAGESIZE
 
@@ -18,7 +18,7 @@ def pages() -> mmap.mmap:
 
 
 def test_a_value_is_in_memory_until_the_system_takes_one_of_its_pages(pages: mmap.mmap) -> None:
-    loaded, size = LoadedValues(), 2 * PAGE
+    loaded, size = ValueAddressCache(), 2 * PAGE
     pages[:size] = b"v" * size
     loaded.add(b"k", memoryview(pages)[16:size])
     assert loaded.has(b"k", size - 16)
@@ -28,7 +28,7 @@ def test_a_value_is_in_memory_until_the_system_takes_one_of_its_pages(pages: mma
 
 
 def test_nothing_is_known_of_other_keys_and_of_very_long_values(pages: mmap.mmap) -> None:
-    loaded = LoadedValues()
+    loaded = ValueAddressCache()
     pages[:] = b"v" * len(pages)
     loaded.add(b"k", memoryview(pages))
     assert loaded.has(b"k", PAGES_MAX * PAGE)

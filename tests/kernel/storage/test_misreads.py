@@ -16,7 +16,7 @@ from dynamo.kernel.storage.disk import files, lmdb_device
 from dynamo.kernel.storage.disk.chunks import CACHED_END, FileChunks, digest_of
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.disk.quarantine import find_quarantined_data
-from dynamo.kernel.storage.records.row_repair import RowRepair, verify_record
+from dynamo.kernel.storage.records.row_repair import CorruptRowRepairer, verify_record
 from dynamo.runtime.worker_threads import run_inline
 from tests.kernel.storage.test_directory_opening import running, store_file
 from tests.support.disk import BUCKET_ID, build_records, draft, now
@@ -154,11 +154,13 @@ def test_records_that_a_rebuild_misread_are_reinstated_at_the_next_start(tmp_pat
     rewrite(where / "store/data.mdb", lambda data: data[:page] + bytes(16))
     with running(where) as disk:
         assert now(
-            RowRepair(build_records(disk.engine, MemoryChunks())).store_verdict(BUCKET_ID, b"k")
+            CorruptRowRepairer(build_records(disk.engine, MemoryChunks())).store_verdict(
+                BUCKET_ID, b"k"
+            )
         )
     (where / "store/damaged-1/data.mdb").write_bytes(intact)
     with running(where) as disk:
         records = build_records(disk.engine, MemoryChunks())
-        assert not now(RowRepair(records).store_verdict(BUCKET_ID, b"k"))
+        assert not now(CorruptRowRepairer(records).store_verdict(BUCKET_ID, b"k"))
         assert records.read(BUCKET_ID, b"k").versions[0].body == DATA[:30_000]
         assert disk.chunks.needs_audit, "its chunks may have been set aside"

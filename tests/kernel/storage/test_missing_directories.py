@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 from dynamo.errors import Corrupt, StorageFault, StorageFull
 from dynamo.kernel.storage.disk import disk, path_checks
 from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
-from dynamo.kernel.storage.disk.health import FAULT_REPORTED_S, DiskHealth
+from dynamo.kernel.storage.disk.health import FAULT_REPORTED_S, DiskHealthTracker
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.runtime.worker_threads import run_inline
@@ -94,7 +94,7 @@ def test_no_chunk_is_stored_while_the_disk_for_chunks_is_not_mounted(
 
     with monkeypatch.context() as patch:
         patch.setattr(os, "stat", mounted)
-        folders = path_checks.ManagedFolders(str(tmp_path / "chunks"), ("tmp",))
+        folders = path_checks.DirectoryRestorer(str(tmp_path / "chunks"), ("tmp",))
         folders.check()
     with pytest.raises(StorageFault, match="is gone"):
         folders.check()
@@ -132,7 +132,7 @@ def test_a_store_has_one_owner_even_without_its_lock_file(tmp_path: Path) -> Non
 def test_disk_faults_are_remembered_for_a_while() -> None:
     """Each fault is counted, except for corrupt data, which has its own count."""
     clock = Clock()
-    health = DiskHealth(clock.seconds)
+    health = DiskHealthTracker(clock.seconds)
     store = health.watch("store", lambda call: succeed(call()))
     broken = health.watch("chunks", lambda call: fail(StorageFault("It burns.")))
     store(lambda: [None, Corrupt("damaged"), StorageFull(), StorageFull()])
@@ -175,7 +175,7 @@ def test_a_disk_with_space_is_not_called_full(
 
 
 def test_a_fault_of_the_store_ends_with_a_check_that_began_after_it() -> None:
-    health = DiskHealth(lambda: 10.0)
+    health = DiskHealthTracker(lambda: 10.0)
     health.record_fault("store", StorageFault("One write has failed."))
     health.clear_faults_before("store", started_at=9.0)
     assert health.recent_errors

@@ -144,7 +144,7 @@ def test_the_index_is_cold_until_nearly_all_records_are_in_memory() -> None:
 
     def read_records(count: int) -> None:
         for _ in range(count):
-            disk.preloader.read_index(lambda: None)
+            disk.preloader.measure_index_read(lambda: None)
 
     read_records(20)
     assert disk.preloader.is_index_cold
@@ -159,7 +159,7 @@ def test_the_index_is_cold_until_nearly_all_records_are_in_memory() -> None:
 def test_only_a_missing_page_beyond_those_of_the_body_shows_that_the_index_is_cold() -> None:
     disk = TimedDisk()
     for _ in range(400):
-        disk.preloader.read_index(lambda: None)
+        disk.preloader.measure_index_read(lambda: None)
     for body_pages, is_cold in ((3, False), (2, True)):
         began = disk.time
         disk._wait(2 * CACHE_HIT_MAX_S, 3)

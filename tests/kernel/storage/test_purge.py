@@ -94,7 +94,7 @@ def test_a_purge_settles_files_first_prunes_contexts_and_raises_the_dot_floor():
     keys = (b"file", b"auxiliary\0key", b"live")
     assert disk.run(purge.purge_tombstones, "me", list(map(disk.candidate, keys))) == 2
     assert list(map(disk.read, keys)) == [tombstone.as_settled(), EMPTY, live]
-    assert actor_epochs.min_dot(disk.engine.view(), "me") == (2, STAMP)
+    assert actor_epochs.read_dot_floor(disk.engine.view(), "me") == (2, STAMP)
     assert disk.run(purge.purge_tombstones, "me", list(map(disk.candidate, keys))) == 1
     assert disk.keys() == [b"live"]
 

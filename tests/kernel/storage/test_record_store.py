@@ -16,19 +16,19 @@ from twisted.logger import LogEvent
 
 from dynamo.errors import MissingChunks, NotReady, StorageFull
 from dynamo.kernel.model.record import EMPTY
-from dynamo.kernel.replica.chunk_leases import ChunkLeases
+from dynamo.kernel.replica.chunk_leases import ChunkLeaseHandler
 from dynamo.kernel.storage.disk import lmdb
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.disk.group_commit import GATHER_PER_WRITE_S, GroupCommitter
-from dynamo.kernel.storage.disk.health import DiskHealth
+from dynamo.kernel.storage.disk.health import DiskHealthTracker
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records import bucket_sizes
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.key_index import KeyIndex, index_row
 from dynamo.kernel.storage.records.purge import purge_bucket_records
 from dynamo.kernel.storage.records.record_rows import RECORDS, put_record
-from dynamo.kernel.storage.records.recount import Recount, needs_recount
+from dynamo.kernel.storage.records.recount import ReferenceRecounter, needs_recount
 from dynamo.kernel.wire.peer_messages import ChunksKeep, ChunksReply
 from dynamo.runtime.worker_threads import run_inline
 from dynamo.sim.world.memory_engine import MemoryEngine
@@ -55,7 +55,7 @@ def test_read_merges_owned_and_hinted_replicas() -> None:
     disk.merge(b"k", own)
     disk.hold("n2", b"k", other)
     assert disk.read(b"k") == own.merge(other)
-    assert disk.records.read_owned_and_held(BUCKET_ID, b"k") == (own, other, ("n2",))
+    assert disk.records.read_owned_and_fallback(BUCKET_ID, b"k") == (own, other, ("n2",))
     assert disk.read(b"none") == EMPTY
 
 
@@ -193,10 +193,10 @@ def test_a_node_that_stops_leaves_the_unused_chunks_for_its_next_start() -> None
 def test_a_full_disk_soon_frees_the_chunks_of_abandoned_replication(is_full) -> None:
     records = build_records(MemoryEngine(), MemoryChunks(), run_inline)
     clock = Clock()
-    health = DiskHealth(clock.seconds)
-    ChunkLeases(records, clock, health)
+    health = DiskHealthTracker(clock.seconds)
+    ChunkLeaseHandler(records, clock, health)
     digest = digest_of(b"x")
-    records.pins.add_upload(digest)
+    records.pins.pin_for_upload(digest)
     records.chunks.write(digest, b"x")
     if is_full:
         health.record_fault("check", StorageFull())
@@ -208,7 +208,7 @@ def test_a_lease_pins_all_chunks_but_checks_only_the_first_and_the_recently_free
     thread = Steps()
     records = build_records(MemoryEngine(), MemoryChunks(), thread)
     digests = tuple([number.to_bytes(32) for number in range(20_000)])
-    keep = ChunkLeases(records, Clock(), DiskHealth(float)).handlers()[ChunksKeep]
+    keep = ChunkLeaseHandler(records, Clock(), DiskHealthTracker(float)).handlers()[ChunksKeep]
     records.free_chunks([digests[9000]])
     kept = keep(ChunksKeep("reader", digests, 1.0, checks=5))
     assert not kept.called
@@ -455,7 +455,7 @@ def test_stored_counts_equal_a_fresh_count_after_random_work(steps: list[Any]) -
 def check(disk: Disk) -> None:
     records, hinted = [], 0
     for key in (b"k", b"l", b"m" * 600):
-        owned, held, targets = disk.records.read_owned_and_held(BUCKET_ID, key)
+        owned, held, targets = disk.records.read_owned_and_fallback(BUCKET_ID, key)
         records += [owned, held]
         hinted += len(targets)
     named = [digest for r in records for digest in r.chunk_digests()]
@@ -469,7 +469,7 @@ def check(disk: Disk) -> None:
     sizes = disk.records.bucket_sizes()
     assert sizes.get(BUCKET_ID, (0, 0, 0)) == (len(owned_only), 0, size)
     again = Disk(disk)
-    recount = Recount(again.engine)
+    recount = ReferenceRecounter(again.engine)
     while step_recount(recount):
         pass
     now(again.records.submit(recount.apply_corrections, frees_space=True))

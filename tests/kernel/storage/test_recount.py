@@ -62,7 +62,7 @@ def test_the_memory_of_a_recount_does_not_grow_with_the_store(
     def peak(files: int) -> int:
         disk = Disk()
         miscount(disk, {fill(disk, files, 100)[0]: 1})
-        running = recount.Recount(disk.engine)
+        running = recount.ReferenceRecounter(disk.engine)
         tracemalloc.start()
         try:
             while step_recount(running):
@@ -97,8 +97,8 @@ def test_a_recount_corrects_exactly_the_errors_while_rows_change_between_its_ste
     digests = [disk.chunk(content) for content in contents]
     miscount(disk, {digest: rng.randrange(3) for digest in digests})
     wrong_size = (BUCKET_ID, bucket_sizes.BucketSize(1, 2, 3))
-    disk.engine.commit([lambda txn: bucket_sizes.store_changes(txn, [wrong_size])])
-    running = recount.Recount(disk.engine)
+    disk.engine.commit([lambda txn: bucket_sizes.store_size_changes(txn, [wrong_size])])
+    running = recount.ReferenceRecounter(disk.engine)
     for step in range(200):
         running.take_snapshot()
         change()

@@ -21,8 +21,8 @@ from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.facts import read_fact
 from dynamo.kernel.storage.records import chunk_references
-from dynamo.kernel.storage.records.recount import Recount
-from dynamo.kernel.storage.records.row_repair import RowRepair
+from dynamo.kernel.storage.records.recount import ReferenceRecounter
+from dynamo.kernel.storage.records.row_repair import CorruptRowRepairer
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
 from tests.support.disk import (
     BUCKET_ID,
@@ -90,7 +90,7 @@ def check(disk: Disk) -> None:
 
 def restart(disk: Disk) -> Disk:
     """Do what `ChunkSweep` does after a start, without a look at each folder."""
-    while now(Deferred.fromCoroutine(disk.records.reference_jobs.release_leftover())):
+    while now(Deferred.fromCoroutine(disk.records.reference_jobs.release_leftover_list())):
         pass
     now(disk.records.discard_chunks(list(disk.chunks.stored)))
     return disk
@@ -128,7 +128,7 @@ def test_no_chunk_is_lost_or_orphaned_at_any_crash_point(work: list[Any]) -> Non
         chunks = [digest_of(content) for content in contents]
         if kind in ("put", "put beside", "merge", "hold"):
             for digest, content in zip(chunks, contents, strict=True):
-                disk.records.pins.add_upload(digest, b"%d" % number)
+                disk.records.pins.pin_for_upload(digest, b"%d" % number)
                 disk.chunks.stored[digest] = content
         under_way.append(begin(disk, kind, key, str(number), chunks))
         for _ in range(min(steps, len(disk.steps.waiting))):
@@ -254,7 +254,7 @@ def test_references_are_counted_again_while_a_large_file_is_stored() -> None:
     merged = disk.records.merge(BUCKET_ID, b"k", long_record("1", *many_chunks(disk)))
     for _ in range(9):
         disk.steps.step()
-    recount = Recount(disk.engine)
+    recount = ReferenceRecounter(disk.engine)
     while step_recount(recount):
         disk.steps.step()
     corrected = disk.records.submit(recount.apply_corrections, frees_space=True)
@@ -296,7 +296,7 @@ def test_a_damaged_record_with_many_chunks_is_repaired() -> None:
     disk.merge(b"k", whole)
     row = next(disk.engine.view().scan("records", b""))[0]
     disk.engine.commit([frees_space(lambda txn: txn.put("records", row, b"damaged"))])
-    now(RowRepair(disk.records).restore_record(BUCKET_ID, b"k", whole))
+    now(CorruptRowRepairer(disk.records).restore_record(BUCKET_ID, b"k", whole))
     assert disk.read(b"k") == whole
     again = Disk(disk)
     again.sweep()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynamo.kernel.storage.disk.engine import KEY_BYTES_MAX, Transaction, after_prefix
+from dynamo.kernel.storage.disk.engine import KEY_BYTES_MAX, Transaction, prefix_upper_bound
 from dynamo.kernel.storage.records import row_keys
 from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.support.examples import examples
@@ -28,7 +28,7 @@ def filled(there: list[bytes], base: bytes = BASE) -> MemoryEngine:
 
     def write(txn: Transaction) -> None:
         for key in there:
-            row_keys.put_markers(txn, "records", base, key)
+            row_keys.put_long_key_markers(txn, "records", base, key)
             txn.put("records", row_keys.row_key(base, key), key[::-1] or b"-")
 
     assert engine.commit([write]) == [None]
@@ -57,7 +57,7 @@ def test_the_keys_of_two_buckets_do_not_mix(one: list[bytes], other: list[bytes]
 
     def write(txn: Transaction) -> None:
         for key in other:
-            row_keys.put_markers(txn, "records", neighbour, key)
+            row_keys.put_long_key_markers(txn, "records", neighbour, key)
             txn.put("records", row_keys.row_key(neighbour, key), b"other")
 
     engine.commit([write])
@@ -85,7 +85,7 @@ def test_each_key_has_its_own_row_of_a_legal_length(one: bytes, other: bytes) ->
 
 @given(st.binary(min_size=1, max_size=4), st.binary(max_size=6))
 def test_the_end_of_a_prefix_range_excludes_all_other_keys(prefix: bytes, key: bytes) -> None:
-    end = after_prefix(prefix)
+    end = prefix_upper_bound(prefix)
     inside = prefix <= key and (end is None or key < end)
     assert inside is (key.startswith(prefix) or (key > prefix and key.startswith(prefix)))
-    assert after_prefix(b"\xff\xff") is None
+    assert prefix_upper_bound(b"\xff\xff") is None

@@ -8,7 +8,7 @@ from dynamo.errors import StorageFault
 from dynamo.kernel.storage.disk.chunk_files import HAS_ZSTD
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.state.node_state import NodeState
-from dynamo.kernel.storage.state.store_format import FORMATS, raise_format, read_format
+from dynamo.kernel.storage.state.store_format import FORMATS, raise_format_version, read_format
 from tests.support.cluster import TestCluster
 from tests.support.disk import Disk, now
 
@@ -42,20 +42,20 @@ def test_a_store_of_an_earlier_release_gets_format_3(mark: bytes) -> None:
 
 def test_a_raised_format_replaces_the_row_that_earlier_releases_look_for() -> None:
     disk = used_disk()
-    disk.engine.commit([lambda txn: raise_format(txn, 4)])
+    disk.engine.commit([lambda txn: raise_format_version(txn, 4)])
     now(load(disk).save_incarnation(1, 2))
     assert marks(disk) == [b"format 4"]
 
 
 def test_the_format_is_raised_again_after_a_job_was_undone() -> None:
     def fails(txn: Transaction) -> None:
-        raise_format(txn, 4)
+        raise_format_version(txn, 4)
         raise ValueError
 
     disk = used_disk()
     disk.engine.commit([fails])
     assert marks(disk) == [b"format 3"]
-    disk.engine.commit([fails, lambda txn: raise_format(txn, 4)])
+    disk.engine.commit([fails, lambda txn: raise_format_version(txn, 4)])
     assert marks(disk) == [b"format 4"]
 
 

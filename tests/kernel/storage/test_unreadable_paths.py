@@ -11,9 +11,9 @@ import pytest
 
 from dynamo.config import ConfigError
 from dynamo.config.first_start import prepare_secrets
-from dynamo.config.verbatim import VERBATIM_FILE, is_verbatim
+from dynamo.config.verbatim import VERBATIM_FILE, needs_legacy_parsing
 from dynamo.errors import DynamoError
-from dynamo.features.disks.retired_disk import find_retired
+from dynamo.features.disks.retired_disk import find_retired_disks
 from dynamo.features.multicore import directories
 from dynamo.features.multicore.directory_marker import OTHER_PARTS
 from dynamo.kernel.storage.disk.quarantine import DAMAGED_PREFIX, LOST_FILES, QUARANTINE, UNCLAIMED
@@ -87,7 +87,7 @@ def test_a_process_with_an_unreadable_store_is_not_forgotten(tmp_path: Path) -> 
 def test_a_salvage_does_not_silently_skip_a_directory(tmp_path: Path) -> None:
     make_unreadable(tmp_path / "process-2")
     with pytest.raises(OSError, match=LOOP):
-        find_retired(tmp_path)
+        find_retired_disks(tmp_path)
 
 
 def test_an_unreadable_list_of_verbatim_settings_does_not_change_a_secret(
@@ -96,4 +96,4 @@ def test_an_unreadable_list_of_verbatim_settings_does_not_change_a_secret(
     (tmp_path / VERBATIM_FILE).touch()
     monkeypatch.setattr(Path, "read_text", Mock(side_effect=PermissionError))
     with pytest.raises(ConfigError, match="cannot be read"):
-        is_verbatim(tmp_path, "cluster.secret")
+        needs_legacy_parsing(tmp_path, "cluster.secret")

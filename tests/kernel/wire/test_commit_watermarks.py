@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from dynamo.kernel.wire.commit_watermarks import (
     BOOTS_MAX,
-    CommitWatermarks,
+    CommitWatermarkTracker,
     MessageOrigin,
     was_rolled_back,
 )
@@ -23,7 +23,7 @@ origins = st.builds(
 
 @given(st.lists(origins))
 def test_the_highest_commit_of_each_start_is_kept(said: list[MessageOrigin]) -> None:
-    sightings = CommitWatermarks()
+    sightings = CommitWatermarkTracker()
     for origin in said:
         sightings.record_message(origin)
     told = {name: sightings.watermarks_of(name) for name in ("n1", "n2")}
@@ -35,7 +35,7 @@ def test_the_highest_commit_of_each_start_is_kept(said: list[MessageOrigin]) -> 
 
 
 def test_only_the_last_starts_are_remembered() -> None:
-    sightings = CommitWatermarks()
+    sightings = CommitWatermarkTracker()
     for number in range(BOOTS_MAX + 2):
         sightings.record_message(MessageOrigin("n1", 1, str(number), number))
     assert [o.boot for o in sightings.watermarks_of("n1")] == ["2", "3", "4", "5"]

@@ -14,13 +14,13 @@ from dynamo.errors import BadRequest
 from dynamo.kernel.wire.context_token import (
     COUNTER_LIMIT,
     TOKEN_CHARS_MAX,
-    ContextTokens,
+    ContextTokenCodec,
     signing_key,
 )
 
 PLACE = b"12345678"
 KEY = signing_key(b"secret")
-TOKENS = ContextTokens(["secret"], Mock())
+TOKENS = ContextTokenCodec(["secret"], Mock())
 encode_context, decode_context = TOKENS.encode, TOKENS.decode
 CONTEXTS = st.dictionaries(
     st.text(st.characters(codec="utf-8"), min_size=1, max_size=20),
@@ -87,12 +87,12 @@ def test_an_impossible_context_is_rejected(context: dict[str, int]) -> None:
 
 def test_a_token_that_a_client_forged_is_rejected() -> None:
     """A client may know the format, but not the key that the members share."""
-    forger = ContextTokens([""], Mock())
+    forger = ContextTokenCodec([""], Mock())
     refused(forger.encode({"n1": 2**53 - 1}, PLACE, "k"))
 
 
 def test_a_secret_can_be_changed_one_node_at_a_time() -> None:
-    after = ContextTokens(["new", "secret"], Mock())
+    after = ContextTokenCodec(["new", "secret"], Mock())
     assert after.decode(encode_context({"n1": 3}, PLACE, "k"), PLACE, "k") == {"n1": 3}
     refused(after.encode({"n1": 3}, PLACE, "k"))
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.kernel.peers.message_table import MessageTable
+from dynamo.kernel.peers.message_table import MessageDecoderTable
 from dynamo.kernel.storage.state.store_format import FORMATS
 from dynamo.kernel.wire.message import PeerMessage, PeerReply, PeerRequest
 from dynamo.kernel.wire.protocol import RESERVED_DOTS, SPEAKS
@@ -101,7 +101,7 @@ def test_a_tag_that_is_used_twice_fails_immediately() -> None:
         pass
 
     with pytest.raises(TypeError, match="Read and Peek both have the tag 1"):
-        MessageTable([Peek])
+        MessageDecoderTable([Peek])
 
 
 def test_each_request_declares_its_reply_type() -> None:

@@ -17,7 +17,7 @@ def read_while_silent(s, at, silent, seconds, **options):
 def damage(s, name, seed=1):
     """Flip a bit in the only record of a node."""
     drive = s.drive(name)
-    assert drive.flip_record(Random(seed), lambda table, *_: table == "records", lambda _: True)
+    assert drive.flip_record_bit(Random(seed), lambda table, *_: table == "records", lambda _: True)
 
 
 @shows("r-minus-one", "listing-hears-one", size=3, quorum="strict")
@@ -92,7 +92,7 @@ def an_owner_reads_a_damaged_record(s, a):
 @shows("chunks-unverified", size=3)
 def an_owner_reads_a_damaged_chunk(s, a):
     s.put("k", LARGE, w=3)
-    assert s.drive(a).flip_chunk(Random(1), lambda _: True)
+    assert s.drive(a).flip_chunk_bit(Random(1), lambda _: True)
     expect(s.read(a, r=1), [LARGE])
 
 

@@ -18,7 +18,7 @@ from dynamo.client.login import read_login, read_piped_line, store_login
 from dynamo.client.node_client import NodeClient, quote_segment
 from dynamo.client.option_types import DURATION
 from dynamo.client.paths import STORED_PATH, StoredPath, parse_path
-from dynamo.client.session import Session, confirm, with_cluster, with_yes
+from dynamo.client.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.client.terminal import print_table
 from dynamo.features.access.commands.key_import import import_keys
 from dynamo.features.access.commands.key_lookup import (
@@ -29,8 +29,13 @@ from dynamo.features.access.commands.key_lookup import (
     find_key,
 )
 from dynamo.features.access.commands.key_policy import check, policy
-from dynamo.text.keys import join_key
-from dynamo.text.phrases import printable, render_duration, render_names, render_time
+from dynamo.text.keys import join_id_and_secret
+from dynamo.text.phrases import (
+    escape_control_chars,
+    render_duration,
+    render_local_time,
+    render_names,
+)
 from dynamo.text.timestamps import read_deadline
 
 RIGHTS = {
@@ -162,9 +167,9 @@ def _check_new_key(
     ]
     if name and namesake_ids:
         click.echo(
-            f"The name {printable(name)} is also used by "
-            f"{printable(render_names(namesake_ids))}, so commands must now refer to these "
-            "keys by ID. To replace a key's secret instead, use `dynamo key rotate`.",
+            f"The name {escape_control_chars(name)} is also used by "
+            f"{escape_control_chars(render_names(namesake_ids))}, so commands must now refer "
+            "to these keys by ID. To replace a key's secret instead, use `dynamo key rotate`.",
             err=True,
         )
 
@@ -172,12 +177,12 @@ def _check_new_key(
 def _print_key(key: Json, *, is_user_supplied: bool) -> None:
     """Print a key. A user-supplied secret is omitted, to keep it out of logs."""
     if is_user_supplied:
-        template = printable(join_key(key["id"], "SECRET"))
+        template = escape_control_chars(join_id_and_secret(key["id"], "SECRET"))
         click.echo(
             f"The key is ready. Pass it to `dynamo login` or DYNAMO_KEY as {template}.", err=True
         )
         return
-    click.echo(join_key(key["id"], key["secret"]))
+    click.echo(join_id_and_secret(key["id"], key["secret"]))
     dot_hint = " In the ID, %2E stands for a dot." if "." in key["id"] else ""
     click.echo(
         "Store this key now, because it is shown only once. Pass the whole value to `dynamo "
@@ -196,7 +201,7 @@ def _print_key(key: Json, *, is_user_supplied: bool) -> None:
     help="Keep the old secret valid this long, such as 1h.",
 )
 @with_secret
-@with_yes
+@with_yes_option
 @with_cluster
 def rotate(session: Session, key: str, overlap: int | None, secret: str | None, yes: bool) -> None:
     """Replace a key's secret, and print the new one.
@@ -228,8 +233,10 @@ def rotate(session: Session, key: str, overlap: int | None, secret: str | None, 
     else:
         _print_key(new_key, is_user_supplied=secret is not None)
         click.echo(f"The old secret expires {expiry}.", err=True)
-    if saved_login == session.login and saved_login.key.startswith(join_key(new_key["id"], "")):
-        store_login(saved_login._replace(key=join_key(new_key["id"], new_key["secret"])))
+    if saved_login == session.login and saved_login.key.startswith(
+        join_id_and_secret(new_key["id"], "")
+    ):
+        store_login(saved_login._replace(key=join_id_and_secret(new_key["id"], new_key["secret"])))
         click.echo("Your saved login now uses the new secret.", err=True)
 
 
@@ -271,14 +278,17 @@ def disallow(session: Session, key: str, place: str) -> None:
     if rights := ", ".join(
         describe_grants({**access_key, "rights": remaining_grants, "create_buckets": False})
     ):
-        click.echo(f"The key still has these grants in the bucket: {printable(rights)}", err=True)
+        click.echo(
+            f"The key still has these grants in the bucket: {escape_control_chars(rights)}",
+            err=True,
+        )
     if access_key.get("policy"):
         click.echo("The key's policy may still allow access. See `dynamo key check`.", err=True)
 
 
 @command.command("rm")
 @click.argument("key")
-@with_yes
+@with_yes_option
 @with_cluster
 def revoke(session: Session, key: str, yes: bool) -> None:
     """Revoke a key permanently. KEY is its name or its id."""
@@ -320,7 +330,7 @@ def list_keys(session: Session) -> None:
         (
             key["name"],
             key["id"],
-            "never" if key["expires"] is None else render_time(key["expires"], now),
+            "never" if key["expires"] is None else render_local_time(key["expires"], now),
             _summarize_permissions(key),
         )
         for key in keys
@@ -362,4 +372,4 @@ def _grants_path(client: NodeClient, bucket: str, key_id: str) -> str:
 
 
 def _name_and_id(key: Json) -> str:
-    return f"{printable(key['name'])} ({key['id']})" if key["name"] else str(key["id"])
+    return f"{escape_control_chars(key['name'])} ({key['id']})" if key["name"] else str(key["id"])

@@ -10,7 +10,7 @@ import click
 
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient, quote_segment
-from dynamo.client.session import Session, confirm, with_cluster, with_yes
+from dynamo.client.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.client.terminal import print_table
 from dynamo.features.access.commands.key_lookup import (
     Json,
@@ -24,7 +24,7 @@ from dynamo.features.access.commands.minio_export import (
     list_keys,
     read_export,
 )
-from dynamo.text.phrases import format_count, printable, render_names
+from dynamo.text.phrases import escape_control_chars, format_count, render_names
 
 _DIFFERENCES = (
     "Unlike in MinIO, a Deny in a bucket policy also applies to access keys. ACL headers are "
@@ -55,7 +55,7 @@ class _ImportReport:
     is_flag=True,
     help="Do not disable imported keys that FILE lacks, such as those of another MinIO.",
 )
-@with_yes
+@with_yes_option
 @with_cluster
 def import_keys(
     session: Session, file: str, root_user: str | None, keep_missing: bool, yes: bool
@@ -100,8 +100,8 @@ def import_keys(
     click.echo(f"Keys: {counts or 'none in the export'}.", err=True)
     if failed_ids := [report.id for report in reports if report.problems]:
         raise Failure(
-            f"The permissions of {printable(render_names(failed_ids))} differ from MinIO's. "
-            "`dynamo key policy KEY FILE` sets another policy."
+            f"The permissions of {escape_control_chars(render_names(failed_ids))} differ from "
+            "MinIO's. `dynamo key policy KEY FILE` sets another policy."
         )
 
 
@@ -111,7 +111,7 @@ def _read_export_file(file: str, root_users: list[str]) -> tuple[list[ExportedKe
             export = read_export(archive)
         return list(list_keys(export, root_users)), list_external_users(export)
     except (OSError, BadZipFile, KeyError, ValueError, TypeError, AttributeError, RecursionError):
-        message = f"{printable(file)} is not a file of `mc admin cluster iam export`."
+        message = f"{escape_control_chars(file)} is not a file of `mc admin cluster iam export`."
         raise Failure(message, EXIT_USAGE) from None
 
 
@@ -129,9 +129,9 @@ def _describe_policies(key: ExportedKey) -> str:
 
 def _print_report(report: _ImportReport) -> _ImportReport:
     for warning in report.warnings:
-        click.echo(printable(f"Warning: {report.id}: {warning}"), err=True)
+        click.echo(escape_control_chars(f"Warning: {report.id}: {warning}"), err=True)
     for problem in report.problems:
-        click.echo(printable(f"{report.id}: {problem}"), err=True)
+        click.echo(escape_control_chars(f"{report.id}: {problem}"), err=True)
     return report
 
 

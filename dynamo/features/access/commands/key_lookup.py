@@ -9,7 +9,7 @@ import click
 
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.node_client import NodeClient
-from dynamo.text.phrases import printable, render_names
+from dynamo.text.phrases import escape_control_chars, render_names
 
 Json = Mapping[str, Any]
 
@@ -29,11 +29,12 @@ def find_key(client: NodeClient, name_or_id: str) -> Json:
         key for key in keys if name_or_id == key["name"]
     ]
     if not matches:
-        raise Failure(f"There is no key {printable(name_or_id)}.", EXIT_NOT_FOUND)
+        raise Failure(f"There is no key {escape_control_chars(name_or_id)}.", EXIT_NOT_FOUND)
     if len(matches) > 1:
         ids = render_names([key["id"] for key in matches])
         raise Failure(
-            f"Several keys have the name {printable(name_or_id)}: {ids}. Give the id of one."
+            f"Several keys have the name {escape_control_chars(name_or_id)}: {ids}. Give the "
+            "id of one."
         )
     return matches[0]
 

@@ -15,7 +15,7 @@ from dynamo.features.access.commands.key_lookup import Json, describe_grants, fi
 from dynamo.features.access.rules.bucket_policy import POLICY_BYTES_MAX, parse_document
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.text.decoding import BadText, decode_text
-from dynamo.text.phrases import printable
+from dynamo.text.phrases import escape_control_chars
 
 
 @click.command("policy")
@@ -57,7 +57,7 @@ def policy(session: Session, key: str, file: BinaryIO | None, remove: bool) -> N
     if access_key["disabled"]:
         click.echo("Warning: The key stays disabled until an import enables it.", err=True)
     if grants := ", ".join(describe_grants(access_key)):
-        click.echo(f"The key keeps these grants: {printable(grants)}", err=True)
+        click.echo(f"The key keeps these grants: {escape_control_chars(grants)}", err=True)
 
 
 def _read_policy(file: BinaryIO) -> dict[str, Any]:
@@ -74,7 +74,7 @@ def _read_policy(file: BinaryIO) -> dict[str, Any]:
 
 def _print_warnings(key_policy: Json | None) -> None:
     for warning in (key_policy or {}).get("warnings", ()):
-        click.echo(f"Warning: {printable(warning)}", err=True)
+        click.echo(f"Warning: {escape_control_chars(warning)}", err=True)
 
 
 def _print_policy(key_policy: Json | None, *, as_json: bool) -> None:
@@ -85,7 +85,8 @@ def _print_policy(key_policy: Json | None, *, as_json: bool) -> None:
     else:
         if key_policy["minio_user"]:
             click.echo(
-                f"Imported from the MinIO user {printable(key_policy['minio_user'])}.", err=True
+                f"Imported from the MinIO user {escape_control_chars(key_policy['minio_user'])}.",
+                err=True,
             )
         sections = [
             (name and f"Policy {name}:", text) for name, text in key_policy["documents"].items()
@@ -94,7 +95,7 @@ def _print_policy(key_policy: Json | None, *, as_json: bool) -> None:
             sections.append(("Session policy:", key_policy["session"]))
         for title, text in sections:
             if title:
-                click.echo(printable(title), err=True)
+                click.echo(escape_control_chars(title), err=True)
             click.echo(json.dumps(json.loads(text), indent=2))
 
 
@@ -135,8 +136,8 @@ def check(
         session.print_response(response)
     else:
         verdict = "Allowed" if result["allowed"] else "Denied"
-        click.echo(f"{verdict} by {printable(result['reason'])}.")
-    if missing_keys := printable(", ".join(result["missing_context"])):
+        click.echo(f"{verdict} by {escape_control_chars(result['reason'])}.")
+    if missing_keys := escape_control_chars(", ".join(result["missing_context"])):
         click.echo(f"Warning: Checked without a value for {missing_keys}. See --context.", err=True)
     if not result["allowed"]:
         click.get_current_context().exit(1)

@@ -9,7 +9,7 @@ from dynamo.client.option_types import DURATION
 from dynamo.client.paths import STORED_PATH, is_file, parse_file_path
 from dynamo.client.session import Session, with_cluster
 from dynamo.text.keys import LINK_S_MAX
-from dynamo.text.phrases import render_time
+from dynamo.text.phrases import render_local_time
 
 
 @click.command()
@@ -49,7 +49,7 @@ def command(session: Session, place: str, seconds: int, upload: bool) -> None:
         if link["until"] is None:
             click.echo("The URL is valid as long as `access` is open.", err=True)
         else:
-            expiry = render_time(link["until"], session.timing.wall())
+            expiry = render_local_time(link["until"], session.timing.wall())
             click.echo(f"The URL is valid until {expiry}.", err=True)
     if not upload and not is_file(client, file):
         click.echo(f"Warning: {file} does not exist yet, so the URL returns an error.", err=True)

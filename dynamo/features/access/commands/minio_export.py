@@ -39,7 +39,7 @@ class ExportedKey:
     problems: list[str] = field(default_factory=list)
     """A sentence for each permission that cannot be imported."""
 
-    def deny_all(self, reason: str) -> None:
+    def assign_deny_all_policy(self, reason: str) -> None:
         """Assign a deny-all policy, since skipping only an unsupported part could widen access."""
         self.policies = {"import-refused": _wildcard_policy("Deny")}
         self.session_policy = ""
@@ -88,13 +88,15 @@ def _read_account(
     if session.get("Version") or session.get("ID") or session.get("Statement") is not None:
         key.session_policy = _encode_policy(session)
     if not _INTERNAL_CLAIMS.issuperset(account.get("claims") or ()):
-        key.deny_all(f"Its user {key.user!r} comes from LDAP or OpenID, which is not supported.")
+        key.assign_deny_all_policy(
+            f"Its user {key.user!r} comes from LDAP or OpenID, which is not supported."
+        )
     elif key.user in export["users"]:
         _inherit_from_user(export, key)
     elif key.user in root_users:
         key.policies = {"root": _wildcard_policy("Allow")}
     else:
-        key.deny_all(
+        key.assign_deny_all_policy(
             f"Its user {key.user!r} is not in the export. If that is MinIO's current root user, "
             "repeat the import with --root-user."
         )
@@ -130,7 +132,7 @@ def _validate_policies(key: ExportedKey) -> ExportedKey:
         try:
             parse_minio_policy(text)
         except PolicyError as error:
-            key.deny_all(f"{name}: {error}")
+            key.assign_deny_all_policy(f"{name}: {error}")
             break
         if actions := ", ".join(list_unsupported_actions(text)):
             key.problems.append(f"{name} allows {actions}, which keys cannot do here.")

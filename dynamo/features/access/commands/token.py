@@ -14,7 +14,7 @@ from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.client.login import Login, read_ca, read_login, store_login
 from dynamo.client.node_client import NodeClient
 from dynamo.client.node_list import NodeList
-from dynamo.client.session import Session, confirm, with_cluster, with_yes
+from dynamo.client.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.runtime.paths import exists, is_dir
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ def command() -> None:
     type=click.Path(exists=True, dir_okay=False),
     help="Configuration file of a running node on this machine. The old token is then not needed.",
 )
-@with_yes
+@with_yes_option
 @with_cluster
 def rotate(session: Session, conf: str | None, yes: bool) -> None:
     """Replace the admin token, and print the new one.
@@ -60,7 +60,7 @@ def rotate(session: Session, conf: str | None, yes: bool) -> None:
     else:
         _write_token_file(session, conf, token)
     click.echo("This is the new admin token. Store it, because it is shown only once.", err=True)
-    _renew_login(session, token)
+    _update_saved_login(session, token)
 
 
 def _require_token(session: Session) -> None:
@@ -125,7 +125,7 @@ def _is_token_accepted(session: Session, target: Login, token: str) -> bool:
     return bool(response.json()["client"] == "admin")
 
 
-def _renew_login(session: Session, token: str) -> None:
+def _update_saved_login(session: Session, token: str) -> None:
     """Update the saved CLI login if it is for this cluster. Warn if the old token still works."""
     saved_login = read_login()
     old_token = session.login.admin_token

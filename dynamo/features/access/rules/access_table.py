@@ -16,7 +16,7 @@ from dynamo.features.access.rules.entries import (
     StoredKey,
     decode_key,
     key_id_of,
-    right_of,
+    parse_grant_entry_name,
 )
 from dynamo.kernel.model.bucket import Bucket
 
@@ -62,7 +62,7 @@ class AccessTable:
                 except msgspec.MsgspecError:
                     return
             return
-        right = right_of(entry.name)
+        right = parse_grant_entry_name(entry.name)
         if right is not None:
             index_key = (right.bucket_id, right.key_id)
             other_grants = self._rights.pop(index_key, frozenset()) - {right}

@@ -93,7 +93,7 @@ def canned_acl(name: str, owner: str, bucket_owner: str) -> Acl | None:
     return Acl(owner, owner_grants + _CANNED_GRANTS[name]) if name in _CANNED_GRANTS else None
 
 
-def name_public_acl(acl: Acl) -> str | None:
+def public_canned_acl_name(acl: Acl) -> str | None:
     """Return the name of the widest public canned ACL that an ACL includes, or None."""
     if acl.allows(None, "WRITE", ignores_groups=False):
         return "public-read-write"

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any
 
-from dynamo.features.access.rules.condition_keys import KEYS_SINCE_0_6, SESSION_ARN, strip_tag
+from dynamo.features.access.rules.condition_keys import KEYS_SINCE_0_6, SESSION_ARN, strip_tag_name
 from dynamo.features.access.rules.patterns import (
     has_variables,
     list_variables,
@@ -20,8 +20,8 @@ from dynamo.features.access.rules.patterns import (
 from dynamo.features.access.rules.policy_conditions import (
     PolicyError,
     parse_conditions,
+    parse_string_list,
     read_text,
-    read_texts,
 )
 from dynamo.features.access.rules.s3_actions import (
     ACCOUNT_ACTIONS,
@@ -101,7 +101,7 @@ def parse_policy(text: str, bucket: str) -> Policy:
             statement := _parse_statement(element, number, bucket, _parse_actions, with_variables)
         )
         if not statement.actions.is_negated:
-            _require_resource(statement.actions, statement.resources)
+            _require_matching_resource(statement.actions, statement.resources)
     if (
         sum(has_variables(text) for statement in statements for text in statement.texts())
         > VARIABLES_MAX
@@ -138,12 +138,14 @@ def _without_other_services(statement: Mapping[str, Any]) -> dict[str, Any]:
     s3_statement = dict(statement)
 
     def replace_element(name: str, texts: list[str]) -> None:
-        if texts != read_texts(statement[name], name):
+        if texts != parse_string_list(statement[name], name):
             s3_statement[name] = texts or _NOTHING
 
     for name in statement.keys() & ("Action", "NotAction"):
-        actions = read_texts(statement[name], "Action")
-        replace_element(name, [text for text in actions if not _is_foreign_action(text.lower())])
+        actions = parse_string_list(statement[name], "Action")
+        replace_element(
+            name, [text for text in actions if not _is_other_service_action(text.lower())]
+        )
     if s3_statement.get("Action") is _NOTHING:
         # Other services have their own condition keys and kinds of resources.
         s3_statement.pop("Condition", None)
@@ -151,14 +153,14 @@ def _without_other_services(statement: Mapping[str, Any]) -> dict[str, Any]:
             s3_statement.keys() & ("Resource", "NotResource"), _NOTHING
         )
     for name in statement.keys() & ("Resource", "NotResource"):
-        arns = read_texts(statement[name], "Resource")
+        arns = parse_string_list(statement[name], "Resource")
         replace_element(
             name, [_WIDE_ARN.sub(_ARN, arn) for arn in arns if not _FOREIGN_RESOURCE.match(arn)]
         )
     return s3_statement
 
 
-def _is_foreign_action(text: str) -> bool:
+def _is_other_service_action(text: str) -> bool:
     service, _, name = text.partition(":")
     return name in _AWS_ONLY if service == "s3" else bool(_FOREIGN_ACTION.fullmatch(text))
 
@@ -168,7 +170,7 @@ def _needs_release_0_6(statement: Statement, older_actions: Iterable[str]) -> bo
     keys += [key for text in statement.texts() for key in list_variables(text)]
     return (
         statement.names_all_keys
-        or not KEYS_SINCE_0_6.isdisjoint(map(strip_tag, keys))
+        or not KEYS_SINCE_0_6.isdisjoint(map(strip_tag_name, keys))
         or not all(_matches_any(pattern, older_actions) for pattern in statement.actions.items)
     )
 
@@ -232,7 +234,7 @@ def _parse_statement(
         ),
         parse_conditions(element.get("Condition", {}), with_variables=with_variables),
         f"statement {number}" + (f" ({element['Sid']!r})" if element.get("Sid") else ""),
-        _names_all_keys(element),
+        _has_wildcard_arn_principal(element),
         session_arns,
         is_of_key=bucket is None,
     )
@@ -247,7 +249,7 @@ def _parse_element(statement: Mapping[str, Any], name: str, read: Any) -> Statem
     return StatementElement(() if value is _NOTHING else tuple(read(value)), is_negated)
 
 
-def _names_all_keys(statement: Mapping[str, Any]) -> bool:
+def _has_wildcard_arn_principal(statement: Mapping[str, Any]) -> bool:
     """Return True if a valid statement admits all clients only by an ARN with a wildcard.
 
     A statement that shuts out every access key shuts out anonymous clients too. Otherwise any
@@ -260,7 +262,7 @@ def _names_all_keys(statement: Mapping[str, Any]) -> bool:
     texts = [
         text
         for principal_type in principal_types
-        for text in read_texts(principal[principal_type], "Principal")
+        for text in parse_string_list(principal[principal_type], "Principal")
     ]
     return EVERYBODY not in texts and EVERYBODY in map(_parse_principal, texts)
 
@@ -276,7 +278,7 @@ def _parse_principals(value: Any) -> Iterable[str]:
         if principal_type in _KINDS_OF_KEYS
         else _parse_foreign_principal(principal_type, item)
         for principal_type in value
-        for item in read_texts(value[principal_type], "Principal")
+        for item in parse_string_list(value[principal_type], "Principal")
     ]
 
 
@@ -303,7 +305,7 @@ def _parse_principal(text: str) -> str:
 
 
 def _parse_actions(value: Any, names: Iterable[str] = _KNOWN_ACTIONS) -> Iterable[str]:
-    for text in read_texts(value, "Action"):
+    for text in parse_string_list(value, "Action"):
         prefix, _, name = text.lower().partition(":")
         if text == "*":
             name = "*"
@@ -313,7 +315,7 @@ def _parse_actions(value: Any, names: Iterable[str] = _KNOWN_ACTIONS) -> Iterabl
 
 
 def _parse_resources(value: Any, bucket: str | None, with_variables: bool) -> Iterable[str]:
-    for text in read_texts(value, "Resource"):
+    for text in parse_string_list(value, "Resource"):
         pattern = "*" if text == "*" else text.removeprefix(_ARN)
         name = pattern.partition("/")[0]
         is_arn = pattern != text or text == "*"
@@ -325,7 +327,7 @@ def _parse_resources(value: Any, bucket: str | None, with_variables: bool) -> It
         yield read_text(pattern, with_variables=with_variables)
 
 
-def _require_resource(actions: StatementElement, resources: StatementElement) -> None:
+def _require_matching_resource(actions: StatementElement, resources: StatementElement) -> None:
     """Reject a statement whose action cannot apply to any of its resources."""
     if resources.is_negated:
         return

@@ -12,7 +12,7 @@ from dynamo.features.access.rules.bucket_policy import parse_policy
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.access.rules.statements import Policy
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
-from dynamo.text.cache import TextCache
+from dynamo.text.cache import ParseCache
 
 ACL = "acl"
 POLICY = "policy"
@@ -79,7 +79,7 @@ def _default_rules(owner: str) -> BucketRules:
     return BucketRules(private_acl(owner))
 
 
-@TextCache
+@ParseCache
 def _parse_rules(
     name: str, owner: str, acl: str, policy: str, block: str, ownership: str
 ) -> BucketRules:

@@ -14,21 +14,23 @@ _Folder = tuple[str, frozenset[Provider]]
 """The text of a Resource before its first claim, and the providers whose people it is for."""
 
 
-class ClaimQualifiers(Protocol):
+class ClaimQualifierLookup(Protocol):
     """Implemented by `dynamo.features.identity.rules.qualifiers.QualifierIndex`."""
 
     def is_known(self, qualifier: str) -> bool:
         """Return True if the qualifier of a claim key stands for an issuer."""
 
-    def list_shared(self, key_id: str | None) -> frozenset[str]:
+    def list_shared_qualifiers(self, key_id: str | None) -> frozenset[str]:
         """Return the qualifiers of several issuers that one key trusts, or any keys for None."""
 
     def list_providers(self, qualifier: str, key_id: str | None) -> frozenset[Provider]:
         """Return the providers with a qualifier that one key trusts, or any keys for None."""
 
 
-class ClaimReview:
-    def __init__(self, qualifiers: ClaimQualifiers, policies: Iterable[tuple[str, Policy]]) -> None:
+class PolicyClaimReviewer:
+    def __init__(
+        self, qualifiers: ClaimQualifierLookup, policies: Iterable[tuple[str, Policy]]
+    ) -> None:
         """`policies` are those of all access keys, each with its key's ID."""
         self.qualifiers = qualifiers
         self._providers_by_folder = defaultdict[str, set[frozenset[Provider]]](set)
@@ -64,7 +66,9 @@ class ClaimReview:
                     )
 
     def _is_ambiguous(self, qualifier: str, statement: Statement, key_id: str | None) -> bool:
-        shared_qualifiers = self.qualifiers.list_shared(key_id or statement.only_key)
+        shared_qualifiers = self.qualifiers.list_shared_qualifiers(
+            key_id or statement.sole_principal_key
+        )
         return qualifier in shared_qualifiers and f"{ANY_ISSUER}:iss" not in statement.claim_keys
 
     def _list_folders(self, statement: Statement, key_id: str | None) -> Iterator[_Folder]:
@@ -75,6 +79,8 @@ class ClaimReview:
             if not keys or any(key.endswith(":iss") for key in keys):
                 continue
             qualifier = qualifier_of(keys[0])
-            providers = self.qualifiers.list_providers(qualifier, key_id or statement.only_key)
+            providers = self.qualifiers.list_providers(
+                qualifier, key_id or statement.sole_principal_key
+            )
             if providers and not self._is_ambiguous(qualifier, statement, key_id):
                 yield pattern.partition("${" + keys[0])[0], providers

@@ -118,25 +118,25 @@ _KEYS_OF_OBJECTS = frozenset(
 )
 
 
-def strip_tag(key: str) -> str:
+def strip_tag_name(key: str) -> str:
     """Return a key without the name of its tag, as it is listed in this module."""
     head, slash, _ = key.partition("/")
     return head + slash
 
 
 def can_have_value(key: str, action: str) -> bool:
-    if key in KEYS_OF_REQUESTS or action in ACTIONS_OF_KEYS.get(strip_tag(key), ()):
+    if key in KEYS_OF_REQUESTS or action in ACTIONS_OF_KEYS.get(strip_tag_name(key), ()):
         return True
     return is_claim_key(key)
 
 
 def depends_on_object(key: str, action: str) -> bool:
     """Return True if a key's value may be unknown until the objects involved have been read."""
-    name = strip_tag(key)
+    name = strip_tag_name(key)
     return name == EXISTING_TAG or (name in _KEYS_OF_OBJECTS and can_have_value(key, action))
 
 
-def list_spellings(key: str, value: str, policy_value: str) -> Iterable[str]:
+def list_equivalent_values(key: str, value: str, policy_value: str) -> Iterable[str]:
     """Return the equivalent forms of a condition value, to compare with `policy_value`."""
     if key == "aws:principalarn" and SHORT_ARN.fullmatch(policy_value):
         key_id = value.rpartition(":user/")[2]
@@ -154,11 +154,11 @@ def list_spellings(key: str, value: str, policy_value: str) -> Iterable[str]:
     if key == "s3:object-lock-retain-until-date":
         return value, value.replace(".000Z", "Z")
     if key in GRANT_KEYS:
-        return value, _spell_grantees(value, ""), _spell_grantees(value, '"')
+        return value, _format_grantees(value, ""), _format_grantees(value, '"')
     return (value,)
 
 
-def _spell_grantees(text: str, quote: str) -> str:
+def _format_grantees(text: str, quote: str) -> str:
     grantees = []
     for grantee in text.replace('"', "").split(","):
         grantee_type, _, name = grantee.partition("=")

@@ -15,7 +15,7 @@ from dynamo.features.access.rules.condition_keys import (
 )
 from dynamo.features.access.rules.operation import AccessOperation
 from dynamo.features.access.rules.people import is_claim_key, to_qualifier
-from dynamo.text.keys import ROLE_ACCOUNT, name_session, role_arn
+from dynamo.text.keys import ROLE_ACCOUNT, role_arn, session_arn_and_user_id
 from dynamo.text.timestamps import timestamp
 
 REGION = "us-east-1"
@@ -42,12 +42,12 @@ def find_values(operation: AccessOperation, key: str) -> tuple[str, ...]:
     return (value if isinstance(value, str) else str(value).lower(),)
 
 
-def find_aliases(operation: AccessOperation, key: str) -> tuple[str, ...]:
+def find_session_aliases(operation: AccessOperation, key: str) -> tuple[str, ...]:
     """Return the names that STS gives a session. Only a Deny matches them."""
     session = operation.session
     if session is None or session.key_id is None:
         return ()
-    arn, user_id = name_session(session.key_id, session.name)
+    arn, user_id = session_arn_and_user_id(session.key_id, session.name)
     match key:
         case "aws:principalarn":
             return arn, role_arn(session.key_id), role_arn(session.key_name or session.key_id)

@@ -21,12 +21,12 @@ from msgspec.structs import replace
 from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.access.rules.acl import Acl
 from dynamo.features.access.rules.bucket_rules import ACL, BucketRules, rules_of
-from dynamo.features.access.rules.condition_values import find_aliases, find_values
+from dynamo.features.access.rules.condition_values import find_session_aliases, find_values
 from dynamo.features.access.rules.entries import KeyPolicy
 from dynamo.features.access.rules.identity_policy import SILENT, PolicyResult, evaluate_key_policy
 from dynamo.features.access.rules.minio_rules import FORCE_DELETE
 from dynamo.features.access.rules.operation import AccessOperation, Arguments, VerifiedSession
-from dynamo.features.access.rules.s3_actions import ACTIONS, S3Action
+from dynamo.features.access.rules.s3_actions import ACTIONS, S3ActionPermissions
 from dynamo.features.access.rules.session_limits import evaluate_session, outlasts_session
 from dynamo.features.access.rules.statements import PolicyRequest, Statement
 from dynamo.kernel.model.bucket import Bucket
@@ -85,12 +85,12 @@ def decide(table: AccessTable, operation: AccessOperation) -> Decision:
     return _decide_in_bucket(table, operation, key_result)
 
 
-def decide_listing(
+def decide_list_buckets(
     table: AccessTable, operation: AccessOperation, buckets: Iterable[Bucket]
 ) -> Decision:
     """Authorize `ListAllMyBuckets`. MinIO also allows it for a key that can see any bucket."""
     decision = decide(table, replace(operation, bucket=Bucket("")))
-    if decision.is_allowed or not is_imported(table, operation.key_id):
+    if decision.is_allowed or not has_minio_policy(table, operation.key_id):
         return decision
     if not _is_within_session(operation):
         return decision
@@ -143,7 +143,7 @@ def _decide_for_account(
     if is_creation and owns_new_buckets(table, key_id):
         return Decision(True, "the key's permission to create buckets")
     # Any key may list the buckets that `SeeBucket` allows.
-    return _NO_PERMISSION if is_creation or is_imported(table, key_id) else _ANY_KEY
+    return _NO_PERMISSION if is_creation or has_minio_policy(table, key_id) else _ANY_KEY
 
 
 def _decide_without_bucket(
@@ -195,7 +195,7 @@ def _decide_for_guest(
     action = ACTIONS[operation.action]
     is_restricted = rules.block.restrict_public_buckets
     policy = None if is_restricted and rules.has_public_policy else rules.policy
-    if is_imported(table, operation.key_id):
+    if has_minio_policy(table, operation.key_id):
         # In MinIO, public access is for anonymous clients only.
         if policy is None:
             return _NO_PERMISSION
@@ -217,7 +217,7 @@ def _decide_for_guest(
 def _decide_name_taken(table: AccessTable, operation: AccessOperation) -> Decision:
     """Decide whether CreateBucket may reveal to an access key that the bucket already exists."""
     creation = replace(operation, action="CreateBucket")
-    return _allow_any(table, [creation], by_default=not is_imported(table, operation.key_id))
+    return _allow_any(table, [creation], by_default=not has_minio_policy(table, operation.key_id))
 
 
 def _decide_see_bucket(table: AccessTable, operation: AccessOperation) -> Decision:
@@ -247,7 +247,7 @@ def _list_uses(table: AccessTable, operation: AccessOperation) -> list[AccessOpe
     """Return the operations of which a client needs one to see a bucket."""
     top_listing = replace(operation, arguments=_TOP_FOLDER)
     uses = [replace(top_listing, action=name) for name in ("ListBucket", "GetBucketLocation")]
-    if not is_imported(table, operation.key_id):
+    if not has_minio_policy(table, operation.key_id):
         uses += [
             replace(operation, action=name, scope="some") for name in ("GetObject", "PutObject")
         ]
@@ -277,7 +277,7 @@ def _decide_share_bucket(table: AccessTable, operation: AccessOperation) -> Deci
 
 def _decide_recursive_delete(table: AccessTable, operation: AccessOperation) -> Decision:
     decisions = [decide(table, replace(operation, action="DeleteBucket"))]
-    if is_imported(table, operation.key_id):
+    if has_minio_policy(table, operation.key_id):
         is_owner = table.allows(operation.key_id, operation.bucket, "configure")
         force_delete = replace(operation, action=FORCE_DELETE)
         decisions.append(_allow_any(table, [force_delete], by_default=is_owner))
@@ -352,7 +352,7 @@ def policy_of(table: AccessTable, key_id: str | None) -> KeyPolicy | None:
     return None if key is None else key.policy
 
 
-def is_imported(table: AccessTable, key_id: str | None) -> bool:
+def has_minio_policy(table: AccessTable, key_id: str | None) -> bool:
     """Return True if a key's policy was imported from MinIO, and follows MinIO's semantics."""
     policy = policy_of(table, key_id)
     return policy is not None and bool(policy.minio_user)
@@ -387,7 +387,7 @@ def owner_of_upload(table: AccessTable, upload: AccessOperation) -> str | None:
     key_id = upload.key_id
     if not rules_of(bucket).has_acls or table.allows(key_id, bucket, "write", upload.key):
         return None
-    if is_imported(table, key_id) or _evaluate_key_policy(table, upload).verdict == "allow":
+    if has_minio_policy(table, key_id) or _evaluate_key_policy(table, upload).verdict == "allow":
         return None
     return key_id or ""
 
@@ -422,7 +422,7 @@ def _policy_request(operation: AccessOperation) -> PolicyRequest:
         partial(find_values, operation),
         operation.scope,
         operation.s3_action,
-        session_names=None if session is None else partial(find_aliases, operation),
+        session_names=None if session is None else partial(find_session_aliases, operation),
         person=None if session is None else session.person,
     )
 
@@ -433,7 +433,9 @@ def _to_decision(key_result: PolicyResult) -> Decision:
     return Decision(key_result.verdict == "allow", key_result.reason, key_result.is_explicit_deny)
 
 
-def _is_allowed_by_acl(acl: Acl, rules: BucketRules, action: S3Action, key_id: str | None) -> bool:
+def _is_allowed_by_acl(
+    acl: Acl, rules: BucketRules, action: S3ActionPermissions, key_id: str | None
+) -> bool:
     if key_id is not None and key_id == acl.owner:
         return True
     if action.permission is None:

@@ -134,7 +134,7 @@ def key_id_of(name: str) -> str | None:
     return name.removeprefix(ACCESS_KEY_PREFIX) if name.startswith(ACCESS_KEY_PREFIX) else None
 
 
-def right_of(name: str) -> Right | None:
+def parse_grant_entry_name(name: str) -> Right | None:
     """Parse a grant from an entry name. Return None for other or malformed entries."""
     if not name.startswith(PERMISSION_PREFIX):
         return None

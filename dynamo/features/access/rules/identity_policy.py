@@ -12,7 +12,7 @@ from dynamo.features.access.rules.entries import KeyPolicy
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.access.rules.policy_review import list_warnings
 from dynamo.features.access.rules.statements import Policy, PolicyRequest, Verdict
-from dynamo.text.cache import TextCache
+from dynamo.text.cache import ParseCache
 
 KEY_POLICY_BYTES_MAX = 128 * 1024
 """Maximum total size of one key's policy documents."""
@@ -36,7 +36,7 @@ def validate_policy(policy: KeyPolicy) -> list[Policy]:
     return [_parse_document(policy, text) for text in texts]
 
 
-def review_policy(policy: KeyPolicy) -> list[str]:
+def list_policy_warnings(policy: KeyPolicy) -> list[str]:
     """Return warnings about probable mistakes. Imported policies follow other rules."""
     if policy.minio_user:
         return []
@@ -62,7 +62,7 @@ def evaluate_key_policy(policy: KeyPolicy, request: PolicyRequest) -> PolicyResu
     try:
         if not policy.minio_user:
             return _evaluate_documents(policy, request)
-        minio_request = minio_rules.adapt_request(request, policy.minio_user)
+        minio_request = minio_rules.to_minio_request(request, policy.minio_user)
         result = _evaluate_documents(policy, minio_request)
         if minio_request.action == "ListBucketVersions" and result.verdict != "allow":
             fallback = _evaluate_documents(policy, attrs.evolve(minio_request, action="ListBucket"))
@@ -112,6 +112,6 @@ def _parse_document(policy: KeyPolicy, text: str) -> Policy:
     return _parse_imported(text) if policy.minio_user else _parse_native(text)
 
 
-_parse_native = TextCache(parse_identity_policy)
-_review_native = TextCache(lambda text: list_warnings(_parse_native(text)))
-_parse_imported = TextCache(minio_rules.parse_minio_policy)
+_parse_native = ParseCache(parse_identity_policy)
+_review_native = ParseCache(lambda text: list_warnings(_parse_native(text)))
+_parse_imported = ParseCache(minio_rules.parse_minio_policy)

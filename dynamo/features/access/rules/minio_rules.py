@@ -17,7 +17,7 @@ from dynamo.features.access.rules.bucket_policy import (
     parse_identity_statement,
 )
 from dynamo.features.access.rules.patterns import matches_pattern
-from dynamo.features.access.rules.policy_conditions import PolicyError, read_texts
+from dynamo.features.access.rules.policy_conditions import PolicyError, parse_string_list
 from dynamo.features.access.rules.s3_actions import ACCOUNT_ACTIONS, ACTIONS, VERSION_ACTIONS
 from dynamo.features.access.rules.statements import Policy, PolicyRequest, Statement
 
@@ -74,7 +74,7 @@ def list_unsupported_actions(text: str) -> list[str]:
         action
         for statement in parse_document(text)["Statement"]
         if statement.get("Effect") == "Allow" and statement.get("Action")
-        for action in read_texts(statement["Action"], "Action")
+        for action in parse_string_list(statement["Action"], "Action")
         if not any(matches_pattern(action.lower(), name) for name in _SUPPORTED_ACTIONS)
     )
 
@@ -85,7 +85,7 @@ def _concerns_s3(statement: Mapping[str, Any]) -> bool:
 
 def _s3_actions(value: Any) -> list[str]:
     names = []
-    for text in read_texts(value, "Action"):
+    for text in parse_string_list(value, "Action"):
         service, _, name = text.lower().partition(":")
         if text == "*" or service == "s3":
             names.append(name or text)
@@ -108,7 +108,7 @@ def _parse_statement(element: Mapping[str, Any], number: int) -> Statement:
     return statement
 
 
-def adapt_request(request: PolicyRequest, user: str) -> PolicyRequest:
+def to_minio_request(request: PolicyRequest, user: str) -> PolicyRequest:
     """Translate a policy check into the one that MinIO would make for `user`."""
     action = _UNVERSIONED_ACTIONS.get(request.action, request.action)
     resource = request.resource

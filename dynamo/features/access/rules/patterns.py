@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable, Container, Iterable
 
 from dynamo.features.access.rules.people import escape_claim, is_claim_key
-from dynamo.text.cache import TextCache
+from dynamo.text.cache import ParseCache
 
 Values = Callable[[str], Iterable[str]]
 """Maps a lowercase condition key to the request's values for it, if any."""
@@ -42,7 +42,7 @@ def list_variables(text: str) -> list[str]:
     return [variable[1] for variable in _VARIABLE.finditer(text)]
 
 
-def read_variables(text: str, read_key: Callable[[str], str]) -> str:
+def normalize_variables(text: str, read_key: Callable[[str], str]) -> str:
     """Normalize variable names with `read_key`. Raise `ValueError` for a malformed variable."""
     if "${" in _VARIABLE.sub(" ", text):
         raise ValueError(text)
@@ -57,12 +57,12 @@ def read_variables(text: str, read_key: Callable[[str], str]) -> str:
     return _VARIABLE.sub(normalize, text)
 
 
-def to_wildcards(pattern: str, keys: Container[str]) -> str:
+def variables_to_wildcards(pattern: str, keys: Container[str]) -> str:
     """Replace the variables with these names by `*`."""
     return _VARIABLE.sub(lambda variable: "*" if variable[1] in keys else variable[0], pattern)
 
 
-def without_variables(text: str) -> str:
+def escape_variables(text: str) -> str:
     """Escape `${`, which is literal in policies of version 2008-10-17."""
     return text.replace("${", "${$}{")
 
@@ -72,7 +72,7 @@ def fill_variables(text: str, values: Values) -> str | None:
     return _substitute(text, values, str, str)
 
 
-def matches_filled(pattern: str, text: str, values: Values) -> bool:
+def matches_with_variables(pattern: str, text: str, values: Values) -> bool:
     """Match a pattern after substituting its variables literally. A missing value never matches."""
     shortest_match = _substitute(pattern, values, _without_stars, str)
     if shortest_match is None or len(shortest_match) > len(text):
@@ -120,7 +120,7 @@ def _as_glob(pattern: str) -> str:
     return pattern.replace("[", "[[]")
 
 
-@TextCache
+@ParseCache
 def _compile_glob(pattern: str) -> re.Pattern[str]:
     # `fnmatch` generates expressions that are safe from catastrophic backtracking.
     return re.compile(fnmatch.translate(pattern))

@@ -55,7 +55,7 @@ class Person(msgspec.Struct, frozen=True, kw_only=True):
         qualifier, _, claim = key.rpartition(":")
         return self.claims.get(claim, ()) if qualifier in self.qualifiers else ()
 
-    def list_unknown(self, keys: Collection[str]) -> set[str]:
+    def list_unknown_keys(self, keys: Collection[str]) -> set[str]:
         """Return the claim keys whose values could not be fetched, or did not fit the token."""
         return {
             key
@@ -66,7 +66,7 @@ class Person(msgspec.Struct, frozen=True, kw_only=True):
     def list_unknown_claims(self) -> list[str]:
         return [claim for claim in CLAIMS if claim not in self.claims]
 
-    def list_ambiguous(self, keys: Collection[str], *, is_for_one_key: bool) -> set[str]:
+    def list_ambiguous_keys(self, keys: Collection[str], *, is_for_one_key: bool) -> set[str]:
         """Return the claim keys for which somebody of another issuer may have the same value."""
         shared_qualifiers = self.shared_in_key if is_for_one_key else self.shared_in_cluster
         if f"{ANY_ISSUER}:iss" in keys and to_qualifier(self.issuer) not in shared_qualifiers:

@@ -23,17 +23,17 @@ from dynamo.features.access.rules.condition_keys import (
     KEYS_OF_ANONYMOUS,
     KEYS_OF_CLIENTS,
     KEYS_OF_NETWORKS,
-    list_spellings,
+    list_equivalent_values,
 )
 from dynamo.features.access.rules.patterns import (
     Values,
+    escape_variables,
     fill_variables,
     has_variables,
     list_variables,
-    matches_filled,
     matches_pattern,
-    read_variables,
-    without_variables,
+    matches_with_variables,
+    normalize_variables,
 )
 from dynamo.features.access.rules.people import is_claim_key, qualifier_of, to_qualifier
 
@@ -73,7 +73,7 @@ class Condition:
         matches = (self._is_listed(value, values) != self.is_negated for value in request_values)
         return all(matches) if self.quantifier == "all" else any(matches)
 
-    def lists_any(self, names: Iterable[str], values: Values) -> bool:
+    def selects_any(self, names: Iterable[str], values: Values) -> bool:
         """Return True if the condition selects one of these names, as opposed to exempting it."""
         return not self.is_negated and any(self._is_listed(name, values) for name in names)
 
@@ -83,7 +83,7 @@ class Condition:
 
     def _is_listed(self, value: str, values: Values) -> bool:
         for policy_value in self.policy_values:
-            for spelling in list_spellings(self.key, value, policy_value):
+            for spelling in list_equivalent_values(self.key, value, policy_value):
                 if self._matches_value(policy_value, spelling, values):
                     return True
         return False
@@ -93,17 +93,17 @@ class Condition:
         if not has_variables(policy_value):
             return self.test(policy_value, value)
         if self.test is matches_pattern:
-            return matches_filled(policy_value, value, values)
+            return matches_with_variables(policy_value, value, values)
         text = fill_variables(policy_value, values)
         return text is not None and self.test(text, value)
 
     @property
-    def names_clients(self) -> bool:
+    def restricts_clients(self) -> bool:
         """True if the condition restricts access to fixed principals or networks."""
         if self.is_negated or self.holds_if_absent:
             return False
         if self.test is _is_in_network:
-            return not any(_is_wide(_parse_network(cidr)) for cidr in self.policy_values)
+            return not any(_is_wide_network(_parse_network(cidr)) for cidr in self.policy_values)
         if self.key not in KEYS_OF_CLIENTS | KEYS_OF_NETWORKS:
             return False
         if self.key in KEYS_OF_ANONYMOUS and self._is_listed(ANONYMOUS, lambda _: ()):
@@ -121,7 +121,7 @@ def parse_conditions(element: Any, *, with_variables: bool = True) -> tuple[Cond
         if not isinstance(pairs, dict) or not pairs:
             raise PolicyError(f"The condition {operator} must be a JSON object.")
         for key, value in pairs.items():
-            policy_values = read_texts(_as_texts(value), f"value of {key}")
+            policy_values = parse_string_list(_as_texts(value), f"value of {key}")
             texts = tuple(read_text(text, with_variables=with_variables) for text in policy_values)
             conditions.append(_build_condition(operator, read_condition_key(key), texts))
     return tuple(conditions)
@@ -187,7 +187,7 @@ def _as_text(value: Any) -> Any:
     return str(value) if isinstance(value, int | float) else value
 
 
-def read_texts(value: Any, name: str) -> list[str]:
+def parse_string_list(value: Any, name: str) -> list[str]:
     """Parse a policy element that is a string or a list of strings."""
     items = value if isinstance(value, list) else [value]
     if not items or not all(isinstance(item, str) for item in items):
@@ -203,9 +203,9 @@ def read_text(text: str, *, with_variables: bool) -> str:
     if not has_variables(text):
         return text
     if not with_variables:
-        return without_variables(text)
+        return escape_variables(text)
     try:
-        return read_variables(text, read_condition_key)
+        return normalize_variables(text, read_condition_key)
     except ValueError:
         raise PolicyError(f"The policy has a variable that is not complete: {text!r}.") from None
 
@@ -235,11 +235,11 @@ def _parse_network(text: str) -> IPv4Network | IPv6Network:
     return ip_network(text, strict=False)
 
 
-def _is_wide(network: IPv4Network | IPv6Network) -> bool:
+def _is_wide_network(network: IPv4Network | IPv6Network) -> bool:
     return network.prefixlen < WIDE_BITS[network.version] and not network.is_private
 
 
-def read_seconds(text: str) -> float:
+def parse_timestamp(text: str) -> float:
     """Parse an ISO 8601 or Unix timestamp into epoch seconds, or raise `ValueError`."""
     if text.replace(".", "", 1).isdigit():
         return float(text)
@@ -287,7 +287,7 @@ OPERATORS: dict[str, tuple[ValueMatcher, Callable[[str], bool]]] = {
     "IpAddress": (_is_in_network, partial(_is_valid, _parse_network)),
     **{
         family + name: (_make_comparison(read, compare), partial(_is_valid, read))
-        for family, read in (("Numeric", float), ("Date", read_seconds))
+        for family, read in (("Numeric", float), ("Date", parse_timestamp))
         for name, compare in COMPARISONS.items()
     },
 }

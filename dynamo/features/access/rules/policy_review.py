@@ -98,25 +98,25 @@ def _has_resource_for(resources: StatementElement, action: str) -> bool:
     return any("/" not in pattern for pattern in resources.items)
 
 
-def list_corrections(policy: Policy, *, is_bucket_policy: bool) -> list[str]:
+def list_changed_semantics(policy: Policy, *, is_bucket_policy: bool) -> list[str]:
     """Return a sentence for each statement that matched other clients before release 0.6.0."""
     return [
         f"In {statement.label}, {correction}"
         for statement in policy.statements
-        for correction in _find_corrections(statement, is_bucket_policy)
+        for correction in _find_changed_semantics(statement, is_bucket_policy)
     ]
 
 
-def _find_corrections(statement: Statement, is_bucket_policy: bool) -> Iterator[str]:
+def _find_changed_semantics(statement: Statement, is_bucket_policy: bool) -> Iterator[str]:
     if statement.names_all_keys:
         yield "an ARN with a wildcard matches every access key, but no longer anonymous clients."
-    if is_bucket_policy and statement.has_principal(None) and _tests_anonymous(statement):
+    if is_bucket_policy and statement.has_principal(None) and _depends_on_anonymous_id(statement):
         yield "aws:userid and aws:PrincipalAccount are now 'anonymous' for clients without a key."
     if any(map(_names_short_arn, statement.conditions)):
         yield "aws:PrincipalArn now matches arn:aws:iam::ID:root and arn:aws:iam:::user/ID."
 
 
-def _tests_anonymous(statement: Statement) -> bool:
+def _depends_on_anonymous_id(statement: Statement) -> bool:
     """Return True if it matters whether an anonymous client has an ID."""
     if any(KEYS_OF_ANONYMOUS.intersection(list_variables(text)) for text in statement.texts()):
         return True

@@ -63,7 +63,7 @@ class FormPolicy:
 
     def size_range(self) -> tuple[int, int | None]:
         """Return the minimum and maximum file size in bytes. None means no maximum."""
-        ranges = [condition for condition in self.conditions if _is_range(condition)]
+        ranges = [condition for condition in self.conditions if _is_length_range(condition)]
         min_bytes = max((int(bounds[1]) for bounds in ranges), default=0)
         return min_bytes, min((int(bounds[2]) for bounds in ranges), default=None)
 
@@ -128,7 +128,7 @@ def _condition_holds(condition: Any, fields: Mapping[str, str]) -> bool:
     value = fields.get(_field_of(condition), "")
     if isinstance(condition, dict):
         return bool(value == next(iter(condition.values())))
-    if _is_range(condition):
+    if _is_length_range(condition):
         return True
     operator, name, operand = condition
     if not isinstance(name, str) or not name.startswith("$") or not isinstance(operand, str):
@@ -142,7 +142,7 @@ def _condition_holds(condition: Any, fields: Mapping[str, str]) -> bool:
     return all(part.strip().startswith(operand) for part in parts)
 
 
-def _is_range(condition: Any) -> bool:
+def _is_length_range(condition: Any) -> bool:
     """Return True for a content-length-range condition. Its bounds may be strings."""
     return (
         isinstance(condition, list)

@@ -19,7 +19,7 @@ PERMISSIONS: tuple[Permission, ...] = get_args(Permission)
 
 
 @attrs.frozen
-class S3Action:
+class S3ActionPermissions:
     """The grant and the ACL permission for an S3 action. Either one is sufficient."""
 
     need: Action
@@ -39,18 +39,18 @@ class S3Action:
     objects."""
 
 
-_READ = S3Action("read", "object", "READ")
-_READ_ACL = S3Action("read", "object", "READ_ACP")
-_READ_METADATA = S3Action("read", "object")
-_CHANGE_ACL = S3Action("configure", "object", "WRITE_ACP")
-_CHANGE = S3Action("write", "object")
-_WRITE = S3Action("write", "write", "WRITE")
-_REPLACE = S3Action("write", "write", "WRITE", replaces=True)
-_LIST = S3Action("list", "bucket", "READ")
-_SEE = S3Action("see")
-_CONFIGURE = S3Action("configure")
+_READ = S3ActionPermissions("read", "object", "READ")
+_READ_ACL = S3ActionPermissions("read", "object", "READ_ACP")
+_READ_METADATA = S3ActionPermissions("read", "object")
+_CHANGE_ACL = S3ActionPermissions("configure", "object", "WRITE_ACP")
+_CHANGE = S3ActionPermissions("write", "object")
+_WRITE = S3ActionPermissions("write", "write", "WRITE")
+_REPLACE = S3ActionPermissions("write", "write", "WRITE", replaces=True)
+_LIST = S3ActionPermissions("list", "bucket", "READ")
+_SEE = S3ActionPermissions("see")
+_CONFIGURE = S3ActionPermissions("configure")
 
-ACTIONS: dict[str, S3Action] = {
+ACTIONS: dict[str, S3ActionPermissions] = {
     "GetObject": _READ,
     "GetObjectVersion": _READ,
     "GetObjectAttributes": _READ_METADATA,
@@ -69,20 +69,20 @@ ACTIONS: dict[str, S3Action] = {
     "DeleteObjectVersionTagging": _CHANGE,
     "PutObjectRetention": _CHANGE,
     "PutObjectLegalHold": _CHANGE,
-    "BypassGovernanceRetention": S3Action("configure", "write"),
+    "BypassGovernanceRetention": S3ActionPermissions("configure", "write"),
     "PutObject": _REPLACE,
     "AbortMultipartUpload": _WRITE,
     "ListMultipartUploadParts": _WRITE,
     "DeleteObject": _REPLACE,
-    "DeleteObjectVersion": S3Action("write", "write"),
+    "DeleteObjectVersion": S3ActionPermissions("write", "write"),
     "ListBucket": _LIST,
     "ListBucketVersions": _LIST,
-    "ListBucketMultipartUploads": S3Action("write", "bucket", "READ"),
-    "HeadBucket": S3Action("see", "bucket", "READ", alias="ListBucket"),
-    "GetBucketLocation": S3Action("see", "bucket", "READ"),
+    "ListBucketMultipartUploads": S3ActionPermissions("write", "bucket", "READ"),
+    "HeadBucket": S3ActionPermissions("see", "bucket", "READ", alias="ListBucket"),
+    "GetBucketLocation": S3ActionPermissions("see", "bucket", "READ"),
     "GetBucketVersioning": _SEE,
-    "GetBucketAcl": S3Action("configure", "bucket", "READ_ACP"),
-    "PutBucketAcl": S3Action("configure", "bucket", "WRITE_ACP"),
+    "GetBucketAcl": S3ActionPermissions("configure", "bucket", "READ_ACP"),
+    "PutBucketAcl": S3ActionPermissions("configure", "bucket", "WRITE_ACP"),
     **dict.fromkeys(
         (
             *("GetBucketPolicy", "PutBucketPolicy", "DeleteBucketPolicy", "GetBucketPolicyStatus"),

@@ -6,7 +6,7 @@ from dynamo.features.access.rules.bucket_policy import parse_identity_policy
 from dynamo.features.access.rules.identity_policy import SILENT, PolicyResult, apply_session_policy
 from dynamo.features.access.rules.operation import AccessOperation, VerifiedSession
 from dynamo.features.access.rules.statements import PolicyRequest
-from dynamo.text.cache import TextCache
+from dynamo.text.cache import ParseCache
 
 _SHARING_ACTIONS = ("ShareBucket", "PutReplicationConfiguration", "PutBucketNotification")
 _SHARING_S3_REQUESTS = (
@@ -15,7 +15,7 @@ _SHARING_S3_REQUESTS = (
 )
 """Other requests need these actions too, such as a change of a bucket's quota."""
 
-parse_session_policy = TextCache(parse_identity_policy)
+parse_session_policy = ParseCache(parse_identity_policy)
 """A separate cache, so that many sessions cannot evict the policies of permanent keys."""
 
 

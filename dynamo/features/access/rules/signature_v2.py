@@ -17,7 +17,7 @@ from dynamo.errors import AccessDenied
 from dynamo.features.access.rules.signature_v4 import (
     SESSION_TOKEN,
     Fields,
-    RequestLine,
+    SignedRequestParts,
     read_http_date,
     read_query_headers,
     read_session_token,
@@ -52,15 +52,15 @@ class SignatureV2:
     signed_at: float | None = None
     """Signing time in seconds since the epoch, or None if unknown."""
 
-    def is_signed_with(self, secret: str, line: RequestLine) -> bool:
+    def is_signed_with(self, secret: str, line: SignedRequestParts) -> bool:
         signatures = (sign_v2(secret, text) for text in self._strings_to_sign(line))
         return any(hmac.compare_digest(signature, self.value) for signature in signatures)
 
-    def describe(self, line: RequestLine) -> dict[str, bytes]:
+    def describe(self, line: SignedRequestParts) -> dict[str, bytes]:
         """Return the expected StringToSign, for error responses."""
         return {"StringToSign": next(self._strings_to_sign(line))}
 
-    def _strings_to_sign(self, line: RequestLine) -> Iterator[bytes]:
+    def _strings_to_sign(self, line: SignedRequestParts) -> Iterator[bytes]:
         """Yield each "string to sign" that a client may have used."""
         # A presigned URL may carry its signed headers in the query instead.
         fields = {**read_query_headers(line.query), **line.fields} if self.is_link else line.fields
@@ -68,7 +68,7 @@ class SignatureV2:
         if self.is_link and (token := read_session_token(fields, line.query)):
             yield from self._strings_for_headers({**fields, SESSION_TOKEN: token}, line)
 
-    def _strings_for_headers(self, fields: Fields, line: RequestLine) -> Iterator[bytes]:
+    def _strings_for_headers(self, fields: Fields, line: SignedRequestParts) -> Iterator[bytes]:
         amz_headers = b"".join(
             name + b":" + b" ".join(fields[name].split()) + b"\n"
             for name in sorted(fields)
@@ -94,7 +94,7 @@ def sign_v2(secret: str, text: bytes) -> bytes:
     return base64.b64encode(hmac.digest(secret.encode(), text, "sha1"))
 
 
-def read_signature_v2(line: RequestLine, now: float) -> SignatureV2 | None:
+def read_signature_v2(line: SignedRequestParts, now: float) -> SignatureV2 | None:
     """Parse a request's SigV2 signature, if any. Raise `AccessDenied` if malformed or expired."""
     scheme, _, credential = line.fields.get(b"authorization", b"").partition(b" ")
     if scheme == b"AWS":
@@ -104,20 +104,20 @@ def read_signature_v2(line: RequestLine, now: float) -> SignatureV2 | None:
                 "The request has two signatures, one in a header and one in the query.",
             )
         return _parse_header(credential.strip(), line.fields, now)
-    return _parse_presigned(line.query, now) if _is_link(line.query) else None
+    return _parse_presigned(line.query, now) if _is_presigned(line.query) else None
 
 
-def require_covered(query: bytes, operations: Iterable[str]) -> None:
+def require_signed_subresources(query: bytes, operations: Iterable[str]) -> None:
     """Reject a SigV2 presigned URL with an unsigned subresource, which anyone could have added."""
     unsigned_names = sorted(name for name in operations if name.encode() not in _SIGNED_PARAMETERS)
-    if unsigned_names and _is_link(query):
+    if unsigned_names and _is_presigned(query):
         raise AccessDenied(
             "bad_link",
             f"A presigned URL for ?{'&'.join(unsigned_names)} needs signature version 4.",
         )
 
 
-def _is_link(query: bytes) -> bool:
+def _is_presigned(query: bytes) -> bool:
     return b"AWSAccessKeyId=" in query and b"Signature=" in query
 
 

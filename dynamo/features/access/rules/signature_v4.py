@@ -60,7 +60,7 @@ _RESERVED = re.compile(rb"[^A-Za-z0-9_.~-]")
 """Matches a byte that is escaped in a signed query."""
 
 
-class RequestLine(msgspec.Struct, frozen=True):
+class SignedRequestParts(msgspec.Struct, frozen=True):
     """The parts of a request that a signature covers."""
 
     method: bytes
@@ -98,7 +98,7 @@ class ClientSignature(msgspec.Struct, frozen=True):
     def signed_at(self) -> float:
         return _parse_amz_date(self.time)
 
-    def is_signed_with(self, secret: str, line: RequestLine) -> bool:
+    def is_signed_with(self, secret: str, line: SignedRequestParts) -> bool:
         key = signing_key(secret, self.scope)
         if hmac.compare_digest(sign(key, self._string_to_sign(line.path, line)), self.value):
             return True
@@ -106,22 +106,22 @@ class ClientSignature(msgspec.Struct, frozen=True):
         paths = {_canonical_path(line.path), line.path}
         return any(
             hmac.compare_digest(sign(key, self._string_to_sign(path, original)), self.value)
-            for original in _possible_originals(line)
+            for original in _pre_proxy_variants(line)
             for path in paths
         )
 
-    def describe(self, line: RequestLine) -> dict[str, bytes]:
+    def describe(self, line: SignedRequestParts) -> dict[str, bytes]:
         """Return the expected StringToSign and CanonicalRequest, for error responses."""
         return {
             "StringToSign": self._string_to_sign(line.path, line),
             "CanonicalRequest": self._canonical_request(line.path, line),
         }
 
-    def _string_to_sign(self, path: bytes, line: RequestLine) -> bytes:
+    def _string_to_sign(self, path: bytes, line: SignedRequestParts) -> bytes:
         digest = hashlib.sha256(self._canonical_request(path, line)).hexdigest().encode()
         return b"\n".join((ALGORITHM, self.time, self.scope, digest))
 
-    def _canonical_request(self, path: bytes, line: RequestLine) -> bytes:
+    def _canonical_request(self, path: bytes, line: SignedRequestParts) -> bytes:
         fields = line.fields
         if self.is_link and not all(name in fields for name in self.signed_headers):
             # The AWS SDK for JavaScript v2 signs headers, and then moves them into the query.
@@ -142,7 +142,7 @@ class ClientSignature(msgspec.Struct, frozen=True):
 
 
 @attrs.define
-class FrameSigner:
+class ChunkSignatureVerifier:
     """Verifies the chained chunk signatures of an aws-chunked body.
 
     See "Signature calculation: transferring a payload in multiple chunks" in the AWS documentation.
@@ -165,7 +165,7 @@ class FrameSigner:
             raise AccessDenied("wrong_signature", "A chunk signature in the body does not match.")
 
 
-def read_signature(line: RequestLine, now: float) -> ClientSignature | None:
+def read_signature(line: SignedRequestParts, now: float) -> ClientSignature | None:
     """Parse a request's SigV4 signature, or return None if it has none.
 
     Raise `AccessDenied` if it is malformed, invalid at Unix time `now`, or omits a required header.
@@ -188,7 +188,7 @@ def read_session_token(fields: Fields, query: bytes) -> bytes:
     return fields.get(SESSION_TOKEN) or next(in_query, b"")
 
 
-def _possible_originals(line: RequestLine) -> Iterator[RequestLine]:
+def _pre_proxy_variants(line: SignedRequestParts) -> Iterator[SignedRequestParts]:
     """Yield the equivalent requests that a proxy may have normalized to this one."""
     framed_line = _restore_framing(line)
     yield framed_line
@@ -201,7 +201,7 @@ def _possible_originals(line: RequestLine) -> Iterator[RequestLine]:
             )
 
 
-def _restore_framing(line: RequestLine) -> RequestLine:
+def _restore_framing(line: SignedRequestParts) -> SignedRequestParts:
     """Add the framing headers that proxies remove, although some clients sign them."""
     framing_headers = {b"expect": b"100-continue"}
     if b"transfer-encoding" not in line.fields:  # A signed length of 0 must not admit a body.
@@ -217,7 +217,7 @@ def _parse_header(header: bytes, fields: Fields, now: float) -> ClientSignature:
     key_id, scope = read_scope(credential)
     time = fields.get(b"x-amz-date") or _convert_http_date(fields.get(b"date", b""))
     require_recent(_parse_amz_date(time), now)
-    _require_day(time, scope)
+    _require_scope_date(time, scope)
     payload = fields.get(b"x-amz-content-sha256")
     if payload is None:
         # Some clients leave the hash out if there is no body.
@@ -225,11 +225,11 @@ def _parse_header(header: bytes, fields: Fields, now: float) -> ClientSignature:
             raise AccessDenied("no_hash", "The header X-Amz-Content-SHA256 is missing.")
         payload = EMPTY_SHA256
     signed_headers = tuple(names.split(b";"))
-    _require_signed(signed_headers, fields)
+    _require_signed_headers(signed_headers, fields)
     return ClientSignature(key_id, time, scope, signed_headers, value, payload)
 
 
-def _parse_presigned(line: RequestLine, now: float) -> ClientSignature:
+def _parse_presigned(line: SignedRequestParts, now: float) -> ClientSignature:
     parameters = dict(parse_query(line.query))
     try:
         algorithm, credential, time, names, value = _get_link_parameters(parameters)
@@ -244,11 +244,11 @@ def _parse_presigned(line: RequestLine, now: float) -> ClientSignature:
         )
     key_id, scope = read_scope(credential)
     signed_at = _parse_amz_date(time)
-    _require_day(time, scope)
+    _require_scope_date(time, scope)
     if lifetime_s < 1 or now > signed_at + lifetime_s or now < signed_at - CLOCK_SKEW_S_MAX:
         raise AccessDenied("link_expired", "The presigned URL has expired. Request a new one.")
     signed_headers = tuple(names.split(b";"))
-    _require_signed(signed_headers, line.fields)
+    _require_signed_headers(signed_headers, line.fields)
     payload = line.fields.get(b"x-amz-content-sha256", UNSIGNED)
     return ClientSignature(key_id, time, scope, signed_headers, value, payload, is_link=True)
 
@@ -280,7 +280,9 @@ def presign_query(
         )
     )
     draft = ClientSignature(key_id, time, scope, (b"host",), b"", UNSIGNED, is_link=True)
-    string_to_sign = draft._string_to_sign(path, RequestLine(method, path, query, {b"host": host}))
+    string_to_sign = draft._string_to_sign(
+        path, SignedRequestParts(method, path, query, {b"host": host})
+    )
     return query + b"&X-Amz-Signature=" + sign(signing_key(secret, scope), string_to_sign)
 
 
@@ -313,7 +315,7 @@ def read_scope(credential: bytes) -> tuple[str, bytes]:
     return decode_credential(key_id), credential[len(key_id) + 1 :]
 
 
-def _require_signed(signed_headers: Sequence[bytes], fields: Fields) -> None:
+def _require_signed_headers(signed_headers: Sequence[bytes], fields: Fields) -> None:
     """Reject a signature that omits Host or an `X-Amz-*` header, or lists a header twice.
 
     A long header listed thousands of times would take minutes to verify.
@@ -357,7 +359,7 @@ def _is_query_header(name: bytes) -> bool:
     return _QUERY_HEADER.fullmatch(name.lower()) is not None
 
 
-def _require_day(time: bytes, scope: bytes) -> None:
+def _require_scope_date(time: bytes, scope: bytes) -> None:
     """Reject a signature whose date differs from the date in its credential scope."""
     if scope[:9] != time[:8] + b"/":
         raise _bad_signature("The date of the signature does not match its credential scope.")

@@ -19,9 +19,9 @@ from dynamo.features.access.rules.patterns import (
     fill_variables,
     has_variables,
     list_variables,
-    matches_filled,
     matches_pattern,
-    to_wildcards,
+    matches_with_variables,
+    variables_to_wildcards,
 )
 from dynamo.features.access.rules.people import Person, is_claim_key
 from dynamo.features.access.rules.policy_conditions import Condition
@@ -122,7 +122,7 @@ class Statement:
         return self.claim_variables.union(filter(is_claim_key, keys))
 
     @property
-    def only_key(self) -> str | None:
+    def sole_principal_key(self) -> str | None:
         """The access key that is the statement's only principal, if there is one."""
         principals = self.principals.items
         is_single_key = (
@@ -151,20 +151,22 @@ class Statement:
         person = request.person
         if person is None or not self.claim_keys:
             return self._matches(request)
-        is_for_one_key = self.is_of_key or self.only_key is not None
-        unknown_keys = person.list_unknown(self.claim_keys)
+        is_for_one_key = self.is_of_key or self.sole_principal_key is not None
+        unknown_keys = person.list_unknown_keys(self.claim_keys)
         unknown_keys |= {key for key in self.claim_variables if len(person.find_values(key)) > 1}
-        ambiguous_keys = person.list_ambiguous(self.claim_keys, is_for_one_key=is_for_one_key)
+        ambiguous_keys = person.list_ambiguous_keys(self.claim_keys, is_for_one_key=is_for_one_key)
         if not (unknown_keys or ambiguous_keys):
             return self._matches(request)
-        return self.effect == "deny" and self._widen(unknown_keys, ambiguous_keys)._matches(request)
+        return self.effect == "deny" and self._widen_deny(unknown_keys, ambiguous_keys)._matches(
+            request
+        )
 
     def _names_session(self, request: PolicyRequest) -> bool:
         if not self.session_arns or request.session_names is None:
             return False
         return not self.session_arns.isdisjoint(request.session_names("aws:principalarn"))
 
-    def _widen(self, unknown_keys: set[str], ambiguous_keys: set[str]) -> Statement:
+    def _widen_deny(self, unknown_keys: set[str], ambiguous_keys: set[str]) -> Statement:
         """Return a Deny without the tests of unknown claims, and exemptions by ambiguous ones."""
 
         def is_decided(keys: Iterable[str], is_negated: bool) -> bool:
@@ -173,7 +175,7 @@ class Statement:
         resources = self.resources
         if not resources.is_negated:
             resources = StatementElement(
-                tuple(to_wildcards(pattern, unknown_keys) for pattern in resources.items)
+                tuple(variables_to_wildcards(pattern, unknown_keys) for pattern in resources.items)
             )
         elif not all(is_decided(list_variables(pattern), True) for pattern in resources.items):
             resources = StatementElement(("*",))
@@ -190,11 +192,11 @@ class Statement:
             return True
         if self.effect == "allow" or request.session_names is None:
             return False
-        return condition.lists_any(request.session_names(condition.key), request.values)
+        return condition.selects_any(request.session_names(condition.key), request.values)
 
     def _matches(self, request: PolicyRequest) -> bool:
         if request.scope != "one":
-            return self._applies_to_unread(request)
+            return self._applies_to_unknown_objects(request)
         is_covered = self.resources.selects(
             any(_covers_resource(pattern, request) for pattern in self.resources.items)
         )
@@ -202,7 +204,7 @@ class Statement:
             self._condition_holds(condition, request) for condition in self.conditions
         )
 
-    def _applies_to_unread(self, request: PolicyRequest) -> bool:
+    def _applies_to_unknown_objects(self, request: PolicyRequest) -> bool:
         """Match the statement against objects whose names or attributes are unknown.
 
         For scope "all", an Allow must apply to every possible object, and a Deny to any. For the
@@ -251,7 +253,7 @@ class Statement:
             return False
         is_for_everybody = EVERYBODY in self.principals.items or self.principals.is_negated
         return is_for_everybody and not any(
-            condition.names_clients for condition in self.conditions
+            condition.restricts_clients for condition in self.conditions
         )
 
 
@@ -308,7 +310,7 @@ def _covers_resource(pattern: str, request: PolicyRequest) -> bool:
     if request.alias and request.alias == fill_variables(pattern, request.values):
         return True
     if has_variables(pattern):
-        return matches_filled(pattern, request.resource, request.values)
+        return matches_with_variables(pattern, request.resource, request.values)
     return matches_pattern(pattern, request.resource)
 
 
@@ -323,6 +325,9 @@ def _may_overlap(pattern: str, request: PolicyRequest) -> bool:
     if resolved_pattern is None:
         # Other variables may have a value in the actual request, but a missing claim has none.
         other_variables = set(filterfalse(is_claim_key, list_variables(pattern)))
-        return fill_variables(to_wildcards(pattern, other_variables), request.values) is not None
+        return (
+            fill_variables(variables_to_wildcards(pattern, other_variables), request.values)
+            is not None
+        )
     head = re.split("[*?]", resolved_pattern, maxsplit=1)[0]
     return head.startswith(prefix) or (head != resolved_pattern and prefix.startswith(head))

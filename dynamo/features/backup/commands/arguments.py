@@ -10,7 +10,7 @@ import click
 
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.features.backup.engine.progress import print_message
-from dynamo.features.backup.engine.prune import describe_missing
+from dynamo.features.backup.engine.prune import describe_missing_snapshots
 from dynamo.features.backup.engine.repository import (
     BackupRepository,
 )
@@ -65,10 +65,12 @@ def _is_weak(passphrase: str) -> bool:
 def require_snapshots(repo: BackupRepository) -> list[int]:
     """Return the times of all snapshots, and warn of missing ones. Fail if there is none."""
     snapshot_times = repo.list_snapshots()
-    if missing_times := repo.list_missing():
+    if missing_times := repo.list_missing_snapshots():
         if not snapshot_times:
-            raise Failure(f"{describe_missing(repo, missing_times)} None is left.", EXIT_NOT_FOUND)
-        print_message(f"Warning: {describe_missing(repo, missing_times)}")
+            raise Failure(
+                f"{describe_missing_snapshots(repo, missing_times)} None is left.", EXIT_NOT_FOUND
+            )
+        print_message(f"Warning: {describe_missing_snapshots(repo, missing_times)}")
     if snapshot_times:
         return snapshot_times
     raise Failure(

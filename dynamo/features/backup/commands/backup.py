@@ -11,7 +11,7 @@ import click
 from dynamo.client.command_aliases import AliasGroup
 from dynamo.client.failure import Failure
 from dynamo.client.option_types import RETENTION
-from dynamo.client.session import Session, confirm, with_yes
+from dynamo.client.session import Session, confirm, with_yes_option
 from dynamo.client.terminal import ProgressBar, print_table
 from dynamo.features.backup.commands.arguments import (
     read_passphrase,
@@ -24,15 +24,15 @@ from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.check import find_faults, verify_blobs
 from dynamo.features.backup.engine.progress import (
     BackupProgress,
-    Warnings,
+    WarningCollector,
     format_snapshot_time,
     print_message,
 )
 from dynamo.features.backup.engine.prune import (
     PrunePlan,
     Pruner,
-    advise_on_missing,
-    describe_missing,
+    describe_missing_snapshots,
+    missing_snapshot_advice,
 )
 from dynamo.features.backup.engine.repository import (
     STATES,
@@ -114,7 +114,7 @@ def check(session: Session, path: Path, as_json: bool) -> None:
     This needs no cluster. The next `dynamo backup make` rewrites the blobs that are found damaged.
     """
     now = session.timing.wall()
-    warnings = Warnings()
+    warnings = WarningCollector()
     damaged_times = set[int]()
     incomplete_times = set[int]()
     with (
@@ -136,9 +136,9 @@ def check(session: Session, path: Path, as_json: bool) -> None:
             *(f"{STATES}/{snapshot_file_name(time_ms)}" for time_ms in sorted(damaged_times)),
         ]
         missing_files = [
-            f"{STATES}/{snapshot_file_name(time_ms)}" for time_ms in repo.list_missing()
+            f"{STATES}/{snapshot_file_name(time_ms)}" for time_ms in repo.list_missing_snapshots()
         ]
-        if repo.read_unfinished() is not None:
+        if repo.read_checkpoint() is not None:
             warnings.add("The latest `dynamo backup make` has failed, or is still running.")
     if older_names := [
         format_snapshot_time(time_ms, now) for time_ms in sorted(incomplete_times - {times[-1]})
@@ -171,7 +171,7 @@ def _require_intact(
         damaged_files
     )
     if missing_files:
-        damage_note += f" Missing: {render_names(missing_files)}. {advise_on_missing(repo)}"
+        damage_note += f" Missing: {render_names(missing_files)}. {missing_snapshot_advice(repo)}"
     if newest_faults:
         raise Failure(
             "The newest snapshot cannot be fully restored. If the cluster still has the files, "
@@ -187,7 +187,7 @@ def _require_intact(
 @with_folder
 @click.option("--keep", type=RETENTION, help="The retention for this run only, such as 7d.")
 @click.option("--dry-run", "is_dry_run", is_flag=True, help="Only show what has expired.")
-@with_yes
+@with_yes_option
 @click.pass_obj
 def prune(session: Session, path: Path, keep: int | None, is_dry_run: bool, yes: bool) -> None:
     """Delete expired snapshots and the leftovers of failed runs.
@@ -204,8 +204,11 @@ def prune(session: Session, path: Path, keep: int | None, is_dry_run: bool, yes:
         return not is_dry_run
 
     with open_to_prune(path, read_passphrase) as repo:
-        if not is_dry_run and (missing_times := repo.list_missing()):
-            confirm(f"{describe_missing(repo, missing_times)} Delete their data permanently?", yes)
+        if not is_dry_run and (missing_times := repo.list_missing_snapshots()):
+            confirm(
+                f"{describe_missing_snapshots(repo, missing_times)} Delete their data permanently?",
+                yes,
+            )
             repo.delete_snapshots(missing_times)
         newest_snapshot = repo.read_newest()
         pruner = Pruner(repo, int(session.timing.wall() * 1000))

@@ -24,13 +24,13 @@ from dynamo.features.backup.engine.create import BackupRun
 from dynamo.features.backup.engine.losses import describe_losses
 from dynamo.features.backup.engine.progress import (
     BackupProgress,
-    Warnings,
-    format_amount,
+    WarningCollector,
+    format_count_and_size,
     format_counts,
     format_snapshot_time,
     print_message,
 )
-from dynamo.features.backup.engine.prune import PrunePlan, Pruner, describe_missing
+from dynamo.features.backup.engine.prune import PrunePlan, Pruner, describe_missing_snapshots
 from dynamo.features.backup.engine.repository import (
     DISK_FULL,
     STATES,
@@ -42,7 +42,7 @@ from dynamo.features.backup.rules.snapshots import BackupState, snapshot_file_na
 from dynamo.features.backup.status_line import CLOCK_SKEW_S
 from dynamo.kernel.model.formats.last_backup import LastBackup
 from dynamo.runtime.paths import exists
-from dynamo.text.phrases import format_count, format_size, format_time
+from dynamo.text.phrases import format_count, format_seconds, format_size
 from dynamo.text.quantities import refuse_ambiguous_minutes
 from dynamo.text.timestamps import timestamp
 
@@ -124,12 +124,12 @@ def make(
             "earlier copies and everything else are saved, and no snapshot was pruned. Check "
             "`dynamo status`, and run the command again."
         )
-    retention_phrase = f"for {format_time(snapshot.keep_ms / 1000)}"
+    retention_phrase = f"for {format_seconds(snapshot.keep_ms / 1000)}"
     if job.prune_failure:
         retention_phrase = "until the warning above is resolved"
     print_message(
         f"Saved {format_count(len(snapshot.buckets), 'bucket')}: "
-        f"{format_amount(totals.versions, totals.size)}. New in {path}: "
+        f"{format_count_and_size(totals.versions, totals.size)}. New in {path}: "
         f"{format_size(repo.added_bytes)}. Earlier snapshots are kept {retention_phrase}."
     )
     # A damaged backup fails the job. Pruning that only awaits a decision or a reader does not.
@@ -158,7 +158,7 @@ class _BackupJob:
     """The error that prevented pruning and requires operator action, if any."""
 
     @property
-    def warnings(self) -> Warnings:
+    def warnings(self) -> WarningCollector:
         return self.pruner.warnings
 
     def run(self) -> BackupState:
@@ -190,8 +190,8 @@ class _BackupJob:
     def _check_setup(self) -> None:
         path = self.repo.path.resolve()
         snapshot_times = self.repo.list_snapshots()
-        if missing_times := self.repo.list_missing(snapshot_times):
-            self.warnings.add(describe_missing(self.repo, missing_times))
+        if missing_times := self.repo.list_missing_snapshots(snapshot_times):
+            self.warnings.add(describe_missing_snapshots(self.repo, missing_times))
         elif not snapshot_times:
             print_message(
                 f"This is the first backup in {self.repo.path}. Store its passphrase elsewhere."

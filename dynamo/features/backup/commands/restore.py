@@ -13,7 +13,7 @@ import click
 
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.paths import parse_path
-from dynamo.client.session import Session, confirm, confirm_or_warn, with_cluster, with_yes
+from dynamo.client.session import Session, confirm, confirm_or_warn, with_cluster, with_yes_option
 from dynamo.features.backup.commands.arguments import (
     read_passphrase,
     require_snapshots,
@@ -38,7 +38,7 @@ from dynamo.features.backup.rules.snapshots import BackupState
 from dynamo.features.backup.status_line import CLOCK_SKEW_S
 from dynamo.text.phrases import format_count, render_names
 from dynamo.text.quantities import refuse_ambiguous_minutes
-from dynamo.text.timestamps import read_moment
+from dynamo.text.timestamps import read_timestamp_range
 
 _JSON_COUNTERS = (
     *("restored", "overwritten", "same", "differs", "locked", "failed", "damaged", "gaps"),
@@ -68,7 +68,7 @@ _JSON_COUNTERS = (
     help="Leave out lifecycle rules, webhooks and mirrors. Use this for a test restore.",
 )
 @click.option("--dry-run", "is_dry_run", is_flag=True, help="Only show what would change.")
-@with_yes
+@with_yes_option
 @with_cluster
 def restore(
     session: Session, path: Path, only: str | None, as_of: str | None, yes: bool, **flags: Any
@@ -87,7 +87,7 @@ def restore(
         now = session.timing.wall()
         snapshots = SnapshotBrowser(repo, _choose_snapshot(repo, as_of, options, now), now)
         run = RestoreRun(client, snapshots, read_full_catalog(client), options)
-        empty_buckets = run.list_empty_conflicts()
+        empty_buckets = run.list_empty_name_clashes()
         _confirm_risks(run, empty_buckets, yes or options.is_dry_run)
         counts = run.run(empty_buckets)
         if session.as_json:
@@ -115,19 +115,19 @@ def _confirm_risks(run: RestoreRun, empty_buckets: list[str], yes: bool) -> None
             "key ls` afterwards. Damaged: "
             f"{render_names(list(map(snapshots.format_time, snapshots.damaged_times)))}."
         )
-    if (newer_ms := access.find_newer_copy()) is not None:
+    if (newer_ms := access.find_newer_snapshot_time()) is not None:
         confirm_risk(
             "This backup is outdated: an earlier restore used a copy with a snapshot from "
             f"{snapshots.format_time(newer_ms)}. Keys and buckets created by this restore may get "
             "revoked secrets and permissions. Use the newer copy if possible."
         )
-    if access.is_exposing:
+    if access.loses_access_control:
         confirm_or_warn(
             "The saved cluster had access keys, but this node has `access: open`. The restored "
             "files are public to everybody who can reach it, until you set `access: keys`.",
             yes,
         )
-    if run.list_new_buckets() and (other_keys := access.list_other_keys()):
+    if run.list_new_buckets() and (other_keys := access.list_keys_not_in_snapshot()):
         warn(
             "These keys are not from the snapshot, but their policies or cluster-wide "
             "permissions also apply to the restored buckets: "
@@ -167,7 +167,7 @@ def _suggest_snapshots(
         if name in saved_buckets and snapshots.has_files(saved_buckets[name].indexes, prefix):
             # A restore that changes nothing has probably missed the files that the user wants.
             min_share = 0.5 if has_restored else 0
-            snapshot_ms, lost_count = snapshots.find_lost(
+            snapshot_ms, lost_count = snapshots.find_snapshot_before_loss(
                 saved_buckets[name], prefix, min_share
             ) or (None, 0)
             has_files = True
@@ -175,7 +175,7 @@ def _suggest_snapshots(
             message = f"An earlier snapshot has {files} in {name}/{prefix} that this one lacks."
         else:
             message = f"This snapshot has no current file in {name}/{prefix}, but another one does."
-            snapshot_ms = snapshots.find_files(name, prefix)
+            snapshot_ms = snapshots.find_snapshot_with_files(name, prefix)
         if snapshot_ms is not None:
             is_elsewhere = True
             warn(
@@ -221,7 +221,7 @@ def _print_summary(counts: Counter[str], options: RestoreOptions) -> None:
         raise Failure(" ".join(["The restore is incomplete.", *problems]))
 
 
-def _find_misdated(
+def _find_future_snapshots(
     repo: BackupRepository, times: list[int], last_ms: int, now: float
 ) -> Iterator[int]:
     """Yield the snapshots that are dated in the future, but were made by `last_ms`.
@@ -247,14 +247,14 @@ def _choose_snapshot(
     bucket = options.bucket
     if as_of is not None:
         try:
-            last_ms = read_moment(as_of, now, is_local=True)[1]
+            last_ms = read_timestamp_range(as_of, now, is_local=True)[1]
         except (ValueError, OverflowError) as error:
             raise Failure(f"--as-of {as_of[:60]!r} {error}.", EXIT_USAGE) from None
         try:
             refuse_ambiguous_minutes(as_of)
         except ValueError as error:
             warn(f"--as-of {as_of!r} is read as minutes, but {error}.")
-        last_ms = max([last_ms, *_find_misdated(repo, times, last_ms, now)])
+        last_ms = max([last_ms, *_find_future_snapshots(repo, times, last_ms, now)])
         if last_ms < times[0]:
             raise Failure(
                 f"The oldest snapshot is from {format_snapshot_time(times[0], now)}.",

@@ -29,7 +29,12 @@ from dynamo.features.backup.rules.manifest import (
     StoredPiece,
 )
 from dynamo.features.backup.rules.protocol import RECORDS_MAX, ContentWanted, RecordsWanted
-from dynamo.features.backup.rules.snapshots import PageEntry, blobs_of, cut_pages, has_file_in
+from dynamo.features.backup.rules.snapshots import (
+    PageEntry,
+    has_key_in_range,
+    referenced_blobs,
+    split_into_pages,
+)
 from dynamo.kernel.model.formats.versions import NULL
 
 Records = Mapping[str, SavedRecord]
@@ -113,10 +118,14 @@ class BucketSaver:
                 yield from self._list_range(after, until, self._read_previous_records(page))
 
     def _is_reusable(self, page: PageEntry, after: str, until: str | None) -> bool:
-        if self.changed_keys is None or page.gaps or has_file_in(self.changed_keys, after, until):
+        if (
+            self.changed_keys is None
+            or page.gaps
+            or has_key_in_range(self.changed_keys, after, until)
+        ):
             return False
         try:
-            return all(map(self.repo.has_blob, pages.read_references(self.repo, page)))
+            return all(map(self.repo.has_blob, pages.read_blob_references(self.repo, page)))
         except BackupFileDamaged:
             return False
 
@@ -125,17 +134,19 @@ class BucketSaver:
             records = pages.read_page(self.repo, page, "")
         except BackupFileDamaged:
             return {}
-        missing_blobs = {piece for piece in blobs_of(records) if not self.repo.has_blob(piece)}
+        missing_blobs = {
+            piece for piece in referenced_blobs(records) if not self.repo.has_blob(piece)
+        }
         return {
             r.name: r
             for r in records
-            if not missing_blobs or missing_blobs.isdisjoint(blobs_of([r]))
+            if not missing_blobs or missing_blobs.isdisjoint(referenced_blobs([r]))
         }
 
     def _list_range(
         self, after: str, until: str | None, previous_records: Records
     ) -> Iterator[_PageListing]:
-        for records in cut_pages(self.client.list_records(self.bucket, after, until)):
+        for records in split_into_pages(self.client.list_records(self.bucket, after, until)):
             yield _PageListing(after, records, previous_records)
             after = records[-1].name
 
@@ -148,11 +159,11 @@ class BucketSaver:
             for record in records
             if (r := _reuse_content(record, listing.previous_records)) is not None
         ]
-        thin_bundles = snapshots.thin_bundles(reusable)
+        thin_bundles = snapshots.find_sparse_bundles(reusable)
         saved_records = {
             r.name: r
             for r in reusable
-            if not thin_bundles or thin_bundles.isdisjoint(blobs_of([r]))
+            if not thin_bundles or thin_bundles.isdisjoint(referenced_blobs([r]))
         }
         self.progress.advance(sum(record.size for record in saved_records.values()))
         for attempt in range(1, ATTEMPTS + 1):
@@ -223,12 +234,12 @@ class BucketSaver:
             chunks = list(run)
             stop = start + sum(chunk.size for chunk in chunks)
             if is_missing:
-                self._download_run(record, version, chunks, start, stop)
+                self._download_chunk_run(record, version, chunks, start, stop)
             else:
                 self.progress.advance(stop - start)
             start = stop
 
-    def _download_run(
+    def _download_chunk_run(
         self,
         record: SavedRecord,
         version: SavedVersion,

@@ -75,10 +75,14 @@ class BucketRestorer:
         """Upload the missing files. Raise `Failure` on an error that affects all files."""
         name = self.saved_state.bucket.name
         if self.saved_state.problem:
-            self.progress.count("gaps", line=check.describe_gap(name, self.saved_state.problem))
-        indexes, damaged_files = pages.split_indexes(self.snapshots.repo, self.saved_state.indexes)
+            self.progress.count(
+                "gaps", line=check.describe_unreadable_item(name, self.saved_state.problem)
+            )
+        indexes, damaged_files = pages.separate_damaged_indexes(
+            self.snapshots.repo, self.saved_state.indexes
+        )
         for file in damaged_files:
-            advice = self.snapshots.advise_on_list(name)
+            advice = self.snapshots.suggest_snapshot_for_range(name)
             self.progress.count("damaged", line=f"{check.describe_lost_index(name, file)} {advice}")
         matching_pages = (
             (after, page)
@@ -96,7 +100,7 @@ class BucketRestorer:
         try:
             records = pages.read_page(self.snapshots.repo, page, after)
         except BackupFileDamaged:
-            advice = self.snapshots.advise_on_list(name, after + "\0", page.last)
+            advice = self.snapshots.suggest_snapshot_for_range(name, after + "\0", page.last)
             line = f"{check.describe_lost_page(name, page)} {advice}"
             self.progress.count("damaged", page.versions, line)
             return
@@ -180,7 +184,9 @@ class BucketRestorer:
         """Suggest another snapshot that has this record, unless such messages are suppressed."""
         if self.progress.counts[f"{category} lines"] > MESSAGES_MAX:
             return ""
-        return " " + self.snapshots.advise_on_record(self.saved_state.bucket.name, record.name)
+        return " " + self.snapshots.suggest_snapshot_for_record(
+            self.saved_state.bucket.name, record.name
+        )
 
     def _find_unreadable(self, records: list[SavedRecord]) -> dict[str, list[int]]:
         return find_unreadable(self.client, self.target, records) if self.target else {}
@@ -192,7 +198,9 @@ class BucketRestorer:
         if record.problem:
             name = format_record(self.saved_state.bucket.name, record)
             advice = "" if record.versions else self._suggest_snapshot(record, "gaps")
-            self.progress.count("gaps", line=check.describe_gap(name, record.problem) + advice)
+            self.progress.count(
+                "gaps", line=check.describe_unreadable_item(name, record.problem) + advice
+            )
         missing_indexes = missing_versions(record.versions, cluster_versions)
         if missing_indexes is None and not self.overwrites:
             self._count_outcome(record, "differs", _DIFFERS_REASON)

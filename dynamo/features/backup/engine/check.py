@@ -11,11 +11,11 @@ from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.cluster_client import THREADS
 from dynamo.features.backup.engine.progress import BackupProgress, format_record
 from dynamo.features.backup.engine.repository import BackupFileDamaged, BackupRepository
-from dynamo.features.backup.engine.revocations import list_pieces
+from dynamo.features.backup.engine.revocations import list_revocation_blobs
 from dynamo.features.backup.rules.snapshots import (
     BackupState,
     PageEntry,
-    blobs_of,
+    referenced_blobs,
     snapshot_file_name,
 )
 
@@ -53,7 +53,7 @@ def find_faults(repo: BackupRepository, times: list[int]) -> Iterator[tuple[int,
 
     `is_damage` is False for data that could not be read from the cluster during the backup.
     """
-    with closing(pages.NameSet()) as intact_pages:
+    with closing(pages.DiskBackedNameSet()) as intact_pages:
         for time_ms in times:
             try:
                 for is_damage, message in _check_snapshot(
@@ -65,16 +65,16 @@ def find_faults(repo: BackupRepository, times: list[int]) -> Iterator[tuple[int,
 
 
 def _check_snapshot(
-    repo: BackupRepository, snapshot: BackupState, intact_pages: pages.NameSet
+    repo: BackupRepository, snapshot: BackupState, intact_pages: pages.DiskBackedNameSet
 ) -> Iterator[tuple[bool, str]]:
     """Yield one snapshot's faults. `intact_pages` caches intact pages shared between snapshots."""
-    if not all(map(repo.has_blob, list_pieces(snapshot.catalog))):
+    if not all(map(repo.has_blob, list_revocation_blobs(snapshot.catalog))):
         yield True, "A part of the list of revoked keys and permissions is damaged or missing."
     for state in snapshot.buckets:
         name = state.bucket.name
         if state.problem:
-            yield False, describe_gap(name, state.problem)
-        indexes, damaged_files = pages.split_indexes(repo, state.indexes)
+            yield False, describe_unreadable_item(name, state.problem)
+        indexes, damaged_files = pages.separate_damaged_indexes(repo, state.indexes)
         for file in damaged_files:
             yield True, describe_lost_index(name, file)
         for after, page in pages.list_pages(repo, indexes):
@@ -90,20 +90,20 @@ def _check_page(
 ) -> Iterator[tuple[bool, str]]:
     try:
         missing_blobs = {
-            piece for piece in pages.read_references(repo, page) if not repo.has_blob(piece)
+            piece for piece in pages.read_blob_references(repo, page) if not repo.has_blob(piece)
         }
         records = pages.read_page(repo, page, after) if missing_blobs or page.gaps else []
     except BackupFileDamaged:
         yield True, describe_lost_page(bucket, page)
         return
     for record in records:
-        if not missing_blobs.isdisjoint(blobs_of([record])):
+        if not missing_blobs.isdisjoint(referenced_blobs([record])):
             yield True, f"{format_record(bucket, record)}: {DAMAGED_CONTENT}"
         elif record.problem:
-            yield False, describe_gap(format_record(bucket, record), record.problem)
+            yield False, describe_unreadable_item(format_record(bucket, record), record.problem)
 
 
-def describe_gap(name: str, problem: str) -> str:
+def describe_unreadable_item(name: str, problem: str) -> str:
     """Describe a file or bucket that could not be read during the backup."""
     return f"{name} is outdated or missing in the backup. {problem}"
 

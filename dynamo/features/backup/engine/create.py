@@ -13,7 +13,11 @@ from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.bucket_backup import BucketSaver
 from dynamo.features.backup.engine.cluster_client import BackupClient
-from dynamo.features.backup.engine.progress import BackupProgress, format_amount, print_message
+from dynamo.features.backup.engine.progress import (
+    BackupProgress,
+    format_count_and_size,
+    print_message,
+)
 from dynamo.features.backup.engine.repository import BackupRepository
 from dynamo.features.backup.engine.revocations import save_segments
 from dynamo.features.backup.rules.manifest import Catalog, SavedBucket
@@ -58,7 +62,7 @@ class BackupRun:
 
     def run(self, now_ms: int, keep_ms: int | None, *, is_new_cluster: bool) -> BackupState:
         """Store a snapshot and return it. It may be incomplete. Raises `Failure`."""
-        base = self.repo.read_unfinished() or self.repo.read_newest()
+        base = self.repo.read_checkpoint() or self.repo.read_newest()
         self._begin_snapshot(base, now_ms, keep_ms, is_new_cluster)
         self.progress.expect(sum(bucket.size for bucket in self.catalog.buckets))
         try:
@@ -113,7 +117,7 @@ class BackupRun:
         base = self._buckets.get(bucket.name)
         if base is None or base.bucket.created_ms != bucket.created_ms:
             base = BucketState(bucket)
-        indexes, damaged_files = pages.split_indexes(self.repo, base.indexes)
+        indexes, damaged_files = pages.separate_damaged_indexes(self.repo, base.indexes)
         base = self._buckets[bucket.name] = replace(
             base, indexes=indexes, position="" if damaged_files else base.position
         )
@@ -122,7 +126,7 @@ class BackupRun:
                 raise Failure(
                     "The bucket's restore is unfinished. Run `dynamo backup restore` again."
                 )
-            position, changed_keys = self._read_feed(bucket, base)
+            position, changed_keys = self._read_changed_keys(bucket, base)
             self._saver = BucketSaver(
                 self.client, self.repo, self.progress, bucket, indexes, changed_keys
             )
@@ -143,7 +147,7 @@ class BackupRun:
         state = BucketState(bucket, self._saver.write_indexes(), position, compared_ms)
         self._finish_bucket(bucket.name, state)
         totals = pages.sum_totals(self.repo, [state])
-        print_message(f"{bucket.name}: {format_amount(totals.versions, totals.size)}")
+        print_message(f"{bucket.name}: {format_count_and_size(totals.versions, totals.size)}")
 
     def _finish_bucket(self, name: str, state: BucketState | None) -> None:
         self._saver = None
@@ -152,7 +156,9 @@ class BackupRun:
         else:
             self._buckets[name] = state
 
-    def _read_feed(self, bucket: SavedBucket, base: BucketState) -> tuple[str, list[str] | None]:
+    def _read_changed_keys(
+        self, bucket: SavedBucket, base: BucketState
+    ) -> tuple[str, list[str] | None]:
         """Return the current feed position, and the changed keys or None if they are unknown."""
         if bucket.versions < FEED_VERSIONS:
             return "", None

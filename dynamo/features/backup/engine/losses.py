@@ -34,16 +34,16 @@ def describe_losses(repo: BackupRepository, old: BackupState, new: BackupState) 
 def _find_deleted(
     repo: BackupRepository, old: BucketState, new: BucketState
 ) -> Iterator[SavedRecord]:
-    new_names = (record.name for record in _read_unshared(repo, new, old))
+    new_names = (record.name for record in _read_unshared_records(repo, new, old))
     name: str | None = ""
-    for record in _read_unshared(repo, old, new):
+    for record in _read_unshared_records(repo, old, new):
         while name is not None and name < record.name:
             name = next(new_names, None)
         if name != record.name:
             yield record
 
 
-def _read_unshared(
+def _read_unshared_records(
     repo: BackupRepository, bucket: BucketState, other_bucket: BucketState
 ) -> Iterator[SavedRecord]:
     """Yield a bucket's records in key order, skipping pages shared with the other snapshot."""

@@ -18,7 +18,7 @@ from dynamo.features.backup.rules.snapshots import (
     BucketState,
     PageEntry,
     StoredPage,
-    blobs_of,
+    referenced_blobs,
 )
 
 _INDEX_DECODER = msgspec.msgpack.Decoder(list[PageEntry])
@@ -53,7 +53,7 @@ def list_pages(
                 after = page.last
 
 
-def split_indexes(
+def separate_damaged_indexes(
     repo: BackupRepository, indexes: Iterable[StoredPiece]
 ) -> tuple[tuple[StoredPiece, ...], list[str]]:
     """Return the intact indexes, and the paths of the damaged ones."""
@@ -72,7 +72,7 @@ def sum_totals(repo: BackupRepository, buckets: Iterable[BucketState]) -> SavedT
     """Total the versions, bytes and unreadable records of these buckets. Skip damaged indexes."""
     versions = size = gaps = 0
     for bucket in buckets:
-        for _, page in list_pages(repo, split_indexes(repo, bucket.indexes)[0]):
+        for _, page in list_pages(repo, separate_damaged_indexes(repo, bucket.indexes)[0]):
             versions = versions + page.versions
             size = size + page.size
             gaps = gaps + page.gaps
@@ -87,7 +87,7 @@ def is_complete(repo: BackupRepository, snapshot: BackupState) -> bool:
     )
 
 
-def read_references(repo: BackupRepository, page: PageEntry) -> list[StoredPiece]:
+def read_blob_references(repo: BackupRepository, page: PageEntry) -> list[StoredPiece]:
     """Return the content blobs that a page references."""
     return _PAGE_DECODER.decode(repo.get_blob(page.piece)).needs
 
@@ -106,7 +106,7 @@ def write_page(repo: BackupRepository, records: list[SavedRecord]) -> PageEntry:
         version.body for record in records for version in record.versions if version.body
     ]:
         records = list(_point_into_bundle(records, repo.put_blob(b"".join(bodies))))
-    page = StoredPage(blobs_of(records), zlib.compress(msgspec.msgpack.encode(records), 1))
+    page = StoredPage(referenced_blobs(records), zlib.compress(msgspec.msgpack.encode(records), 1))
     return PageEntry(
         last=records[-1].name,
         piece=repo.put_blob(msgspec.msgpack.encode(page)),
@@ -127,7 +127,7 @@ def _point_into_bundle(records: list[SavedRecord], bundle: StoredPiece) -> Itera
         yield replace(record, versions=tuple(versions))
 
 
-class NameSet:
+class DiskBackedNameSet:
     """A set of blob names in a temporary database, since it may not fit in memory."""
 
     def __init__(self) -> None:

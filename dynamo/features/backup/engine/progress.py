@@ -10,7 +10,13 @@ import click
 from dynamo.client.terminal import ProgressBar
 from dynamo.features.backup.rules.manifest import SavedRecord
 from dynamo.kernel.model.formats.versions import NULL
-from dynamo.text.phrases import format_count, format_size, printable, render_names, render_time
+from dynamo.text.phrases import (
+    escape_control_chars,
+    format_count,
+    format_size,
+    render_local_time,
+    render_names,
+)
 from dynamo.text.timestamps import timestamp
 
 MESSAGES_MAX = 100
@@ -51,7 +57,7 @@ class BackupProgress:
                 print_message("Further messages of this kind are suppressed.")
 
 
-class Warnings:
+class WarningCollector:
     """Prints warnings to stderr, and collects them for the output of --json."""
 
     def __init__(self) -> None:
@@ -66,7 +72,7 @@ class Warnings:
 
 def print_message(message: str) -> None:
     """Print untrusted text to stderr, escaping control characters."""
-    click.echo(printable(message), err=True)
+    click.echo(escape_control_chars(message), err=True)
 
 
 def format_record(bucket: str, record: SavedRecord) -> str:
@@ -76,7 +82,7 @@ def format_record(bucket: str, record: SavedRecord) -> str:
 
 def format_snapshot_time(time_ms: int, now: float) -> str:
     """Format a snapshot time in a form that `--as-of` accepts."""
-    return render_time(timestamp(time_ms), now, with_seconds=True)
+    return render_local_time(timestamp(time_ms), now, with_seconds=True)
 
 
 def format_counts(counts: Counter[str], **nouns: str) -> str:
@@ -90,6 +96,6 @@ def format_counts(counts: Counter[str], **nouns: str) -> str:
     )
 
 
-def format_amount(versions: int, size: int) -> str:
+def format_count_and_size(versions: int, size: int) -> str:
     """Format a file count and size. Each version and sibling counts as a file."""
     return f"{format_count(versions, 'file')}, {format_size(size)}"

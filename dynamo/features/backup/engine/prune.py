@@ -15,14 +15,18 @@ import attrs
 from dynamo.client.failure import EXIT_TEMPFAIL, Failure
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.check import require_intact
-from dynamo.features.backup.engine.progress import Warnings, format_snapshot_time, print_message
+from dynamo.features.backup.engine.progress import (
+    WarningCollector,
+    format_snapshot_time,
+    print_message,
+)
 from dynamo.features.backup.engine.repository import STATES, BackupFileDamaged, BackupRepository
-from dynamo.features.backup.engine.revocations import list_pieces
+from dynamo.features.backup.engine.revocations import list_revocation_blobs
 from dynamo.features.backup.rules import retention
 from dynamo.features.backup.rules.manifest import StoredPiece
 from dynamo.features.backup.rules.retention import SnapshotUsage
 from dynamo.features.backup.rules.snapshots import BackupState, snapshot_file_name
-from dynamo.text.phrases import format_count, format_size, format_time
+from dynamo.text.phrases import format_count, format_seconds, format_size
 
 
 class PrunePlan(NamedTuple):
@@ -39,19 +43,19 @@ class Pruner:
 
     repo: BackupRepository
     now_ms: int
-    warnings: Warnings = attrs.field(factory=Warnings)
+    warnings: WarningCollector = attrs.field(factory=WarningCollector)
     pruned_count: int = 0
     freed_bytes: int = 0
 
     def is_due(self, keep_ms: int) -> bool:
         """Return True if a regular run should prune now."""
-        expired = retention.find_expired(self.repo.list_snapshots(), keep_ms, self.now_ms)
-        return retention.is_batch_due(expired, keep_ms, self.now_ms)
+        expired = retention.find_expired_snapshots(self.repo.list_snapshots(), keep_ms, self.now_ms)
+        return retention.is_prune_due(expired, keep_ms, self.now_ms)
 
     def collect_garbage(self) -> None:
         """Delete the blobs that no snapshot references, and the checkpoint of a failed run."""
         times = self._list_snapshots()
-        with closing(_BlobReferences(self.repo)) as references:
+        with closing(_LiveBlobMarker(self.repo)) as references:
             references.mark_live(times)
             self._sweep((), references)
 
@@ -59,17 +63,21 @@ class Pruner:
         """Delete the expired snapshots, if `approve` agrees. Then also collect garbage."""
         times = self._list_snapshots()
         incomplete = {time_ms for time_ms in times if not self._is_complete(time_ms)}
-        expired = retention.find_expired(times, keep_ms, self.now_ms, incomplete)
+        expired = retention.find_expired_snapshots(times, keep_ms, self.now_ms, incomplete)
         if not expired:
             return
-        with closing(_BlobReferences(self.repo)) as references:
+        with closing(_LiveBlobMarker(self.repo)) as references:
             retained = references.mark_live(
                 [time_ms for time_ms in times if time_ms not in expired]
             )
             require_intact(self.repo, max(set(times) - incomplete, default=times[-1]))
-            usually_expired = retention.find_expired(times, usual_keep_ms, self.now_ms, incomplete)
+            usually_expired = retention.find_expired_snapshots(
+                times, usual_keep_ms, self.now_ms, incomplete
+            )
             if len(expired) > len(usually_expired):
-                timing_concern = f"The previous retention was {format_time(usual_keep_ms / 1000)}."
+                timing_concern = (
+                    f"The previous retention was {format_seconds(usual_keep_ms / 1000)}."
+                )
             else:
                 timing_concern = retention.explain_unusual_timing(
                     times, expired, keep_ms, self.now_ms
@@ -78,7 +86,7 @@ class Pruner:
                 references.measure_expired(expired), retained
             )
             summary = (
-                f"A retention of {format_time(keep_ms / 1000)} deletes {len(expired)} of "
+                f"A retention of {format_seconds(keep_ms / 1000)} deletes {len(expired)} of "
                 f"{len(times)} snapshots, up to "
                 f"{format_snapshot_time(max(expired), self.now_ms / 1000)}."
             )
@@ -88,10 +96,10 @@ class Pruner:
     def _list_snapshots(self) -> list[int]:
         """Return all snapshot times. Fail if one is missing, since it may yet be recovered."""
         times = self.repo.list_snapshots()
-        if missing_times := self.repo.list_missing(times):
+        if missing_times := self.repo.list_missing_snapshots(times):
             raise Failure(
-                f"Nothing was pruned. {describe_missing(self.repo, missing_times)} "
-                f"{advise_on_missing(self.repo)}"
+                f"Nothing was pruned. {describe_missing_snapshots(self.repo, missing_times)} "
+                f"{missing_snapshot_advice(self.repo)}"
             )
         return times
 
@@ -102,9 +110,9 @@ class Pruner:
             self.warnings.add(f"{error} is damaged. Run `dynamo backup check`.")
             return False
 
-    def _sweep(self, expired: Collection[int], references: _BlobReferences) -> None:
+    def _sweep(self, expired: Collection[int], references: _LiveBlobMarker) -> None:
         freed_bytes = 0
-        with self.repo.without_readers() as is_alone:
+        with self.repo.try_lock_out_readers() as is_alone:
             if not is_alone:
                 message = "Nothing was pruned, because a check or a restore is running."
                 raise Failure(message, EXIT_TEMPFAIL)
@@ -125,26 +133,26 @@ class Pruner:
             print_message(f"Deleted {format_size(freed_bytes)} that failed runs had left behind.")
 
 
-def advise_on_missing(repo: BackupRepository) -> str:
+def missing_snapshot_advice(repo: BackupRepository) -> str:
     """Return the remedy for missing snapshots."""
     command = f"dynamo backup prune {shlex.quote(str(repo.path))}"
     return f"Recover the files, or discard these snapshots with `{command}`."
 
 
-def describe_missing(repo: BackupRepository, missing_times: Collection[int]) -> str:
+def describe_missing_snapshots(repo: BackupRepository, missing_times: Collection[int]) -> str:
     """Return a sentence about snapshots that have disappeared without being pruned."""
     count = format_count(len(missing_times), "snapshot")
     return f"{repo.path / STATES} lacks {count}, up to {snapshot_file_name(max(missing_times))}."
 
 
-class _BlobReferences:
+class _LiveBlobMarker:
     """The blobs that snapshots reference. Shared indexes and pages are read only once."""
 
     def __init__(self, repo: BackupRepository) -> None:
         self._repo = repo
         self._content_size = 0
         self.live_blobs, self._expired_blobs, self._visited_blobs = (
-            pages.NameSet() for _ in range(3)
+            pages.DiskBackedNameSet() for _ in range(3)
         )
 
     def close(self) -> None:
@@ -171,7 +179,7 @@ class _BlobReferences:
                 usages.append(self._mark_snapshot(time_ms, self._expired_blobs))
         return usages
 
-    def _mark_snapshot(self, time_ms: int, marked_blobs: pages.NameSet) -> SnapshotUsage:
+    def _mark_snapshot(self, time_ms: int, marked_blobs: pages.DiskBackedNameSet) -> SnapshotUsage:
         snapshot = self._repo.read_snapshot(time_ms)
         size = 0
         for blob, is_content in self._list_references(snapshot):
@@ -186,11 +194,11 @@ class _BlobReferences:
     def _list_references(self, snapshot: BackupState) -> Iterator[tuple[StoredPiece, bool]]:
         """Yield (blob, is_file_content) for a snapshot, skipping indexes and pages already seen."""
         repo = self._repo
-        yield from ((piece, False) for piece in list_pieces(snapshot.catalog))
+        yield from ((piece, False) for piece in list_revocation_blobs(snapshot.catalog))
         for index in (time_ms for bucket in snapshot.buckets for time_ms in bucket.indexes):
             if self._visited_blobs.add(repo.blob_name(index)):
                 yield index, False
                 for page in pages.read_index(repo, index):
                     if self._visited_blobs.add(repo.blob_name(page.piece)):
                         yield page.piece, False
-                        yield from ((blob, True) for blob in pages.read_references(repo, page))
+                        yield from ((blob, True) for blob in pages.read_blob_references(repo, page))

@@ -22,7 +22,7 @@ from dynamo.client.failure import EXIT_DENIED, EXIT_NOT_FOUND, EXIT_TEMPFAIL, EX
 from dynamo.features.backup.rules import cipher
 from dynamo.features.backup.rules.manifest import StoredPiece
 from dynamo.features.backup.rules.snapshots import BackupState, snapshot_file_name, snapshot_time
-from dynamo.runtime.atomic_file import is_leftover, replace_file, sync_directory
+from dynamo.runtime.atomic_file import is_leftover_temp_file, replace_file, sync_directory
 from dynamo.runtime.paths import exists, is_dir, list_matching
 
 HEADERS = ("backup.json", "backup.json.copy")
@@ -149,18 +149,18 @@ class BackupRepository:
 
     def list_snapshots(self) -> list[int]:
         """Return the times of all snapshots, the oldest first."""
-        return _list_times(self.path / STATES)
+        return _list_snapshot_times(self.path / STATES)
 
-    def list_missing(self, times: Iterable[int] | None = None) -> list[int]:
+    def list_missing_snapshots(self, times: Iterable[int] | None = None) -> list[int]:
         """Return the times of the snapshots that have disappeared without being pruned."""
         # List the markers first, because a concurrent backup writes its marker last.
-        expected = set(_list_times(self.path / EXPECTED))
+        expected = set(_list_snapshot_times(self.path / EXPECTED))
         return sorted(expected.difference(self.list_snapshots() if times is None else times))
 
     def _write_expected_markers(self) -> None:
         markers_dir = self.path / EXPECTED
         markers_dir.mkdir(exist_ok=True)
-        for time_ms in set(self.list_snapshots()).difference(_list_times(markers_dir)):
+        for time_ms in set(self.list_snapshots()).difference(_list_snapshot_times(markers_dir)):
             (markers_dir / snapshot_file_name(time_ms)).touch()
 
     def read_snapshot(self, time_ms: int) -> BackupState:
@@ -179,7 +179,7 @@ class BackupRepository:
                 return self.read_snapshot(time_ms)
         return None
 
-    def read_unfinished(self) -> BackupState | None:
+    def read_checkpoint(self) -> BackupState | None:
         """Return the checkpoint of an unfinished run, or None."""
         try:
             return self._read_snapshot(UNFINISHED)
@@ -240,12 +240,12 @@ class BackupRepository:
             _sync(self.path)
 
     @contextmanager
-    def without_readers(self) -> Iterator[bool]:
+    def try_lock_out_readers(self) -> Iterator[bool]:
         """Try to lock out checks and restores. Yield False if one is already running."""
         with _convert_write_errors(self.path), open(self.path / READERS, "ab") as lock:
             yield _try_lock(lock.fileno())
 
-    def raise_format(self, version: int) -> None:
+    def upgrade_format_version(self, version: int) -> None:
         """Durably lock out the releases that do not read this format."""
         for name, header in _read_headers(self.path).items():
             if header.format < version:
@@ -306,7 +306,9 @@ def _as_only_writer(path: Path) -> Iterator[None]:
                 )
                 raise Failure(message, EXIT_TEMPFAIL)
             for name in _list_directory(path / TEMPORARY):
-                if re.fullmatch("[0-9a-f]{16}", name) or is_leftover(name):  # Both naming schemes.
+                if re.fullmatch("[0-9a-f]{16}", name) or is_leftover_temp_file(
+                    name
+                ):  # Both naming schemes.
                     (path / TEMPORARY / name).unlink()
         yield
 
@@ -413,7 +415,7 @@ def _list_directory(folder: Path) -> list[str]:
         raise Failure(f"{folder} cannot be read: {error.strerror}.", ends_all=True) from None
 
 
-def _list_times(folder: Path) -> list[int]:
+def _list_snapshot_times(folder: Path) -> list[int]:
     return sorted(
         time_ms for time_ms in map(snapshot_time, _list_directory(folder)) if time_ms is not None
     )

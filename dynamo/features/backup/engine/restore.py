@@ -18,7 +18,7 @@ from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.bucket_restore import BucketRestorer
 from dynamo.features.backup.engine.cluster_client import BackupClient
 from dynamo.features.backup.engine.progress import BackupProgress, print_message
-from dynamo.features.backup.engine.restore_access import AccessRestore, warn
+from dynamo.features.backup.engine.restore_access import AccessRestorer, warn
 from dynamo.features.backup.engine.snapshots import SnapshotBrowser
 from dynamo.features.backup.permissions.settings import with_settings
 from dynamo.features.backup.rules import protocol, restoring
@@ -69,13 +69,13 @@ class RestoreRun:
     """The cluster's buckets, access keys and permissions before the restore."""
 
     options: RestoreOptions
-    access: AccessRestore = attrs.field(init=False)
+    access: AccessRestorer = attrs.field(init=False)
     progress: BackupProgress = attrs.field(init=False)
     _cluster_buckets: dict[str, SavedBucket] = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self._cluster_buckets = {bucket.name: bucket for bucket in self.cluster.buckets}
-        self.access = AccessRestore(
+        self.access = AccessRestorer(
             self.client,
             self.snapshots.history,
             self.cluster,
@@ -89,7 +89,7 @@ class RestoreRun:
             desired for _, desired in self._select_buckets() if self._find_existing(desired) is None
         ]
 
-    def list_empty_conflicts(self) -> list[str]:
+    def list_empty_name_clashes(self) -> list[str]:
         """Return the empty buckets that have the name of a saved one, and must be replaced."""
         return [
             desired.name
@@ -173,7 +173,7 @@ class RestoreRun:
                     state.bucket, self.options.new_name or state.bucket.name
                 )
                 if first_key != self.cluster.first_key:
-                    desired = restoring.with_owner(desired, first_key)
+                    desired = restoring.with_explicit_owner(desired, first_key)
                 selection.append((state, desired))
         return selection
 
@@ -211,7 +211,9 @@ class RestoreRun:
         self.access.restore_bucket(state.bucket, destination, settings, origin)
         is_new = target is None or bool(target.document(restoring.RESTORING))
         if is_new:
-            self.access.restore_targets(desired.entries, OfBucket(destination.name, destination.id))
+            self.access.restore_unplanned_entries(
+                desired.entries, OfBucket(destination.name, destination.id)
+            )
         elif differing_settings := restoring.differing_settings(desired, destination):
             print_message(
                 f"{desired.name} keeps its current settings. "

@@ -15,7 +15,7 @@ from dynamo.features.access.rules.entries import (
     decode_key,
     key_entry_name,
     key_id_of,
-    right_of,
+    parse_grant_entry_name,
 )
 from dynamo.features.backup.engine.cluster_client import BackupClient
 from dynamo.features.backup.engine.progress import BackupProgress, print_message
@@ -26,8 +26,8 @@ from dynamo.features.backup.permissions.history import (
     PermissionIndex,
     rebind_entry_name,
 )
-from dynamo.features.backup.permissions.keys import KeyPlan, plan_key, secret_of
-from dynamo.features.backup.permissions.statements import Statement, confine_key
+from dynamo.features.backup.permissions.keys import KeyRestorePlan, plan_key_restore, secret_of
+from dynamo.features.backup.permissions.statements import Statement, build_rename_denials
 from dynamo.features.backup.permissions.stored import (
     AccessChange,
     AccessOrigin,
@@ -35,12 +35,12 @@ from dynamo.features.backup.permissions.stored import (
     EntryState,
     Settings,
 )
-from dynamo.features.backup.permissions.trust import TrustPlan, TrustPlanner
+from dynamo.features.backup.permissions.trust import TrustRestorePlan, TrustRestorePlanner
 from dynamo.features.backup.rules.manifest import Catalog, SavedBucket, SavedEntry
 from dynamo.features.backup.rules.protocol import ENTRIES_MAX, EntriesToRestore, OfBucket, Outcome
 from dynamo.features.bootstrap.rules import BOOTSTRAP_PREFIX
 from dynamo.features.identity.rules.trust import IDENTITY_PREFIXES, LOGOUTS_MAX, TRUST_PREFIX
-from dynamo.text.phrases import printable, render_names
+from dynamo.text.phrases import escape_control_chars, render_names
 
 _GRANT_OUTCOMES = {
     "removed": "is revoked, because the backup records its revocation.",
@@ -68,10 +68,10 @@ _KEY_FIELDS = {
 
 def warn(message: str) -> None:
     """Print a warning, escaping control characters in untrusted names."""
-    session.warn(printable(message))
+    session.warn(escape_control_chars(message))
 
 
-class AccessRestore:
+class AccessRestorer:
     """Restores access keys, grants and bucket access settings.
 
     The progress counters "keys", "issuers" and "rules" count additions, and "permissions" counts
@@ -94,11 +94,11 @@ class AccessRestore:
         self._cluster = PermissionIndex(cluster)
         self._is_full_restore = is_full_restore
         self._is_dry_run = is_dry_run
-        self._keys: dict[str, KeyPlan] = {}
+        self._keys: dict[str, KeyRestorePlan] = {}
         for key_id, key in history.keys.items():
             existing = self._cluster.entries[b""].get(key_entry_name(key_id))
             secret = self._secret_of(existing) if existing else ""
-            self._keys[key_id] = plan_key(key, existing, secret, may_create=is_full_restore)
+            self._keys[key_id] = plan_key_restore(key, existing, secret, may_create=is_full_restore)
         self._grants = GrantPlanner(history, self._cluster, self._keys)
 
     def _secret_of(self, entry: EntryState) -> str:
@@ -109,13 +109,13 @@ class AccessRestore:
         self.progress.count("permissions")
 
     @property
-    def is_exposing(self) -> bool:
+    def loses_access_control(self) -> bool:
         """True if the saved cluster required access keys, and this one does not."""
         permissions = self._cluster.catalog.permissions
         is_open = permissions is not None and not permissions.requires_keys
         return is_open and self._history.selected.permissions.requires_keys
 
-    def find_newer_copy(self) -> int | None:
+    def find_newer_snapshot_time(self) -> int | None:
         """Return the time of a newer snapshot that an earlier restore saw but this backup lacks."""
         sources = self._cluster.permissions.sources
         time_ms = max((sources.get(birth, 0) for birth in self._history.births), default=0)
@@ -149,8 +149,8 @@ class AccessRestore:
                     request = EntriesToRestore(source=(birth, self._history.until_ms))
                     self._client.send("entries", request, list[Outcome])
             self._restore_logouts()
-        self._apply_changes(self._grants.plan_ended_keys())
-        trust = TrustPlanner(self._history, self._cluster, self._keys)
+        self._apply_changes(self._grants.plan_revoked_key_grants())
+        trust = TrustRestorePlanner(self._history, self._cluster, self._keys)
         self._apply_trust(trust.plan_removals())
         grants = list(self._grants.plan(GrantScope(), GrantScope()))
         revocations = [grant for grant in grants if grant.outcome in ("removed", "recorded")]
@@ -160,7 +160,7 @@ class AccessRestore:
         if self._is_full_restore:
             additions = (grant for grant in grants if grant.outcome not in ("removed", "recorded"))
             self._apply_grants(list(additions), "all buckets")
-            self.restore_targets(self._history.selected.catalog.entries, None)
+            self.restore_unplanned_entries(self._history.selected.catalog.entries, None)
             self._apply_trust(trust.plan_additions())
         elif absent_keys := [
             key_id for key_id, plan in self._keys.items() if plan.status == "absent"
@@ -185,13 +185,13 @@ class AccessRestore:
                 warn("The logouts of `dynamo issuer logout` are not restored before release 0.7.")
                 return
 
-    def _restore_key(self, key_id: str, plan: KeyPlan) -> None:
+    def _restore_key(self, key_id: str, plan: KeyRestorePlan) -> None:
         saved_entry = self._history.keys[key_id].saved
         existing = plan.existing
         desired = plan.desired
         if desired is not None:
             if not self._apply_changes([EntryChange(desired, existing.stamp if existing else 0)]):
-                self._keys[key_id] = KeyPlan("conflict", existing)
+                self._keys[key_id] = KeyRestorePlan("conflict", existing)
                 return
             if existing is None or existing.is_deleted:
                 self.progress.count("keys", int(not desired.is_deleted))
@@ -247,7 +247,7 @@ class AccessRestore:
                     self._cluster.entries[entry.bucket_id][entry.name] = stored_entry
                     continue
                 is_accepted = False
-                right = right_of(entry.name)
+                right = parse_grant_entry_name(entry.name)
                 subject = (
                     f"A permission of the key {right.key_id}"
                     if right
@@ -311,7 +311,7 @@ class AccessRestore:
                     f"The {right.right} permission of key {right.key_id} in {location} {message}"
                 )
 
-    def _apply_trust(self, plans: Iterable[TrustPlan]) -> None:
+    def _apply_trust(self, plans: Iterable[TrustRestorePlan]) -> None:
         for name, outcome, change in plans:
             try:
                 if change is not None and not self._apply_changes([change]):
@@ -329,12 +329,18 @@ class AccessRestore:
                         f"{_describe_entry(name)} needs release 0.6 or later on all nodes."
                     )
 
-    def restore_targets(self, entries: Iterable[SavedEntry], bucket: OfBucket | None) -> None:
+    def restore_unplanned_entries(
+        self, entries: Iterable[SavedEntry], bucket: OfBucket | None
+    ) -> None:
         """Restore the entries that have no planner, such as webhooks and remotes."""
         history = self._history
         for entry in entries:
             name = entry.name
-            if key_id_of(name) or right_of(name) or name.startswith(IDENTITY_PREFIXES):
+            if (
+                key_id_of(name)
+                or parse_grant_entry_name(name)
+                or name.startswith(IDENTITY_PREFIXES)
+            ):
                 continue
             saved_entry = history.selected.entries[b""].get(name)
             revoked_at = max(history.revoked[""][name], self._cluster.revoked[""][name])
@@ -395,8 +401,8 @@ class AccessRestore:
                 "restricted after the last backup, restrict them again."
             )
         if name != saved.name:
-            denials = self._confine_keys(saved.name, name)
-            desired = settings.rename_settings(desired, saved.name, name, denials)
+            denials = self._build_confining_statements(saved.name, name)
+            desired = settings.settings_for_renamed_bucket(desired, saved.name, name, denials)
         return desired, origin
 
     def make_private(self, name: str, desired: Settings, target: SavedBucket | None) -> Settings:
@@ -416,7 +422,7 @@ class AccessRestore:
             self.progress.count("made private")
         return private_settings
 
-    def _confine_keys(self, old_name: str, new_name: str) -> list[Statement]:
+    def _build_confining_statements(self, old_name: str, new_name: str) -> list[Statement]:
         """Return bucket policy statements that enforce identity policies on a renamed bucket."""
         entries = list(self._cluster.live_entries())
         for key_id, key in self._history.keys.items():
@@ -430,7 +436,7 @@ class AccessRestore:
         )
         denials_by_key: dict[str, list[Statement]] = {}
         for key_id, policy in policies:
-            if (denials := confine_key(key_id, policy, old_name, new_name)) is not None:
+            if (denials := build_rename_denials(key_id, policy, old_name, new_name)) is not None:
                 denials_by_key.setdefault(key_id, []).extend(denials)
         for key_id, denials in denials_by_key.items():
             effect = (
@@ -458,7 +464,7 @@ class AccessRestore:
         existing = self._cluster.buckets.get(target.id)
         change: AccessChange | None = AccessChange(desired, desired, origin)
         if existing is not None:
-            change = settings.plan_access(existing, desired, origin, is_copy=is_copy)
+            change = settings.plan_access_change(existing, desired, origin, is_copy=is_copy)
         if change is not None:
             if not self._is_dry_run:
                 request = EntriesToRestore(of=OfBucket(name, target.id), access=change)
@@ -494,13 +500,13 @@ class AccessRestore:
                 "`dynamo key allow` gives another key access."
             )
 
-    def list_other_keys(self) -> list[str]:
+    def list_keys_not_in_snapshot(self) -> list[str]:
         """Return the keys that the snapshot lacks, and that may have access to any new bucket."""
         key_ids = set()
         for name, entry in self._cluster.entries[b""].items():
             if entry.is_deleted:
                 continue
-            if right := right_of(name):
+            if right := parse_grant_entry_name(name):
                 key_ids.add(right.key_id)
             elif (key_id := key_id_of(name)) and decode_key(entry.content).policy:
                 key_ids.add(key_id)

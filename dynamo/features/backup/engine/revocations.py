@@ -30,7 +30,7 @@ def save_segments(
     }
 
     def store_segment(segment: RevocationSegment) -> None:
-        repo.raise_format(SEGMENTED_FORMAT)
+        repo.upgrade_format_version(SEGMENTED_FORMAT)
         pieces[segment.digest] = repo.put_blob(segment.content)
 
     catalog = _fetch_missing(client, catalog, pieces, store_segment)
@@ -49,15 +49,17 @@ def read_full_catalog(client: BackupClient) -> Catalog:
         contents[segment.digest] = segment.content
 
     catalog = _fetch_missing(client, client.read_catalog(), contents, store_segment)
-    return join_segments(catalog, [contents[segment.digest] for segment in catalog.segments])
+    return merge_revocation_segments(
+        catalog, [contents[segment.digest] for segment in catalog.segments]
+    )
 
 
-def list_pieces(catalog: Catalog) -> list[StoredPiece]:
+def list_revocation_blobs(catalog: Catalog) -> list[StoredPiece]:
     """Return the blobs with the revocations of a snapshot."""
     return [segment.piece for segment in catalog.segments if segment.piece]
 
 
-def join_segments(catalog: Catalog, contents: Iterable[bytes]) -> Catalog:
+def merge_revocation_segments(catalog: Catalog, contents: Iterable[bytes]) -> Catalog:
     """Add the content of segments to a catalog, whose own states are at least as new."""
     segments = [msgspec.msgpack.decode(content, type=Permissions) for content in contents]
     if catalog.permissions is None or not segments:

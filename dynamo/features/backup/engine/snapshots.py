@@ -20,7 +20,12 @@ from dynamo.features.backup.rules.manifest import (
     StoredPiece,
 )
 from dynamo.features.backup.rules.restoring import current_versions
-from dynamo.features.backup.rules.snapshots import BackupState, BucketState, PageEntry, blobs_of
+from dynamo.features.backup.rules.snapshots import (
+    BackupState,
+    BucketState,
+    PageEntry,
+    referenced_blobs,
+)
 
 Indexes = tuple[StoredPiece, ...]
 
@@ -47,7 +52,7 @@ class SnapshotBrowser:
         for time_ms in times:
             self._add_snapshot(time_ms)
         # An interrupted backup has read the permissions too, but its buckets may be outdated.
-        snapshot = repo.read_unfinished()
+        snapshot = repo.read_checkpoint()
         if snapshot is not None and snapshot.time_ms > times[-1]:
             self._add_permissions(snapshot, self._index_permissions(snapshot))
 
@@ -67,12 +72,12 @@ class SnapshotBrowser:
 
     def _add_permissions(self, snapshot: BackupState, index: PermissionIndex) -> None:
         self.history.add(index, snapshot.time_ms)
-        self._added_segments = set(revocations.list_pieces(snapshot.catalog))
+        self._added_segments = set(revocations.list_revocation_blobs(snapshot.catalog))
 
     def _index_permissions(self, snapshot: BackupState) -> PermissionIndex:
         """Index a snapshot's permissions, without the segments of the previous one."""
         contents = []
-        for piece in revocations.list_pieces(snapshot.catalog):
+        for piece in revocations.list_revocation_blobs(snapshot.catalog):
             try:
                 if piece not in self._added_segments:
                     contents.append(self.repo.get_blob(piece))
@@ -85,7 +90,7 @@ class SnapshotBrowser:
         catalog = replace(
             snapshot.catalog, buckets=tuple(state.bucket for state in snapshot.buckets)
         )
-        return PermissionIndex(revocations.join_segments(catalog, contents))
+        return PermissionIndex(revocations.merge_revocation_segments(catalog, contents))
 
     def format_time(self, time_ms: int) -> str:
         """Format a snapshot time in a form that `--as-of` accepts."""
@@ -95,7 +100,7 @@ class SnapshotBrowser:
         self, indexes: Indexes, first_key: str, last_prefix: str
     ) -> Iterator[tuple[str, PageEntry]]:
         """Yield the pages that overlap the range from `first_key` through `last_prefix`."""
-        intact_indexes = pages.split_indexes(self.repo, indexes)[0]
+        intact_indexes = pages.separate_damaged_indexes(self.repo, indexes)[0]
         for after, page in pages.list_pages(self.repo, intact_indexes):
             if after[: len(last_prefix)] > last_prefix:
                 return
@@ -127,20 +132,22 @@ class SnapshotBrowser:
         candidates = ((time_ms, indexes) for time_ms, (_, indexes) in self._buckets[bucket].items())
         return sorted(candidates, key=lambda candidate: abs(candidate[0] - self.selected.time_ms))
 
-    def advise_on_record(self, bucket: str, name: str) -> str:
+    def suggest_snapshot_for_record(self, bucket: str, name: str) -> str:
         """Return a sentence that says which other snapshot has a record."""
         for time_ms, indexes in self._list_nearest_first(bucket):
             record = next(self.list_records(indexes, name), None)
             if record is None or record.name != name or not record.versions:
                 continue
-            if all(map(self.repo.has_blob, blobs_of([record]))):
+            if all(map(self.repo.has_blob, referenced_blobs([record]))):
                 return f"Another snapshot has a copy: use --as-of '{self.format_time(time_ms)}'."
         return "No other snapshot has a copy."
 
-    def advise_on_list(self, bucket: str, first_key: str = "", last_prefix: str = "") -> str:
+    def suggest_snapshot_for_range(
+        self, bucket: str, first_key: str = "", last_prefix: str = ""
+    ) -> str:
         """Return a sentence that says which other snapshot lists the files in a range."""
         for time_ms, indexes in self._list_nearest_first(bucket):
-            if pages.split_indexes(self.repo, indexes)[1]:
+            if pages.separate_damaged_indexes(self.repo, indexes)[1]:
                 continue
             page_presence = {
                 self.repo.has_blob(page.piece)
@@ -159,14 +166,14 @@ class SnapshotBrowser:
         """Return True if a file has this prefix, and is not behind a delete marker."""
         return any(self._list_files(indexes, prefix))
 
-    def find_files(self, bucket: str, prefix: str) -> int | None:
+    def find_snapshot_with_files(self, bucket: str, prefix: str) -> int | None:
         """Return the time of the nearest other snapshot with current files under this prefix."""
         candidates = self._list_nearest_first(bucket)
         return next(
             (time_ms for time_ms, indexes in candidates if self.has_files(indexes, prefix)), None
         )
 
-    def find_lost(
+    def find_snapshot_before_loss(
         self, state: BucketState, prefix: str, min_share: float
     ) -> tuple[int, int] | None:
         """Find the latest earlier snapshot with files that the selected snapshot lacks.

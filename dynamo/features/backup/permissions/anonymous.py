@@ -9,10 +9,10 @@ from dynamo.features.access.rules.bucket_rules import ACL, POLICY
 from dynamo.features.access.rules.statements import EVERYBODY
 from dynamo.features.backup.permissions.settings import (
     effective_statements,
+    encode_bucket_policy,
     without_empty,
-    write_policy,
 )
-from dynamo.features.backup.permissions.statements import Statement, is_deny, write_statements
+from dynamo.features.backup.permissions.statements import Statement, encode_statements, is_deny
 from dynamo.features.backup.permissions.stored import PUBLIC, Settings
 from dynamo.features.backup.rules.manifest import SavedVersion
 
@@ -23,7 +23,7 @@ def make_private(bucket: str, settings: Settings) -> Settings:
     statements = effective_statements(bucket, settings)
     private_statements = [_without_anonymous(statement, bucket) for statement in statements]
     if private_statements != statements:
-        private_settings[POLICY] = write_policy(bucket, filter(None, private_statements))
+        private_settings[POLICY] = encode_bucket_policy(bucket, filter(None, private_statements))
     return without_empty(private_settings)
 
 
@@ -50,7 +50,7 @@ def _without_anonymous(statement: Statement, bucket: str) -> Statement | None:
     """
     if is_deny(statement):
         return statement
-    text = write_statements([statement])
+    text = encode_statements([statement])
     parsed = bucket_policy.parse_policy(text, bucket).statements[0]
     principals = parsed.principals
     if not principals.selects(EVERYBODY in principals.items):

@@ -11,9 +11,9 @@ from typing import Literal, NamedTuple
 import attrs
 from msgspec.structs import replace
 
-from dynamo.features.access.rules.entries import ALL_BUCKETS, Right, right_of
+from dynamo.features.access.rules.entries import ALL_BUCKETS, Right, parse_grant_entry_name
 from dynamo.features.backup.permissions.history import PermissionHistory, PermissionIndex
-from dynamo.features.backup.permissions.keys import KeyPlan
+from dynamo.features.backup.permissions.keys import KeyRestorePlan
 from dynamo.features.backup.permissions.stored import EntryChange, EntryState
 
 
@@ -42,7 +42,7 @@ class GrantPlanner:
 
     history: PermissionHistory
     cluster: PermissionIndex
-    keys: Mapping[str, KeyPlan]
+    keys: Mapping[str, KeyRestorePlan]
 
     def plan(self, source: GrantScope, target: GrantScope) -> Iterator[GrantPlan]:
         """Yield the decisions for a saved bucket that is restored into `target`."""
@@ -51,7 +51,7 @@ class GrantPlanner:
         entries = self.history.selected.entries[source.id]
         saved_grants = {name: entry for name, entry in entries.items() if not entry.is_deleted}
         for name in sorted({*saved_grants, *revocations}):
-            right = right_of(name)
+            right = parse_grant_entry_name(name)
             if right is not None and right.key_id in self.keys:
                 yield from self._plan_grant(
                     right, saved_grants.get(name), revocations[name], target
@@ -94,15 +94,15 @@ class GrantPlanner:
         return (
             key.existing is None
             or key.is_adopted
-            or self.history.keys[key_id].is_related(key.existing)
+            or self.history.keys[key_id].is_revision_of_key(key.existing)
         )
 
-    def plan_ended_keys(self) -> Iterator[EntryChange]:
+    def plan_revoked_key_grants(self) -> Iterator[EntryChange]:
         """Yield the revocations of all grants whose key the restore revokes or replaces."""
         for entry in self.cluster.permissions.entries:
-            right = None if entry.is_deleted else right_of(entry.name)
+            right = None if entry.is_deleted else parse_grant_entry_name(entry.name)
             key = self.keys.get(right.key_id) if right else None
-            if key is not None and key.desired is not None and key.ends_existing:
+            if key is not None and key.desired is not None and key.revokes_existing_key:
                 yield EntryChange(tombstone(entry, key.desired.revoked), entry.stamp)
 
 

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 import attrs
 from msgspec.structs import replace
 
-from dynamo.features.access.rules.entries import key_id_of, right_of
-from dynamo.features.backup.permissions.keys import KeyHistory, open_secret, secret_of
+from dynamo.features.access.rules.entries import key_id_of, parse_grant_entry_name
+from dynamo.features.backup.permissions.keys import KeyHistory, decrypt_secret, secret_of
 from dynamo.features.backup.permissions.settings import settings_of
 from dynamo.features.backup.permissions.stored import BucketAccess, EntryState, Permissions
 from dynamo.features.backup.rules.manifest import Catalog
@@ -30,7 +30,7 @@ TRACKED = (ACCESS_KEY_PREFIX, PERMISSION_PREFIX, REMOTE_PREFIX, WEBHOOK_PREFIX, 
 
 def rebind_entry_name(name: str, bucket_id: bytes) -> str:
     """Rewrite a grant's entry name for another bucket id. Return other entry names unchanged."""
-    right = right_of(name)
+    right = parse_grant_entry_name(name)
     return name if right is None else replace(right, bucket_id=bucket_id).entry_name
 
 
@@ -128,7 +128,7 @@ class PermissionHistory:
         self.until_ms = time_ms
         self._add_entries(snapshot)
         if snapshot is self.selected:
-            self._pin_selected()
+            self._guard_against_clock_skew()
         if self._has_selected:
             self.sealing_keys |= dict.fromkeys(snapshot.catalog.sealing_keys)
             for access in snapshot.buckets.values():
@@ -145,10 +145,10 @@ class PermissionHistory:
         for saved_entry in catalog.entries:
             if saved_entry.name.startswith(BOOTSTRAP_PREFIX):
                 key_id = saved_entry.name.removeprefix(BOOTSTRAP_PREFIX)
-                if secret := open_secret(key_id, saved_entry.content, catalog.sealing_keys):
+                if secret := decrypt_secret(key_id, saved_entry.content, catalog.sealing_keys):
                     self.keys[key_id].secrets.add(secret)
 
-    def _pin_selected(self) -> None:
+    def _guard_against_clock_skew(self) -> None:
         """Ensure that earlier revocations cannot affect the selected snapshot through clock
         skew."""
         self._has_selected = True

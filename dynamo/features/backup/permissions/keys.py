@@ -19,14 +19,16 @@ KeyStatus = Literal["present", "absent", "revoked", "conflict"]
 that is unrelated, or that has changed independently of the saved one."""
 
 
-def open_secret(key_id: str, ciphertext: bytes, sealing_keys: Iterable[bytes]) -> str:
+def decrypt_secret(key_id: str, ciphertext: bytes, sealing_keys: Iterable[bytes]) -> str:
     """Decrypt a secret with any of the cluster encryption keys, or return ""."""
     return next(filter(None, (unseal(key, key_id, ciphertext) for key in sealing_keys)), "")
 
 
 def secret_of(entry: EntryState, sealing_keys: Iterable[bytes]) -> str:
     """Decrypt the secret of an access key, or return ""."""
-    return open_secret(key_id_of(entry.name) or "", decode_key(entry.content).secret, sealing_keys)
+    return decrypt_secret(
+        key_id_of(entry.name) or "", decode_key(entry.content).secret, sealing_keys
+    )
 
 
 @attrs.define(eq=False)
@@ -49,7 +51,7 @@ class KeyHistory:
 
     def add(self, entry: EntryState, secret: str, cluster: tuple[int, ...]) -> None:
         """Add the key's state from the next snapshot."""
-        is_related = self.is_related(entry)
+        is_related = self.is_revision_of_key(entry)
         self.later_revisions[cluster] = entry
         if not is_related and not entry.revoked and secret in self.secrets:
             return  # A new cluster was configured with a known secret, which may be outdated.
@@ -73,13 +75,13 @@ class KeyHistory:
         self.contents.add(entry.content)
         self.later_revisions.clear()
 
-    def is_related(self, entry: EntryState) -> bool:
+    def is_revision_of_key(self, entry: EntryState) -> bool:
         """Return True if an entry is a revision of this key, not another key with the same id."""
         return not self.births.isdisjoint(entry.births) or entry.content in self.contents
 
 
 @attrs.frozen
-class KeyPlan:
+class KeyRestorePlan:
     """The planned action for one access key id."""
 
     status: KeyStatus
@@ -99,16 +101,16 @@ class KeyPlan:
         return None if entry is None or entry.is_deleted else decode_key(entry.content)
 
     @property
-    def ends_existing(self) -> bool:
+    def revokes_existing_key(self) -> bool:
         """True if the restore revokes the cluster's key, or replaces it with a successor."""
         if self.existing is None or self.desired is None:
             return False
         return self.desired.is_deleted or self.existing.made <= self.desired.revoked
 
 
-def plan_key(
+def plan_key_restore(
     history: KeyHistory, existing: EntryState | None, secret: str, *, may_create: bool
-) -> KeyPlan:
+) -> KeyRestorePlan:
     """Plan the restore of an access key, given the cluster's entry `existing` and its `secret`.
 
     A missing key is created only if `may_create` is set.
@@ -116,15 +118,15 @@ def plan_key(
     saved = history.saved
     latest = history.latest
     if latest is None or (existing is not None and existing.is_deleted and existing.is_local):
-        return KeyPlan("revoked", existing)
+        return KeyRestorePlan("revoked", existing)
     revoked_at = max(history.revoked_at, existing.revoked if existing else 0)
     valid_entry = saved if saved is not None and saved.made > revoked_at else None
     if existing is not None and not existing.is_deleted:
-        if history.is_related(existing):
+        if history.is_revision_of_key(existing):
             if existing.made > revoked_at:
                 return _plan_update(history, valid_entry, existing, secret, revoked_at)
         elif existing.revoked or secret not in history.secrets:
-            return KeyPlan("conflict" if valid_entry else "revoked", existing)
+            return KeyRestorePlan("conflict" if valid_entry else "revoked", existing)
         elif not latest.is_deleted and latest.made > revoked_at:
             key = decode_key(existing.content)
             limits = [existing] if key.policy or key.expires_ms or key.is_disabled else []
@@ -134,18 +136,18 @@ def plan_key(
                 [*history.later_revisions.values(), *limits],
                 revoked_at,
             )
-            return KeyPlan(
+            return KeyRestorePlan(
                 "present" if valid_entry else "revoked", existing, desired, is_adopted=True
             )
     if valid_entry is not None and may_create:
-        return KeyPlan(
+        return KeyRestorePlan(
             "present",
             existing,
             _combine_revisions(valid_entry, latest, history.later_revisions.values(), revoked_at),
         )
     is_known = revoked_at <= (existing.revoked if existing else 0)
     tombstone = replace(latest, is_deleted=True, stamp=revoked_at, revoked=revoked_at)
-    return KeyPlan(
+    return KeyRestorePlan(
         "absent" if valid_entry else "revoked", existing, None if is_known else tombstone
     )
 
@@ -156,12 +158,12 @@ def _plan_update(
     existing: EntryState,
     secret: str,
     revoked_at: int,
-) -> KeyPlan:
+) -> KeyRestorePlan:
     """Plan the update of an access key that exists in the cluster and is not revoked."""
     status: KeyStatus = "present" if valid_entry else "revoked"
     latest = history.latest or existing
     if latest.is_deleted or latest.made <= revoked_at or latest.content == existing.content:
-        return KeyPlan(status, existing)
+        return KeyRestorePlan(status, existing)
     if existing.is_local and existing.content not in history.contents:
         # The cluster has a change that no snapshot knows, and may itself have missed a restriction.
         has_forked = existing.restored and existing.restored != latest.restored
@@ -169,11 +171,11 @@ def _plan_update(
         key = decode_key(existing.content)
         is_replaced = secret in history.secrets and secret != history.latest_secret
         is_wider = is_replaced or _restrict_key(key, decode_key(latest.content)) != key
-        return KeyPlan("conflict" if has_missed and is_wider else status, existing)
+        return KeyRestorePlan("conflict" if has_missed and is_wider else status, existing)
     desired = _combine_revisions(
         valid_entry or existing, latest, history.later_revisions.values(), revoked_at
     )
-    return KeyPlan(status, existing, desired if desired.stamp > existing.stamp else None)
+    return KeyRestorePlan(status, existing, desired if desired.stamp > existing.stamp else None)
 
 
 def _combine_revisions(

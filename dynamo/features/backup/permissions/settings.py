@@ -62,8 +62,10 @@ def intersect_settings(bucket: str, first: Settings, second: Settings) -> Settin
     settings[ACL] = _intersect_acls(first.get(ACL, ""), second.get(ACL, ""))
     if second.get(OWNERSHIP) == _WITHOUT_ACLS:
         settings[OWNERSHIP] = _WITHOUT_ACLS
-    flags = zip(astuple(_block_of(first)), astuple(_block_of(second)), strict=True)
-    if (block := PublicAccessBlock(*map(any, flags))) != _block_of(first):
+    flags = zip(
+        astuple(_public_access_block(first)), astuple(_public_access_block(second)), strict=True
+    )
+    if (block := PublicAccessBlock(*map(any, flags))) != _public_access_block(first):
         settings[BLOCK] = msgspec.json.encode(block).decode()
     if first.get(POLICY) != second.get(POLICY):
         overlap = statements.intersect(
@@ -73,11 +75,11 @@ def intersect_settings(bucket: str, first: Settings, second: Settings) -> Settin
             valid_statements = (
                 s for s in overlap if statements.is_deny(s) or statements.is_valid(s, bucket)
             )
-            settings[POLICY] = write_policy(bucket, valid_statements)
+            settings[POLICY] = encode_bucket_policy(bucket, valid_statements)
     return without_empty(settings)
 
 
-def _block_of(settings: Settings) -> PublicAccessBlock:
+def _public_access_block(settings: Settings) -> PublicAccessBlock:
     return msgspec.json.decode(settings.get(BLOCK, "{}"), type=PublicAccessBlock)
 
 
@@ -86,20 +88,20 @@ def effective_statements(bucket: str, settings: Settings) -> list[Statement]:
     policy_statements = statements.read_statements(text := settings.get(POLICY, ""))
     if (
         text
-        and _block_of(settings).restrict_public_buckets
+        and _public_access_block(settings).restrict_public_buckets
         and parse_policy(text, bucket).is_public
     ):
         return list(filter(statements.is_deny, policy_statements))
     return policy_statements
 
 
-def write_policy(bucket: str, policy_statements: Iterable[Statement]) -> str:
-    if text := statements.write_statements(policy_statements):
+def encode_bucket_policy(bucket: str, policy_statements: Iterable[Statement]) -> str:
+    if text := statements.encode_statements(policy_statements):
         parse_policy(text, bucket)
     return text
 
 
-def rename_settings(
+def settings_for_renamed_bucket(
     settings: Settings, old_name: str, new_name: str, extra_statements: list[Statement]
 ) -> Settings:
     """Rewrite settings for a new bucket name, adding policy statements. Raises `PolicyError`."""
@@ -108,11 +110,11 @@ def rename_settings(
         statements.rename_resources(statement, old_name, new_name) for statement in saved_statements
     ]
     return without_empty(
-        {**settings, POLICY: write_policy(new_name, renamed_statements + extra_statements)}
+        {**settings, POLICY: encode_bucket_policy(new_name, renamed_statements + extra_statements)}
     )
 
 
-def plan_access(
+def plan_access_change(
     existing: BucketAccess, desired: Settings, origin: AccessOrigin, *, is_copy: bool
 ) -> AccessChange | None:
     """Return the change for a bucket that exists, or None if it keeps its settings.

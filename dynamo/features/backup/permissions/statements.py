@@ -11,7 +11,7 @@ from typing import Any
 
 from dynamo.features.access.rules.bucket_policy import parse_policy
 from dynamo.features.access.rules.entries import KeyPolicy
-from dynamo.features.access.rules.patterns import without_variables
+from dynamo.features.access.rules.patterns import escape_variables
 from dynamo.features.access.rules.policy_conditions import PolicyError
 
 Statement = dict[str, Any]
@@ -26,11 +26,11 @@ def read_statements(text: str, *, has_variables: bool = False) -> list[Statement
     """Parse a valid or empty policy into statements in the current policy language version."""
     document = json.loads(text or "{}")
     if document.get("Version") != _VERSION and not has_variables:
-        document = json.loads(without_variables(json.dumps(document)))
+        document = json.loads(escape_variables(json.dumps(document)))
     return _as_list(document.get("Statement") or [])
 
 
-def write_statements(statements: Iterable[Statement]) -> str:
+def encode_statements(statements: Iterable[Statement]) -> str:
     """Return a policy without repeated statements, or "" if there are none."""
     unique_statements = list({json.dumps(s, sort_keys=True): s for s in statements}.values())
     return (
@@ -43,7 +43,7 @@ def write_statements(statements: Iterable[Statement]) -> str:
 def is_valid(statement: Statement, bucket: str) -> bool:
     """Return True if this statement is valid in the given bucket's policy."""
     try:
-        parse_policy(write_statements([statement]), bucket)
+        parse_policy(encode_statements([statement]), bucket)
     except PolicyError:
         return False
     return True
@@ -121,13 +121,13 @@ def intersect_key_policies(first: KeyPolicy | None, second: KeyPolicy | None) ->
     sessions = [_read_session(policy) for policy in policies if policy.session]
     session = ""
     if sessions:
-        session = write_statements(intersect(sessions[0], sessions[-1]) or [_DENY_ALL])
+        session = encode_statements(intersect(sessions[0], sessions[-1]) or [_DENY_ALL])
     for policy in policies:
         if _read_documents(policy) == statements and _read_session(policy) == read_statements(
             session
         ):
             return policy
-    documents = (("restored", write_statements(statements)),) if statements else ()
+    documents = (("restored", encode_statements(statements)),) if statements else ()
     user = max(users)  # An imported key without statements may do less than one without a policy.
     return KeyPolicy(documents, session, user) if documents or session or user else None
 
@@ -165,13 +165,13 @@ def _relative_paths(statement: Statement, bucket: str, user: str = "") -> set[st
         pattern = resource.removeprefix(_ARN)
         if user:
             pattern = pattern.replace("${aws:username}", user)
-        if any(not remainder.strip("*") for remainder in _match_prefix(pattern, bucket)):
+        if any(not remainder.strip("*") for remainder in _remainders_after_prefix(pattern, bucket)):
             paths.add("")
-        paths |= {f"/{remainder}" for remainder in _match_prefix(pattern, f"{bucket}/")}
+        paths |= {f"/{remainder}" for remainder in _remainders_after_prefix(pattern, f"{bucket}/")}
     return paths
 
 
-def _match_prefix(pattern: str, prefix: str) -> set[str]:
+def _remainders_after_prefix(pattern: str, prefix: str) -> set[str]:
     """Match `prefix` against the start of a wildcard pattern. Return the possible remainders."""
 
     def match_character(remainder: str, character: str) -> Iterator[str]:
@@ -191,7 +191,7 @@ def _match_prefix(pattern: str, prefix: str) -> set[str]:
     return remainders
 
 
-def confine_key(
+def build_rename_denials(
     key_id: str, policy: KeyPolicy, old_name: str, new_name: str
 ) -> list[Statement] | None:
     """Return Deny statements that stop an access key from gaining access through a bucket rename.

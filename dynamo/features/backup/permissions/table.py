@@ -18,7 +18,7 @@ from dynamo.features.access.rules.entries import (
     decode_key,
     key_entry_name,
     key_id_of,
-    right_of,
+    parse_grant_entry_name,
 )
 from dynamo.features.backup.permissions.history import TRACKED, rebind_entry_name
 from dynamo.features.backup.permissions.settings import DOCUMENTS, read_settings
@@ -41,7 +41,10 @@ from dynamo.features.identity.rules.trust import (
     decode_issuer,
     decode_rule,
 )
-from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator, require_generation
+from dynamo.kernel.coordinator.buckets.bucket_changes import (
+    BucketCoordinator,
+    check_generation_limit,
+)
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.bucket_limits import check_configuration_size
 from dynamo.kernel.model.formats.entries import ADMIN, bucket_id_of_permission
@@ -55,7 +58,7 @@ def read_permissions(
     states: Sequence[Bucket], table: BucketTable, *, requires_keys: bool = True
 ) -> Permissions:
     """Return the permissions in some states of `table`, with those of deleted buckets."""
-    buckets = [state for state in states if state.generation and not state.is_entry]
+    buckets = [state for state in states if state.generation and not state.is_system_entry]
     names = {bucket_id: state.name for state in buckets for bucket_id in state.stored_buckets()}
     return Permissions(
         tuple(_describe_entries(states, {b"": "", **names}, table)),
@@ -127,7 +130,7 @@ def _describe_bucket(bucket: Bucket) -> BucketAccess:
 
 
 @attrs.frozen
-class PermissionTable:
+class PermissionChangeApplier:
     """Applies a restore's permission changes idempotently."""
 
     buckets: BucketCoordinator
@@ -137,7 +140,7 @@ class PermissionTable:
         buckets = self.buckets
         desired = change.wanted
         name = rebind_entry_name(desired.name, desired.bucket_id)
-        right = right_of(name)
+        right = parse_grant_entry_name(name)
         is_trust = name.startswith(IDENTITY_PREFIXES)
         if not (right or is_trust or key_id_of(name)) or len(name.encode()) > NAME_BYTES_MAX:
             raise BadRequest(
@@ -165,12 +168,14 @@ class PermissionTable:
         except msgspec.MsgspecError as error:
             raise BadRequest("bad_body", f"An access key is not valid: {error}.") from None
         if key.policy and not entry.is_deleted:
-            self.buckets.require_version(IDENTITY_POLICIES, "Identity policies need release 0.5")
+            self.buckets.require_protocol_version(
+                IDENTITY_POLICIES, "Identity policies need release 0.5"
+            )
 
     def _check_trust(self, entry: EntryState) -> None:
         if entry.is_deleted:
             return
-        self.buckets.require_version(ISSUERS, "Issuers need release 0.6")
+        self.buckets.require_protocol_version(ISSUERS, "Issuers need release 0.6")
         try:
             (decode_issuer if entry.name.startswith(ISSUER_PREFIX) else decode_rule)(entry.content)
         except msgspec.MsgspecError as error:
@@ -216,7 +221,7 @@ class PermissionTable:
         )
         return "restored"
 
-    async def record_source(self, birth: int, time_ms: int) -> None:
+    async def record_source_snapshot_time(self, birth: int, time_ms: int) -> None:
         """Record the source cluster's newest snapshot time, to detect outdated backups later."""
         content = BucketProperties(entry=b"%d" % time_ms)
         await self.buckets.create_or_update(f"{_SOURCE_PREFIX}{birth}", content, change=True)
@@ -235,6 +240,6 @@ def _supersede(existing: Bucket, desired: EntryState) -> Bucket:
     if existing.exists and desired.stamp > existing.stamp and desired.revoked == existing.since:
         # Within a generation, a concurrent revocation wins.
         return existing.change(desired.stamp, properties)
-    require_generation(existing)
+    check_generation_limit(existing)
     new_state = existing.create(desired.stamp, desired.created_ms, properties)
     return replace(new_state, deleted=desired.is_deleted, since=desired.revoked)

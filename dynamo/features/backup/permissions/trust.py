@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from dynamo.features.access.rules.entries import key_entry_name
 from dynamo.features.backup.permissions.grants import tombstone
 from dynamo.features.backup.permissions.history import PermissionHistory, PermissionIndex
-from dynamo.features.backup.permissions.keys import KeyPlan
+from dynamo.features.backup.permissions.keys import KeyRestorePlan
 from dynamo.features.backup.permissions.stored import EntryChange, EntryState
 from dynamo.features.identity.rules.trust import (
     IDENTITY_PREFIXES,
@@ -22,21 +22,21 @@ from dynamo.features.identity.rules.trust import (
 )
 
 
-class TrustPlan(NamedTuple):
+class TrustRestorePlan(NamedTuple):
     name: str
     outcome: Literal["added", "recorded", "removed", "revoked", "orphaned", "kept", "untracked"]
     change: EntryChange | None = None
 
 
 @attrs.frozen
-class TrustPlanner:
+class TrustRestorePlanner:
     """Apply each plan to `cluster` before taking the next, because rules depend on issuers."""
 
     history: PermissionHistory
     cluster: PermissionIndex
-    keys: Mapping[str, KeyPlan]
+    keys: Mapping[str, KeyRestorePlan]
 
-    def plan_removals(self) -> Iterator[TrustPlan]:
+    def plan_removals(self) -> Iterator[TrustRestorePlan]:
         """Yield the removals that the backup records, and those of rules whose key it revokes."""
         entries = self.cluster.entries[b""]
         for name in sorted({*entries, *self.history.revoked[""]}):
@@ -47,12 +47,12 @@ class TrustPlanner:
             if existing is None:
                 if revoked_at:
                     change = EntryChange(tombstone(EntryState(name), revoked_at), 0)
-                    yield TrustPlan(name, "recorded", change)
+                    yield TrustRestorePlan(name, "recorded", change)
             elif not existing.is_deleted and self._is_ended(existing, revoked_at):
                 change = EntryChange(
                     tombstone(existing, max(revoked_at, existing.made)), existing.stamp
                 )
-                yield TrustPlan(name, "removed", change)
+                yield TrustRestorePlan(name, "removed", change)
 
     def _is_ended(self, existing: EntryState, revoked_at: int) -> bool:
         if existing.made <= revoked_at and not self.history.births.isdisjoint(existing.births):
@@ -60,9 +60,9 @@ class TrustPlanner:
         key_id = (
             decode_rule(existing.content).key_id if existing.name.startswith(TRUST_PREFIX) else None
         )
-        return key_id is not None and key_id in self.keys and self.keys[key_id].ends_existing
+        return key_id is not None and key_id in self.keys and self.keys[key_id].revokes_existing_key
 
-    def plan_additions(self) -> Iterator[TrustPlan]:
+    def plan_additions(self) -> Iterator[TrustRestorePlan]:
         """Yield the decisions for the snapshot's issuers, and then for its trust rules."""
         snapshot = self.history.selected
         for name in sorted(entry.name for entry in snapshot.catalog.entries):
@@ -70,11 +70,11 @@ class TrustPlanner:
                 continue
             saved = snapshot.entries[b""].get(name)
             if saved is None:
-                yield TrustPlan(name, "untracked")
+                yield TrustRestorePlan(name, "untracked")
             elif name.startswith(ISSUER_PREFIX) or _is_in_effect(saved, snapshot):
                 yield from self._plan_entry(saved)
 
-    def _plan_entry(self, saved: EntryState) -> Iterator[TrustPlan]:
+    def _plan_entry(self, saved: EntryState) -> Iterator[TrustRestorePlan]:
         name = saved.name
         existing = self.cluster.entries[b""].get(name)
         revoked_at = max(self.history.revoked[""][name], existing.revoked if existing else 0)
@@ -85,17 +85,17 @@ class TrustPlanner:
             if existing.content == latest.content:
                 return
             if existing.is_local or existing.stamp >= latest.stamp:
-                yield TrustPlan(name, "kept")
+                yield TrustRestorePlan(name, "kept")
                 return
         if saved.made <= revoked_at or is_replaced or (existing is not None and existing.is_local):
-            yield TrustPlan(name, "revoked")
+            yield TrustRestorePlan(name, "revoked")
         elif name.startswith(TRUST_PREFIX) and not self._can_take_effect(saved):
-            yield TrustPlan(name, "orphaned")
+            yield TrustRestorePlan(name, "orphaned")
         else:
             change = EntryChange(
                 replace(latest, revoked=revoked_at), existing.stamp if existing else 0
             )
-            yield TrustPlan(name, "added", change)
+            yield TrustRestorePlan(name, "added", change)
 
     def _can_take_effect(self, saved: EntryState) -> bool:
         key_id = decode_rule(saved.content).key_id

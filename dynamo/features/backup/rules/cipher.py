@@ -38,7 +38,7 @@ SEAL_BYTES = NONCE_BYTES + TAG_BYTES
 RandomBytes = Callable[[int], bytes]
 
 
-class _Numbered(msgspec.Struct):
+class _FormatVersionJson(msgspec.Struct):
     format: int
 
 
@@ -95,7 +95,7 @@ def encode_header(header: BackupHeader) -> bytes:
 def read_header(data: bytes) -> BackupHeader | None:
     """Return the header in a file, or None if it is damaged. Raises `NewerFormat`."""
     try:
-        if (version := msgspec.json.decode(data, type=_Numbered).format) > FORMAT:
+        if (version := msgspec.json.decode(data, type=_FormatVersionJson).format) > FORMAT:
             raise NewerFormat(version)
         header = msgspec.json.decode(data, type=BackupHeader)
     except (msgspec.MsgspecError, UnicodeDecodeError):

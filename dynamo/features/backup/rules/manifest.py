@@ -187,9 +187,9 @@ _EXTRA_FIELDS = [
 ]
 
 
-def describe_version(version: Version) -> SavedVersion:
+def to_saved_version(version: Version) -> SavedVersion:
     """Convert a version's metadata to the backup format."""
-    notes = save_documents(version.notes, (isolated_writes.NOTE,)) if version.notes else ()
+    notes = to_saved_documents(version.notes, (isolated_writes.NOTE,)) if version.notes else ()
     return SavedVersion(
         version.stamp,
         version.size,
@@ -197,11 +197,11 @@ def describe_version(version: Version) -> SavedVersion:
         version.content_type,
         version.meta,
         notes,
-        save_fields(version, _EXTRA_FIELDS) if _EXTRA_FIELDS else {},
+        non_default_fields(version, _EXTRA_FIELDS) if _EXTRA_FIELDS else {},
     )
 
 
-def finish_draft(draft: Version, saved: SavedVersion, stamp: int) -> Version:
+def apply_saved_metadata(draft: Version, saved: SavedVersion, stamp: int) -> Version:
     """Apply a saved version's metadata to a new version that already has its content."""
     if not LOCAL_FIELDS.isdisjoint(saved.more):
         raise BadRequest("bad_body", "A restored version must not contain cluster-specific fields.")
@@ -211,20 +211,20 @@ def finish_draft(draft: Version, saved: SavedVersion, stamp: int) -> Version:
         etag=saved.etag,
         content_type=saved.content_type,
         meta=saved.meta,
-        notes=load_documents(saved.notes),
+        notes=from_saved_documents(saved.notes),
     )
 
 
-def save_documents(documents: Documents, exclude: tuple[str, ...]) -> tuple[SavedDocument, ...]:
+def to_saved_documents(documents: Documents, exclude: tuple[str, ...]) -> tuple[SavedDocument, ...]:
     """Convert non-empty configuration entries or attributes, except those named in `exclude`."""
     return tuple((d.name, d.stamp, d.text) for d in documents if d.text and d.name not in exclude)
 
 
-def load_documents(saved: tuple[SavedDocument, ...]) -> Documents:
+def from_saved_documents(saved: tuple[SavedDocument, ...]) -> Documents:
     return join_documents(Document(*document) for document in saved)
 
 
-def save_fields(
+def non_default_fields(
     struct: msgspec.Struct, field_infos: list[msgspec.structs.FieldInfo]
 ) -> dict[str, Any]:
     """Return the `field_infos` fields of a struct that do not have their default, by name."""

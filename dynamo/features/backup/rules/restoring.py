@@ -13,11 +13,11 @@ from dynamo.features.backup.rules.manifest import (
     SavedBucket,
     SavedRecord,
     SavedVersion,
-    load_documents,
+    from_saved_documents,
 )
 from dynamo.features.feed.rules.subscriptions import NOTIFICATION, REPLICATION
 from dynamo.features.lifecycle.rules import LIFECYCLE
-from dynamo.features.versioning.rules.file_versions import POSITION_META, null_position
+from dynamo.features.versioning.rules.file_versions import POSITION_META, null_order_stamp
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
 from dynamo.kernel.model.formats.parts import PARTS_META
 from dynamo.kernel.model.formats.versions import DELETE_MARKER, LOCK, NULL, VERSIONING, stamp_of
@@ -54,12 +54,12 @@ class CurrentFile(NamedTuple):
         """Sort key within the file's version history. On a tie, the lower version id is newer."""
         if self.version_id != NULL:
             return stamp_of(self.version_id), True
-        return null_position(self.as_version(), self.version.stamp), False
+        return null_order_stamp(self.as_version(), self.version.stamp), False
 
     def as_version(self) -> Version:
         """Convert to a `Version` without content, for the lifecycle and versioning logic."""
         saved = self.version
-        notes = load_documents(self.version.notes)
+        notes = from_saved_documents(self.version.notes)
         return Version(
             "saved", 0, saved.stamp, b"", saved.size, saved.etag, meta=saved.meta, notes=notes
         )
@@ -103,7 +103,7 @@ def _visible_fields(version: SavedVersion) -> tuple[object, ...]:
     return version.size, version.etag, version.content_type, meta, notes
 
 
-def with_owner(bucket: SavedBucket, first_key: str) -> SavedBucket:
+def with_explicit_owner(bucket: SavedBucket, first_key: str) -> SavedBucket:
     """Make a bucket's owner explicit, since another cluster has a different default owner."""
     if not first_key:
         return bucket

@@ -10,7 +10,7 @@ from itertools import pairwise
 from statistics import median_low
 from typing import NamedTuple
 
-from dynamo.text.phrases import format_count, format_size, format_time
+from dynamo.text.phrases import format_count, format_seconds, format_size
 
 BATCHES = 30
 """Maximum number of automatic prunes per retention period, since each scans all blobs."""
@@ -34,7 +34,7 @@ class SnapshotUsage(NamedTuple):
     """The bytes of file content that no later snapshot has."""
 
 
-def find_expired(
+def find_expired_snapshots(
     times: Sequence[int], keep_ms: int, now_ms: int, incomplete: Collection[int] = ()
 ) -> dict[int, int]:
     """Return the expiry time of each expired snapshot, oldest first. `times` must be sorted.
@@ -48,7 +48,7 @@ def find_expired(
     return {old: expiry for old, expiry in expiries if expiry <= now_ms}
 
 
-def is_batch_due(expired: Mapping[int, int], keep_ms: int, now_ms: int) -> bool:
+def is_prune_due(expired: Mapping[int, int], keep_ms: int, now_ms: int) -> bool:
     """Return True if a snapshot expired long enough ago to justify a scan of all blobs."""
     return any(now_ms - expiry >= keep_ms // BATCHES for expiry in expired.values())
 
@@ -62,7 +62,7 @@ def explain_unusual_timing(
     late_ms = now_ms - min(expired.values())
     if late_ms > keep_ms // BATCHES + max(LATE_RUNS * interval_ms, share * keep_ms):
         return (
-            f"The oldest snapshot expired {format_time(late_ms / 1000)} ago, so backups have "
+            f"The oldest snapshot expired {format_seconds(late_ms / 1000)} ago, so backups have "
             "paused or the clock has jumped."
         )
     # Later snapshots do not count. Otherwise repeating the command would get past the guard.

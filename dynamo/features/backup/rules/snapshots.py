@@ -103,7 +103,7 @@ def snapshot_time(name: str) -> int | None:
     return time_ms if snapshot_file_name(time_ms) == name else None
 
 
-def cut_pages(records: Iterable[SavedRecord]) -> Iterator[list[SavedRecord]]:
+def split_into_pages(records: Iterable[SavedRecord]) -> Iterator[list[SavedRecord]]:
     """Group records into pages. Full pages are split in half to leave space for growth."""
     page: list[SavedRecord] = []
     fill = 0.0
@@ -132,7 +132,7 @@ def _share_of_page(record: SavedRecord) -> float:
     return share
 
 
-def blobs_of(records: Iterable[SavedRecord]) -> list[StoredPiece]:
+def referenced_blobs(records: Iterable[SavedRecord]) -> list[StoredPiece]:
     """Return the distinct content blobs that these records reference."""
     blobs: dict[StoredPiece, None] = {}
     for record in records:
@@ -143,7 +143,7 @@ def blobs_of(records: Iterable[SavedRecord]) -> list[StoredPiece]:
     return list(blobs)
 
 
-def thin_bundles(records: Iterable[SavedRecord]) -> set[StoredPiece]:
+def find_sparse_bundles(records: Iterable[SavedRecord]) -> set[StoredPiece]:
     """Return the bundles of which these records use less than a quarter.
 
     Their contents are repacked, so that a few old files do not pin much space.
@@ -156,7 +156,7 @@ def thin_bundles(records: Iterable[SavedRecord]) -> set[StoredPiece]:
     return {bundle for bundle, size in used_bytes.items() if 4 * size < bundle.size}
 
 
-def has_file_in(keys: Sequence[str], after: str, until: str | None) -> bool:
+def has_key_in_range(keys: Sequence[str], after: str, until: str | None) -> bool:
     """Return True if any of these sorted keys may have a record in (`after`, `until`]."""
     index = bisect_left(keys, after.partition("\0")[0])
     return index < len(keys) and (until is None or keys[index] <= until)

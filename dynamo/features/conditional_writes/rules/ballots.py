@@ -44,7 +44,7 @@ class BallotClock:
 
 
 @attrs.define
-class Promises:
+class PromiseTable:
     """The highest ballot that an owner has promised for each key. It never decreases."""
 
     floor: int = 0

@@ -21,7 +21,7 @@ PAUSE_SHARE_MAX = 0.125
 
 
 @attrs.define
-class Contention:
+class ContentionTracker:
     """The conflicts of one request with other proposers."""
 
     _longest_round_s: float
@@ -43,7 +43,7 @@ class Contention:
         self._yielded_to = proposal.ballot
         return True
 
-    def draw_pause_s(self, rng: Random, round_s: float, remaining_s: float) -> float:
+    def next_backoff_s(self, rng: Random, round_s: float, remaining_s: float) -> float:
         """Count a lost round, and return the randomized exponential backoff.
 
         Its unit is the duration of a round, so that it also suits slow disks and distant sites.

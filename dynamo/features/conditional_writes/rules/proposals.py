@@ -44,7 +44,7 @@ def open_proposal(record: Record, accepted: Iterable[Proposal]) -> Proposal | No
     )
 
 
-def has_position(record: Record) -> bool:
+def can_order_after(record: Record) -> bool:
     """Return True if a conditional write can be ordered after this record.
 
     That is impossible for a tombstone written while the bucket kept siblings: it has no timestamp.

@@ -20,7 +20,7 @@ from twisted.web.iweb import IAgent, IAgentEndpointFactory, IBodyProducer, IResp
 from zope.interface import implementer
 
 from dynamo.config.schema import Proxies
-from dynamo.features.deliveries.http_client.connector import TargetConnector, explain_refusal
+from dynamo.features.deliveries.http_client.connector import TargetConnector, proxy_refusal_error
 from dynamo.features.deliveries.http_client.limits import (
     ConnectionClosedEarly,
     LimitedRequest,
@@ -28,7 +28,7 @@ from dynamo.features.deliveries.http_client.limits import (
     TargetResponse,
 )
 from dynamo.features.deliveries.http_client.tcp import TcpConnector
-from dynamo.features.deliveries.http_client.tls import TlsCreator
+from dynamo.features.deliveries.http_client.tls import TlsConnectionCreator
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.proxies import find_proxy
 from dynamo.http.browser_guard import DELIVERY_HEADER
@@ -50,7 +50,7 @@ _ANY_ORIGIN = b"http://target"
 _NO_PROXIES = Proxies()
 
 
-class HttpClients:
+class HttpClientFactory:
     """Creates a node's outbound clients, which must not connect to `own_ports`."""
 
     def __init__(
@@ -86,13 +86,13 @@ class TargetClient:
     """Sends requests to one target. The caller limits how many run at once."""
 
     def __init__(
-        self, http: HttpClients, pool: _Pool, url: TargetUrl, ca: str, timeout_s: float
+        self, http: HttpClientFactory, pool: _Pool, url: TargetUrl, ca: str, timeout_s: float
     ) -> None:
         self.url = url
         self._http = http
         self._pool = pool
         self._timeout_s = timeout_s
-        self._tls_creator = TlsCreator(url.host, ca) if url.scheme == "https" else None
+        self._tls_creator = TlsConnectionCreator(url.host, ca) if url.scheme == "https" else None
         self._connector: TargetConnector | None = None
 
     async def request(
@@ -137,8 +137,8 @@ class TargetClient:
                 self._pool.closeCachedConnections()
         for other_exchange in self._pool.exchanges:
             other_exchange.extend_timeout(connector.clock.seconds() - started_at)
-        if connector.forwarder is not None and response.status == 407:
-            raise explain_refusal(connector.forwarder, self.url, response.status)
+        if connector.forward_proxy is not None and response.status == 407:
+            raise proxy_refusal_error(connector.forward_proxy, self.url, response.status)
         return response
 
     async def _send(
@@ -151,7 +151,7 @@ class TargetClient:
         producer: IBodyProducer | None,
     ) -> TargetResponse:
         endpoint = _Endpoint(connector, exchange, path)
-        if connector.forwarder is None:
+        if connector.forward_proxy is None:
             agent = Agent.usingEndpointFactory(connector.clock, endpoint, self._pool)
         else:
             agent = ProxyAgent(endpoint, connector.clock, self._pool)
@@ -189,8 +189,8 @@ class TargetClient:
 def _make_headers(connector: TargetConnector, headers: Mapping[bytes, bytes]) -> Headers:
     fields = {b"host": connector.url.authority.encode(), b"accept-encoding": b"identity", **headers}
     fields[DELIVERY_HEADER] = b"1"
-    if connector.forwarder is not None and connector.forwarder.authorization:
-        fields[b"proxy-authorization"] = connector.forwarder.authorization
+    if connector.forward_proxy is not None and connector.forward_proxy.authorization:
+        fields[b"proxy-authorization"] = connector.forward_proxy.authorization
     if any(b"\r" in value or b"\n" in value for value in fields.values()):
         raise DeliveryFailed("A header of the request has a line break.")
     try:
@@ -248,7 +248,7 @@ class _Endpoint:
 
 
 @attrs.frozen
-class _Connection:
+class _PathFixingConnection:
     """Restores a path that begins with `//`, to which `Agent` adds two slashes on Python 3.14."""
 
     protocol: Any
@@ -277,6 +277,6 @@ class _Pool(HTTPConnectionPool):
             if guard.is_closed and guard.uses:
                 return self.getConnection(key, endpoint)
             endpoint.exchange.attach_connection(guard)
-            return _Connection(protocol, endpoint.path)
+            return _PathFixingConnection(protocol, endpoint.path)
 
         return super().getConnection("the target", endpoint).addCallback(assign_connection)

@@ -15,9 +15,9 @@ from twisted.protocols.policies import WrappingFactory
 from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 
-from dynamo.features.deliveries.http_client.limits import HEAD_BYTES_MAX, GuardedTransport
+from dynamo.features.deliveries.http_client.limits import HEAD_BYTES_MAX, MonitoredTransport
 from dynamo.features.deliveries.http_client.tcp import TcpConnector
-from dynamo.features.deliveries.http_client.tls import TlsCreator
+from dynamo.features.deliveries.http_client.tls import TlsConnectionCreator
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.proxies import Proxy
 from dynamo.text.urls import TargetUrl
@@ -34,33 +34,33 @@ class TargetConnector:
     tcp: TcpConnector
     clock: IReactorTime
     url: TargetUrl
-    tls_creator: TlsCreator | None
+    tls_creator: TlsConnectionCreator | None
     """Creates the TLS connections. None for plain HTTP."""
 
     proxy: Proxy | None
 
     @property
-    def forwarder(self) -> Proxy | None:
+    def forward_proxy(self) -> Proxy | None:
         """The forward proxy for plain HTTP, or None. HTTPS uses a CONNECT tunnel instead."""
         return self.proxy if self.tls_creator is None else None
 
     async def connect(self, factory: IProtocolFactory) -> Any:
-        """Connect the factory's protocol over a `GuardedTransport`, or raise `DeliveryFailed`."""
+        """Connect the factory's protocol over a `MonitoredTransport`, or raise `DeliveryFailed`."""
         connect: _Connect = partial(self.tcp.connect, self.url)
         if self.proxy is not None:
             await self.tcp.refuse_own_port(self.url)
             connect = partial(
-                self._connect_to_proxy if self.forwarder else self._open_tunnel, self.proxy
+                self._connect_to_proxy if self.forward_proxy else self._open_tunnel, self.proxy
             )
         guard_factory: Any = WrappingFactory(factory)
-        guard_factory.protocol = GuardedTransport
+        guard_factory.protocol = MonitoredTransport
         guard_factory.noisy = guard_factory.wrappedFactory.noisy = False
         return (
             await self._connect_with_tls(connect, self.tls_creator, guard_factory)
         ).wrappedProtocol
 
     async def _connect_with_tls(
-        self, connect: _Connect, tls_creator: TlsCreator | None, factory: IProtocolFactory
+        self, connect: _Connect, tls_creator: TlsConnectionCreator | None, factory: IProtocolFactory
     ) -> Any:
         """Connect the factory's protocol, over TLS if `tls_creator` is given."""
         if tls_creator is None:
@@ -69,7 +69,9 @@ class TargetConnector:
         return tls.wrappedProtocol
 
     async def _connect_to_proxy(self, proxy: Proxy, factory: IProtocolFactory) -> Any:
-        tls_creator = TlsCreator(proxy.url.host, "") if proxy.url.scheme == "https" else None
+        tls_creator = (
+            TlsConnectionCreator(proxy.url.host, "") if proxy.url.scheme == "https" else None
+        )
         try:
             return await self._connect_with_tls(
                 partial(self.tcp.connect, proxy.url), tls_creator, factory
@@ -79,23 +81,23 @@ class TargetConnector:
             raise DeliveryFailed(reason, is_down=True) from None
 
     async def _open_tunnel(self, proxy: Proxy, factory: IProtocolFactory) -> Any:
-        tunnel_factory = Factory.forProtocol(_Tunnel)
+        tunnel_factory = Factory.forProtocol(_ProxyTunnelProtocol)
         tunnel_factory.noisy = False
-        tunnel: _Tunnel = await self._connect_to_proxy(proxy, tunnel_factory)
+        tunnel: _ProxyTunnelProtocol = await self._connect_to_proxy(proxy, tunnel_factory)
         pending_status = tunnel.open(self.url, proxy.authorization)
         status = await pending_status.addTimeout(
             TUNNEL_TIMEOUT_S, self.clock, lambda result, seconds: 0
         )
         if not 200 <= status < 300:
             tunnel.transport.abortConnection()
-            raise explain_refusal(proxy, self.url, status)
+            raise proxy_refusal_error(proxy, self.url, status)
         tunnel.inner = protocol = factory.buildProtocol(tunnel.transport.getPeer())
         assert protocol is not None
         protocol.makeConnection(tunnel.transport)
         return protocol
 
 
-def explain_refusal(proxy: Proxy, target: TargetUrl, status: int) -> DeliveryFailed:
+def proxy_refusal_error(proxy: Proxy, target: TargetUrl, status: int) -> DeliveryFailed:
     """Return the error for a proxy's failure status. Status 0 means no response."""
     reason = f"The proxy {proxy.url.authority} "
     if status == 407:
@@ -109,7 +111,7 @@ def explain_refusal(proxy: Proxy, target: TargetUrl, status: int) -> DeliveryFai
     return DeliveryFailed(reason, is_down=True)
 
 
-class _Tunnel(Protocol):
+class _ProxyTunnelProtocol(Protocol):
     """Asks a proxy for a tunnel (RFC 9110 §9.3.6). Twisted's agents cannot do that."""
 
     transport: Any

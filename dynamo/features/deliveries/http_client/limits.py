@@ -1,7 +1,7 @@
 """Time and size limits for requests to untrusted targets.
 
 Twisted's client has no response timeout or header limit, and only closes gracefully. A
-`GuardedTransport` below the HTTP protocol lets `LimitedRequest` monitor and abort the connection.
+`MonitoredTransport` below the HTTP protocol lets `LimitedRequest` monitor and abort the connection.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class RequestLimits(NamedTuple):
     """Number of requests that the target may serve first. Their duration extends the timeout."""
 
 
-class GuardedTransport(ProtocolWrapper):
+class MonitoredTransport(ProtocolWrapper):
     """A transport wrapper that reports received bytes and disconnects to the current request."""
 
     exchange: LimitedRequest | None = None
@@ -108,7 +108,7 @@ class LimitedRequest(Protocol):
         )
         self._is_over = False
         self._pending_response: Deferred[Any] | None = None
-        self._guard: GuardedTransport | None = None
+        self._guard: MonitoredTransport | None = None
         self._upload: _BodyProducer | None = None
         self._timer: IDelayedCall | None = None
         self._status = self._head_bytes = 0
@@ -126,7 +126,7 @@ class LimitedRequest(Protocol):
         pending_response.addCallbacks(lambda response: response.deliverBody(self), self._on_failure)
         return self._result
 
-    def attach_connection(self, guard: GuardedTransport) -> None:
+    def attach_connection(self, guard: MonitoredTransport) -> None:
         """Attach the pooled connection, and start the timeout."""
         self._guard = guard
         self.is_on_old_connection = bool(guard.uses)
@@ -168,7 +168,7 @@ class LimitedRequest(Protocol):
     def on_connection_lost(self, reason: Failure) -> None:
         """Fail the request if the connection was lost before a response."""
         if not self._status:
-            self.fail(explain_connection_loss(reason))
+            self.fail(connection_loss_error(reason))
 
     def dataReceived(self, data: bytes) -> None:
         self._body += data
@@ -279,7 +279,7 @@ class _BodyProducer:
             self._writing.cancel()
 
 
-def explain_connection_loss(reason: Failure) -> DeliveryFailed:
+def connection_loss_error(reason: Failure) -> DeliveryFailed:
     """Return the error for a connection lost before a response."""
     if isinstance(reason.value, UntrustedCertificate):
         return DeliveryFailed(reason.value.explanation, is_down=True)

@@ -22,7 +22,7 @@ from twisted.internet.interfaces import (
 from zope.interface import implementer
 
 from dynamo.features.deliveries.interfaces import DeliveryFailed
-from dynamo.features.deliveries.rules.addresses import IpAddress, can_reach, read_ip
+from dynamo.features.deliveries.rules.addresses import IpAddress, can_reach, parse_ip_literal
 from dynamo.runtime.node_reactor import INodeReactor
 from dynamo.text.urls import TargetUrl
 
@@ -61,7 +61,7 @@ class TcpConnector:
             except ConnectError:
                 reason = f"{url.authority} cannot be reached."
                 continue
-            local_address = read_ip(protocol.transport.getHost().host) or address
+            local_address = parse_ip_literal(protocol.transport.getHost().host) or address
             if any(can_reach(listener, address, local_address) for listener in listeners):
                 protocol.transport.abortConnection()
                 raise _own_port_error(url)
@@ -88,7 +88,7 @@ class TcpConnector:
 
     async def _resolve(self, host: str) -> list[IpAddress]:
         """Return a host's IP addresses, or an empty list if resolution fails or times out."""
-        if (address := read_ip(host)) is not None:
+        if (address := parse_ip_literal(host)) is not None:
             return [address]
         lookup = self._lookups.get(host)
         if lookup is None or lookup.expires_at < self._reactor.seconds():
@@ -121,7 +121,7 @@ class _DnsLookup:
         """Do nothing, because a lookup cannot be cancelled."""
 
     def addressResolved(self, address: Any) -> None:
-        if (ip_address := read_ip(address.host)) is not None:
+        if (ip_address := parse_ip_literal(address.host)) is not None:
             self._addresses[ip_address] = None
 
     def resolutionComplete(self) -> None:

@@ -13,7 +13,7 @@ from OpenSSL import SSL, crypto
 from twisted.internet.interfaces import IOpenSSLClientConnectionCreator
 from zope.interface import implementer
 
-from dynamo.features.deliveries.rules.addresses import read_ip
+from dynamo.features.deliveries.rules.addresses import parse_ip_literal
 from dynamo.http.certificates import read_authorities
 
 _UNSIGNED = (
@@ -39,7 +39,7 @@ class UntrustedCertificate(SSL.Error):
 
 
 @implementer(IOpenSSLClientConnectionCreator)
-class TlsCreator:
+class TlsConnectionCreator:
     """Creates TLS connections to one host. Without `ca`, it uses the system trust store."""
 
     def __init__(self, host: str, ca: str) -> None:
@@ -57,7 +57,7 @@ class TlsCreator:
 
     def clientConnectionForTLS(self, tlsProtocol: Any) -> SSL.Connection:
         connection = SSL.Connection(self._context, None)
-        if read_ip(self._host) is None:
+        if parse_ip_literal(self._host) is None:
             connection.set_tlsext_host_name(self._host.encode())
         return connection
 
@@ -81,7 +81,7 @@ class TlsCreator:
             names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         except Exception:  # Reject certificates that cannot be parsed.
             return False
-        if (address := read_ip(self._host)) is not None:
+        if (address := parse_ip_literal(self._host)) is not None:
             return address in names.get_values_for_type(x509.IPAddress)
         # A wildcard stands for exactly one label, the first (RFC 9525 §6.3).
         matching_names = {self._host, f"*.{self._host.partition('.')[2]}"}

@@ -7,7 +7,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 IpAddress = IPv4Address | IPv6Address
 
 
-def read_ip(host: str) -> IpAddress | None:
+def parse_ip_literal(host: str) -> IpAddress | None:
     """Parse an IP literal, unwrapping IPv4-mapped addresses. Return None for a hostname."""
     try:
         address = ip_address(host.partition("%")[0])

@@ -63,7 +63,7 @@ def file_backoff_s(attempts: int, size: int) -> float:
 
 
 @attrs.define(eq=False)
-class _Page:
+class _PendingFeedPage:
     """The position after a feed page, and the number of the page's outstanding changes."""
 
     next: str
@@ -72,7 +72,7 @@ class _Page:
 
 
 @attrs.define(eq=False)
-class _Queue:
+class _SendQueue:
     pause_max_s: float
     """Maximum backoff while the target is up."""
 
@@ -93,8 +93,8 @@ class _Queue:
 @attrs.define(eq=False)
 class _QueuedFile:
     change: Change
-    lane: _Queue
-    page: _Page | None
+    lane: _SendQueue
+    page: _PendingFeedPage | None
     """The feed page whose checkpoint this file blocks, or None if it is in the retry list."""
 
     successes: int
@@ -102,7 +102,7 @@ class _QueuedFile:
 
     tries: int = 0
     is_sending: bool = False
-    newer: tuple[Change, _Page] | None = None
+    newer: tuple[Change, _PendingFeedPage] | None = None
     """A newer change that arrived while `change` was in flight."""
 
     is_refused: bool = False
@@ -129,14 +129,14 @@ class Backlog:
         """The feed position to checkpoint."""
         self.since_ms = since_ms
         """The `ChangePage.since_ms` of `position`."""
-        self._new = _Queue(PAUSE_REFUSED_S)
-        self._retries = _Queue(PAUSE_REFUSED_S)
-        self._refused = _Queue(PAUSE_MAX_S)
-        self._due_retries = _Queue(0.0)
+        self._new = _SendQueue(PAUSE_REFUSED_S)
+        self._retries = _SendQueue(PAUSE_REFUSED_S)
+        self._refused = _SendQueue(PAUSE_MAX_S)
+        self._due_retries = _SendQueue(0.0)
         self._lanes = (self._retries, self._refused, self._due_retries, self._new)
         self._backoff_heap: list[tuple[float, str]] = []
         """Heap of (retry time, key). It may contain stale entries."""
-        self._pages: deque[_Page] = deque()
+        self._pages: deque[_PendingFeedPage] = deque()
         self._successes = 0
         self._files = {
             change.key: _QueuedFile(change, self._retries, None, 0, 1) for change in retry_list
@@ -162,7 +162,7 @@ class Backlog:
         return len(self._files) - self._refused_count
 
     @property
-    def blocking_checkpoint(self) -> int:
+    def checkpoint_blocker_count(self) -> int:
         """The number of undelivered changes that keep the checkpoint from advancing."""
         return len(self._files) - self._retry_count
 
@@ -199,7 +199,7 @@ class Backlog:
             )  # Merge finished pages, so they do not pile up behind a slow file.
             pages[-1].next = finished_page.next
             pages[-1].since_ms = finished_page.since_ms
-        page = _Page(position, since_ms, 1)
+        page = _PendingFeedPage(position, since_ms, 1)
         pages.append(page)
         for change in changes:
             file = self._files.get(change.key)
@@ -317,7 +317,7 @@ class Backlog:
         self._count_failure(lane, now, PAUSE_MAX_S if is_stuck else lane.pause_max_s)
         return lane is not self._refused
 
-    def _count_failure(self, lane: _Queue, now: float, pause_max_s: float) -> None:
+    def _count_failure(self, lane: _SendQueue, now: float, pause_max_s: float) -> None:
         lane.failures += 1
         if lane.failures > FAILURES_BEFORE_BACKOFF:
             retries = min(lane.failures - FAILURES_BEFORE_BACKOFF - 1, 10)
@@ -404,12 +404,12 @@ class Backlog:
         file.lane = self._refused if file.is_refused else self._retries
         return True
 
-    def _add_new(self, change: Change, page: _Page) -> None:
+    def _add_new(self, change: Change, page: _PendingFeedPage) -> None:
         file = self._files[change.key] = _QueuedFile(change, self._new, page, self._successes)
         self._new.waiting.append(file)
         page.outstanding += 1
 
-    def _release_page(self, page: _Page) -> None:
+    def _release_page(self, page: _PendingFeedPage) -> None:
         page.outstanding -= 1
         while self._pages and not self._pages[0].outstanding:
             finished_page = self._pages.popleft()

@@ -12,7 +12,7 @@ import attrs
 
 from dynamo.features.deliveries.rules.deliveries import GAP_WARNING_MS, DeliveryStatus
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy, Severity
-from dynamo.text.phrases import NAMES_MAX, format_count, format_names, format_time
+from dynamo.text.phrases import NAMES_MAX, format_count, format_names, format_seconds
 
 FAILURE_GRACE_S = 5.0
 """How long a target must keep failing before it is reported."""
@@ -189,7 +189,7 @@ def _describe_backlog(statuses: Statuses) -> str:
     changes = format_count(count, "change")
     if any(delivery.has_more for delivery in statuses):
         changes = f"More than {changes}"
-    oldest_age = format_time(max(delivery.behind_s for delivery in statuses))
+    oldest_age = format_seconds(max(delivery.behind_s for delivery in statuses))
     pending_phrase = (
         f"has been pending for {oldest_age}"
         if count == 1

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from urllib.parse import unquote_to_bytes
 
 from dynamo.config.schema import Proxies
-from dynamo.features.deliveries.rules.addresses import read_ip
+from dynamo.features.deliveries.rules.addresses import parse_ip_literal
 from dynamo.text.urls import TargetUrl, parse_url
 
 
@@ -66,7 +66,7 @@ def _matches_no_proxy(target: TargetUrl, entry: str) -> bool:
         entry = match[1]
     if entry == "*":
         return True
-    if (address := read_ip(target.host)) is None:
+    if (address := parse_ip_literal(target.host)) is None:
         domain = entry.removeprefix("*").strip(".")
         return f".{target.host.removesuffix('.')}".endswith(f".{domain}")
     try:
@@ -76,5 +76,5 @@ def _matches_no_proxy(target: TargetUrl, entry: str) -> bool:
 
 
 def _is_loopback(host: str) -> bool:
-    address = read_ip(host)
+    address = parse_ip_literal(host)
     return f".{host}".endswith(".localhost") if address is None else address.is_loopback

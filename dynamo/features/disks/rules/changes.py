@@ -8,7 +8,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from dynamo.errors import OperationRefused
-from dynamo.features.disks.rules.disk_list import DiskList, DiskProbe, ListedDisk
+from dynamo.features.disks.rules.disk_list import DiskList, DiskProbeResult, ListedDisk
 from dynamo.kernel.hosts import PROCESSES_MAX, member_name
 from dynamo.text.phrases import format_names, format_size
 
@@ -38,7 +38,7 @@ def find_disk(disk_list: DiskList, node: str, name: str) -> ListedDisk:
     return min(matches, key=lambda disk: disk.state == "lost")
 
 
-def check_new_folder(folder: str, node: str, probe: DiskProbe) -> None:
+def check_new_folder(folder: str, node: str, probe: DiskProbeResult) -> None:
     """Raise `OperationRefused` unless a directory is usable as a new disk."""
     if probe.fault:
         reason = f"{probe.fault}. Mount the disk, and create the directory on it"

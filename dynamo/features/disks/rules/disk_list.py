@@ -69,7 +69,7 @@ class DiskList(msgspec.Struct, frozen=True):
 
 
 @attrs.frozen(kw_only=True)
-class DiskProbe:
+class DiskProbeResult:
     """The result of probing a directory."""
 
     fault: str = ""
@@ -97,11 +97,11 @@ class DiskProbe:
     """A mount point from /etc/fstab that contains the directory but is not mounted."""
 
 
-TIMED_OUT_PROBE = DiskProbe(fault="does not answer")
+TIMED_OUT_PROBE = DiskProbeResult(fault="does not answer")
 """The result of a probe that timed out."""
 
 
-def recover_disks(node: str, probes: Mapping[str, DiskProbe]) -> dict[int, ListedDisk]:
+def recover_disks(node: str, probes: Mapping[str, DiskProbeResult]) -> dict[int, ListedDisk]:
     """Reconstruct a node's disks from their labels, by index.
 
     An index with two labels is omitted: one may be a removed disk that still has deleted files.
@@ -115,7 +115,9 @@ def recover_disks(node: str, probes: Mapping[str, DiskProbe]) -> dict[int, Liste
     return {disk.index: disk for disk in disks if claims[disk.index] == 1}
 
 
-def follow_labels(disk_list: DiskList, node: str, probes: Mapping[str, DiskProbe]) -> DiskList:
+def update_paths_from_labels(
+    disk_list: DiskList, node: str, probes: Mapping[str, DiskProbeResult]
+) -> DiskList:
     """Update each disk's path to where its label was found.
 
     A disk known only from the ring adopts the label with its index.
@@ -130,12 +132,12 @@ def follow_labels(disk_list: DiskList, node: str, probes: Mapping[str, DiskProbe
     return disk_list
 
 
-def has_label_of(disk: ListedDisk, probe: DiskProbe | None) -> bool:
+def has_label_of(disk: ListedDisk, probe: DiskProbeResult | None) -> bool:
     """Return True if the probed directory has this disk's label."""
     return probe is not None and probe.label is not None and probe.label.id == disk.id
 
 
-def find_fault(disk: ListedDisk, node: str, probe: DiskProbe | None) -> str:
+def find_fault(disk: ListedDisk, node: str, probe: DiskProbeResult | None) -> str:
     """Return why a disk is unusable according to its probe, or ""."""
     if not disk.index:
         return ""  # Without its data directory a node does not run.

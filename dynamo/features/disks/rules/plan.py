@@ -57,7 +57,7 @@ def find_capacity(
     return RingCapacity(*min(capacities)) if capacities else None
 
 
-def find_shares(
+def compute_storage_shares(
     ring: Ring, replicated_bytes: int, forecast: CodedFilesForecast
 ) -> dict[str, float]:
     """Return the bytes that each member stores per logical byte, for the current mix of data.
@@ -74,7 +74,7 @@ def find_shares(
     }
 
 
-def estimate_files(ring: Ring, stored_bytes: Mapping[str, int]) -> int:
+def estimate_logical_bytes(ring: Ring, stored_bytes: Mapping[str, int]) -> int:
     """Extrapolate the logical size of all files from the `stored_bytes` of complete members."""
     members = [name for name in stored_bytes if ring.has_member(name)]
     replicas = sum(map(ring.partitions_owned, members))

@@ -11,10 +11,10 @@ from dynamo.text.phrases import format_count, format_names
 
 def describe_code(plan: CodePlan) -> str:
     """Describe a plan's overhead and fault tolerance, and why k is reduced if it is."""
-    return " ".join([*_describe_reduction(plan), *_describe_effect(plan)])
+    return " ".join([*_explain_reduced_k(plan), *_describe_effect(plan)])
 
 
-def _describe_reduction(plan: CodePlan) -> Iterator[str]:
+def _explain_reduced_k(plan: CodePlan) -> Iterator[str]:
     setting = plan.setting
     node_count = len(plan.ring.hosts)
     if plan.k == setting.k:
@@ -45,7 +45,7 @@ def _describe_effect(plan: CodePlan) -> Iterator[str]:
             f"Each file has {replicas}, and {tolerance if copies > 1 else 'is lost with its node'}."
         )
         return
-    yield f"Large files take {plan.disk_per_byte:.3g} times their size instead of {copies}."
+    yield f"Large files take {plan.storage_overhead:.3g} times their size instead of {copies}."
     if plan.survives < copies - 1:
         yield f"They survive the loss of only {format_count(plan.survives, 'node')}."
         yield f"Replicated files survive the loss of {copies - 1}."
@@ -53,10 +53,10 @@ def _describe_effect(plan: CodePlan) -> Iterator[str]:
         yield f"They survive the loss of {_format_nodes(plan.survives)}, as replicated files do."
     if plan.survives == 1:
         yield "While a node restarts, they have no redundancy."
-    yield from describe_zones(plan)
+    yield from zone_tolerance_warnings(plan)
 
 
-def describe_zones(plan: CodePlan) -> Iterator[str]:
+def zone_tolerance_warnings(plan: CodePlan) -> Iterator[str]:
     """Yield a warning if the scheme tolerates fewer zone failures than replication."""
     coded_zones, replicated_zones = plan.zones_survived()
     if coded_zones < replicated_zones:
@@ -71,7 +71,7 @@ def describe_risk(plan: CodePlan) -> str:
     setting = plan.setting
     copies = plan.copies
     if setting.m >= copies - 1:
-        return " ".join(describe_zones(plan))
+        return " ".join(zone_tolerance_warnings(plan))
     return (
         f"With {setting.code}, large files survive the loss of {format_count(setting.m, 'node')}. "
         f"With {copies} replicas, they survive the loss of {copies - 1}."
@@ -90,7 +90,7 @@ def _format_nodes(count: int) -> str:
     return f"any {count} nodes" if count > 1 else "any one node" if count else "no node"
 
 
-def describe_file(
+def describe_file_storage(
     plan: CodePlan, spare: int, fragment_ks: Collection[int], *, is_coded: bool
 ) -> str:
     """Describe how a large file is stored. `fragment_ks` has the k of each reachable fragment."""

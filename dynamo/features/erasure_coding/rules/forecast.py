@@ -12,12 +12,15 @@ from typing import NamedTuple
 
 import attrs
 
-from dynamo.features.erasure_coding.rules.descriptions import describe_zones, format_down_members
+from dynamo.features.erasure_coding.rules.descriptions import (
+    format_down_members,
+    zone_tolerance_warnings,
+)
 from dynamo.features.erasure_coding.rules.placement import CodePlan, arrange_holders
 from dynamo.features.erasure_coding.rules.scheme import OFF
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.ring.ring import Ring
-from dynamo.ops.erasure_coding_forecasts import Forecast, FragmentMoves
+from dynamo.ops.erasure_coding_forecasts import ErasureCodingForecast, FragmentMoveEstimate
 from dynamo.text.phrases import format_count, format_names, format_size
 
 SAMPLED_PARTITIONS = 1024
@@ -42,7 +45,7 @@ class _BucketGroup(NamedTuple):
 
 
 @attrs.frozen(eq=False)
-class CodedFilesForecast(Forecast):
+class CodedFilesForecast(ErasureCodingForecast):
     """Forecasts data movement and space for the erasure-coded files of all buckets."""
 
     sizes: Mapping[CodePlan, int] = attrs.field(factory=dict)
@@ -72,7 +75,7 @@ class CodedFilesForecast(Forecast):
 
     def plan_change(
         self, before: Ring, after: Ring, healthy_members: Collection[str]
-    ) -> FragmentMoves:
+    ) -> FragmentMoveEstimate:
         groups = self._group_buckets(before, after)
         notes = list[str]()
         warnings = list[str]()
@@ -81,13 +84,13 @@ class CodedFilesForecast(Forecast):
             for name, share in _received_shares(group.old_plan, group.new_plan).items():
                 received_bytes[name] += share * group.size
             notes += _describe_new_code(group)
-            if not any(describe_zones(group.old_plan)):
-                warnings += describe_zones(group.new_plan)
+            if not any(zone_tolerance_warnings(group.old_plan)):
+                warnings += zone_tolerance_warnings(group.new_plan)
             if group.old_plan.k > 1:
                 down_members = self._down_members(before, healthy_members)
                 spare = min(
                     [
-                        fewest_spare(group.old_plan, down_members),
+                        min_failures_tolerated(group.old_plan, down_members),
                         *self._verified_spares(group.old_plan),
                     ]
                 )
@@ -110,7 +113,7 @@ class CodedFilesForecast(Forecast):
         warnings += filter(None, [overflow])
         total_bytes = sum(received_bytes.values())
         largest_bytes = max(received_bytes.values(), default=0)
-        return FragmentMoves(
+        return FragmentMoveEstimate(
             round(total_bytes), round(largest_bytes), tuple(notes), tuple(warnings), not overflow
         )
 
@@ -168,7 +171,7 @@ class CodedFilesForecast(Forecast):
         return groups
 
 
-def fewest_spare(plan: CodePlan, down_members: Collection[str]) -> int:
+def min_failures_tolerated(plan: CodePlan, down_members: Collection[str]) -> int:
     """Return the further failures that the worst partition survives with these members down."""
     down_names = set(down_members)
     return plan.spare - max(
@@ -176,7 +179,7 @@ def fewest_spare(plan: CodePlan, down_members: Collection[str]) -> int:
     )
 
 
-def shares_of(plan: CodePlan) -> Mapping[str, float]:
+def storage_shares(plan: CodePlan) -> Mapping[str, float]:
     """Return the bytes that each member stores per logical byte of erasure-coded data."""
     return _count_shares(plan.ring, plan.k, plan.terms.holders)
 
@@ -198,7 +201,7 @@ def _partition_holders(plan: CodePlan) -> Iterator[tuple[str, ...]]:
 def _member_load(sizes: Iterable[tuple[CodePlan, int]]) -> Mapping[str, float]:
     load: dict[str, float] = defaultdict(float)
     for plan, size in sizes:
-        for name, share in shares_of(plan).items():
+        for name, share in storage_shares(plan).items():
             load[name] += share * size
     return load
 
@@ -226,7 +229,7 @@ def _describe_new_code(group: _BucketGroup) -> Iterator[str]:
         old_code, new_code = (
             "replicas" if plan.in_use == OFF else plan.in_use for plan in (old_plan, new_plan)
         )
-        growth = group.size * (new_plan.disk_per_byte - old_plan.disk_per_byte)
+        growth = group.size * (new_plan.storage_overhead - old_plan.storage_overhead)
         yield (
             f"The large files in {group.buckets} change from {old_code} to {new_code}, "
             f"and then take {format_size(abs(growth))} {'more' if growth > 0 else 'less'}."

@@ -57,7 +57,7 @@ def _solve_coefficients(k: int, input_indexes: tuple[int, ...], target_index: in
     return [row[k] for row in rows]
 
 
-def compute_plainly(inputs: Mapping[int, bytes], target_index: int) -> bytes:
+def compute_chunk_in_python(inputs: Mapping[int, bytes], target_index: int) -> bytes:
     """Compute chunk `target_index` of a stripe, padded to the longest input.
 
     `inputs` has exactly k chunks by index. Those past the end of the file are b"".

@@ -13,8 +13,8 @@ from itertools import accumulate
 import attrs
 import msgspec
 
-from dynamo.features.erasure_coding.rules.scheme import CODE, CodeSetting, setting_of
-from dynamo.features.erasure_coding.rules.tail_split import longest_chunk
+from dynamo.features.erasure_coding.rules.scheme import CODE, CodeSetting, code_setting_of
+from dynamo.features.erasure_coding.rules.tail_split import tail_parity_size
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.record import Version
@@ -34,7 +34,7 @@ class Terms(msgspec.Struct, frozen=True, array_like=True):
     holders: int
 
 
-def fit_code(setting: CodeSetting, ring: Ring, copies: int) -> tuple[int, int]:
+def fit_scheme_to_ring(setting: CodeSetting, ring: Ring, copies: int) -> tuple[int, int]:
     """Return the effective k and number of holders for a configured scheme.
 
     k is reduced until there are k+m hosts and, with several zones, at most m fragments per zone. m
@@ -76,11 +76,11 @@ class CodePlan:
     def make(cls, bucket: Bucket, default_copies: int, layout: int, ring: Ring) -> CodePlan:
         """Return the plan under the layout with this version. `ring` places the fragments."""
         properties = bucket.properties
-        setting = setting_of(properties)
+        setting = code_setting_of(properties)
         copies = properties.n or default_copies
         code_stamps = [document.stamp for document in properties.documents if document.name == CODE]
         stamps = (bucket.made, bucket.stamp, *code_stamps)
-        terms = Terms(layout, ring.version, stamps, *fit_code(setting, ring, copies))
+        terms = Terms(layout, ring.version, stamps, *fit_scheme_to_ring(setting, ring, copies))
         return cls(bucket, setting, copies, ring, terms)
 
     @property
@@ -125,7 +125,7 @@ class CodePlan:
         )
 
     @property
-    def disk_per_byte(self) -> float:
+    def storage_overhead(self) -> float:
         """Raw bytes stored per logical byte of a very large file."""
         return self.terms.holders / self.k
 
@@ -137,7 +137,7 @@ class CodePlan:
             return dict.fromkeys(members, 0)
         return {name: index for index, name in enumerate(arrange_holders(partition, members))}
 
-    def is_own(self, name: str, key: bytes, k: int, index: int) -> bool:
+    def is_holder(self, name: str, key: bytes, k: int, index: int) -> bool:
         """Return True if a member is the holder of a fragment."""
         return k == self.k and self.holders(key).get(name) == index
 
@@ -146,7 +146,9 @@ class CodePlan:
         length = version.chunk_size
         full_stripes, remainder = divmod(version.size - 1, self.k * length)
         tail_sizes = [length] * (remainder // length) + [remainder % length + 1]
-        parity_bytes = full_stripes * length + longest_chunk(self.k, full_stripes + 1, tail_sizes)
+        parity_bytes = full_stripes * length + tail_parity_size(
+            self.k, full_stripes + 1, tail_sizes
+        )
         return version.size + self.spare * parity_bytes
 
 

@@ -51,7 +51,7 @@ class CodeSetting(NamedTuple):
         return f"{self.code} {self.after_s}" if self.k > 1 else OFF
 
 
-def read_code(text: str, after_s: int = AFTER_S) -> CodeSetting:
+def parse_code_setting(text: str, after_s: int = AFTER_S) -> CodeSetting:
     """Parse a scheme such as "4+2" or "off". Raises `BadRequest`."""
     if text == OFF:
         return CodeSetting()
@@ -66,7 +66,7 @@ def read_code(text: str, after_s: int = AFTER_S) -> CodeSetting:
     return CodeSetting(int(match[1]), int(match[2]), after_s)
 
 
-def setting_of(properties: BucketProperties) -> CodeSetting:
+def code_setting_of(properties: BucketProperties) -> CodeSetting:
     match = _DOCUMENT.fullmatch(properties.document(CODE))
     if match is None or not 2 <= int(match[1]) <= K_MAX:
         return CodeSetting()

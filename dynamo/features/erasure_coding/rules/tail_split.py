@@ -23,26 +23,28 @@ PADDING_MAX = 1 / 8
 """The last stripe is split if its padding exceeds this fraction of the file."""
 
 
-def may_cut(k: int, stripes: int) -> bool:
+def can_split_tail(k: int, stripes: int) -> bool:
     """Return True if a file with this many stripes is eligible for a tail split."""
     return k > 1 and stripes <= STRIPES_MAX
 
 
-def longest_chunk(k: int, stripes: int, sizes: Sequence[int]) -> int:
+def tail_parity_size(k: int, stripes: int, sizes: Sequence[int]) -> int:
     """Return the length of the parity of a last stripe whose chunks have these `sizes`."""
     longest_bytes = max(sizes)
     total_bytes = sum(sizes)
     file_bytes = (stripes - 1) * k * longest_bytes + total_bytes
-    is_cut = may_cut(k, stripes) and k * longest_bytes - total_bytes > PADDING_MAX * file_bytes
+    is_cut = (
+        can_split_tail(k, stripes) and k * longest_bytes - total_bytes > PADDING_MAX * file_bytes
+    )
     return -(-total_bytes // k) if is_cut else longest_bytes
 
 
-def cut_stripe(
+def split_tail_stripe(
     k: int, stripes: int, digests: Sequence[bytes], chunks: Sequence[bytes]
 ) -> tuple[Cut, list[bytes]] | None:
     """Split a last stripe. Return its description and new chunks, or None if not worthwhile."""
     sizes = tuple(map(len, chunks))
-    length = longest_chunk(k, stripes, sizes)
+    length = tail_parity_size(k, stripes, sizes)
     if length == max(sizes):
         return None
     stripe = b"".join(chunks)

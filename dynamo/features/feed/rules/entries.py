@@ -38,7 +38,7 @@ class LogRow(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Indexes in `files` of changes received by partition transfer."""
 
     void: tuple[int, ...] = ()
-    """Indexes in `files` of no-op deletes (`is_void`)."""
+    """Indexes in `files` of no-op deletes (`is_noop_delete`)."""
 
 
 class LogExcerpt(msgspec.Struct, frozen=True, array_like=True):
@@ -58,13 +58,13 @@ class LogExcerpt(msgspec.Struct, frozen=True, array_like=True):
     """Offsets of the entries for no-op deletes. `pulled` lists those from partition transfers."""
 
 
-def file_of(key: bytes) -> bytes:
+def file_key_of(key: bytes) -> bytes:
     """Return the file key of a version's record, or b"" for internal records."""
     name, is_companion, rest = key.partition(b"\0")
     return b"" if is_companion and not rest.startswith(VERSION_PREFIX) else name
 
 
-def is_void(old: Record | None, new: Record) -> bool:
+def is_noop_delete(old: Record | None, new: Record) -> bool:
     """Return True for a delete of a missing file, or the removal of an expired delete marker."""
     if old is None or new.siblings():
         return False

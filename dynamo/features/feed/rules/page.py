@@ -17,7 +17,7 @@ from typing import NamedTuple
 import msgspec
 
 from dynamo.features.feed.rules.entries import OFFSETS_PER_MS, LogExcerpt
-from dynamo.features.feed.rules.position import Position, ahead_tag_of, tag_of
+from dynamo.features.feed.rules.position import Position, read_ahead_tag, tag_of
 from dynamo.features.feed.rules.replica_states import FileState
 
 
@@ -44,7 +44,7 @@ class MemberNews(msgspec.Struct, frozen=True, array_like=True):
     """Watermark: all earlier writes that this member coordinated or hinted are on their owners."""
 
 
-class FileFinding(NamedTuple):
+class FileLookupResult(NamedTuple):
     """The result of looking up a changed file."""
 
     state: FileState | None
@@ -101,7 +101,7 @@ class PageBuilder:
         }
         """The logs that can be resumed at the consumer's position."""
         self._scanned_members = [name for name in self.logs if tag_of(name) in position.passing]
-        tags = {tag(name) for name in members for tag in (tag_of, ahead_tag_of)}
+        tags = {tag(name) for name in members for tag in (tag_of, read_ahead_tag)}
         self._departed_offsets = {tag: n for tag, n in position.read.items() if tag not in tags}
         """Log offsets of members that have left, kept until everything else is read."""
         drained_members = {name for name, log in self.logs.items() if log.is_at_end}
@@ -117,7 +117,7 @@ class PageBuilder:
         """Files with a log entry that is not a no-op delete."""
         self._pending = deque(self._merge_logs() + self._scanned_files())
         self._in_flight: list[_WorkItem] = []
-        self._findings: dict[bytes, FileFinding] = {}
+        self._findings: dict[bytes, FileLookupResult] = {}
         self._blockers: dict[str, _WorkItem] = {}
         """The first entry whose file could not be read, for each log and for the full scan."""
         self._scan_key = position.passed
@@ -185,7 +185,7 @@ class PageBuilder:
             self._in_flight.append(self._pending.popleft())
         return list(files)
 
-    def apply_findings(self, findings: Mapping[bytes, FileFinding]) -> None:
+    def apply_findings(self, findings: Mapping[bytes, FileLookupResult]) -> None:
         """Apply lookup results. A missing result blocks the logs that contain that file."""
         self._findings.update(findings)
         items, self._in_flight = self._in_flight, []
@@ -201,7 +201,7 @@ class PageBuilder:
                 self._pending.extendleft(reversed(items[index:]))
                 return
 
-    def _was_queried(self, item: _WorkItem, finding: FileFinding) -> bool:
+    def _was_queried(self, item: _WorkItem, finding: FileLookupResult) -> bool:
         if item.member != _FULL_SCAN:
             return item.member in finding.responders
         return self._scan_holders[item.file].issubset(finding.responders)
@@ -228,15 +228,15 @@ class PageBuilder:
             return False
         return member not in self._scanned_members or file <= self._position.passed
 
-    def has_only_moved(self, file: bytes, state: FileState) -> bool:
+    def was_only_rebalanced(self, file: bytes, state: FileState) -> bool:
         """Return True if a file appears only because of rebalancing, without a new write."""
         position = self._position
-        is_old = state.is_dated and state.touched_ms < max(
+        is_old = state.has_reliable_timestamp and state.last_changed_ms < max(
             position.skipped_ms, position.resolved_ms
         )
         return is_old and file not in self._written_files and not self._allows_duplicates
 
-    def is_void(self, file: bytes, owners: Set[str]) -> bool:
+    def has_only_noop_deletes(self, file: bytes, owners: Set[str]) -> bool:
         """Return True if all owners logged only no-op deletes for this file.
 
         This requires the complete logs of all members, including any that just left.
@@ -254,13 +254,15 @@ class PageBuilder:
         another). Then a majority (`is_majority`) is needed until the state is below the watermark.
         """
         has_notes = state.version is not None and bool(state.version.notes)
-        is_resolved = state.touched_ms < self._position.resolved_ms and not self._allows_duplicates
+        is_resolved = (
+            state.last_changed_ms < self._position.resolved_ms and not self._allows_duplicates
+        )
         if is_resolved or (state.stamp > self._position.began and not has_notes):
             return bool(witnesses)
         return is_majority(witnesses)
 
     @property
-    def unread_ms(self) -> int:
+    def unreported_since_ms(self) -> int:
         """The time since which writes may not have been reported to the consumer."""
         position = self._position
         return max(position.skipped_ms, position.resolved_ms, position.since_ms - ARRIVAL_MS)
@@ -278,17 +280,17 @@ class PageBuilder:
     def read_ahead_position(self, cursor: Position) -> Position:
         """Return the position for reading past unreadable files, given the regular cursor."""
         offsets = {
-            tag_of(name): cursor.read.get(ahead_tag_of(name), cursor.read[tag_of(name)])
+            tag_of(name): cursor.read.get(read_ahead_tag(name), cursor.read[tag_of(name)])
             for name in self._blockers
             if name != _FULL_SCAN
         }
         return msgspec.structs.replace(cursor, read=offsets, passing=frozenset())
 
-    def finish_ahead(self, cursor: Position, sequence: int) -> tuple[Position, bool]:
+    def finish_read_ahead(self, cursor: Position, sequence: int) -> tuple[Position, bool]:
         """Return the cursor with updated read-ahead offsets, and whether more entries remain."""
         ahead_position, has_more = self.finish(sequence, cursor.since_ms)
         ahead_offsets = {
-            ahead_tag_of(name): ahead_position.read[tag_of(name)] for name in self._member_reports
+            read_ahead_tag(name): ahead_position.read[tag_of(name)] for name in self._member_reports
         }
         return msgspec.structs.replace(
             cursor, read=cursor.read | ahead_offsets, order=sequence
@@ -314,9 +316,9 @@ class PageBuilder:
                 {tag_of(name): self._member_reports[name].log.last for name in scanned_members}
             )
         for name in sorted(self._members):
-            ahead_offset = old_position.read.get(ahead_tag_of(name), 0)
+            ahead_offset = old_position.read.get(read_ahead_tag(name), 0)
             if ahead_offset > offsets.get(tag_of(name), ahead_offset):
-                offsets[ahead_tag_of(name)] = ahead_offset
+                offsets[read_ahead_tag(name)] = ahead_offset
         # Until its scan ends, a member may have unreported tombstones of any age.
         since_ms = (
             old_position.since_ms

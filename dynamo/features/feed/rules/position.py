@@ -43,7 +43,7 @@ class Position(msgspec.Struct, frozen=True):
 
     read: dict[bytes, int] = {}
     """The offset in each member's log. A member without one needs a full scan. Blocked logs also
-    have a read-ahead offset (`ahead_tag_of`)."""
+    have a read-ahead offset (`read_ahead_tag`)."""
 
     passing: frozenset[bytes] = frozenset()
     """The members whose full scan is in progress."""
@@ -67,12 +67,12 @@ def tag_of(member: str) -> bytes:
     return hashlib.blake2b(member.encode(), digest_size=TAG_BYTES).digest()
 
 
-def ahead_tag_of(member: str) -> bytes:
+def read_ahead_tag(member: str) -> bytes:
     """Return the cursor key for a member's read-ahead offset, distinct from its regular key."""
     return tag_of("\0" + member)
 
 
-_TIME_TAGS = ahead_tag_of(""), ahead_tag_of("\0")
+_TIME_TAGS = read_ahead_tag(""), read_ahead_tag("\0")
 """Cursor keys for `skipped_ms` and `resolved_ms`. Release 0.3 ignores them as unknown members."""
 
 _PackedPosition = tuple[bytes, int, int, int, bytes, bytes, bytes, bool]

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from dynamo.features.feed.rules.changes import EXPIRED
-from dynamo.features.feed.rules.entries import file_of
+from dynamo.features.feed.rules.entries import file_key_of
 from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.formats.authors import LIFECYCLE_RULE, Author, author_of
 from dynamo.kernel.model.formats.merge_attributes import REMOVED, RETENTION
@@ -112,12 +112,12 @@ class FileState(msgspec.Struct, frozen=True, gc=False):
         return self.version is None or is_delete_marker(self.version)
 
     @property
-    def is_dated(self) -> bool:
+    def has_reliable_timestamp(self) -> bool:
         """False if the timestamp may predate the last change, as with lifecycle expiration."""
         return bool(self.stamp) and not (self.is_deleted and self.version_id == NULL)
 
     @property
-    def touched_ms(self) -> int:
+    def last_changed_ms(self) -> int:
         """The time of the last change, including attribute changes.
 
         Mirrored versions keep their original timestamp, so only an attribute shows their arrival.
@@ -165,4 +165,4 @@ def last_stamp(record: Record) -> int:
 
 def is_deleted_since(key: bytes, tombstone: Record, since_ms: int) -> bool:
     """Return True if a tombstone belongs to a file or version deleted after `since_ms`."""
-    return bool(file_of(key)) and last_stamp(tombstone) > since_ms << LOGICAL_BITS
+    return bool(file_key_of(key)) and last_stamp(tombstone) > since_ms << LOGICAL_BITS

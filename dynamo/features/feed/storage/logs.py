@@ -20,19 +20,19 @@ from dynamo.features.feed.rules.entries import (
     LogExcerpt,
     LogRow,
     classify_change,
-    file_of,
-    is_void,
+    file_key_of,
+    is_noop_delete,
 )
 from dynamo.features.feed.rules.position import Scope
 from dynamo.features.feed.rules.replica_states import VERSIONS
 from dynamo.features.feed.storage.files import newest_versions
 from dynamo.kernel.model.formats.versions import stamp_of
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
+from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.records.hooks import RecordChange
 from dynamo.kernel.storage.row_codec import RowCodec
-from dynamo.kernel.storage.state.store_format import raise_format
+from dynamo.kernel.storage.state.store_format import raise_format_version
 
 FEEDS = "feeds"
 FEED_ROW = RowCodec(LogRow, FEEDS)
@@ -66,7 +66,7 @@ def append_changes(
         pulled_indexes: list[int] = []
         void_indexes: list[int] = []
         for (_, key, old, new), is_pulled in bucket_changes:
-            file = file_of(key)
+            file = file_key_of(key)
             significance = classify_change(old, new)
             if file and significance != "none":
                 if significance == "minor" or _is_old_version_deleted(
@@ -75,7 +75,7 @@ def append_changes(
                     minor_indexes.append(len(files))
                 if is_pulled:
                     pulled_indexes.append(len(files))
-                if is_void(old, new):
+                if is_noop_delete(old, new):
                     void_indexes.append(len(files))
                 files.append(file)
         if files:
@@ -103,8 +103,8 @@ def _is_old_version_deleted(
 
 def begin_log(txn: Transaction, bucket_id: bytes, now_ms: int) -> int:
     """Create a bucket's log, or continue after a corrupt tail. Return the last row's number."""
-    raise_format(txn, FORMAT)
-    return intact_end(txn, bucket_id) or _append_row(txn, bucket_id, now_ms, LogRow(0))
+    raise_format_version(txn, FORMAT)
+    return last_intact_row_number(txn, bucket_id) or _append_row(txn, bucket_id, now_ms, LogRow(0))
 
 
 def _append_row(txn: Transaction, bucket_id: bytes, now_ms: int, entries: LogRow) -> int:
@@ -136,13 +136,13 @@ def old_rows(view: View, bucket_id: bytes, before_ms: int) -> list[bytes]:
     return [row for row, _ in islice(rows, DROPPED_MAX)]
 
 
-def all_rows(view: View, bucket_id: bytes) -> list[bytes]:
+def next_rows_to_drop(view: View, bucket_id: bytes) -> list[bytes]:
     """Return the next rows to delete when dropping a log. The head is first, to stop logging."""
-    rows = view.scan(FEEDS, bucket_id, after_prefix(bucket_id))
+    rows = view.scan(FEEDS, bucket_id, prefix_upper_bound(bucket_id))
     return [bucket_id + _HEAD, *(row for row, _ in islice(rows, DROPPED_MAX))]
 
 
-def intact_end(view: View, bucket_id: bytes) -> int:
+def last_intact_row_number(view: View, bucket_id: bytes) -> int:
     """Return the number of a log's last row. 0 if there is no log, or if its end is damaged."""
     last_offset = _last_offset(view, bucket_id)
     with suppress(Corrupt):

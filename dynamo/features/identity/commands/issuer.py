@@ -12,11 +12,11 @@ from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.login import FILE_BYTES_MAX, read_ca
 from dynamo.client.node_client import NodeClient, quote_segment
 from dynamo.client.option_types import DURATION
-from dynamo.client.session import Session, confirm, warn, with_cluster, with_yes
+from dynamo.client.session import Session, confirm, warn, with_cluster, with_yes_option
 from dynamo.client.terminal import print_table
 from dynamo.features.access.commands.key_lookup import Json, fetch_keys
 from dynamo.text.decoding import decode_text
-from dynamo.text.phrases import MISSING, format_access_key, format_count, printable
+from dynamo.text.phrases import MISSING, escape_control_chars, format_access_key, format_count
 
 
 def _read_file(ctx: click.Context, param: click.Parameter, file: BinaryIO | None) -> str | None:
@@ -154,14 +154,14 @@ def log_out(session: Session, name: str, subject: str) -> None:
 
 @command.command("rm")
 @click.argument("name")
-@with_yes
+@with_yes_option
 @with_cluster
 def remove(session: Session, name: str, yes: bool) -> None:
     """Remove an issuer and its trust rules, and end their sessions."""
     client = session.client()
     issuer = next((issuer for issuer in fetch_issuers(client) if issuer["name"] == name), None)
     if issuer is None:
-        raise Failure(f"There is no issuer {printable(name)}.", EXIT_NOT_FOUND)
+        raise Failure(f"There is no issuer {escape_control_chars(name)}.", EXIT_NOT_FOUND)
     if issuer["rules"]:
         rule_count = format_count(len(issuer["rules"]), "trust rule")
         confirm(f"Remove the issuer {name} with {rule_count}, and end its sessions?", yes)

@@ -13,7 +13,7 @@ from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.session import Session, warn, with_cluster
 from dynamo.features.access.commands.key_lookup import Json, find_key
 from dynamo.features.identity.commands.issuer import fetch_issuers
-from dynamo.text.phrases import printable
+from dynamo.text.phrases import escape_control_chars
 
 
 def _read_claims(ctx: click.Context, param: click.Parameter, texts: list[str]) -> dict[str, str]:
@@ -36,7 +36,7 @@ def _find_mistakes(claims: dict[str, str], key: Json | None) -> Iterator[str]:
     policy = "".join(key["policy"]["documents"].values()).lower()
     if variable := re.search(r"\$\{aws:user(id|name)\}", policy):
         yield f"In the key's policy, {variable[0]} is the same for all users. Use ${{jwt:sub}}."
-    yield from map(printable, key["policy"].get("warnings", ()))
+    yield from map(escape_control_chars, key["policy"].get("warnings", ()))
 
 
 @click.command()
@@ -106,7 +106,10 @@ def untrust(session: Session, rule: str) -> None:
         for issuer in fetch_issuers(client)
         for trust_rule in issuer["rules"]
     ):
-        message = f"There is no trust rule {printable(rule)}. `dynamo issuer ls` lists their IDs."
+        message = (
+            f"There is no trust rule {escape_control_chars(rule)}. `dynamo issuer ls` lists "
+            "their IDs."
+        )
         raise Failure(message, EXIT_NOT_FOUND)
     client.request("DELETE", f"/v1/trust-rules/{rule}")
 

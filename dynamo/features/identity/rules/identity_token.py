@@ -57,7 +57,7 @@ class IdentityToken:
     registered: _RegisteredClaims
     claims: Claims
 
-    def require_current(self, now: float) -> None:
+    def check_validity_period(self, now: float) -> None:
         """Check the validity period. PyJWT would use the system clock instead of the cluster's."""
         clock_hint = f"The cluster's time is {timestamp(int(now * 1000))}."
         if now >= self.registered.exp:

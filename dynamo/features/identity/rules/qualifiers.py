@@ -12,7 +12,7 @@ from dynamo.features.identity.rules.trust import Issuer, TrustRule
 
 
 class QualifierIndex:
-    """Implements `dynamo.features.access.rules.claim_review.ClaimQualifiers`."""
+    """Implements `dynamo.features.access.rules.claim_review.ClaimQualifierLookup`."""
 
     def __init__(self, issuers: Mapping[str, Issuer], rules: Iterable[TrustRule]) -> None:
         """`rules` are those in effect."""
@@ -36,7 +36,7 @@ class QualifierIndex:
     def is_known(self, qualifier: str) -> bool:
         return any(qualifier in names for names in self._qualifiers_by_issuer.values())
 
-    def list_shared(self, key_id: str | None) -> frozenset[str]:
+    def list_shared_qualifiers(self, key_id: str | None) -> frozenset[str]:
         return self._shared_by_key.get(key_id, frozenset())
 
     def list_providers(self, qualifier: str, key_id: str | None) -> frozenset[Provider]:
@@ -52,6 +52,6 @@ class QualifierIndex:
         return replace(
             person,
             qualifiers=self._qualifiers_by_issuer[person.issuer_name],
-            shared_in_key=self.list_shared(key_id),
-            shared_in_cluster=self.list_shared(None),
+            shared_in_key=self.list_shared_qualifiers(key_id),
+            shared_in_cluster=self.list_shared_qualifiers(None),
         )

@@ -15,7 +15,7 @@ from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.node_client import NodeClient, quote_segment
 from dynamo.client.option_types import SECONDS
 from dynamo.client.paths import BUCKET_NAME, STORED_PATH, parse_path
-from dynamo.client.session import Session, confirm, with_cluster, with_yes
+from dynamo.client.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.client.terminal import ProgressBar, print_table, print_text
 from dynamo.features.deliveries.rules.names import make_target_name
 from dynamo.features.deliveries.status_table import (
@@ -31,13 +31,13 @@ from dynamo.features.mirrors.commands.remote import (
 )
 from dynamo.features.mirrors.commands.verify_report import (
     VerificationTotals,
-    describe_decision,
-    describe_repair,
     explain_difference,
     mirror_path,
+    repair_prompt,
+    resolution_prompt,
     run_verification,
 )
-from dynamo.text.phrases import format_count, printable, render_duration, render_names
+from dynamo.text.phrases import escape_control_chars, format_count, render_duration, render_names
 
 Json = Mapping[str, Any]
 
@@ -115,7 +115,7 @@ def add(
         "POST", f"/v1/buckets/{quote_segment(source.bucket)}/mirrors", body=body
     )
     new_mirror = response.json()
-    message = f"{printable(place)} is now copied to {new_mirror['url']}."
+    message = f"{escape_control_chars(place)} is now copied to {new_mirror['url']}."
     message += f" {_DELETE_MESSAGES[_format_delete_policy(new_mirror)]}"
     if new_mirror["deletes"] and not old_mirrors.get(new_mirror["id"], new_mirror)["deletes"]:
         message += (
@@ -123,7 +123,7 @@ def add(
             "--repair`."
         )
     if new_mirror.get("limits"):
-        message += f" {printable(' '.join(new_mirror['limits']))}"
+        message += f" {escape_control_chars(' '.join(new_mirror['limits']))}"
     elif new_mirror["loses_versions"]:
         message += " The target bucket is unversioned, so only current versions are copied."
     if new_mirror["id"] not in old_mirrors:
@@ -205,7 +205,7 @@ def remove(session: Session, bucket: str, mirror_id: str) -> None:
 @click.argument("mirror_id", metavar="[ID]", default="")
 @click.option("--fetch", is_flag=True, help="Import the data that exists only on the target.")
 @click.option("--overwrite", is_flag=True, help="Discard the conflicting copies on the target.")
-@with_yes
+@with_yes_option
 @with_cluster
 def resume(
     session: Session, bucket: str, mirror_id: str, fetch: bool, overwrite: bool, yes: bool
@@ -222,7 +222,7 @@ def resume(
     if not mirror["enabled"]:
         raise Failure("The mirror is disabled. Enable it with `dynamo mirror add`.")
     decision = "fetch" if fetch else "overwrite" if overwrite else None
-    if decision and (prompt := describe_decision(session, client, mirror, decision)):
+    if decision and (prompt := resolution_prompt(session, client, mirror, decision)):
         confirm(prompt, yes)
     elif decision:
         decision = None
@@ -238,7 +238,7 @@ def resume(
 @click.argument("mirror_id", metavar="[ID]", default="")
 @click.option("--content", is_flag=True, help="Download all copies, and compare each byte.")
 @click.option("--repair", is_flag=True, help="Update the target to match the source.")
-@with_yes
+@with_yes_option
 @with_cluster
 def verify(
     session: Session, bucket: str, mirror_id: str, content: bool, repair: bool, yes: bool
@@ -254,8 +254,8 @@ def verify(
     depth = "content" if content else "headers"
     for mirror in mirrors:
         if len(mirrors) > 1 and not session.as_json:
-            click.echo(printable(f"Mirror {mirror['id']}, {mirror['url']}:"))
-        if repair and (prompt := describe_repair(session, client, mirror)):
+            click.echo(escape_control_chars(f"Mirror {mirror['id']}, {mirror['url']}:"))
+        if repair and (prompt := repair_prompt(session, client, mirror)):
             confirm(prompt, yes)
         for page in run_verification(session, client, mirror, depth, repair=repair):
             totals.add_page(page)
@@ -320,7 +320,7 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
             bar.show(reason)
             timing.sleep(POLL_INTERVAL_S)
     message = _describe_completion(states.values(), samples)
-    click.echo(printable(message) if mirrors else "All mirrors are disabled.", err=True)
+    click.echo(escape_control_chars(message) if mirrors else "All mirrors are disabled.", err=True)
 
 
 def _describe_completion(states: Iterable[Json], samples: list[tuple[Json, list[Json]]]) -> str:
@@ -361,7 +361,7 @@ def _describe_target_only(mirror: Json, differences: list[Json]) -> str:
     ):
         return ""
     command = shlex.join(["dynamo", "mirror", "resume", mirror["bucket"], mirror["id"], "--fetch"])
-    return printable(
+    return escape_control_chars(
         f" {mirror['url']} has files that the source lacks, such as {keys[0]}. They are kept. To "
         f"import them, run `{command}`."
     )
@@ -371,20 +371,26 @@ def _wait_reason(mirror: Json, state: Json | None) -> str:
     """Describe a mirror's pending work, or return "". Raise `Failure` if it needs an operator."""
     subject = f"The mirror of {mirror['bucket']} to {mirror['url']}"
     if state is None or state["state"] in ("unknown", "unserved"):
-        return printable(f"{subject} is not running.")
+        return escape_control_chars(f"{subject} is not running.")
     if state.get("held") and not state["failing_since_ms"]:
-        raise Failure(printable(f"{subject} needs a decision. {state['last_error']}"))
+        raise Failure(escape_control_chars(f"{subject} needs a decision. {state['last_error']}"))
     if has_only_refused(state):
         count, examples = format_refused(state)
         raise Failure(
-            printable(f"{subject} cannot copy {count}: {examples}. {state['last_error']}")
+            escape_control_chars(
+                f"{subject} cannot copy {count}: {examples}. {state['last_error']}"
+            )
         )
     if state["state"] == "failing":
-        return printable(f"{subject} is failing: {state['last_error']}")
+        return escape_control_chars(f"{subject} is failing: {state['last_error']}")
     if state["state"] == "sending" and not (state["waiting"] or state["has_more"]):
-        return printable(f"{subject} is comparing source and target.")
+        return escape_control_chars(f"{subject} is comparing source and target.")
     file_count = "at least " * state["has_more"] + format_count(state["waiting"], "file")
-    return "" if state["state"] == "current" else printable(f"{subject} has {file_count} to copy.")
+    return (
+        ""
+        if state["state"] == "current"
+        else escape_control_chars(f"{subject} has {file_count} to copy.")
+    )
 
 
 def _read_mirrors(client: NodeClient, bucket: str) -> list[Json]:
@@ -410,7 +416,7 @@ def _select_mirrors(client: NodeClient, bucket: str, mirror_id: str) -> list[Jso
 def _select_mirror(client: NodeClient, bucket: str, mirror_id: str) -> Json:
     mirrors = _select_mirrors(client, bucket, mirror_id)
     if len(mirrors) > 1:
-        ids = printable(render_names([mirror["id"] for mirror in mirrors]))
+        ids = escape_control_chars(render_names([mirror["id"] for mirror in mirrors]))
         raise click.UsageError(f"The bucket has several mirrors. Give the id of one: {ids}.")
     return mirrors[0]
 

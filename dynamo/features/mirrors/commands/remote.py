@@ -14,10 +14,10 @@ from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.login import read_ca
 from dynamo.client.node_client import quote_segment
 from dynamo.client.option_types import RATE
-from dynamo.client.session import Session, confirm, with_cluster, with_yes
+from dynamo.client.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.client.terminal import print_table
-from dynamo.text.keys import StoreKey, read_store_key
-from dynamo.text.phrases import MISSING, printable, render_names, render_size
+from dynamo.text.keys import StoreKey, parse_store_credentials
+from dynamo.text.phrases import MISSING, escape_control_chars, render_names, render_size
 
 KEY_VARIABLE = "DYNAMO_REMOTE_KEY"
 _VARIABLES = (KEY_VARIABLE, "DYNAMO_REMOTE_SESSION_TOKEN")
@@ -62,7 +62,7 @@ def _read_key() -> StoreKey | None:
     if not (key_text or token):
         return None
     try:
-        key = read_store_key(key_text)
+        key = parse_store_credentials(key_text)
     except ValueError as error:
         raise Failure(f"{KEY_VARIABLE} {error}.", EXIT_USAGE) from None
     if not "".join((*key, token)).isprintable():
@@ -126,7 +126,7 @@ def list_remotes(session: Session) -> None:
 
 @command.command("rm")
 @click.argument("name")
-@with_yes
+@with_yes_option
 @with_cluster
 def remove(session: Session, name: str, yes: bool) -> None:
     """Remove a remote and its access key. Replicated files are kept."""
@@ -134,10 +134,12 @@ def remove(session: Session, name: str, yes: bool) -> None:
     if all(
         remote["name"] != name for remote in client.request("GET", "/v1/remotes").json()["remotes"]
     ):
-        raise Failure(f"There is no remote {printable(name)}.", EXIT_NOT_FOUND)
+        raise Failure(f"There is no remote {escape_control_chars(name)}.", EXIT_NOT_FOUND)
     mirrors = client.request("GET", "/v1/mirrors").json()["mirrors"]
     if buckets := sorted({mirror["bucket"] for mirror in mirrors if mirror["remote"] == name}):
         confirm(
-            f"The mirrors of {printable(render_names(buckets))} will stop. Remove the remote?", yes
+            f"The mirrors of {escape_control_chars(render_names(buckets))} will stop. Remove "
+            "the remote?",
+            yes,
         )
     client.request("DELETE", f"/v1/remotes/{quote_segment(name)}")

@@ -12,7 +12,7 @@ from dynamo.client.node_client import NodeClient, quote_segment
 from dynamo.client.paging import paginate
 from dynamo.client.session import Session
 from dynamo.client.terminal import ProgressBar
-from dynamo.text.phrases import format_count, printable, render_number
+from dynamo.text.phrases import escape_control_chars, format_count, render_number
 
 Json = Mapping[str, Any]
 
@@ -51,12 +51,12 @@ def run_verification(
 def explain_difference(difference: Json) -> str:
     message = f"{difference['key']} {_DIFFERENCES.get(difference['difference'], 'differs')}"
     reason = difference["reason"] or ("It may be the last copy." if difference.get("risk") else "")
-    return printable(
+    return escape_control_chars(
         message + (": repaired" if difference["mended"] else f": {reason}" if reason else "")
     )
 
 
-def describe_repair(session: Session, client: NodeClient, mirror: Json) -> str:
+def repair_prompt(session: Session, client: NodeClient, mirror: Json) -> str:
     """Return the confirmation prompt for a repair, or "" if it would only add files."""
     counts = Counter[str]()
     file_count = 0
@@ -70,11 +70,11 @@ def describe_repair(session: Session, client: NodeClient, mirror: Json) -> str:
     changes = _describe_changes(
         counts["different"] + counts["newer"] + counts["partial"], counts["extra"]
     )
-    location = f"{printable(mirror['url'])}, out of {format_count(file_count, 'file')}"
+    location = f"{escape_control_chars(mirror['url'])}, out of {format_count(file_count, 'file')}"
     return changes and f"A repair {changes} in {location}. They may be the last copies. Continue?"
 
 
-def describe_decision(session: Session, client: NodeClient, mirror: Json, decision: str) -> str:
+def resolution_prompt(session: Session, client: NodeClient, mirror: Json, decision: str) -> str:
     """Return the confirmation prompt for --fetch or --overwrite, or "" if no file is affected."""
     field = "risk" if decision == "fetch" else "held"
     pages = run_verification(session, client, mirror, "listing")
@@ -86,7 +86,7 @@ def describe_decision(session: Session, client: NodeClient, mirror: Json, decisi
     )
     conflict_count = counts[False]
     target_only_count = counts[True]
-    url = printable(mirror["url"] or "")
+    url = escape_control_chars(mirror["url"] or "")
     if not counts:
         return ""
     if decision == "fetch":

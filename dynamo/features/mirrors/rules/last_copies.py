@@ -58,7 +58,7 @@ class TargetCopy(NamedTuple):
     is_marker: bool = False
 
 
-class SourceSummary(NamedTuple):
+class SourceRecordSummary(NamedTuple):
     """A summary of the source record that corresponds to a target copy."""
 
     stamp: int | None
@@ -132,7 +132,7 @@ class OverwriteGuard:
     is_repair: bool = False
     """True in a repair, which also overwrites and deletes other clients' files on the target."""
 
-    def assess_risk(self, key: str, copy: TargetCopy, source: SourceSummary) -> Risk:
+    def assess_risk(self, key: str, copy: TargetCopy, source: SourceRecordSummary) -> Risk:
         """Return why the target may hold the last copy of this content, or ""."""
         if (copy.is_marker and not copy.is_ours) or (copy.etag and copy.etag == source.etag):
             return ""
@@ -156,7 +156,7 @@ class OverwriteGuard:
         return "foreign" if since_ms is not None and since_ms <= copy.arrived_ms else ""
 
     def _assess_own_copy(
-        self, copy: TargetCopy, source: SourceSummary, spots: list[BlindSpot]
+        self, copy: TargetCopy, source: SourceRecordSummary, spots: list[BlindSpot]
     ) -> Risk:
         written_ms = wall_ms_of(copy.stamp)
         since_ms = self.remembered_after_ms
@@ -177,7 +177,7 @@ class OverwriteGuard:
         return "foreign" if any(not spot.after_ms for spot in spots) else ""
 
     def decide_overwrite(
-        self, key: str, copy: TargetCopy, source: SourceSummary
+        self, key: str, copy: TargetCopy, source: SourceRecordSummary
     ) -> tuple[Ruling, Risk]:
         """Return the action for a target copy that differs from the source, and the remaining
         risk."""
@@ -196,7 +196,7 @@ class OverwriteGuard:
         is_harmless = copy.is_marker or (bool(copy.etag) and copy.etag == source.etag)
         return "wait" if self.is_stopped and not is_harmless else "go", ""
 
-    def _is_delete_due(self, copy: TargetCopy, source: SourceSummary) -> bool:
+    def _is_delete_due(self, copy: TargetCopy, source: SourceRecordSummary) -> bool:
         if source.stamp is None:
             return False
         since_ms = self.deletes_since_ms
@@ -209,7 +209,7 @@ class OverwriteGuard:
             return max(1, wall_ms_of(copy.stamp))
         return copy.arrived_ms - self.offset_ms
 
-    def unchecked_after_ms(self, key: str, source: SourceSummary) -> int | None:
+    def unchecked_after_ms(self, key: str, source: SourceRecordSummary) -> int | None:
         """Return the arrival time after which this mirror's copies may be overwritten unchecked.
 
         The time is by the target's clock. None means that every copy must be inspected first.

@@ -12,9 +12,9 @@ from dynamo.features.access.rules.signature_v4 import CLOCK_SKEW_S_MAX
 from dynamo.features.mirrors.rules.offers import BODY_BYTES_MAX, Offer
 from dynamo.features.tags.rules import TAGS, encode_tags
 from dynamo.kernel.model.documents import Document, join_documents
-from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD, RETENTION, least_stamp
+from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD, RETENTION, min_attribute_stamp
 from dynamo.kernel.model.formats.parts import PARTS_META, decode_parts
-from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, is_id, stamp_of
+from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, is_version_id, stamp_of
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.names import check_key
 
@@ -53,7 +53,7 @@ _KEY_BYTES = (0, 32)
 def check_offer(offer: Offer, now_ms: int) -> None:
     """Raise `BadRequest` unless the offer describes a version that a cluster could have created."""
     check_key(offer.key)
-    if not is_id(offer.version_id) or not _ETAG.fullmatch(offer.etag):
+    if not is_version_id(offer.version_id) or not _ETAG.fullmatch(offer.etag):
         raise bad_offer("The id or the ETag of the version is not valid.")
     max_stamp = (now_ms + CLOCK_SKEW_S_MAX * 1000) << LOGICAL_BITS
     if max(offer.stamp, 0 if offer.version_id == NULL else stamp_of(offer.version_id)) > max_stamp:
@@ -74,7 +74,7 @@ def check_offer(offer: Offer, now_ms: int) -> None:
         raise bad_offer("The content of the file does not match its declared size or format.")
 
 
-def list_actions(offer: Offer) -> list[str]:
+def required_s3_actions(offer: Offer) -> list[str]:
     """Return the S3 actions that the sender needs permission for to store this offer."""
     if offer.is_deleted:
         return ["DeleteObject" if offer.version_id == NULL else "DeleteObjectVersion"]
@@ -91,7 +91,7 @@ def _is_valid_attribute(note: Document, max_stamp: int) -> bool:
     if note.name == LEGAL_HOLD:
         return 0 <= note.stamp <= max_stamp
     # Retention timestamps are derived from the retain-until date, so they can be far in the future.
-    max_retention_stamp = least_stamp(RETENTION, f"COMPLIANCE {_YEAR_10000_MS}")
+    max_retention_stamp = min_attribute_stamp(RETENTION, f"COMPLIANCE {_YEAR_10000_MS}")
     return (
         0 <= note.stamp <= max_retention_stamp
         and int(note.text.partition(" ")[2] or 0) < _YEAR_10000_MS

@@ -158,7 +158,7 @@ def make_offer(key: str, version_id: str, version: Version) -> Offer:
     )
 
 
-def judge_offer(local: Version | None, offer: Offer, sender: str) -> OfferAction:
+def choose_offer_action(local: Version | None, offer: Offer, sender: str) -> OfferAction:
     """Decide how to apply an offer from `sender`, given the locally stored version `local`.
 
     Conditional writes are ranked by timestamp, not by `Version.follows`. That position is local to

@@ -19,7 +19,7 @@ EXPIRY_MIN_MS = 86_400_000
 """Minimum age at which the target's lifecycle rules can expire a version."""
 
 
-class VersionPlan(NamedTuple):
+class VersionSyncPlan(NamedTuple):
     """The changes that make the target's version history match the source's."""
 
     added: list[str]
@@ -29,7 +29,9 @@ class VersionPlan(NamedTuple):
     """Indexes of the target versions to delete afterwards."""
 
 
-def fit_markers(source: Sequence[str], target: Sequence[str], *, has_tried: bool) -> list[str]:
+def omit_dropped_markers(
+    source: Sequence[str], target: Sequence[str], *, has_tried: bool
+) -> list[str]:
     """Return the source history without the delete markers that the target has dropped.
 
     Some providers drop markers that precede all versions or follow another marker. `has_tried` is
@@ -59,7 +61,7 @@ def _marker_runs(labels: Sequence[str]) -> Iterator[tuple[str | None, int]]:
 
 def plan_versions(
     source: Sequence[str], target: Sequence[str], *, copies_deletes: bool, fills_past: bool = False
-) -> VersionPlan:
+) -> VersionSyncPlan:
     """Plan the changes from the `source` and `target` labels, both oldest first.
 
     Versions older than the target's oldest are skipped unless `fills_past`, because its lifecycle
@@ -93,4 +95,4 @@ def plan_versions(
         if is_next and (index > last_fixed or len(matches) < len(desired_labels) - 1):
             matches.append(index)
     surplus_indexes = sorted(set(range(len(target))) - {*matches, *fixed_indexes})
-    return VersionPlan(desired_labels[len(matches) :], surplus_indexes)
+    return VersionSyncPlan(desired_labels[len(matches) :], surplus_indexes)

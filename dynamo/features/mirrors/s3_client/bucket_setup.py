@@ -7,14 +7,18 @@ from functools import partial
 from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.encryption.service import default_key
-from dynamo.features.mirrors.s3_client.errors import StoreRefused, StoreRequest
-from dynamo.features.mirrors.s3_client.probes import StoreProbes
-from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucket, make_payload, read_xml
+from dynamo.features.mirrors.s3_client.errors import FailedRequestInfo, StoreRefused
+from dynamo.features.mirrors.s3_client.probes import TargetProber
+from dynamo.features.mirrors.s3_client.remote_bucket import (
+    RemoteBucketClient,
+    make_payload,
+    read_xml,
+)
 from dynamo.features.mirrors.s3_client.signing import DEFAULT_REGION
-from dynamo.features.mirrors.s3_client.workarounds import LOCKS, Workarounds
+from dynamo.features.mirrors.s3_client.workarounds import LOCKS, WorkaroundNegotiator
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.formats.versions import can_lock
+from dynamo.kernel.model.formats.versions import supports_object_lock
 
 _PROBE_NAME = "dynamo-probe"
 """Key of the multipart uploads that are started and aborted to test a new target."""
@@ -22,7 +26,7 @@ _PROBE_NAME = "dynamo-probe"
 _ENABLE_VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
 
 
-async def send_handshake(target: RemoteBucket, resource: str) -> TargetResponse | None:
+async def send_handshake(target: RemoteBucketClient, resource: str) -> TargetResponse | None:
     """Send the handshake, which plain S3 treats as a listing. Return None if there is no bucket."""
     listing_query = {"list-type": "2", "max-keys": "1"} | (
         {"prefix": target.prefix} if target.prefix else {}
@@ -34,13 +38,13 @@ async def send_handshake(target: RemoteBucket, resource: str) -> TargetResponse 
         response = await target.request("GET", query=listing_query, accept=(404,))
     if response.status != 404:
         return response
-    error = StoreRefused(response, StoreRequest("GET"))
+    error = StoreRefused(response, FailedRequestInfo("GET"))
     if error.store_code != "NoSuchBucket":
         raise error
     return None
 
 
-async def ensure_versioning(target: RemoteBucket, source: Bucket) -> bool:
+async def ensure_versioning(target: RemoteBucketClient, source: Bucket) -> bool:
     """Return True if the target is versioned. Try to enable versioning if the source has it."""
     unsupported_statuses = (400, 403, 405, 409, 501)
     response = await target.request("GET", query={"versioning": ""}, accept=unsupported_statuses)
@@ -54,14 +58,16 @@ async def ensure_versioning(target: RemoteBucket, source: Bucket) -> bool:
     return response.status < 300
 
 
-async def list_limits(target: RemoteBucket, source: Bucket, *, has_versions: bool) -> list[str]:
+async def describe_target_limitations(
+    target: RemoteBucketClient, source: Bucket, *, has_versions: bool
+) -> list[str]:
     """Return a sentence for each feature that a plain S3 target cannot replicate."""
     limits = []
-    probes = StoreProbes(target)
+    probes = TargetProber(target)
     key = f"{target.prefix}{_PROBE_NAME}"
     if versioning_of(source.properties) and not has_versions:
         limits.append(f"Only current versions are copied. {await _explain_versioning(target)}")
-    if can_lock(source.properties):
+    if supports_object_lock(source.properties):
         limits.append("Object locks are not copied. Only the target's default retention applies.")
     try:
         if not await probes.probe_tagging(key, {"a": "b"}):
@@ -70,7 +76,7 @@ async def list_limits(target: RemoteBucket, source: Bucket, *, has_versions: boo
                 "them."
             )
         if default_key(source) is not None:
-            await probes.find_encryption(key)
+            await probes.find_encryption_headers(key)
     except DeliveryFailed as error:
         limits.append(f"The target may reject files. {error}")
     if not probes.can_abort:
@@ -81,7 +87,7 @@ async def list_limits(target: RemoteBucket, source: Bucket, *, has_versions: boo
     return limits
 
 
-async def _explain_versioning(target: RemoteBucket) -> str:
+async def _explain_versioning(target: RemoteBucketClient) -> str:
     try:
         root = read_xml(await target.request("GET", query={"versioning": ""}))
     except DeliveryFailed as error:
@@ -91,14 +97,14 @@ async def _explain_versioning(target: RemoteBucket) -> str:
     return "The target does not support versioning, or the key may not enable it."
 
 
-async def make_bucket(target: RemoteBucket, source: Bucket) -> None:
+async def make_bucket(target: RemoteBucketClient, source: Bucket) -> None:
     """Create the target bucket, with object lock if the source has it and the target allows it."""
     region = target.signer.region
     location = f"<LocationConstraint>{region}</LocationConstraint>"
     document = f"<CreateBucketConfiguration>{location}</CreateBucketConfiguration>"
-    lock_headers = {LOCKS: b"true"} if can_lock(source.properties) else {}
+    lock_headers = {LOCKS: b"true"} if supports_object_lock(source.properties) else {}
     put_bucket = partial(target.request, "PUT", accept=(409,))
-    send = Workarounds(target).send
+    send = WorkaroundNegotiator(target).send
     try:
         body = make_payload(b"" if region == DEFAULT_REGION else document.encode())
         await send("make", partial(put_bucket, body=body), lock_headers)

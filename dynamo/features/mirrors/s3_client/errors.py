@@ -40,7 +40,7 @@ _GENERIC_DENIAL = re.compile(r"(access denied|not entitled|forbidden.*)?\.?", re
 _NEW_KEY_ADVICE = "Give the mirror a new key with `dynamo mirror add` or `dynamo remote add`."
 
 
-class StoreRequest(NamedTuple):
+class FailedRequestInfo(NamedTuple):
     """The request details needed to explain an error response."""
 
     method: str = ""
@@ -51,13 +51,15 @@ class StoreRequest(NamedTuple):
     """True if the access key has a session token."""
 
 
-_UNKNOWN_REQUEST = StoreRequest()
+_UNKNOWN_REQUEST = FailedRequestInfo()
 
 
 class StoreRefused(DeliveryFailed):
     """An error response from the target."""
 
-    def __init__(self, response: TargetResponse, request: StoreRequest = _UNKNOWN_REQUEST) -> None:
+    def __init__(
+        self, response: TargetResponse, request: FailedRequestInfo = _UNKNOWN_REQUEST
+    ) -> None:
         self.request = request
         self.store_code, self.store_message = (
             _find_element_text(response.body, name) for name in (b"Code", b"Message")
@@ -124,7 +126,7 @@ def is_error_document(body: bytes) -> bool:
     return bool(re.match(rb"\s*(<\?xml[^>]*>\s*)?<Error[\s>]", body))
 
 
-def _describe_missing_permission(request: StoreRequest) -> str:
+def _describe_missing_permission(request: FailedRequestInfo) -> str:
     method = request.method
     query = request.query
     verb = {"GET": "Get", "HEAD": "Get", "DELETE": "Delete"}.get(method, "Put")

@@ -41,7 +41,7 @@ def is_same_header(name: bytes, source: bytes, target: bytes) -> bool:
     if target in (source, encode_ascii(name, source)):
         return True
     if name.startswith(META):
-        return _decode_words(target) == _decode_words(source)
+        return _decode_rfc2047(target) == _decode_rfc2047(source)
     # Providers normalize whitespace and case in these headers differently.
     is_list = name in (b"content-type", b"content-encoding", b"content-language", b"cache-control")
     return is_list and target.replace(b" ", b"").lower() == source.replace(b" ", b"").lower()
@@ -49,7 +49,7 @@ def is_same_header(name: bytes, source: bytes, target: bytes) -> bool:
 
 def decode_value(name: bytes, value: bytes) -> str:
     """Decode a header value returned by the target."""
-    text = (_decode_words(value) if name.startswith(META) else value).decode(errors="replace")
+    text = (_decode_rfc2047(value) if name.startswith(META) else value).decode(errors="replace")
     return re.sub("[\r\n\0]", " ", text)
 
 
@@ -58,7 +58,7 @@ def _encode_file_name(match: re.Match[bytes]) -> bytes:
     return b"filename*=UTF-8''" + quote_from_bytes(name, "").encode()
 
 
-def _decode_words(value: bytes) -> bytes:
+def _decode_rfc2047(value: bytes) -> bytes:
     try:
         words = decode_header(value.decode("ascii"))
     except (HeaderParseError, UnicodeDecodeError):

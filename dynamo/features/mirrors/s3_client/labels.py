@@ -42,7 +42,7 @@ def read_label(head: TargetResponse) -> str:
     return _read_label_header(head).partition(".")[0]
 
 
-def read_sender(head: TargetResponse) -> str:
+def read_source_bucket_id(head: TargetResponse) -> str:
     """Return the source bucket's id from a target's HEAD response, or ""."""
     return _read_label_header(head).partition(".")[2]
 
@@ -61,7 +61,7 @@ def decoded_headers(head: TargetResponse) -> dict[str, str]:
     }
 
 
-def move_label(headers: Headers) -> Headers:
+def move_label_to_cache_control(headers: Headers) -> Headers:
     """Move the `LABEL` header into Cache-Control, which the metadata size limit does not cover."""
     new_headers = dict(headers)
     directives = (new_headers.get(_CACHE_CONTROL), b"dynamo-original=" + new_headers.pop(LABEL))
@@ -109,7 +109,9 @@ def differing_headers(original: SourceVersion, head: TargetResponse) -> list[str
     # On a copy of another version, an apparent provider default may have been set explicitly.
     if read_label(head) in ("", make_label(original)):
         extra_names = {
-            name for name in extra_names if not _is_default(original.key, name, target[name])
+            name
+            for name in extra_names
+            if not _is_provider_default(original.key, name, target[name])
         }
     changed_names = {
         name
@@ -119,7 +121,7 @@ def differing_headers(original: SourceVersion, head: TargetResponse) -> list[str
     return sorted(name.decode(errors="replace") for name in extra_names | changed_names)
 
 
-def _is_default(key: str, name: bytes, value: bytes) -> bool:
+def _is_provider_default(key: str, name: bytes, value: bytes) -> bool:
     """Return True for a header that SeaweedFS or B2 adds to an object stored without it."""
     if name == b"content-disposition" and (match := _INLINE.fullmatch(decode_value(name, value))):
         return key.rstrip("/").rpartition("/")[2] in (match[1], unquote_plus(match[1]))

@@ -20,11 +20,15 @@ from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.mirrors.s3_client.errors import StoreRefused
 from dynamo.features.mirrors.s3_client.remote_bucket import (
     Headers,
-    RemoteBucket,
+    RemoteBucketClient,
     make_payload,
     read_xml,
 )
-from dynamo.features.mirrors.s3_client.workarounds import ENCRYPTION, Workarounds, tag_header
+from dynamo.features.mirrors.s3_client.workarounds import (
+    ENCRYPTION,
+    WorkaroundNegotiator,
+    tag_header,
+)
 
 _NEEDS_ENCRYPTION = "The file is encrypted, so the target must support SSE-S3."
 _KMS_KEY = ENCRYPTION + b"-aws-kms-key-id"
@@ -50,10 +54,10 @@ class _ProbeUpload(NamedTuple):
 
 
 @attrs.define(eq=False)
-class StoreProbes:
+class TargetProber:
     """Probes one target bucket, and caches the results."""
 
-    target: RemoteBucket
+    target: RemoteBucketClient
     can_abort: bool = True
     """False if a test multipart upload could not be aborted."""
 
@@ -114,7 +118,7 @@ class StoreProbes:
         """True if the store encrypts every object without saying so in a header."""
         return f".{self.target.client.url.host}".endswith(_ALWAYS_ENCRYPT)
 
-    async def find_encryption(self, key: str) -> Headers:
+    async def find_encryption_headers(self, key: str) -> Headers:
         """Return the headers that enable encryption. Raise `DeliveryFailed` if it is
         unsupported."""
         if self._encryption is not None:
@@ -155,18 +159,18 @@ class StoreProbes:
 
     async def probe_tagging(self, key: str, tags: Mapping[str, str]) -> bool:
         """Return True if the target supports these tags and the access key may set them."""
-        workarounds = Workarounds(self.target)
+        workarounds = WorkaroundNegotiator(self.target)
         async with self._probe_upload(key, tag_header(tags), workarounds):
             return not workarounds.omissions and await self.check_tag_support(key)
 
     @asynccontextmanager
     async def _probe_upload(
-        self, key: str, headers: Headers, workarounds: Workarounds | None = None
+        self, key: str, headers: Headers, workarounds: WorkaroundNegotiator | None = None
     ) -> AsyncIterator[_ProbeUpload]:
         """Start a multipart upload, and abort it on exit."""
         create_upload = partial(self.target.request, "POST", key, {"uploads": ""})
         headers = {b"content-type": b"binary/octet-stream", **headers}
-        response = await (workarounds or Workarounds(self.target)).send(
+        response = await (workarounds or WorkaroundNegotiator(self.target)).send(
             "begin", create_upload, headers
         )
         root = read_xml(response)

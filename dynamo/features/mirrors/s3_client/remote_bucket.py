@@ -14,25 +14,29 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
-from dynamo.features.access.rules.signature_v4 import RequestLine
+from dynamo.features.access.rules.signature_v4 import SignedRequestParts
 from dynamo.features.deliveries.http_client.client import TargetClient
 from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.mirrors.remotes import RemoteRegistry
 from dynamo.features.mirrors.rules.configuration import Remote
-from dynamo.features.mirrors.s3_client.errors import StoreRefused, StoreRequest, is_error_document
+from dynamo.features.mirrors.s3_client.errors import (
+    FailedRequestInfo,
+    StoreRefused,
+    is_error_document,
+)
 from dynamo.features.mirrors.s3_client.listing import (
     ListingEntry,
     make_listing_query,
     make_start_query,
     parse_listing,
 )
-from dynamo.features.mirrors.s3_client.signing import StoreSigner, guess_region
+from dynamo.features.mirrors.s3_client.signing import S3RequestSigner, guess_region
 from dynamo.features.s3.multipart.stored_parts import PARTS_MAX
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.text.keys import StoreKey
-from dynamo.text.xml_tree import read_tree
+from dynamo.text.xml_tree import parse_xml_tree
 
 BUFFERED_BYTES_MAX = 8 * 1024 * 1024
 """Maximum body size buffered in memory. Larger bodies are read twice, once for checksums."""
@@ -54,7 +58,7 @@ Headers = Mapping[bytes, bytes]
 PieceSource = Callable[[], AsyncGenerator[bytes, None]]
 
 
-class Payload(NamedTuple):
+class ChecksummedPayload(NamedTuple):
     """A request body with its checksums."""
 
     size: int
@@ -63,20 +67,20 @@ class Payload(NamedTuple):
     data: bytes | PieceSource
 
 
-def make_payload(data: bytes) -> Payload:
+def make_payload(data: bytes) -> ChecksummedPayload:
     md5 = hashlib.md5(data, usedforsecurity=False).digest()
-    return Payload(len(data), md5, hashlib.sha256(data).digest(), data)
+    return ChecksummedPayload(len(data), md5, hashlib.sha256(data).digest(), data)
 
 
 @asynccontextmanager
 async def read_payload(
     pieces: PieceSource, size: int, memory: MemoryBudget
-) -> AsyncIterator[Payload]:
+) -> AsyncIterator[ChecksummedPayload]:
     """Checksum the `size` bytes that `pieces()` yields, and provide them as a request body.
 
     The body is buffered only if twice its size fits the memory budget, as concatenation copies it.
     """
-    reservation = memory.try_spare(2 * size) if size <= BUFFERED_BYTES_MAX else None
+    reservation = memory.try_take_spare(2 * size) if size <= BUFFERED_BYTES_MAX else None
     with reservation or nullcontext():
         md5 = hashlib.md5(usedforsecurity=False)
         sha256 = hashlib.sha256()
@@ -89,7 +93,7 @@ async def read_payload(
                     buffer.append(piece)
         data = b"".join(buffer) if reservation or not size else pieces
         buffer.clear()
-        yield Payload(size, md5.digest(), sha256.digest(), data)
+        yield ChecksummedPayload(size, md5.digest(), sha256.digest(), data)
 
 
 def piece_bytes(size: int) -> int:
@@ -101,7 +105,7 @@ EMPTY_PAYLOAD = make_payload(b"")
 
 
 @attrs.define(eq=False)
-class RemoteBucket:
+class RemoteBucketClient:
     """An S3 client for one bucket on a remote."""
 
     client: TargetClient
@@ -114,13 +118,13 @@ class RemoteBucket:
     prefix: str = ""
     """The mirrored key prefix. The access key may have no permissions outside it."""
 
-    signer: StoreSigner = attrs.field(init=False)
+    signer: S3RequestSigner = attrs.field(init=False)
     _free_at: float = 0.0
     """When the bandwidth limit next allows sending."""
 
     def __attrs_post_init__(self) -> None:
         url = self.client.url
-        self.signer = StoreSigner(url, guess_region(url, self.remote.region), self.wall_ms)
+        self.signer = S3RequestSigner(url, guess_region(url, self.remote.region), self.wall_ms)
 
     async def request(
         self,
@@ -129,7 +133,7 @@ class RemoteBucket:
         query: Mapping[str, str] = {},
         *,
         headers: Mapping[bytes, bytes] = {},
-        body: Payload = EMPTY_PAYLOAD,
+        body: ChecksummedPayload = EMPTY_PAYLOAD,
         accept: Container[int] = (),
     ) -> TargetResponse:
         """Send a request for the object `key`, or for the bucket if `key` is empty.
@@ -138,7 +142,7 @@ class RemoteBucket:
         errors.
         """
         store_key = self.remotes.decrypt_key(self.remote)
-        request = StoreRequest(method, key, query, store_key.id, bool(store_key.session_token))
+        request = FailedRequestInfo(method, key, query, store_key.id, bool(store_key.session_token))
         # A second PUT or DELETE of a file could add a second version.
         delays_s = [*RETRY_DELAYS_S] if method in ("GET", "HEAD") or "uploadId" in query else []
         is_corrected = False
@@ -175,9 +179,9 @@ class RemoteBucket:
 
     async def _send_request(
         self,
-        request: StoreRequest,
+        request: FailedRequestInfo,
         headers: Headers,
-        body: Payload,
+        body: ChecksummedPayload,
         store_key: StoreKey,
         *,
         accepts_compression: bool = False,
@@ -190,7 +194,7 @@ class RemoteBucket:
         if body.size or (method == b"PUT" and request.key):
             fields[b"content-md5"] = base64.b64encode(body.md5)
         if store_key.id:
-            fields = self.signer.sign(RequestLine(method, path, query, fields), store_key)
+            fields = self.signer.sign(SignedRequestParts(method, path, query, fields), store_key)
         if accepts_compression:  # Unsigned, because Cloudflare rewrites this header.
             fields[b"accept-encoding"] = b"gzip, br, zstd"
         pieces = self._throttle_body(body)
@@ -210,7 +214,7 @@ class RemoteBucket:
             with suppress(RuntimeError):  # The connection is still reading it, and will close it.
                 await pieces.aclose()
 
-    async def _throttle_body(self, body: Payload) -> AsyncGenerator[bytes, None]:
+    async def _throttle_body(self, body: ChecksummedPayload) -> AsyncGenerator[bytes, None]:
         """Yield a body within the bandwidth limit shared by all requests of this mirror."""
         rate = self.remote.bytes_per_s
         pieces = _yield_once(body.data) if isinstance(body.data, bytes) else body.data()
@@ -238,7 +242,7 @@ class RemoteBucket:
         # Some providers return 403 instead of 404 to keys restricted to a prefix.
         if response.status == 403 and not (is_listed or version_id):
             return response._replace(status=404)
-        raise StoreRefused(response, StoreRequest("HEAD", key, query, self.remote.key_id))
+        raise StoreRefused(response, FailedRequestInfo("HEAD", key, query, self.remote.key_id))
 
     async def is_listed(self, key: str) -> bool:
         """Return True if exactly this key appears in the target's listing."""
@@ -246,7 +250,7 @@ class RemoteBucket:
         return any(entry.key == key for entry in entries)
 
     async def put_part(
-        self, key: str, upload_id: str, number: int, body: Payload
+        self, key: str, upload_id: str, number: int, body: ChecksummedPayload
     ) -> TargetResponse:
         query = {"partNumber": str(number), "uploadId": upload_id}
         return await self.request("PUT", key, query, body=body)
@@ -284,7 +288,7 @@ def read_etag(response: TargetResponse) -> str:
 def read_xml(response: TargetResponse) -> Element:
     """Parse an XML response. Raise `StoreRefused` for an error document, even with status 200."""
     try:
-        root = read_tree(response.body.lstrip())
+        root = parse_xml_tree(response.body.lstrip())
     except ValueError:
         raise _not_s3_error() from None
     if root.tag == "Error":

@@ -13,7 +13,7 @@ import attrs
 from dynamo.features.access.rules.signature_v4 import (
     ALGORITHM,
     ClientSignature,
-    RequestLine,
+    SignedRequestParts,
     sign,
     signing_key,
 )
@@ -36,14 +36,14 @@ def guess_region(url: TargetUrl, region: str) -> str:
 
 
 @attrs.define(eq=False)
-class StoreSigner:
+class S3RequestSigner:
     url: TargetUrl
     region: str
     wall_ms: Callable[[], int]
     _ahead_s: float = 0.0
     """Seconds by which the target's clock is ahead of this node's."""
 
-    def sign(self, line: RequestLine, key: StoreKey) -> dict[bytes, bytes]:
+    def sign(self, line: SignedRequestParts, key: StoreKey) -> dict[bytes, bytes]:
         now = datetime.fromtimestamp(self.wall_ms() / 1000 + self._ahead_s, UTC)
         timestamp = now.strftime("%Y%m%dT%H%M%SZ").encode()
         scope = b"%b/%b/s3/aws4_request" % (timestamp[:8], self.region.encode())
@@ -56,7 +56,7 @@ class StoreSigner:
             key.id, timestamp, scope, names, b"", fields[b"x-amz-content-sha256"]
         )
         signing_inputs = draft.describe(
-            RequestLine(line.method, line.path, line.query, signed_headers)
+            SignedRequestParts(line.method, line.path, line.query, signed_headers)
         )
         signature = sign(signing_key(key.secret, scope), signing_inputs["StringToSign"])
         parts = (ALGORITHM, key.id.encode(), scope, b";".join(names), signature)

@@ -17,20 +17,25 @@ from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.encryption.service import key_kind
 from dynamo.features.mirrors.s3_client.errors import StoreRefused
 from dynamo.features.mirrors.s3_client.labels import LABEL, encode_label, make_headers, make_label
-from dynamo.features.mirrors.s3_client.probes import StoreProbes
+from dynamo.features.mirrors.s3_client.probes import TargetProber
 from dynamo.features.mirrors.s3_client.remote_bucket import (
     BUFFERED_BYTES_MAX,
+    ChecksummedPayload,
     Headers,
-    Payload,
-    RemoteBucket,
+    RemoteBucketClient,
     make_payload,
     piece_bytes,
     read_etag,
     read_payload,
     read_xml,
 )
-from dynamo.features.mirrors.s3_client.workarounds import ENCRYPTION, TAGS, Workarounds, tag_header
-from dynamo.features.mirrors.source_bucket import SourceBucket, SourceVersion
+from dynamo.features.mirrors.s3_client.workarounds import (
+    ENCRYPTION,
+    TAGS,
+    WorkaroundNegotiator,
+    tag_header,
+)
+from dynamo.features.mirrors.source_bucket import SourceBucketReader, SourceVersion
 from dynamo.features.tags.rules import tags_of
 from dynamo.kernel.model.formats.parts import PARTS_META
 
@@ -65,9 +70,11 @@ class _PendingUpload:
 
 @attrs.define(eq=False)
 class Uploader:
-    target: RemoteBucket
-    probes: StoreProbes = attrs.Factory(lambda self: StoreProbes(self.target), takes_self=True)
-    workarounds: Workarounds = attrs.Factory(lambda self: Workarounds(self.target), takes_self=True)
+    target: RemoteBucketClient
+    probes: TargetProber = attrs.Factory(lambda self: TargetProber(self.target), takes_self=True)
+    workarounds: WorkaroundNegotiator = attrs.Factory(
+        lambda self: WorkaroundNegotiator(self.target), takes_self=True
+    )
     _body_bytes_max: int = PUT_BYTES_MAX
     """Request size limit, lowered when the target or a proxy rejects a body as too large."""
 
@@ -75,7 +82,7 @@ class Uploader:
     _pending_uploads: dict[str, _PendingUpload] = attrs.field(factory=dict)
 
     async def put(
-        self, source: SourceBucket, original: SourceVersion, condition: Headers
+        self, source: SourceBucketReader, original: SourceVersion, condition: Headers
     ) -> TargetResponse:
         """Upload a loaded version, conditionally if the target supports that.
 
@@ -85,14 +92,14 @@ class Uploader:
         headers = {**make_headers(version), LABEL: encode_label(original)}
         headers |= tag_header(tags_of(version))
         if key_kind(version):
-            headers |= await self.probes.find_encryption(original.key)
+            headers |= await self.probes.find_encryption_headers(original.key)
         if TAGS in headers and not await self.probes.check_tag_support(original.key):
             self.workarounds.omissions.add("tags")
         put_in_parts = partial(self._put_in_parts, source, original, headers, condition)
         even_spans = _split_evenly(version.size)
-        spans = await _find_spans(source, original)
+        spans = await _find_part_ranges(source, original)
         largest_bytes = max((stop - start for start, stop in spans), default=version.size)
-        is_uneven = _is_uneven(spans)
+        is_uneven = _has_uneven_parts(spans)
         if largest_bytes > self._body_bytes_max or (is_uneven and self._needs_even_parts):
             return await put_in_parts(even_spans)
         try:
@@ -115,7 +122,7 @@ class Uploader:
 
     async def _put_in_parts(
         self,
-        source: SourceBucket,
+        source: SourceBucketReader,
         original: SourceVersion,
         headers: Headers,
         condition: Headers,
@@ -236,7 +243,7 @@ class Uploader:
         )
 
 
-async def _find_spans(source: SourceBucket, original: SourceVersion) -> Spans:
+async def _find_part_ranges(source: SourceBucketReader, original: SourceVersion) -> Spans:
     """Return the part ranges that preserve a version's ETag, or none for a single PUT."""
     version = original.version
     if PARTS_META in version.meta:
@@ -263,13 +270,13 @@ def _split_evenly(size: int) -> Spans:
     return list(pairwise([*range(0, size or 1, piece_bytes(size)), size]))
 
 
-def _is_uneven(spans: Spans) -> bool:
+def _has_uneven_parts(spans: Spans) -> bool:
     """Return True if part sizes differ, apart from a smaller last part. R2 rejects that."""
     sizes = [stop - start for start, stop in spans]
     return len(sizes) > 1 and (len(set(sizes[:-1])) > 1 or not 0 < sizes[-1] <= sizes[0])
 
 
-def _verify_etag(response: TargetResponse, body: Payload) -> TargetResponse:
+def _verify_etag(response: TargetResponse, body: ChecksummedPayload) -> TargetResponse:
     """Raise `DeliveryFailed` if the returned ETag does not match the uploaded body's MD5."""
     etag = read_etag(response).lower()
     if etag != body.md5.hex() and _MD5.fullmatch(etag) and ENCRYPTION not in response.headers:
@@ -278,7 +285,7 @@ def _verify_etag(response: TargetResponse, body: Payload) -> TargetResponse:
 
 
 def _read_range(
-    source: SourceBucket, original: SourceVersion, start: int, stop: int
-) -> AbstractAsyncContextManager[Payload]:
+    source: SourceBucketReader, original: SourceVersion, start: int, stop: int
+) -> AbstractAsyncContextManager[ChecksummedPayload]:
     pieces = partial(source.stream, original, start, stop)
     return read_payload(pieces, stop - start, source.coordinator.bodies.budget)

@@ -16,8 +16,8 @@ import attrs
 from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.mirrors.s3_client.errors import StoreRefused
 from dynamo.features.mirrors.s3_client.header_encoding import META, encode_ascii
-from dynamo.features.mirrors.s3_client.labels import LABEL, move_label
-from dynamo.features.mirrors.s3_client.remote_bucket import Headers, RemoteBucket, read_etag
+from dynamo.features.mirrors.s3_client.labels import LABEL, move_label_to_cache_control
+from dynamo.features.mirrors.s3_client.remote_bucket import Headers, RemoteBucketClient, read_etag
 
 ENCRYPTION = b"x-amz-server-side-encryption"
 TAGS = b"x-amz-tagging"
@@ -58,7 +58,7 @@ def tag_header(tags: Mapping[str, str]) -> Headers:
     return {TAGS: urlencode(tags, quote_via=quote).encode()} if tags else {}
 
 
-def _without(*names: bytes) -> Callable[[Headers], Headers]:
+def _make_header_remover(*names: bytes) -> Callable[[Headers], Headers]:
     return lambda headers: {name: value for name, value in headers.items() if name not in names}
 
 
@@ -78,7 +78,11 @@ def _request_encryption(headers: Headers) -> Headers:
 
 def _shrink_metadata(headers: Headers) -> Headers:
     size = sum(len(name) + len(value) for name, value in headers.items() if name.startswith(META))
-    return move_label(headers) if size > META_BYTES_MAX and LABEL in headers else headers
+    return (
+        move_label_to_cache_control(headers)
+        if size > META_BYTES_MAX and LABEL in headers
+        else headers
+    )
 
 
 def _is_unsupported(error: StoreRefused, pattern: str) -> bool:
@@ -88,12 +92,12 @@ def _is_unsupported(error: StoreRefused, pattern: str) -> bool:
     return error.status == 501 or error.store_code in ("NotImplemented", "InvalidArgument")
 
 
-def _leave_out_hint(name: bytes) -> Workaround:
+def _omit_header_workaround(name: bytes) -> Workaround:
     def mentions_header(error: StoreRefused) -> bool:
         return error.status == 400 and name.decode() in error.store_message.lower()
 
     return Workaround(
-        _without(name), mentions_header, omission=f"the header {name.decode().title()}"
+        _make_header_remover(name), mentions_header, omission=f"the header {name.decode().title()}"
     )
 
 
@@ -101,7 +105,7 @@ _WORKAROUNDS = (
     # Ceph does not strip the quotes from If-Match.
     Workaround(_unquote_etag, lambda error: error.status == 412, inf),
     Workaround(
-        _without(*_CONDITIONS),
+        _make_header_remover(*_CONDITIONS),
         lambda error: error.status == 412 or _is_unsupported(error, "-match"),
         RETRY_S,
     ),
@@ -110,23 +114,25 @@ _WORKAROUNDS = (
     Workaround(_encode_as_ascii, lambda error: error.status == 400 or error.is_signature_error),
     # Many policies at AWS deny each upload that does not ask for encryption.
     Workaround(_request_encryption, lambda error: error.store_code == "AccessDenied", RETRY_S),
-    Workaround(_without(TAGS), lambda error: _is_unsupported(error, "tagging"), RETRY_S, "tags"),
     Workaround(
-        _without(TAGS),
+        _make_header_remover(TAGS), lambda error: _is_unsupported(error, "tagging"), RETRY_S, "tags"
+    ),
+    Workaround(
+        _make_header_remover(TAGS),
         lambda error: error.store_code in ("AccessDenied", "InvalidTag", "BadRequest"),
         omission="tags",
     ),
-    *map(_leave_out_hint, _HINTS),
-    Workaround(_without(LOCKS), lambda error: error.status in (400, 403, 501)),
+    *map(_omit_header_workaround, _HINTS),
+    Workaround(_make_header_remover(LOCKS), lambda error: error.status in (400, 403, 501)),
 )
 """All workarounds, lossless ones first."""
 
 
 @attrs.define(eq=False)
-class Workarounds:
+class WorkaroundNegotiator:
     """Applies and caches the workarounds for one target bucket."""
 
-    target: RemoteBucket
+    target: RemoteBucketClient
     omissions: set[str] = attrs.field(factory=set)
     """Kinds of metadata that were omitted from some copies."""
 

@@ -116,7 +116,7 @@ def link_address(token: str, index: int) -> str:
     return f"\0dynamo-{token}-{index}"
 
 
-def is_own_user(sock: socket.socket) -> bool:
+def is_peer_same_user(sock: socket.socket) -> bool:
     """Return True if the process at the other end runs as the same user as this one."""
     if sys.platform != "linux":
         return False

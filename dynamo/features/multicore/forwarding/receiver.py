@@ -17,7 +17,7 @@ from zope.interface import implementer
 
 from dynamo.features.multicore.forwarding import connection as links
 from dynamo.features.multicore.forwarding.client_socket import ClientSocket
-from dynamo.features.multicore.forwarding.tickets import TicketCounter
+from dynamo.features.multicore.forwarding.tickets import TicketSemaphore
 from dynamo.http.channel import report_request
 from dynamo.http.request import Request
 from dynamo.http.request_body import BufferedBody
@@ -167,7 +167,7 @@ class ForwarderConnection:
         )
         self.requests: dict[int, Request] = {}
         """The requests in progress, by their numbers."""
-        self._tickets: TicketCounter | None = None
+        self._tickets: TicketSemaphore | None = None
 
     def _receive(self, messages: list[links.LinkMessage]) -> None:
         for message in messages:
@@ -177,7 +177,7 @@ class ForwarderConnection:
                 self._resume(message)
             elif type(message) is links.Tickets:
                 self._close_tickets()
-                self._tickets = TicketCounter(self.link.handles.popleft())
+                self._tickets = TicketSemaphore(self.link.handles.popleft())
             else:
                 self.link.send(links.BreakOff(message.number))
                 if (request := self.requests.get(message.number)) is not None:
@@ -224,7 +224,7 @@ def _cancel_request(request: Request) -> None:
 
 
 @implementer(IReadDescriptor)
-class RequestReceiver:
+class ForwardedRequestListener:
     """The Unix socket listener for requests forwarded by other processes of this host."""
 
     def __init__(self, address: str, sites: Sequence[Site], reactor: IDescriptorReactor) -> None:
@@ -245,7 +245,7 @@ class RequestReceiver:
     def doRead(self) -> None:
         with suppress(OSError):
             sock, _ = self._socket.accept()
-            if links.is_own_user(sock):
+            if links.is_peer_same_user(sock):
                 self._origins = [origin for origin in self._origins if origin.link.fileno() >= 0]
                 self._origins.append(ForwarderConnection(sock, self._sites))
             else:

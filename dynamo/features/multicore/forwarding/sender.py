@@ -14,12 +14,12 @@ from twisted.internet.defer import Deferred
 from dynamo.errors import NotReady
 from dynamo.features.multicore.forwarding import connection as links
 from dynamo.features.multicore.forwarding.owners import OwnerFinder
-from dynamo.features.multicore.forwarding.tickets import TicketCounter
+from dynamo.features.multicore.forwarding.tickets import TicketSemaphore
 from dynamo.http.request import Request
 from dynamo.http.request_body import BufferedBody
 from dynamo.http.request_head import SAFE_METHODS
 from dynamo.http.site import Site
-from dynamo.kernel.hosts import index_of
+from dynamo.kernel.hosts import process_index_of
 from dynamo.kernel.replica.read_dependencies import may_be_up
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.node_reactor import IDescriptorReactor
@@ -76,7 +76,7 @@ class ForwardingClient:
         self._link: links.WorkerConnection | None = None
         self._forwarded: dict[int, ForwardedRequest] = {}
         self._last_number = 0
-        self._tickets: TicketCounter | None = None
+        self._tickets: TicketSemaphore | None = None
         self._last_ticket = 0
         self._has_overdue_timer = self._is_overdue = False
         self._next_attempt_at = 0.0
@@ -102,7 +102,7 @@ class ForwardingClient:
             sock = socket.socket(socket.AF_UNIX)
             sock.setblocking(False)
             sock.connect(self._address)
-            if links.is_own_user(sock):
+            if links.is_peer_same_user(sock):
                 self._link = links.WorkerConnection(
                     sock, self._reactor, self._budget, self._receive, self._connection_lost
                 )
@@ -154,7 +154,7 @@ class ForwardingClient:
             self._reactor.callLater(OVERDUE_S, self._handle_overdue)
 
     def _open_tickets(self, link: links.WorkerConnection) -> None:
-        tickets = TicketCounter()
+        tickets = TicketSemaphore()
         try:
             link.send(links.Tickets(0), tickets.handle)
         except OSError:
@@ -286,7 +286,7 @@ class ForwardingClient:
                 request.abort()
 
 
-class RequestSender:
+class RequestForwarder:
     """Intercepts requests to `sites` before routing, to forward them. `s3` is the S3 site, if
     any."""
 
@@ -345,7 +345,7 @@ class RequestSender:
     def _get_client(self, name: str) -> ForwardingClient:
         client = self._clients.get(name)
         if client is None:
-            address = links.link_address(self._token, index_of(name))
+            address = links.link_address(self._token, process_index_of(name))
             client = self._clients[name] = ForwardingClient(
                 address,
                 self._reactor,

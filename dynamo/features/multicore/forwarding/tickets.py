@@ -10,7 +10,7 @@ import os
 import sys
 
 
-class TicketCounter:
+class TicketSemaphore:
     """An `eventfd` semaphore, either new or wrapping `handle`. The caller must `close` it."""
 
     handle: int

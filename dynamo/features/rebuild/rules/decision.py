@@ -14,7 +14,7 @@ from itertools import count
 
 import attrs
 
-from dynamo.kernel.hosts import belongs_to, host_of, hosts_of, is_first, members_by_host
+from dynamo.kernel.hosts import host_of, hosts_of, is_first, matches_member_or_host, members_by_host
 from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.ring.layout.layout import Layout, count_hosts, without_members
 from dynamo.kernel.ring.ring import Ring, RingMember
@@ -46,7 +46,7 @@ class Outage:
     older: frozenset[str] = frozenset()
     """The members whose release knows no evictions."""
 
-    def list_units(self) -> tuple[str, ...]:
+    def list_down_units(self) -> tuple[str, ...]:
         """Return the units that are down, except those that are leaving already."""
         members = {member.name: member for member in self.layout.next_members}
         units = []
@@ -63,7 +63,7 @@ class Outage:
 
         It does not in a larger outage, after which the nodes come back one by one.
         """
-        units = self.list_units() if self.has_majority else ()
+        units = self.list_down_units() if self.has_majority else ()
         return tuple(unit for unit in units if not _find_lost_zone(self, [unit]))
 
     @property
@@ -73,7 +73,7 @@ class Outage:
 
 
 @attrs.frozen(kw_only=True)
-class OutageFindings:
+class EvictionPollResult:
     """What the other members have said about an eviction."""
 
     votes: int
@@ -91,7 +91,7 @@ class OutageFindings:
 
 @lru_cache(maxsize=1)
 def wait_reason(
-    outage: Outage, units: tuple[str, ...], findings: OutageFindings | None = None
+    outage: Outage, units: tuple[str, ...], findings: EvictionPollResult | None = None
 ) -> str:
     """Return why `units` must not be evicted now, as sentences, or "".
 
@@ -126,11 +126,11 @@ def _check_outage(outage: Outage, units: Collection[str]) -> Iterator[str]:
     if zone := _find_lost_zone(outage, units):
         yield f"The whole zone {zone} is down, which is more likely an outage than a loss."
     for factor in sorted(outage.copy_counts):
-        if _count_most_in_zone(survivors, factor) > _count_most_in_zone(
+        if _max_replicas_per_zone(survivors, factor) > _max_replicas_per_zone(
             layout.next_members, factor
         ):
             yield "More replicas would share a zone. Add a node to the zone that has lost one."
-    if _measure_evicted(layout, units) > EVICTED_MAX:
+    if _evicted_host_fraction(layout, units) > EVICTED_MAX:
         yield (
             "More than a third of the cluster would be evicted. Start the nodes and disks that are "
             "down, or remove those that are permanently lost."
@@ -142,7 +142,7 @@ def _check_outage(outage: Outage, units: Collection[str]) -> Iterator[str]:
         )
 
 
-def _check_findings(outage: Outage, findings: OutageFindings) -> Iterator[str]:
+def _check_findings(outage: Outage, findings: EvictionPollResult) -> Iterator[str]:
     host_count = len(outage.layout.hosts)
     if findings.votes < majority(host_count):
         yield (
@@ -168,7 +168,7 @@ def _check_findings(outage: Outage, findings: OutageFindings) -> Iterator[str]:
 def _find_lost_zone(outage: Outage, units: Collection[str]) -> str:
     """Return the zone of one of `units` if it has several hosts, and none is up."""
     layout = outage.layout
-    absent_units = {*outage.list_units(), *(member.name for member in layout.evicted)}
+    absent_units = {*outage.list_down_units(), *(member.name for member in layout.evicted)}
     zones = {m.name: m.zone for m in (*layout.evicted, *layout.next_members) if is_first(m.name)}
     for zone in sorted({zones[host_of(unit)] for unit in units}):
         hosts = [host for host in zones if zones[host] == zone]
@@ -177,7 +177,7 @@ def _find_lost_zone(outage: Outage, units: Collection[str]) -> str:
     return ""
 
 
-def _count_most_in_zone(members: Iterable[RingMember], copies: int) -> int:
+def _max_replicas_per_zone(members: Iterable[RingMember], copies: int) -> int:
     """Return the largest number of a file's replicas that placement must put into one zone."""
     sizes = Counter(member.zone for member in members if is_first(member.name)).values()
     replica_count = min(copies, sum(sizes))
@@ -188,7 +188,7 @@ def _count_most_in_zone(members: Iterable[RingMember], copies: int) -> int:
     )
 
 
-def _measure_evicted(layout: Layout, units: Collection[str]) -> Fraction:
+def _evicted_host_fraction(layout: Layout, units: Collection[str]) -> Fraction:
     """Return the share of the hosts that would be evicted. A disk counts as part of its host."""
     members = {member.name: member for member in (*layout.evicted, *layout.next_members)}
     survivors = {member.name for member in without_members(layout.next_members, *units)}
@@ -210,7 +210,7 @@ def _find_lost_majority(outage: Outage, units: Collection[str]) -> Set[str]:
     if len(hosts_of(absent_members)) < 2:
         return frozenset()
     evicted_members = {
-        name for name in absent_members if any(belongs_to(name, unit) for unit in units)
+        name for name in absent_members if any(matches_member_or_host(name, unit) for unit in units)
     }
     for copies in sorted(outage.copy_counts):
         for partition in range(ring.partitions):

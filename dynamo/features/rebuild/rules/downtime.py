@@ -49,7 +49,7 @@ class PauseTimer:
 
 
 @attrs.define
-class Downtimes:
+class DowntimeTracker:
     """The continuous downtime of units, as observed by this process on its monotonic clock."""
 
     after_s: float

@@ -8,13 +8,13 @@ from shlex import join
 from dynamo.kernel.events import Notice
 from dynamo.kernel.hosts import host_of, is_first
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
-from dynamo.text.phrases import format_names, format_time
+from dynamo.text.phrases import format_names, format_seconds
 
 ABOUT = "rebuild"
 
 
 def describe_countdown(units: Collection[str], seconds: float) -> Problem:
-    start_time = f"in {format_time(seconds)}" if seconds >= 1 else "now"
+    start_time = f"in {format_seconds(seconds)}" if seconds >= 1 else "now"
     return Problem(
         "rebuild_pending",
         "note",
@@ -35,13 +35,13 @@ def describe_pause(seconds: float) -> Problem:
         "rebuild_paused",
         "note",
         ABOUT,
-        f"Automatic rebuilds are paused for another {format_time(seconds)}.",
+        f"Automatic rebuilds are paused for another {format_seconds(seconds)}.",
         "Until then, no node or disk that is down is evicted.",
         (Remedy("End the pause now.", "dynamo rebuild resume"),),
     )
 
 
-def describe_suggestion(units: Collection[str]) -> Problem:
+def suggest_eviction(units: Collection[str]) -> Problem:
     return Problem(
         "rebuild_off",
         "note",
@@ -69,12 +69,12 @@ def describe_evicted(hosts: Collection[str]) -> Problem:
     )
 
 
-def announce_eviction(unit: str) -> Notice:
+def make_eviction_notice(unit: str) -> Notice:
     message = f"The automatic rebuild has evicted {format_units([unit])}, which may rejoin later."
     return Notice("evicted", host_of(unit), message, level="warn")
 
 
-def announce_return(unit: str) -> Notice:
+def make_return_notice(unit: str) -> Notice:
     message = f"The cluster has readmitted {format_units([unit])}."
     return Notice("readmitted", host_of(unit), message)
 
@@ -83,6 +83,6 @@ def format_units(units: Iterable[str]) -> str:
     return format_names(unit if is_first(unit) else f"the disk {unit}" for unit in units)
 
 
-def name_units(members: Collection[str]) -> list[str]:
+def group_into_units(members: Collection[str]) -> list[str]:
     """Return the units that consist of these members: a host stands for its other members."""
     return sorted(name for name in members if is_first(name) or host_of(name) not in members)

@@ -16,7 +16,7 @@ from dynamo.features.access.rules.acl import (
     Acl,
     Grant,
     canned_acl,
-    name_public_acl,
+    public_canned_acl_name,
 )
 from dynamo.features.access.rules.operation import Arguments
 from dynamo.features.access.rules.s3_actions import PERMISSIONS, Permission
@@ -67,7 +67,7 @@ def _grantee_element(name: str, users: Users) -> str:
     return f'<Grantee xmlns:xsi="{_XSI_NAMESPACE}" xsi:type="{grantee_type}">{content}</Grantee>'
 
 
-def add_acl_arguments(arguments: Arguments, acl: Acl) -> Arguments:
+def add_grant_headers(arguments: Arguments, acl: Acl) -> Arguments:
     """Add the headers to which explicit grants amount, so that conditions on those apply too."""
     arguments = replace(arguments, grantees=acl.grantees - {acl.owner})
     if arguments.canned_acl is not None:
@@ -80,7 +80,9 @@ def add_acl_arguments(arguments: Arguments, acl: Acl) -> Arguments:
     grants = {
         permission: ", ".join(header_values) for permission, header_values in grantees.items()
     }
-    return replace(arguments, canned_acl=name_public_acl(acl), grants=arguments.grants or grants)
+    return replace(
+        arguments, canned_acl=public_canned_acl_name(acl), grants=arguments.grants or grants
+    )
 
 
 def has_acl_headers(call: S3Call) -> bool:

@@ -17,19 +17,19 @@ from dynamo.features.access.rules.bucket_rules import (
 from dynamo.features.s3.access.acl_format import (
     CANNED_ACL_HEADER,
     acl_response,
-    add_acl_arguments,
+    add_grant_headers,
     has_acl_headers,
     parse_acl_body,
     parse_acl_headers,
 )
-from dynamo.features.s3.access.policies import check_ownership, reject_acl_grants
+from dynamo.features.s3.access.policies import parse_ownership, reject_acl_grants
 from dynamo.features.s3.bucket_configuration import change_configuration
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, version_headers
 from dynamo.features.s3.stored_objects import find_authorized, update_metadata
-from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.uploads import read_verified_body
 from dynamo.http.errors import HttpResponse
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 
@@ -58,7 +58,7 @@ async def put_bucket_acl(store: S3Store, call: S3Call) -> HttpResponse:
 
 async def change_bucket_acl(store: S3Store, call: S3Call, acl: Acl) -> None:
     """Set a bucket's ACL, subject to permissions, object ownership and the public access block."""
-    arguments = add_acl_arguments(call.access.arguments, acl)
+    arguments = add_grant_headers(call.access.arguments, acl)
     call.access.require("PutBucketAcl", call.bucket, arguments=arguments)
 
     def edit(properties: BucketProperties) -> dict[str, str]:
@@ -77,19 +77,19 @@ def read_bucket_acl_headers(store: S3Store, call: S3Call, owner: str) -> dict[st
     documents = {}
     ownership = call.header("x-amz-object-ownership")
     if ownership is not None:
-        documents[OWNERSHIP] = check_ownership(ownership, "InvalidArgument")
+        documents[OWNERSHIP] = parse_ownership(ownership, "InvalidArgument")
     acl = parse_acl_headers(call, owner, owner, store.users)
     if acl is not None and not acl.is_private:
         reject_acl_grants(ownership == "BucketOwnerEnforced")
         call.access.require_create_bucket(call.bucket)  # The caller checks the other spelling.
-        call.access.set_arguments(add_acl_arguments(call.access.arguments, acl))
+        call.access.set_arguments(add_grant_headers(call.access.arguments, acl))
         documents[ACL] = encode_acl(acl)
     return documents
 
 
 async def _read_requested_acl(store: S3Store, call: S3Call, owner: str, bucket_owner: str) -> Acl:
     """Return the ACL that a request sets, from its headers or its body."""
-    body = await read_document(store, call)
+    body = await read_verified_body(store, call)
     if not has_acl_headers(call):
         return parse_acl_body(call, body, owner, store.users)
     if body:
@@ -140,7 +140,7 @@ async def put_object_acl(store: S3Store, call: S3Call) -> HttpResponse:
     )
     acl = await _read_requested_acl(store, call, owner, bucket_owner)
     call.access.require(
-        "", call.bucket, call.key, permissions, add_acl_arguments(call.access.arguments, acl)
+        "", call.bucket, call.key, permissions, add_grant_headers(call.access.arguments, acl)
     )
     _require_acls_enabled(rules, call, acl)
     _check_public_block(rules, acl)
@@ -149,7 +149,7 @@ async def put_object_acl(store: S3Store, call: S3Call) -> HttpResponse:
     return HttpResponse(200, version_headers(version_id))
 
 
-def acl_attribute(store: S3Store, call: S3Call, bucket: Bucket) -> dict[str, str]:
+def upload_acl_attribute(store: S3Store, call: S3Call, bucket: Bucket) -> dict[str, str]:
     """Return the ACL attribute for an upload. Empty if only the bucket owner has access."""
     owner = call.access.owner_of_upload(call.bucket, call.key)
     if owner is None and (not has_acl_headers(call) or call.access.ignores_acl_headers):
@@ -167,15 +167,15 @@ def acl_attribute(store: S3Store, call: S3Call, bucket: Bucket) -> dict[str, str
     _require_acls_enabled(rules, call, acl)
     _check_public_block(rules, acl)
     if any(grant.grantee not in (acl.owner, bucket_owner) for grant in acl.grants):
-        require_on_upload(call, "PutObjectAcl")
-        call.access.set_arguments(add_acl_arguments(call.access.arguments, acl))
+        authorize_upload_action(call, "PutObjectAcl")
+        call.access.set_arguments(add_grant_headers(call.access.arguments, acl))
         call.access.require("write", call.bucket, call.key)
-        require_on_upload(call, "PutObjectAcl")
+        authorize_upload_action(call, "PutObjectAcl")
     encoded_acl = _encode_object_acl(acl, bucket_owner) if rules.has_acls else ""
     return {ACL: encoded_acl} if encoded_acl else {}
 
 
-def require_on_upload(call: S3Call, action: str) -> None:
+def authorize_upload_action(call: S3Call, action: str) -> None:
     """Raise `AccessDenied` unless the client may perform `action` on the object being uploaded."""
     access = call.access
     access.require(action, call.bucket, call.key, access.describe_upload(call.bucket, call.key))

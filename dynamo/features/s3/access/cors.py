@@ -19,7 +19,7 @@ from dynamo.features.s3.call import Headers, S3Call
 from dynamo.features.s3.errors import S3Error, malformed_xml
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
-from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.uploads import read_verified_body
 from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
 from dynamo.http.browser_guard import is_from_other_site
 from dynamo.http.errors import HttpResponse
@@ -91,7 +91,7 @@ async def get_cors(store: S3Store, call: S3Call) -> HttpResponse:
 
 @operations.route("PUT /bucket?cors", "PutBucketCORS")
 async def put_cors(store: S3Store, call: S3Call) -> HttpResponse:
-    root = parse_xml(await read_document(store, call), "CORSConfiguration", call)
+    root = parse_xml(await read_verified_body(store, call), "CORSConfiguration", call)
     rules = [_read_rule(child) for child in root]
     try:
         check_rules(rules)

@@ -23,7 +23,7 @@ from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error, malformed_xml
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
-from dynamo.features.s3.uploads import read_document
+from dynamo.features.s3.uploads import read_verified_body
 from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
 from dynamo.http.errors import HttpResponse
 from dynamo.kernel.model.bucket import BucketProperties
@@ -56,7 +56,7 @@ async def put_policy(store: S3Store, call: S3Call) -> HttpResponse:
     """Replace a bucket's policy. Unsupported elements are rejected."""
     call.access.require("PutBucketPolicy", call.bucket)
     try:
-        policy_json = decode_text(await read_document(store, call))
+        policy_json = decode_text(await read_verified_body(store, call))
     except BadText as error:
         raise S3Error(400, "MalformedPolicy", f"The policy {error}.") from None
     if (size := len(policy_json.encode())) > POLICY_BYTES_MAX:
@@ -86,7 +86,7 @@ async def put_policy(store: S3Store, call: S3Call) -> HttpResponse:
             "MalformedPolicy",
             f"Invalid principal in policy: there is no user {unknown_principals[0]!r}.",
         )
-    _require_grammar(store, policy)
+    _require_policy_support(store, policy)
 
     def edit(properties: BucketProperties) -> dict[str, str]:
         if (
@@ -102,14 +102,14 @@ async def put_policy(store: S3Store, call: S3Call) -> HttpResponse:
     return HttpResponse(204, [])
 
 
-def _require_grammar(store: S3Store, policy: Policy) -> None:
+def _require_policy_support(store: S3Store, policy: Policy) -> None:
     """Raise `UnsupportedFeature` while a member cannot parse `policy`."""
     if policy.needs_release_0_6:
-        store.coordinator.buckets.require_version(
+        store.coordinator.buckets.require_protocol_version(
             POLICY_GRAMMAR_0_6, "This policy needs release 0.6"
         )
     if policy.needs_release_0_7:
-        store.coordinator.buckets.require_version(
+        store.coordinator.buckets.require_protocol_version(
             POLICY_GRAMMAR_0_7, "This policy needs release 0.7"
         )
 
@@ -143,7 +143,7 @@ async def get_public_access_block(store: S3Store, call: S3Call) -> HttpResponse:
 
 @operations.route("PUT /bucket?publicAccessBlock", "PutBucketPublicAccessBlock")
 async def put_public_access_block(store: S3Store, call: S3Call) -> HttpResponse:
-    body = await read_document(store, call)
+    body = await read_verified_body(store, call)
     root = parse_xml(body, "PublicAccessBlockConfiguration", call)
     options = {}
     for child in root:
@@ -176,11 +176,11 @@ async def get_ownership(store: S3Store, call: S3Call) -> HttpResponse:
 @operations.route("PUT /bucket?ownershipControls", "PutBucketOwnershipControls")
 async def put_ownership(store: S3Store, call: S3Call) -> HttpResponse:
     """Set Object Ownership, which also enables or disables ACLs."""
-    root = parse_xml(await read_document(store, call), "OwnershipControls", call)
+    root = parse_xml(await read_verified_body(store, call), "OwnershipControls", call)
     rules = root.findall("Rule")
     if len(rules) != 1:
         raise malformed_xml("Send one Rule.")
-    ownership = check_ownership(child_text(rules[0], "ObjectOwnership") or "")
+    ownership = parse_ownership(child_text(rules[0], "ObjectOwnership") or "")
     call.access.set_arguments(Arguments(object_ownership=ownership))
 
     def edit(properties: BucketProperties) -> dict[str, str]:
@@ -199,7 +199,7 @@ async def delete_ownership(store: S3Store, call: S3Call) -> HttpResponse:
     return HttpResponse(204, [])
 
 
-def check_ownership(ownership: str, error_code: str = "MalformedXML") -> str:
+def parse_ownership(ownership: str, error_code: str = "MalformedXML") -> str:
     """Return a valid `Ownership`. Raise `S3Error` with the code `error_code` for any other text."""
     if ownership not in get_args(Ownership):
         raise S3Error(400, error_code, f"There is no ObjectOwnership {ownership!r}.")

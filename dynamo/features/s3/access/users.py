@@ -28,7 +28,7 @@ def user_elements(users: Users, key_id: str) -> str:
     return element("ID", key_id or ANONYMOUS_OWNER) + element("DisplayName", name)
 
 
-def author_element(author: Author) -> str:
+def marker_owner_element(author: Author) -> str:
     """Return the Owner element of a delete marker, which identifies its author."""
     name = author.name or author.key or author.kind
     return element(
@@ -80,7 +80,7 @@ def make_owner_renderer(store: S3Store, bucket: Bucket, tag: str = "Owner") -> O
     return render_owner
 
 
-def require_owner(call: S3Call, bucket: Bucket, header: str) -> None:
+def check_expected_owner(call: S3Call, bucket: Bucket, header: str) -> None:
     """Raise `S3Error` if an expected-bucket-owner header does not match the bucket's owner."""
     expected = call.header(header)
     if expected is not None and expected != (bucket.properties.owner or ANONYMOUS_OWNER):

@@ -65,14 +65,14 @@ def command(session: Session, client: str, s3: str | None, resolver: str) -> Non
     if not re.fullmatch(r"[\w.:\[\]-]*", resolver):
         raise Failure("--resolver takes the address of a DNS server, as HOST[:PORT].", EXIT_USAGE)
     if client not in BALANCERS:
-        _print_client(session, client, s3)
+        _print_client_config(session, client, s3)
     elif s3 is None:
-        _print_balancer(session, client, resolver)
+        _print_balancer_config(session, client, resolver)
     else:
         raise Failure(f"--s3 is for S3 clients. Leave it out for {client}.", EXIT_USAGE)
 
 
-def _print_balancer(session: Session, program: str, resolver: str) -> None:
+def _print_balancer_config(session: Session, program: str, resolver: str) -> None:
     response = session.client().fetch_cluster()
     if session.as_json:
         session.print_response(response)
@@ -80,7 +80,11 @@ def _print_balancer(session: Session, program: str, resolver: str) -> None:
     is_https = session.nodes.current_url.startswith("https:")
     upstreams = find_upstreams(response.json()["members"], is_https=is_https)
     if program == "nginx" and upstreams.host_names:
-        upstreams = upstreams._replace(resolver=resolver) if resolver else _pin_names(upstreams)
+        upstreams = (
+            upstreams._replace(resolver=resolver)
+            if resolver
+            else _resolve_names_if_local(upstreams)
+        )
     click.echo(BALANCERS[program](upstreams), nl=False)
     if upstreams.tls_name:
         click.echo(
@@ -101,7 +105,7 @@ def _print_balancer(session: Session, program: str, resolver: str) -> None:
     )
 
 
-def _pin_names(upstreams: Upstreams) -> Upstreams:
+def _resolve_names_if_local(upstreams: Upstreams) -> Upstreams:
     """Resolve the host names if nginx runs on this machine. Elsewhere they may differ."""
     is_local = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
     ip_addresses = resolve_names(upstreams.host_names) if is_local else {}
@@ -119,11 +123,11 @@ def _pin_names(upstreams: Upstreams) -> Upstreams:
     return upstreams._replace(resolved=ip_addresses or None)
 
 
-def _print_client(session: Session, client: str, s3: str | None) -> None:
+def _print_client_config(session: Session, client: str, s3: str | None) -> None:
     if s3 is not None:
         url = node_url(s3 if "://" in s3 else f"http://{s3}")
     else:
-        response, address = _find_s3(session.client())
+        response, address = _discover_s3_endpoint(session.client())
         if session.as_json:
             session.print_response(response)
             return
@@ -183,7 +187,7 @@ def _has_valid_certificate(session: Session, url: str) -> bool:
         return False
 
 
-def _find_s3(client: NodeClient) -> tuple[NodeAnswer, str]:
+def _discover_s3_endpoint(client: NodeClient) -> tuple[NodeAnswer, str]:
     """Discover an S3 endpoint. Return the node's response and the address."""
     try:
         response = client.fetch_cluster()

@@ -13,9 +13,9 @@ from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.redundancy.availability import BucketSettings
-from dynamo.kernel.redundancy.rules.availability import RequestOutlook, RingOutage
+from dynamo.kernel.redundancy.rules.availability import AvailabilityForecast, RingOutage
 from dynamo.kernel.redundancy.rules.survey import Survey
-from dynamo.kernel.redundancy.service import Redundancy
+from dynamo.kernel.redundancy.service import RedundancyService
 from dynamo.runtime.locks import Lock
 
 CACHE_TTL_S = 1.0
@@ -34,11 +34,11 @@ class HealthVerdict(NamedTuple):
 
 
 @attrs.define(eq=False)
-class ClusterHealth:
+class ClusterHealthChecker:
     """Runs at most one survey at a time, and shares its result."""
 
     coordinator: Coordinator
-    redundancy: Redundancy
+    redundancy: RedundancyService
     _lock: Lock = attrs.field(factory=Lock)
     _verdict: HealthVerdict = attrs.field(factory=HealthVerdict)
     _checked_at: float = -inf
@@ -62,13 +62,13 @@ class ClusterHealth:
         cache = self.redundancy.availability
         if not ring.members:
             return HealthVerdict()
-        default_needs = cache.resolve_needs(BucketSettings(BucketProperties()), STRICT)
+        default_needs = cache.resolve_requirements(BucketSettings(BucketProperties()), STRICT)
         needs = {
             default_needs,
-            *(cache.resolve_needs(settings, STRICT) for settings in cache.group_buckets()),
+            *(cache.resolve_requirements(settings, STRICT) for settings in cache.group_buckets()),
         }
 
-        def assess_outage(absent_members: frozenset[str]) -> Iterator[RequestOutlook]:
+        def assess_outage(absent_members: frozenset[str]) -> Iterator[AvailabilityForecast]:
             return map(
                 RingOutage(ring, self.redundancy.view.second_ring, absent_members).assess, needs
             )

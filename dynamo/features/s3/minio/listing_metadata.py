@@ -65,14 +65,15 @@ def _may_delete(call: S3Call, key: str, permissions: ObjectPermissions | None) -
 def _user_metadata_element(version: Version, content_type: str) -> str:
     headers = [element("content-type", content_type or DEFAULT_TYPE)]
     headers += [
-        element(_element_name(name), value) for name, value in visible_meta(version.meta).items()
+        element(_capitalize_meta_name(name), value)
+        for name, value in visible_meta(version.meta).items()
     ]
     if key_type := key_kind(version):
         headers.append(element(_ENCRYPTION_HEADERS[key_type], "AES256"))
     return element("UserMetadata", None, *headers)
 
 
-def _element_name(name: str) -> str:
+def _capitalize_meta_name(name: str) -> str:
     """Return a metadata name in MinIO's capitalization, which its clients compare exactly."""
     if name.startswith(HTTP_HEADER_PREFIX):
         header = name.removeprefix(HTTP_HEADER_PREFIX)

@@ -13,7 +13,7 @@ import attrs
 from dynamo.errors import NoSuchBucket
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import not_implemented
-from dynamo.features.s3.minio.health import ClusterHealth
+from dynamo.features.s3.minio.health import ClusterHealthChecker
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.ops.problems.self_check import SelfCheck
@@ -33,20 +33,20 @@ _NO_ADMIN_API = (
 class MinioRoutes:
     coordinator: Coordinator
     self_check: SelfCheck
-    health: ClusterHealth
+    health: ClusterHealthChecker
 
     async def handle_call(self, call: S3Call) -> HttpResponse | None:
         """Return the response to a call below `/minio/`, or None if it addresses the bucket."""
         is_signed = b"authorization" in call.fields or b"Signature=" in call.request.head.query
         health_match = _HEALTH_PATH.fullmatch(call.key)
-        if health_match and call.is_read and not (is_signed and await self._has_bucket()):
+        if health_match and call.is_read and not (is_signed and await self._has_minio_bucket()):
             call.request.operation = "HealthCheck"
             return await self._check_health(call, health_match[1])
         if _ADMIN_PATH.match(call.key):
             is_admin_client = b"madmin-go" in call.fields.get(b"user-agent", b"")
-            if is_admin_client or not await self._has_bucket():
+            if is_admin_client or not await self._has_minio_bucket():
                 return json_response({"Code": "NotImplemented", "Message": _NO_ADMIN_API}, 501)
-        if _METRICS_PATH.match(call.key) and not await self._has_bucket():
+        if _METRICS_PATH.match(call.key) and not await self._has_minio_bucket():
             raise not_implemented(
                 "MinIO's metrics are not supported. Use /metrics on the API port."
             )
@@ -60,12 +60,12 @@ class MinioRoutes:
             return HttpResponse(200, headers)
         verdict = await self.health.check()
         headers.append((b"X-Minio-Write-Quorum", b"%d" % verdict.write_quorum))
-        if call.is_true("maintenance"):
+        if call.read_flag("maintenance"):
             return HttpResponse(200 if verdict.can_stop_host else 412, headers)
         is_available = verdict.can_read and (verdict.can_write or check_name == "cluster/read")
         return HttpResponse(200 if is_available else 503, headers)
 
-    async def _has_bucket(self) -> bool:
+    async def _has_minio_bucket(self) -> bool:
         try:
             await self.coordinator.find_bucket(MINIO)
         except NoSuchBucket:

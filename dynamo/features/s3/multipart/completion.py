@@ -24,7 +24,7 @@ from dynamo.features.s3.checksums import (
 from dynamo.features.s3.copying import checksum_elements
 from dynamo.features.s3.encryption import encryption_headers
 from dynamo.features.s3.errors import S3Error, invalid_request, malformed_xml
-from dynamo.features.s3.multipart.outcome import UploadOutcome
+from dynamo.features.s3.multipart.outcome import UploadFinalizer
 from dynamo.features.s3.multipart.parts import require_customer_key
 from dynamo.features.s3.multipart.pending import (
     CHECKSUM_META,
@@ -42,7 +42,7 @@ from dynamo.features.s3.multipart.stored_parts import (
 )
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, checksums_of, new_version_headers
-from dynamo.features.s3.uploads import read_condition, read_document
+from dynamo.features.s3.uploads import read_condition, read_verified_body
 from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
 from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.file_versions import versioning_of
@@ -54,7 +54,7 @@ from dynamo.kernel.model.formats.parts import PARTS_META, Part, encode_parts
 from dynamo.kernel.model.formats.upload_names import part_key
 from dynamo.kernel.model.record import Version, make_draft
 from dynamo.kernel.wire.protocol import COMPLETION_CLAIMS
-from dynamo.rest.parameters import read_attempt
+from dynamo.rest.parameters import read_idempotent_attempt
 from dynamo.runtime.outcomes import gather_in_batches, gather_results
 
 PART_BYTES_MIN = 5 * 1024 * 1024
@@ -94,7 +94,7 @@ async def complete_upload(store: S3Store, call: S3Call) -> HttpResponse:
         call, partial(_find_upload_or_object, store, call), makes_object=True
     )
     claimed_checksums(call.fields)  # Reject a malformed checksum before reading the parts.
-    body = await read_document(store, call, _BODY_BYTES_MAX, has_checksum=False)
+    body = await read_verified_body(store, call, _BODY_BYTES_MAX, has_checksum=False)
     return await _completion_response(
         store, call, *await run_shielded(_finish_upload(store, call, body))
     )
@@ -105,10 +105,10 @@ async def _finish_upload(store: S3Store, call: S3Call, body: bytes) -> tuple[Ver
 
     Return the object's version and version id.
     """
-    listed_parts = read_parts(body, call)
+    listed_parts = parse_part_list(body, call)
     etag = _multipart_etag([part.etag for part in listed_parts])
     outcome = _make_outcome(store, call)
-    attempt = read_attempt(call.request)
+    attempt = read_idempotent_attempt(call.request)
     part_keys = None
     try:
         async with outcome.claiming(etag):
@@ -133,15 +133,15 @@ async def _finish_upload(store: S3Store, call: S3Call, body: bytes) -> tuple[Ver
     return version, version_id
 
 
-def _make_outcome(store: S3Store, call: S3Call) -> UploadOutcome:
+def _make_outcome(store: S3Store, call: S3Call) -> UploadFinalizer:
     upload_id = call.query["uploadId"]
     if _UPLOAD_ID.fullmatch(upload_id) is None:
         raise no_such_upload()
-    return UploadOutcome(store.coordinator, call.bucket, call.key, upload_id)
+    return UploadFinalizer(store.coordinator, call.bucket, call.key, upload_id)
 
 
 async def _join_parts(
-    store: S3Store, call: S3Call, listed_parts: list[_ListedPart], outcome: UploadOutcome
+    store: S3Store, call: S3Call, listed_parts: list[_ListedPart], outcome: UploadFinalizer
 ) -> tuple[WriteResult, list[str]]:
     """Validate the listed parts and write the object. Also return the keys left to delete."""
     reads = chain(
@@ -180,7 +180,7 @@ async def _assemble_object(
     parts: list[Version],
     part_list: list[Part],
     checksum_meta: dict[str, str],
-    outcome: UploadOutcome,
+    outcome: UploadFinalizer,
 ) -> WriteResult:
     """Write the object's record from its parts."""
     meta = {**upload.version.meta, UPLOAD_META: upload.id, **checksum_meta}
@@ -201,7 +201,7 @@ async def _assemble_object(
 
 
 async def _claim_and_write(
-    store: S3Store, call: S3Call, object_upload: Upload, outcome: UploadOutcome
+    store: S3Store, call: S3Call, object_upload: Upload, outcome: UploadFinalizer
 ) -> WriteResult:
     """Write the object, or raise NoSuchUpload if another request has ended the upload."""
     condition = read_condition(call)
@@ -222,7 +222,7 @@ async def _claim_and_write(
                 # Each conditional completion must evaluate its condition again.
                 attempt=outcome.completion_attempt
                 if condition is None
-                else read_attempt(call.request),
+                else read_idempotent_attempt(call.request),
                 client_left=call.request.check_client_left,
                 author=call.access.author(),
             )
@@ -230,7 +230,7 @@ async def _claim_and_write(
     except CallersFault as error:
         # A conditional write may have sent a proposal before its client left.
         if condition is None or not isinstance(error, ClientLeft):
-            await outcome.withdraw()
+            await outcome.withdraw_claim()
         raise
     is_overwritten = write_result.version is not None and not write_result.version.counter
     if is_overwritten and outcome.has_overtaken:
@@ -244,7 +244,7 @@ async def abort_upload(store: S3Store, call: S3Call) -> HttpResponse:
     """Delete an upload and its parts. A retry of the same request succeeds again."""
     call.access.require("write", call.bucket, call.key)
     outcome = _make_outcome(store, call)
-    attempt = read_attempt(call.request)
+    attempt = read_idempotent_attempt(call.request)
     try:
         await find_upload(store, call)
     except S3Error:
@@ -268,7 +268,7 @@ async def abort_upload(store: S3Store, call: S3Call) -> HttpResponse:
     return HttpResponse(204, [])
 
 
-def read_parts(body: bytes, call: S3Call | None = None) -> list[_ListedPart]:
+def parse_part_list(body: bytes, call: S3Call | None = None) -> list[_ListedPart]:
     """Parse and validate the part list of a CompleteMultipartUpload request."""
     root = parse_xml(
         body, "CompleteMultipartUpload", call, max_items=PARTS_MAX * _XML_ITEMS_PER_PART

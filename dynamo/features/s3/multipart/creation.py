@@ -9,7 +9,7 @@ from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import (
     DEFAULT_ALGORITHM,
     ChecksumType,
-    can_combine,
+    is_valid_for_multipart,
     read_algorithm,
 )
 from dynamo.features.s3.encryption import encryption_headers, read_encryption_key
@@ -23,14 +23,14 @@ from dynamo.features.s3.redirects import redirect_meta
 from dynamo.features.s3.storage_classes import (
     storage_class_meta,
 )
-from dynamo.features.s3.store import S3Store, stored_meta
+from dynamo.features.s3.store import S3Store, headers_to_meta
 from dynamo.features.s3.uploads import DEFAULT_TYPE
 from dynamo.features.s3.xml import element, xml_response
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.requests import STRICT, PutRequest, Upload
 from dynamo.kernel.model.formats.upload_names import make_upload_id, marker_key
-from dynamo.rest.parameters import read_attempt
+from dynamo.rest.parameters import read_idempotent_attempt
 
 operations = Operations()
 
@@ -42,10 +42,10 @@ async def create_upload(store: S3Store, call: S3Call) -> HttpResponse:
     encryption_key = read_encryption_key(call)
     checksum_choice = _read_checksum_choice(call)
     bucket = call.known_bucket
-    meta |= stored_meta(call.fields) | redirect_meta(call) | storage_class_meta(call)
+    meta |= headers_to_meta(call.fields) | redirect_meta(call) | storage_class_meta(call)
     if checksum_choice is not None:
         meta[CHECKSUM_META] = " ".join(checksum_choice)
-    attempt = read_attempt(call.request)
+    attempt = read_idempotent_attempt(call.request)
     may_be_retry = attempt is not None and not attempt.first
     upload = Upload(
         body=BufferedBody(b""),
@@ -101,7 +101,7 @@ def _read_checksum_choice(call: S3Call) -> tuple[str, ChecksumType] | None:
     if requested_type is None:
         requested_type = "FULL_OBJECT" if algorithm == DEFAULT_ALGORITHM else "COMPOSITE"
     for checksum_type in get_args(ChecksumType):
-        if requested_type == checksum_type and can_combine(algorithm, checksum_type):
+        if requested_type == checksum_type and is_valid_for_multipart(algorithm, checksum_type):
             return algorithm, checksum_type
     raise invalid_request(
         f"The checksum type {requested_type} cannot be used with the algorithm {algorithm}."

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 
 from dynamo.features.s3.access.users import make_owner_renderer
 from dynamo.features.s3.call import S3Call
-from dynamo.features.s3.listing import name_encoder, page_elements, prefix_elements
+from dynamo.features.s3.listing import page_elements, prefix_elements, select_key_encoder
 from dynamo.features.s3.multipart.pending import (
     CHECKSUM_META,
     decode_checksum_choice,
@@ -24,7 +24,7 @@ from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.requests import ListEntry
 from dynamo.kernel.model.documents import Documents
 from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX
-from dynamo.kernel.model.formats.upload_names import split_marker
+from dynamo.kernel.model.formats.upload_names import parse_marker_key
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.text.timestamps import timestamp
 
@@ -107,7 +107,7 @@ async def list_uploads(store: S3Store, call: S3Call) -> HttpResponse:
     key = call.query.get("key-marker", "")
     upload_id = call.query.get("upload-id-marker", "") if key else ""
     limit = call.read_number("max-uploads", _LIST_MAX, _LIST_MAX)
-    encode = name_encoder(call)
+    encode = select_key_encoder(call)
     common_prefixes: list[str] = []
     uploads: list[str] = []
     is_truncated = False
@@ -122,7 +122,7 @@ async def list_uploads(store: S3Store, call: S3Call) -> HttpResponse:
         if entry is None:
             common_prefixes.append(name)
         else:
-            next_id = split_marker(entry.key)[1]
+            next_id = parse_marker_key(entry.key)[1]
             uploads.append(
                 _upload_element(encode(name), next_id, entry, render_owners(entry.notes))
             )

@@ -18,11 +18,15 @@ from twisted.internet.task import deferLater
 
 from dynamo.bounds import backoff
 from dynamo.errors import DynamoError, NotReady
-from dynamo.features.s3.multipart.stored_parts import close_upload, delete_parts, remove_upload
+from dynamo.features.s3.multipart.stored_parts import (
+    delete_parts,
+    delete_parts_and_marker,
+    remove_upload,
+)
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, Attempt, ListEntry, PutRequest, Upload
-from dynamo.kernel.model.formats.upload_names import claims_prefix, list_key, marker_key
+from dynamo.kernel.model.formats.upload_names import claims_prefix, marker_key, receipts_key
 from dynamo.kernel.model.record import IDEMPOTENT_ID_BYTES
 from dynamo.runtime.outcomes import gather_in_batches, gather_results
 
@@ -34,7 +38,7 @@ BACKOFF_RANGE_S = (0.02, 0.5)
 
 
 @attrs.define(eq=False)
-class UploadOutcome:
+class UploadFinalizer:
     """One request's attempt to complete or abort an upload."""
 
     coordinator: Coordinator
@@ -65,13 +69,13 @@ class UploadOutcome:
         """
         self._etag = etag
         self._started_at = self.coordinator.clock.seconds()
-        self._pending_claim = Deferred.fromCoroutine(self._acquire())
+        self._pending_claim = Deferred.fromCoroutine(self._acquire_claim())
         try:
             yield
         except Exception:
             if self._pending_claim is not None:
                 # Without a quorum, waiting for this would delay the error by another timeout.
-                Deferred.fromCoroutine(self.withdraw())
+                Deferred.fromCoroutine(self.withdraw_claim())
             raise
 
     async def await_claim(self) -> bool:
@@ -82,9 +86,9 @@ class UploadOutcome:
         if age_s < self.coordinator.buckets.defaults.timeout / 2:
             return True
         await self._release()
-        return await self._acquire()
+        return await self._acquire_claim()
 
-    async def withdraw(self) -> None:
+    async def withdraw_claim(self) -> None:
         """Try to delete this request's claim. It must be certain that it stores no object."""
         with suppress(DynamoError):
             await self._take_pending_claim()
@@ -95,7 +99,7 @@ class UploadOutcome:
         self._pending_claim = None
         return pending_claim is not None and await pending_claim
 
-    async def _acquire(self) -> bool:
+    async def _acquire_claim(self) -> bool:
         """Get the right to store the object with `_etag`. Return False if the upload has ended.
 
         Completions with the same ETag share the right, so a retry never waits for a crashed
@@ -134,7 +138,7 @@ class UploadOutcome:
 
         Return once the marker is gone, because no client can see the remaining records.
         """
-        close_call = close_upload(
+        close_call = delete_parts_and_marker(
             self.coordinator, self.bucket, self.key, self.upload_id, part_keys
         )
         await gather_results([close_call, self.store_receipt(self.completion_attempt)])
@@ -159,10 +163,10 @@ class UploadOutcome:
     async def store_receipt(self, attempt: Attempt) -> None:
         """Remember an idempotency key in a tombstone, which outlives the upload."""
         receipt = Attempt(attempt.write, first=True, accepts_replaced=True)
-        await self._delete(list_key(self.key, self.upload_id), receipt)
+        await self._delete(receipts_key(self.key, self.upload_id), receipt)
 
     async def has_receipt(self, attempt: Attempt) -> bool:
-        key = list_key(self.key, self.upload_id)
+        key = receipts_key(self.key, self.upload_id)
         read_result = await self.coordinator.get(self.bucket, key, options=STRICT)
         return read_result.record.has_write(attempt.write)
 

@@ -14,8 +14,8 @@ from dynamo.features.encryption.rules.content import NONCE_BYTES, make_stream_ci
 from dynamo.features.encryption.service import key_kind
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import claimed_checksums
-from dynamo.features.s3.copying import copy_response, read_source, source_headers
-from dynamo.features.s3.digests import ObjectBody, SentDigests
+from dynamo.features.s3.copying import authorize_and_read_source, copy_response, source_headers
+from dynamo.features.s3.digests import ChecksummedBody, DeclaredDigests
 from dynamo.features.s3.encryption import SOURCE_SSE_C_PREFIX, check_customer_key, read_customer_key
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
 from dynamo.features.s3.multipart.pending import (
@@ -37,7 +37,7 @@ from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.record import Version
 from dynamo.kernel.model.size_limits import CHUNKS_MAX
-from dynamo.rest.parameters import read_attempt
+from dynamo.rest.parameters import read_idempotent_attempt
 
 _RANGE = re.compile(r"bytes=([0-9]{1,18})-([0-9]{1,18})")
 
@@ -58,7 +58,7 @@ async def put_part(store: S3Store, call: S3Call) -> HttpResponse:
     upload = await find_upload(store, call)
     if b"x-amz-copy-source" in call.fields:
         return await _copy_part(store, call, upload, number)
-    _require_algorithm(call, upload)
+    _require_same_algorithm(call, upload)
     customer_key = _verify_customer_key(store, call, upload)
     body = read_upload(store, call, customer_key, upload.algorithm)
     version = await _store_part(store, call, upload, number, body)
@@ -70,12 +70,12 @@ async def _copy_part(
 ) -> HttpResponse:
     """Copy a byte range of another object into a part."""
     customer_key = _verify_customer_key(store, call, upload)
-    source_read, version = await read_source(store, call)
+    source_read, version = await authorize_and_read_source(store, call)
     source_customer_key = check_customer_key(store, call, version, SOURCE_SSE_C_PREFIX)
     start, stop = _read_source_range(call, version.size)
     pieces = store.coordinator.stream(source_read, version, start, stop, source_customer_key)
     source = StreamedBody(_stream_while_connected(call, pieces), stop - start)
-    body = ObjectBody(source, SentDigests(), upload.algorithm, store.in_thread)
+    body = ChecksummedBody(source, DeclaredDigests(), upload.algorithm, store.in_thread)
     part = Upload(body=body, key=customer_key, describe=partial(body.describe, customer_key))
     response = copy_response(
         call, "CopyPartResult", await _store_part(store, call, upload, number, part)
@@ -109,7 +109,7 @@ async def _store_part(
             NONCE_META: base64.b64encode(nonce).decode(),
         }
     body = replace(part, meta=meta, encrypt=encrypt, is_plain=True, in_chunks=True)
-    attempt = read_attempt(call.request)
+    attempt = read_idempotent_attempt(call.request)
     return await store_part_record(store, call, upload.part_key(number), body, attempt)
 
 
@@ -154,7 +154,7 @@ def _verify_customer_key(store: S3Store, call: S3Call, upload: PendingUpload) ->
     return customer_key
 
 
-def _require_algorithm(call: S3Call, upload: PendingUpload) -> None:
+def _require_same_algorithm(call: S3Call, upload: PendingUpload) -> None:
     """Reject a part whose checksum algorithm differs from the upload's."""
     checksum_choice = upload.checksum_choice
     for algorithm in claimed_checksums(call.fields):

@@ -14,7 +14,7 @@ from dynamo.features.s3.store import S3Store
 from dynamo.kernel.coordinator.client_disconnects import run_shielded
 from dynamo.kernel.coordinator.requests import STRICT, Attempt, ListEntry, PutRequest, Upload
 from dynamo.kernel.model.formats.metadata import SYSTEM_META_PREFIX
-from dynamo.kernel.model.formats.upload_names import MARKERS, marker_key, part_key, split_marker
+from dynamo.kernel.model.formats.upload_names import MARKERS, marker_key, parse_marker_key, part_key
 from dynamo.kernel.model.record import Version
 
 CHECKSUM_META = SYSTEM_META_PREFIX + "upload-checksum"
@@ -133,7 +133,7 @@ async def iter_uploads(
             bounded=True,
         )
         for entry in page.objects:
-            name, _ = split_marker(entry.key)
+            name, _ = parse_marker_key(entry.key)
             end = name.find(delimiter, len(prefix)) if delimiter else -1
             if end < 0:
                 yield name, entry
@@ -145,6 +145,6 @@ async def iter_uploads(
         if page.next is None:
             return
         start_after = page.next
-        if last_prefix and split_marker(start_after)[0].startswith(last_prefix):
+        if last_prefix and parse_marker_key(start_after)[0].startswith(last_prefix):
             # Skip the rest of this common prefix. Keys containing `_LAST_CHAR` may still follow.
             start_after = max(start_after, f"{MARKERS}{last_prefix}{_LAST_CHAR}")

@@ -18,7 +18,7 @@ from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error
 from dynamo.kernel.model.formats.metadata import SYSTEM_META_PREFIX
 from dynamo.kernel.model.record import Version
-from dynamo.rest.conditional_requests import authorize_comparison
+from dynamo.rest.conditional_requests import authorize_etag_comparison
 
 HEADERS_META = SYSTEM_META_PREFIX + "upload-headers"
 """Metadata key for the headers that policies evaluate. The object retains it for retried
@@ -51,10 +51,12 @@ async def authorize_continuation(
     call.access.set_arguments(
         replace(read_arguments(call, inherited_headers), creates_object=makes_object)
     )
-    is_copy = call.request.operation == "UploadPartCopy"  # `read_source` authorizes it in full.
+    is_copy = (
+        call.request.operation == "UploadPartCopy"
+    )  # `authorize_and_read_source` authorizes it in full.
     call.access.require("write", call.bucket, call.key, scope="unread" if is_copy else "one")
     if makes_object:
-        await authorize_comparison(call.request, call.bucket, call.key)
+        await authorize_etag_comparison(call.request, call.bucket, call.key)
 
 
 def _has_policy(call: S3Call) -> bool:

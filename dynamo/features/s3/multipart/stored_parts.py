@@ -9,10 +9,10 @@ from dynamo.kernel.coordinator.client_disconnects import run_shielded
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ListEntry
 from dynamo.kernel.model.formats.upload_names import (
-    list_key,
     marker_key,
+    parse_marker_key,
     parts_prefix,
-    split_marker,
+    receipts_key,
 )
 from dynamo.kernel.model.record import Version
 from dynamo.runtime.outcomes import gather_in_batches, gather_results
@@ -59,7 +59,7 @@ async def find_upload_ids(coordinator: Coordinator, bucket: str, key: str, limit
         limit=limit,
         options=STRICT,
     )
-    return [split_marker(entry.key)[1] for entry in page.objects]
+    return [parse_marker_key(entry.key)[1] for entry in page.objects]
 
 
 def join_chunks(parts: list[Version], part_list: bytes, holders: tuple[str, ...]) -> StoredBody:
@@ -86,13 +86,13 @@ async def remove_upload(coordinator: Coordinator, bucket: str, key: str, upload_
     """Delete an upload, even if the client disconnects."""
 
     async def delete_records() -> None:
-        await close_upload(coordinator, bucket, key, upload_id)
+        await delete_parts_and_marker(coordinator, bucket, key, upload_id)
         await delete_parts(coordinator, bucket, key, upload_id)
 
     await run_shielded(delete_records())
 
 
-async def close_upload(
+async def delete_parts_and_marker(
     coordinator: Coordinator,
     bucket: str,
     key: str,
@@ -135,7 +135,7 @@ async def find_part_keys(
         return [part.key for part in await find_parts(coordinator, bucket, key, upload_id)]
 
     async def find_list_key() -> list[str]:
-        read_result = await coordinator.get(bucket, list_key(key, upload_id), options=STRICT)
+        read_result = await coordinator.get(bucket, receipts_key(key, upload_id), options=STRICT)
         return [read_result.key] if read_result.record.siblings() else []
 
     return [

@@ -131,7 +131,7 @@ _DOCUMENTS = (
 SCHEMAS = {next(iter(schema)): schema for schema in _DOCUMENTS}
 
 
-def check_document(root: Element, code: str) -> list[str]:
+def strip_unknown_elements(root: Element, code: str) -> list[str]:
     """Remove the unknown elements of a document, and return their names.
 
     Raise `S3Error` with this code if the document is ambiguous, and with status 501 if it enables a
@@ -141,7 +141,7 @@ def check_document(root: Element, code: str) -> list[str]:
 
 
 def _check_element(parent: Element, schema: Mapping[str, str], code: str) -> Iterator[str]:
-    child_marks = read_children(schema.get(parent.tag, "."))
+    child_marks = parse_schema_children(schema.get(parent.tag, "."))
     if "" in child_marks and parent.tag in schema and _has_misplaced_text(parent):
         raise S3Error(400, code, f"{parent.tag} can contain elements, but no text.")
     valid_children = []
@@ -207,6 +207,6 @@ def is_disabled(feature: Element) -> bool:
 
 
 @cache
-def read_children(entry: str) -> Mapping[str, str]:
+def parse_schema_children(entry: str) -> Mapping[str, str]:
     """Return the children in an entry of a schema, each with its mark or ""."""
     return {word.rstrip("*?!."): word[-1] if word[-1] in "*?!." else "" for word in entry.split()}

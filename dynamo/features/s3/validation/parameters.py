@@ -16,7 +16,7 @@ from dynamo.features.s3.validation.rules import (
     is_present,
 )
 from dynamo.http.query import count_parameters, find_values
-from dynamo.kernel.model.formats.versions import is_id
+from dynamo.kernel.model.formats.versions import is_version_id
 
 _FILTERS = ("prefix", "delimiter")
 _CURSORS = {
@@ -38,7 +38,9 @@ def _is_other_filter(call: S3Call, value: str) -> bool:
 
 def _is_version_selector(call: S3Call, value: str) -> bool:
     """Return False also for an application's own version number in the URL of a download."""
-    return bool(value) and "versionId" not in call.query and (is_id(value) or not call.is_read)
+    return (
+        bool(value) and "versionId" not in call.query and (is_version_id(value) or not call.is_read)
+    )
 
 
 def _is_not_default(call: S3Call, value: str) -> bool:

@@ -20,10 +20,10 @@ from dynamo.kernel.model.formats.versions import (
     STAMP_MAX,
     VERSION_PREFIX,
     VERSIONING,
-    can_lock,
     is_delete_marker,
-    make_id,
+    make_version_id,
     stamp_of,
+    supports_object_lock,
 )
 from dynamo.kernel.model.record import Record, Version, make_draft
 
@@ -50,10 +50,10 @@ def versioning_of(properties: BucketProperties) -> Versioning:
     state = properties.document(VERSIONING) if properties.documents else ""
     if state in ("", "Enabled"):
         return "Enabled" if state else ""
-    return "Enabled" if can_lock(properties) else "Suspended"
+    return "Enabled" if supports_object_lock(properties) else "Suspended"
 
 
-def latest_null(properties: BucketProperties) -> int:
+def max_null_stamp(properties: BucketProperties) -> int:
     """Return an upper bound on the timestamps of a bucket's null versions.
 
     None are written once versioning is enabled. The bound lets reads order other versions ahead of
@@ -65,7 +65,7 @@ def latest_null(properties: BucketProperties) -> int:
     return STAMP_MAX
 
 
-def null_position(null_version: Version, latest_null: int) -> int:
+def null_order_stamp(null_version: Version, latest_null: int) -> int:
     """Return a null version's ordering timestamp, or the upper bound if it is unreadable."""
     return (
         _order_stamp(null_version.meta, null_version.stamp)
@@ -94,7 +94,7 @@ def version_id_after(base: FileVersion | None, ballot: int = 0) -> str:
     It is the next lower ordinary ID plus the conditional write's inverted ballot. Without a
     `ballot`, it also precedes all later conditional writes.
     """
-    base_id = make_id(0 if base is None else base.stamp, SALT_MAX)
+    base_id = make_version_id(0 if base is None else base.stamp, SALT_MAX)
     if base is not None and base.id != NULL:
         base_id = base.id
     head = base_id[:ID_LENGTH]
@@ -127,7 +127,7 @@ class FileVersion:
 
 
 @attrs.define(eq=False)
-class VersionOrder:
+class VersionSorter:
     """Turns records in key order into versions ordered by name, then newest first.
 
     A file's null version arrives first, so it is buffered until its position is reached. Pass
@@ -162,7 +162,7 @@ class VersionOrder:
         elif version is not None:
             version_id = suffix[1:]
             stamp = stamp_of(version_id)
-            if self._null is not None and null_position(self._null, self._latest_null) > stamp:
+            if self._null is not None and null_order_stamp(self._null, self._latest_null) > stamp:
                 versions += self.finish()
             versions.append(FileVersion(key, version_id, stamp, version, self._take_latest()))
         return versions
@@ -172,7 +172,7 @@ class VersionOrder:
         null_version, self._null = self._null, None
         if null_version is None:
             return []
-        position = null_position(null_version, self._latest_null)
+        position = null_order_stamp(null_version, self._latest_null)
         return [FileVersion(self._key, NULL, position, null_version, self._take_latest())]
 
     def skip(self, group: str) -> None:

@@ -15,13 +15,13 @@ from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 
 HISTORY = "::history"
-"""Metadata key that stores `EarlierVersions`."""
+"""Metadata key that stores `HistorySummary`."""
 
 RESTORED = "::restored"
 """Metadata key of a restored version, with the ID of the version that first had its content."""
 
 
-class EarlierVersions(NamedTuple):
+class HistorySummary(NamedTuple):
     """Summary of a file's history at the time of a write. Times are 0 for a new file."""
 
     first_ms: int = 0
@@ -41,29 +41,29 @@ def written_ms(file_version: FileVersion) -> int:
     )
 
 
-def read_history(version: Version) -> EarlierVersions | None:
+def read_history_summary(version: Version) -> HistorySummary | None:
     """Return the history summary stored in a version, if any."""
     numbers = version.meta.get(HISTORY, "").split()
-    if len(numbers) != len(EarlierVersions._fields) or not all(map(str.isdecimal, numbers)):
+    if len(numbers) != len(HistorySummary._fields) or not all(map(str.isdecimal, numbers)):
         return None
-    return EarlierVersions(int(numbers[0]), int(numbers[1]), numbers[2] != "0")
+    return HistorySummary(int(numbers[0]), int(numbers[1]), numbers[2] != "0")
 
 
 def with_history(draft: Version, newest: FileVersion | None) -> Version:
     """Add the history summary to a new version that follows `newest`."""
-    history = EarlierVersions()
+    history = HistorySummary()
     if newest is not None:
-        summary = read_history(newest.version)
+        summary = read_history_summary(newest.version)
         previous_ms = written_ms(newest)
         first_ms = (
             0 if summary is None else summary.first_ms if summary.previous_ms else previous_ms
         )
-        history = EarlierVersions(first_ms, previous_ms, newest.is_delete_marker)
+        history = HistorySummary(first_ms, previous_ms, newest.is_delete_marker)
         if summary is not None and newest.version.write == draft.write:
             history = summary  # A retry of the same write.
     return replace(draft, meta={**draft.meta, HISTORY: "%d %d %d" % history})  # noqa: UP031
 
 
-def origin_of(version_id: str, version: Version) -> str:
+def original_version_id(version_id: str, version: Version) -> str:
     """Return the ID of the version that this one was restored from, or else its own ID."""
     return version.meta.get(RESTORED, version_id)

@@ -35,7 +35,7 @@ class RequestTicket:
 
 
 @attrs.define
-class ConcurrencyLimit:
+class AdaptiveConcurrencyLimit:
     maximum: int
     timeout_s: float
 

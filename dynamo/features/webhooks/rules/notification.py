@@ -33,7 +33,7 @@ MADE_BY = "::made-by"
 """Metadata key that records creation by `Copy` or `Post`. Set only in buckets with webhooks."""
 
 UPLOADED = "::uploaded"
-"""Metadata key that preserves the upload's event (`describe_upload`) across a copy in place."""
+"""Metadata key that preserves the upload's event (`encode_upload_event`) across a copy in place."""
 
 
 class EventRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -121,7 +121,7 @@ def event_name(change: Change) -> str:
     return _creation_event_name(version)
 
 
-def describe_upload(version: Version) -> str:
+def encode_upload_event(version: Version) -> str:
     """Return "EVENT TIME_MS" for the upload that created a version's content."""
     return (
         version.meta.get(UPLOADED) or f"{_creation_event_name(version)} {wall_ms_of(version.stamp)}"

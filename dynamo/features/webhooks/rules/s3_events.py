@@ -23,11 +23,11 @@ from dynamo.features.webhooks.rules.notification import (
     EXPIRIES,
     EventRule,
     coalesced_event_name,
-    describe_upload,
+    encode_upload_event,
     event_name,
 )
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.formats.parts import etag_of
+from dynamo.kernel.model.formats.parts import unquoted_s3_etag
 
 _encode = msgspec.json.Encoder().encode
 _is_plain = re.compile(r"[A-Za-z0-9_.~/-]*").fullmatch
@@ -45,7 +45,7 @@ _COMMON_FIELDS = {
 UPLOADS_MAX = 10_000
 
 
-class SentUploads:
+class ReportedUploadCache:
     """The uploads recently reported to a webhook.
 
     Many receivers copy each new file in place, which could otherwise repeat the event forever.
@@ -62,14 +62,14 @@ class SentUploads:
 
 
 def _hash_upload(bucket: str, change: Change) -> int:
-    return hash((bucket, change.key, change.version and describe_upload(change.version)))
+    return hash((bucket, change.key, change.version and encode_upload_event(change.version)))
 
 
-class EventWriter:
+class S3EventEncoder:
     """Filters changes by a bucket's notification rules, and encodes them as events."""
 
     def __init__(
-        self, bucket: Bucket, rules: Sequence[EventRule], sent_uploads: SentUploads
+        self, bucket: Bucket, rules: Sequence[EventRule], sent_uploads: ReportedUploadCache
     ) -> None:
         self._bucket_name = bucket.name
         self._sent_uploads = sent_uploads
@@ -104,7 +104,7 @@ class EventWriter:
             return b""
         first_change, event, _ = events[0]
         return b'{"Records":[%b],"EventName":"s3:%b","Key":%b}' % (
-            b",".join([self._write_record(*record) for record in events]),
+            b",".join([self._encode_record(*record) for record in events]),
             event.encode(),
             _encode(f"{self._bucket_name}/{first_change.key}"),
         )
@@ -132,13 +132,13 @@ class EventWriter:
                 return rule.id
         return None
 
-    def _write_record(self, change: Change, event: str, rule_id: str) -> bytes:
+    def _encode_record(self, change: Change, event: str, rule_id: str) -> bytes:
         key = change.key
         version = change.version
         object_fields: dict[str, Any] = {"key": key if _is_plain(key) else quote_plus(key, "/")}
         if change.event == "stored" and version is not None:
             object_fields["size"] = version.size
-            object_fields["eTag"] = etag_of(version.etag)
+            object_fields["eTag"] = unquoted_s3_etag(version.etag)
             object_fields["contentType"] = version.content_type
             object_fields["userMetadata"] = {
                 "X-Amz-Meta-" + "-".join(map(str.capitalize, name.split("-"))): value

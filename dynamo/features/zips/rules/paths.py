@@ -38,7 +38,7 @@ def safe_name(name: str, salt: str = "") -> str:
     return f"{stem}~{digest}{extension}"
 
 
-class ZipPaths:
+class ZipPathMapper:
     """Assigns zip paths to keys, which must arrive in sorted order."""
 
     def __init__(self) -> None:

@@ -66,16 +66,16 @@ class ZipEntry:
         sizes = struct.pack("<3I2H", 0, size_placeholder, size_placeholder, len(name), len(extra))
         return b"PK\3\4" + self._common_fields() + sizes + name + extra
 
-    def pack(self, piece: bytes) -> bytes:
+    def frame_stored_blocks(self, piece: bytes) -> bytes:
         """Frame the next piece of content as deflate stored blocks."""
         blocks: list[bytes] = []
-        for part in _cut_end_marks(piece):
+        for part in _split_at_eocd_signatures(piece):
             for offset in range(0, len(part), _MAX_16):
                 block = part[offset : offset + _MAX_16]
                 blocks += struct.pack("<BHH", 0, len(block), len(block) ^ _MAX_16), block
         packed = b"".join(blocks)
         if self._is_large:
-            packed += self._padding(
+            packed += self._zip64_padding(
                 self.content_bytes + len(piece), self._packed_bytes + len(packed)
             )
         self._crc = zlib.crc32(piece, self._crc)
@@ -106,7 +106,7 @@ class ZipEntry:
         sizes = struct.pack("<3I2H", self._crc, packed_size, size, len(name), len(extra))
         return prefix + sizes + struct.pack("<6x2I", mode, offset) + name + extra
 
-    def _padding(self, content_bytes: int, packed_bytes: int) -> bytes:
+    def _zip64_padding(self, content_bytes: int, packed_bytes: int) -> bytes:
         """Return the empty blocks that make a Zip64 entry exceed 4 GiB by its end.
 
         Some streaming readers choose the trailer's format by the header, and others, such as Java
@@ -164,7 +164,7 @@ def end_of_directory(entry_count: int, start: int, size: int) -> bytes:
     return b"PK\6\6" + zip64_record + b"PK\6\7" + struct.pack("<4xQI", start + size, 1) + end_record
 
 
-def _cut_end_marks(piece: bytes) -> Iterator[bytes]:
+def _split_at_eocd_signatures(piece: bytes) -> Iterator[bytes]:
     """Split data in the middle of each end-of-central-directory signature.
 
     Readers search backwards for it. In a truncated download they could otherwise find an embedded

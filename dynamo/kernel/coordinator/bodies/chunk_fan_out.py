@@ -177,10 +177,10 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
         self._group.append(_Chunk(digest, data, lease))
         self._held_bytes += len(data)
         self._chunk_count += 1
-        if len(self._group) == GROUP_CHUNKS or not self._should_gather():
-            self._dispatch_group()
+        if len(self._group) == GROUP_CHUNKS or not self._should_batch():
+            self._dispatch_batch()
         elif self._gather_timer is None:
-            self._gather_timer = self.clock.callLater(GATHER_S, self._dispatch_group)
+            self._gather_timer = self.clock.callLater(GATHER_S, self._dispatch_batch)
         self._require_quorum()
 
     async def wait_for_window(self) -> None:
@@ -196,7 +196,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
 
     async def drain(self) -> None:
         """Wait until all chunks have been sent to a quorum, though not necessarily stored."""
-        self._dispatch_group()
+        self._dispatch_batch()
         await self._wait_for_quorum(lambda target: not target.backlog)
 
     async def complete(self, *, leaves_stragglers: bool = False) -> None:
@@ -207,7 +207,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
         """
         if self.is_complete:
             return
-        self._dispatch_group()
+        self._dispatch_batch()
         await self._wait_for_quorum(lambda target: target.is_idle)
         active_targets = self._active.values()
         started_at = self.clock.seconds()
@@ -263,12 +263,14 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
     def discard(self, digests: Sequence[bytes]) -> None:
         """Abort the upload, and unpin its chunks on each target after its last response."""
         self._discarded_digests = tuple(digests)
-        self._release_chunks(self._take_group())
+        self._release_chunks(self._take_batch())
         self._end_renewals()
         for name, target in self._targets.items():
             self._drop_target(name, "the upload was aborted")
             if not target.requests:
-                free_chunks(target.replica, self._discarded_digests, self.upload_id, self.clock)
+                release_upload_pins(
+                    target.replica, self._discarded_digests, self.upload_id, self.clock
+                )
 
     def on_response(self, request_id: _RequestId, response: None) -> None:
         target = self._targets[request_id.target]
@@ -278,7 +280,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
             # The target may already have the record, with chunks from another node. Nothing
             # would then release these pins.
             unpin_args = (target.replica, request.digests, self.upload_id, clock)
-            clock.callLater(self._timeout, free_chunks, *unpin_args)
+            clock.callLater(self._timeout, release_upload_pins, *unpin_args)
         window = target.window
         window.delivered += len(request.chunks)
         window.resize(window.delivered - request.delivered, clock.seconds() - request.sent_at)
@@ -354,7 +356,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
             limit = min(limit, 1 + self._chunk_count // WARM_CHUNKS)
         return window.in_flight + len(target.backlog) < limit
 
-    def _should_gather(self) -> bool:
+    def _should_batch(self) -> bool:
         """Return True if the upload is long and fast enough to batch several chunks per request."""
         if self._chunk_count <= SINGLE_CHUNKS or not self._has_spare_memory():
             return False
@@ -362,15 +364,15 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
             self._select_targets(lambda target: target.window.size > GROUP_CHUNKS)
         )
 
-    def _take_group(self) -> list[_Chunk]:
+    def _take_batch(self) -> list[_Chunk]:
         if self._gather_timer is not None and self._gather_timer.active():
             self._gather_timer.cancel()
         group, self._group, self._gather_timer = self._group, [], None
         return group
 
-    def _dispatch_group(self) -> None:
+    def _dispatch_batch(self) -> None:
         """Append the gathered chunks to each backlog, and send what the windows allow."""
-        if not (group := self._take_group()):
+        if not (group := self._take_batch()):
             return
         targets = list(self._active.values())
         for chunk in group:
@@ -424,7 +426,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
         target.requests -= 1
         target.window.in_flight -= len(request.chunks)
         if self._discarded_digests and not target.requests:
-            free_chunks(target.replica, self._discarded_digests, self.upload_id, self.clock)
+            release_upload_pins(target.replica, self._discarded_digests, self.upload_id, self.clock)
         self._release_chunks(request.chunks)
         while target.waiters and not target.requests:
             target.waiters.pop(0).callback(None)
@@ -506,7 +508,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
             self._renewal_timer.cancel()
 
 
-def free_chunks(
+def release_upload_pins(
     replica: Replica, digests: Sequence[bytes], upload_id: bytes, clock: IReactorTime
 ) -> None:
     """Release an upload's pins on a node, which then deletes the unreferenced chunks.

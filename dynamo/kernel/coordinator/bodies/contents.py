@@ -19,18 +19,18 @@ from dynamo.kernel.coordinator.bodies.downloads import (
     PIECE_BYTES,
     ChunkLease,
     ChunkOrigin,
-    read_piece,
+    fetch_unleased_span,
     send_spans,
 )
 from dynamo.kernel.coordinator.bodies.parts_cache import PartsCache
 from dynamo.kernel.coordinator.bodies.uploads import (
-    BodyTransfer,
+    BodyReplicator,
     ReceivedBody,
     StagedBody,
     StoredBody,
     StreamedBody,
 )
-from dynamo.kernel.coordinator.extension_points import Cipher, CodedFiles, require_extension
+from dynamo.kernel.coordinator.extension_points import Cipher, ErasureCodedReader, require_extension
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import ReadResult, Upload, WriteResult
@@ -40,20 +40,20 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.chunk_spans import PAST_END_OFFSET, ChunkList, ChunkSpan, ChunkSpans
 from dynamo.kernel.model.formats.encryption import encrypts_by_default
 from dynamo.kernel.model.formats.metadata import KEY_META
-from dynamo.kernel.model.formats.parts import PARTS_META, Part, decode_parts, list_size
+from dynamo.kernel.model.formats.parts import PARTS_META, Part, decode_parts, part_list_bytes
 from dynamo.kernel.model.formats.versions import record_key
 from dynamo.kernel.model.record import RecordId, Version
 from dynamo.kernel.wire.peer_messages import ChunkListRead
 
 
 @attrs.define(eq=False)
-class FileContents:
+class FileContentService:
     """The part of a node that receives the contents of files, and streams them to clients."""
 
     replicas: Replicas
-    bodies: BodyTransfer
+    bodies: BodyReplicator
     cipher: Cipher | None
-    coded: CodedFiles | None
+    coded: ErasureCodedReader | None
     _parts_cache: PartsCache = attrs.field(factory=PartsCache)
     _chunk_list_cache: ChunkListCache = attrs.field(factory=ChunkListCache)
 
@@ -77,10 +77,10 @@ class FileContents:
         preference = preference_list(bucket.bucket_id, key, quorum.n, quorum.strict)
         require_reachable(preference, quorum.w)
         absent_owners = [name for name in preference.all_owners if name not in preference.names]
-        needed = preference.quorums(quorum.w)
+        needed = preference.write_quorum(quorum.w)
         return ChunkTargets(preference.names, needed, absent_owners)
 
-    def end_upload(
+    def release_unneeded_chunks(
         self,
         received: ReceivedBody,
         write_result: WriteResult,
@@ -129,7 +129,7 @@ class FileContents:
         keepers = [view.replica(view.name)]
         if draft.chunk_size:
             spans = ChunkSpans(draft, ChunkList(draft.chunks, draft.sizes), 0, draft.size)
-            pieces = self._stream_spans(spans, self.bodies.make_source([view.name]), keepers)
+            pieces = self._stream_spans(spans, self.bodies.make_chunk_fetcher([view.name]), keepers)
         else:
             pieces = _stream_inline(draft.body)
         streamed_upload = replace(upload, body=StreamedBody(pieces, draft.size))
@@ -140,7 +140,7 @@ class FileContents:
 
     def stored_body(self, read_result: ReadResult, version: Version) -> StoredBody:
         """Return the chunks of a version that is not stripped, as the body of another write."""
-        origin, fragment_holders = self._find_origin(read_result, version)
+        origin, fragment_holders = self._find_chunk_sources(read_result, version)
         return StoredBody(
             size=version.size,
             etag=version.etag,
@@ -148,7 +148,7 @@ class FileContents:
             chunks=version.chunks,
             sizes=version.sizes,
             holders=tuple(
-                [keeper.name for keeper in self._find_keepers(read_result, fragment_holders)]
+                [keeper.name for keeper in self._find_lease_nodes(read_result, fragment_holders)]
             ),
             origin=origin,
         )
@@ -195,7 +195,7 @@ class FileContents:
         if PARTS_META not in version.meta:
             return []
         return await self._fetch_parts(
-            read_result, version, await self._find_parts(read_result, version)
+            read_result, version, await self._find_part_list_chunk(read_result, version)
         )
 
     async def _parts_between(
@@ -204,26 +204,26 @@ class FileContents:
         """Return the parts with the bytes from `start` up to `stop`, and where the first begins."""
         if PARTS_META not in version.meta:
             return [], 0
-        span = await self._find_parts(read_result, version)
+        span = await self._find_part_list_chunk(read_result, version)
         index = self._parts_cache.get(span.digest)
         if index is None:
             parts = await self._fetch_parts(read_result, version, span)
             index = self._parts_cache.add(span.digest, parts)
         return index.parts_between(start, stop)
 
-    async def _find_parts(self, read_result: ReadResult, version: Version) -> ChunkSpan:
+    async def _find_part_list_chunk(self, read_result: ReadResult, version: Version) -> ChunkSpan:
         """Return the chunk with the list of a version's parts, which is its last."""
         chunk_list = await self.chunk_list(read_result, version, PAST_END_OFFSET, PAST_END_OFFSET)
         chunk_number = chunk_list.first + len(chunk_list.digests) - 1
         return ChunkSpan.for_chunk(
-            chunk_number, chunk_list.digests[-1], list_size(version.meta[PARTS_META])
+            chunk_number, chunk_list.digests[-1], part_list_bytes(version.meta[PARTS_META])
         )
 
     async def _fetch_parts(
         self, read_result: ReadResult, version: Version, span: ChunkSpan
     ) -> list[Part]:
-        origin, _ = self._find_origin(read_result, version)
-        return decode_parts(await read_piece(span, origin, self.bodies.budget))
+        origin, _ = self._find_chunk_sources(read_result, version)
+        return decode_parts(await fetch_unleased_span(span, origin, self.bodies.budget))
 
     async def chunk_list(
         self, read_result: ReadResult, version: Version, start: int, stop: int
@@ -259,12 +259,12 @@ class FileContents:
             yield version.body[start:stop]
             return
         spans = ChunkSpans(version, chunk_list, start, stop)
-        origin, fragment_holders = self._find_origin(read_result, version)
+        origin, fragment_holders = self._find_chunk_sources(read_result, version)
         if len(spans) == 1 and stop - start <= PIECE_BYTES:
-            yield await read_piece(spans[0], origin, self.bodies.budget)
+            yield await fetch_unleased_span(spans[0], origin, self.bodies.budget)
             return
         async with aclosing(
-            self._stream_spans(spans, origin, self._find_keepers(read_result, fragment_holders))
+            self._stream_spans(spans, origin, self._find_lease_nodes(read_result, fragment_holders))
         ) as pieces:
             async for piece in pieces:
                 yield piece
@@ -278,7 +278,7 @@ class FileContents:
         lease = ChunkLease(reader_id, spans.digests, origin, keepers, bodies.clock)
         return send_spans(spans, origin, lease, bodies.budget)
 
-    def _find_origin(
+    def _find_chunk_sources(
         self, read_result: ReadResult, version: Version
     ) -> tuple[ChunkOrigin, Sequence[str]]:
         """Return where the chunks of a version come from, and the holders of its fragments."""
@@ -289,14 +289,14 @@ class FileContents:
         )
         # Any node may have the chunks, because it was a fallback or owned the key before the ring
         # changed. Trying this node costs no request.
-        origin = self.bodies.make_source(
+        origin = self.bodies.make_chunk_fetcher(
             [view.name, *read_result.replicas, *self._find_owners(read_result)], ranking
         )
         if self.coded is not None and version.chunk_size:
             return self.coded.origin(_record_id(read_result), version, origin)
         return origin, ()
 
-    def _find_keepers(self, read_result: ReadResult, holders: Sequence[str]) -> list[Replica]:
+    def _find_lease_nodes(self, read_result: ReadResult, holders: Sequence[str]) -> list[Replica]:
         """Return the nodes that have to keep the chunks: the `holders` of fragments, if any."""
         view = self.replicas.view
         names = holders or dict.fromkeys([*read_result.replicas, *self._find_owners(read_result)])

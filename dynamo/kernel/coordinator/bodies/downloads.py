@@ -1,15 +1,15 @@
 """Streams chunked files to clients.
 
-`send_spans` sends the requested byte ranges in order, and prefetches one chunk. `ChunkSource`
-fetches them, and hedges against slow nodes.
+`send_spans` sends the requested byte ranges in order, and prefetches one chunk.
+`ReplicaChunkFetcher` fetches them, and hedges against slow nodes.
 
 A file may be overwritten during a download, so `ChunkLease` pins its chunks on the nodes that store
 them before the first byte is sent. A single chunk is instead held in memory, and leased only if it
 must be evicted.
 
-`ChunkSender` buffers one chunk and sends it in pieces. Under memory pressure, or if clients stall
-(`ClientStallTimer`), the buffer is evicted and fetched again. A stalled client thus holds only one
-piece.
+`EvictableChunkBuffer` buffers one chunk and sends it in pieces. Under memory pressure, or if
+clients stall (`ClientStallTimer`), the buffer is evicted and fetched again. A stalled client thus
+holds only one piece.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class ChunkLease:
 
     async def acquire(self) -> list[bytes]:
         """Pin all chunks, check the first few, and return those found missing on all nodes."""
-        self._pieces = pieces = await self._origin.find_pieces(self._digests)
+        self._pieces = pieces = await self._origin.find_tail_chunks(self._digests)
         if not self._keepers:
             return list(self._digests)
         self._missing = set(self._digests).difference(pieces).union(*pieces.values())
@@ -129,12 +129,12 @@ class ChunkOrigin(Protocol):
     async def fetch_chunk(self, digest: bytes) -> bytes:
         """Return all bytes of a chunk. Raises `MissingChunks`."""
 
-    async def find_pieces(self, digests: Sequence[bytes]) -> Mapping[bytes, Sequence[bytes]]:
+    async def find_tail_chunks(self, digests: Sequence[bytes]) -> Mapping[bytes, Sequence[bytes]]:
         """Map each chunk that erasure coding has split to the digests of its tail chunks."""
 
 
 @attrs.define(eq=False)
-class ChunkSource:
+class ReplicaChunkFetcher:
     """Fetches each chunk from the replica that is the best at that time."""
 
     _view: ClusterView
@@ -162,7 +162,7 @@ class ChunkSource:
         """Return a whole chunk, verified against its digest."""
         return await self._fetch_range(digest, 0, CACHED_END)
 
-    async def find_pieces(self, digests: Sequence[bytes]) -> Mapping[bytes, Sequence[bytes]]:
+    async def find_tail_chunks(self, digests: Sequence[bytes]) -> Mapping[bytes, Sequence[bytes]]:
         """Return an empty mapping, because replicas are never split."""
         return {}
 
@@ -191,7 +191,7 @@ PIECE_BYTES = 256 * 1024
 AcquireLease = Callable[[], Coroutine[Any, Any, list[bytes]]]
 
 
-class ChunkSender:
+class EvictableChunkBuffer:
     """An evictable buffer for one chunk span of a download.
 
     A chunk that is not leased yet needs `acquire_lease`, which returns any missing digests.
@@ -219,11 +219,11 @@ class ChunkSender:
         self._memory = self._budget.try_take(self.size)
         if self._memory is not None:
             self._pending_fetch = self._fetch()
-            self._budget.lend(self._evict)
+            self._budget.register_evictable(self._evict)
 
     async def read(self, start: int, stop: int) -> bytes:
         """Return some bytes of the span. Raises `Overloaded` if memory is short."""
-        self._budget.recall(self._evict)
+        self._budget.unregister_evictable(self._evict)
         if self._data is None:
             if self._pending_fetch is None:
                 self._memory = await self._budget.take(self.size)
@@ -231,7 +231,7 @@ class ChunkSender:
             self._data = await self._pending_fetch
             self._pending_fetch = None
         piece = self._data[start:stop]
-        self._budget.lend(self._evict)
+        self._budget.register_evictable(self._evict)
         return piece
 
     def _fetch(self) -> Deferred[bytes]:
@@ -258,7 +258,7 @@ class ChunkSender:
 
     def release_memory(self) -> None:
         """Drop the chunk from memory. A later `read` fetches it again."""
-        self._budget.recall(self._evict)
+        self._budget.unregister_evictable(self._evict)
         self._data = None
         pending_fetch, self._pending_fetch = self._pending_fetch, None
         if pending_fetch is not None:
@@ -278,9 +278,9 @@ class ClientStallTimer:
     def __init__(self, budget: MemoryBudget) -> None:
         self._budget = budget
         self._timeout_s = STALL_S
-        self._chunks: tuple[ChunkSender, ...] = ()
+        self._chunks: tuple[EvictableChunkBuffer, ...] = ()
 
-    def begin(self, piece: bytes, *chunks: ChunkSender) -> bytes:
+    def begin(self, piece: bytes, *chunks: EvictableChunkBuffer) -> bytes:
         """Start the stall timer, and return `piece`."""
         self._chunks = chunks
         self._budget.watch(self._on_stall, self._timeout_s)
@@ -288,7 +288,7 @@ class ClientStallTimer:
 
     def end(self) -> None:
         """Stop the stall timer."""
-        self._budget.unwatch(self._on_stall)
+        self._budget.unwatch_stall(self._on_stall)
 
     def _on_stall(self) -> bool:
         unleased_chunks = [chunk for chunk in self._chunks if not chunk.try_evict()]
@@ -299,7 +299,7 @@ class ClientStallTimer:
         return not unleased_chunks
 
 
-async def read_piece(span: ChunkSpan, origin: ChunkOrigin, budget: MemoryBudget) -> bytes:
+async def fetch_unleased_span(span: ChunkSpan, origin: ChunkOrigin, budget: MemoryBudget) -> bytes:
     """Fetch a span for immediate use, without a lease."""
     memory = await budget.take(span.stop - span.start)
     try:
@@ -316,7 +316,7 @@ async def send_spans(
     stall_timer = ClientStallTimer(budget)
     if not count:
         return
-    chunk = next_chunk = ChunkSender(
+    chunk = next_chunk = EvictableChunkBuffer(
         budget, origin, spans[0], lease.acquire if count == 1 else None
     )
     try:
@@ -330,7 +330,7 @@ async def send_spans(
             lease.sent_count = index
             chunk = next_chunk
             if index + 1 < count:
-                next_chunk = ChunkSender(budget, origin, spans[index + 1])
+                next_chunk = EvictableChunkBuffer(budget, origin, spans[index + 1])
                 next_chunk.prefetch()
             for offset in range(0, chunk.size, PIECE_BYTES):
                 piece = await chunk.read(offset, offset + PIECE_BYTES)

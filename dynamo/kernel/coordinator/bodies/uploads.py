@@ -19,13 +19,17 @@ from blake3 import blake3
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import NotReady, StorageFault, StorageFull, TooLarge
-from dynamo.kernel.coordinator.bodies.chunk_fan_out import ChunkFanOut, ChunkTargets, free_chunks
+from dynamo.kernel.coordinator.bodies.chunk_fan_out import (
+    ChunkFanOut,
+    ChunkTargets,
+    release_upload_pins,
+)
 from dynamo.kernel.coordinator.bodies.chunk_maker import ChunkMaker
 from dynamo.kernel.coordinator.bodies.downloads import (
     CHUNK_HEDGE_DELAY_S,
     ChunkLease,
     ChunkOrigin,
-    ChunkSource,
+    ReplicaChunkFetcher,
 )
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.interfaces import ClusterView
@@ -132,7 +136,7 @@ class StreamedBody:
 
 
 @attrs.define(eq=False)
-class BodyTransfer:
+class BodyReplicator:
     """Receives request bodies and replicates their chunks."""
 
     view: ClusterView
@@ -278,7 +282,7 @@ class BodyTransfer:
             received.transfer.discard(received.draft.chunks)
             return
         for name in received.keepers if received.draft.chunks else ():
-            free_chunks(
+            release_upload_pins(
                 self.view.replica(name), received.draft.chunks, received.upload_id, self.clock
             )
 
@@ -293,7 +297,7 @@ class BodyTransfer:
         if len(body.chunks) > CHUNKS_MAX:
             raise TooLarge("object", FILE_BYTES_MAX)
         holders = [self.view.replica(name) for name in body.holders]
-        source = body.origin or self.make_source(body.holders)
+        source = body.origin or self.make_chunk_fetcher(body.holders)
         fan_out = self._make_fan_out(targets, write_id)
         existing_chunks = body.chunks[:-1] if body.last_chunk else body.chunks
         lease = ChunkLease(fan_out.upload_id.hex(), existing_chunks, source, holders, self.clock)
@@ -320,9 +324,11 @@ class BodyTransfer:
         draft = _make_draft(upload, write_id, body.size, body.etag, **chunk_fields)
         return ReceivedBody(draft, fan_out.names, fan_out.upload_id)
 
-    def make_source(self, holders: Sequence[str], fallbacks: Sequence[str] = ()) -> ChunkSource:
+    def make_chunk_fetcher(
+        self, holders: Sequence[str], fallbacks: Sequence[str] = ()
+    ) -> ReplicaChunkFetcher:
         """Return a chunk source that tries the best of `holders` first, and `fallbacks` last."""
-        return ChunkSource(self.view, holders, fallbacks, self._hedge_timer, self.timeout)
+        return ReplicaChunkFetcher(self.view, holders, fallbacks, self._hedge_timer, self.timeout)
 
 
 def _staging_error(fault: StorageFault) -> NotReady:

@@ -20,7 +20,7 @@ from twisted.internet.task import deferLater
 from dynamo.errors import DynamoError, NoSuchBucket, NotReady
 from dynamo.kernel.coordinator.buckets.bucket_register import BucketRegister
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.model.bucket import ENTRY_PREFIX, Bucket, Claims
+from dynamo.kernel.model.bucket import ENTRY_PREFIX, Bucket, BucketLeaseTable
 from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.wire.peer_messages import BucketClaim, BucketClaimReply
 
@@ -41,7 +41,7 @@ called repeatedly."""
 
 
 @attrs.define(eq=False)
-class BucketBallots:
+class BucketBallotRunner:
     """Runs ballots for bucket updates, and grants leases to other nodes."""
 
     view: ClusterView
@@ -49,7 +49,7 @@ class BucketBallots:
     clock: IReactorTime
     stamps: StampClock
     rng: Random
-    _claims: Claims = attrs.field(factory=lambda: Claims(CLAIM_S))
+    _claims: BucketLeaseTable = attrs.field(factory=lambda: BucketLeaseTable(CLAIM_S))
     _last_ballots: dict[str, int] = attrs.field(factory=dict)
     """The last ballot issued for each bucket whose timestamps exceed the clock skew limit."""
 
@@ -72,7 +72,9 @@ class BucketBallots:
         async def next_state(state: Bucket, stamp: int) -> Bucket:
             if not state.exists or state.generation != original.generation:
                 raise NoSuchBucket(original.name)
-            candidate = await self.register.fit_to_members(state, await derive(state, stamp))
+            candidate = await self.register.adapt_to_older_members(
+                state, await derive(state, stamp)
+            )
             # Rewrite the parts that an earlier attempt sent, which a higher ballot may still undo.
             return candidate.restamp(sent_parts, stamp)
 
@@ -86,14 +88,16 @@ class BucketBallots:
                 return new_state
             claim = BucketClaim(CHANGE_PREFIX + bucket.name, bucket.revision, request_id)
             if await self.claim(bucket.name, claim) is not None:
-                ballot = await self.register.fit_to_members(bucket, bucket.with_ballot(stamp))
+                ballot = await self.register.adapt_to_older_members(
+                    bucket, bucket.with_ballot(stamp)
+                )
                 base_state = await self.register.replicate(ballot, deadline)
                 if base_state.last_ballot <= stamp:
                     new_state = await next_state(base_state, stamp)
                     merged_state = await self.register.publish(new_state, deadline)
-                    if not merged_state.has_overtaken(new_state, stamp):
+                    if not merged_state.may_overwrite_change(new_state, stamp):
                         return new_state
-                    sent_parts = new_state.parts_of(stamp)
+                    sent_parts = new_state.settings_stamped_at(stamp)
             await self._back_off(bucket.name, deadline, is_sent=bool(sent_parts))
             bucket = await read()
 

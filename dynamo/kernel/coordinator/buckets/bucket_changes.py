@@ -26,13 +26,13 @@ from dynamo.errors import (
     QuorumNotMet,
     UnsupportedFeature,
 )
-from dynamo.kernel.coordinator.buckets.bucket_ballots import BucketBallots, DeriveState
+from dynamo.kernel.coordinator.buckets.bucket_ballots import BucketBallotRunner, DeriveState
 from dynamo.kernel.coordinator.buckets.bucket_consensus import BucketConsensus
 from dynamo.kernel.coordinator.buckets.bucket_register import RETRY_S, BucketRegister
 from dynamo.kernel.coordinator.client_disconnects import require_client
-from dynamo.kernel.coordinator.older_members import OlderMembers
+from dynamo.kernel.coordinator.older_members import FirstReleaseCompat
 from dynamo.kernel.coordinator.quorum_options import Defaults
-from dynamo.kernel.coordinator.requests import Attempt, never_disconnects, report_replaced
+from dynamo.kernel.coordinator.requests import Attempt, never_disconnects, reject_replaced_retry
 from dynamo.kernel.events import Notify, bucket_deleted, bucket_made, bucket_purged, discard_notice
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.interfaces import ClusterView
@@ -74,12 +74,12 @@ class BucketCoordinator:
     limits: BucketLimits
     rng: Random
     notify: Notify = discard_notice
-    older_members: OlderMembers | None = None
+    older_members: FirstReleaseCompat | None = None
     grace_s: float = 0.0
     """Seconds for which a deleted bucket is retained."""
     consensus: BucketConsensus = attrs.field(init=False)
     register: BucketRegister = attrs.field(init=False)
-    ballots: BucketBallots = attrs.field(init=False)
+    ballots: BucketBallotRunner = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self.register = BucketRegister(
@@ -90,7 +90,9 @@ class BucketCoordinator:
             self.older_members,
         )
         self.consensus = BucketConsensus(self.register, self.rng)
-        self.ballots = BucketBallots(self.view, self.register, self.clock, self.stamps, self.rng)
+        self.ballots = BucketBallotRunner(
+            self.view, self.register, self.clock, self.stamps, self.rng
+        )
 
     def handlers(self) -> dict[type[AnyRequest], Handler]:
         """Return the peer request handlers, for `LocalReplica.handlers`."""
@@ -121,7 +123,7 @@ class BucketCoordinator:
         if self.table.get(bucket.name).deleted_generations >= bucket.generation:
             raise NoSuchBucket(bucket.name)
 
-    def require_version(self, version: int, message_start: str) -> None:
+    def require_protocol_version(self, version: int, message_start: str) -> None:
         """Raise `UnsupportedFeature` unless all members support protocol `version`.
 
         `message_start` begins the error message, as in "Mirrors need release 0.3".
@@ -141,7 +143,7 @@ class BucketCoordinator:
             await self.catch_up()
         names = {*(bucket.name for bucket in self.table.live.values()), *self.table.uncommitted}
         buckets = map(self.table.get, sorted(names))
-        return [bucket for bucket in buckets if bucket.exists and not bucket.is_entry]
+        return [bucket for bucket in buckets if bucket.exists and not bucket.is_system_entry]
 
     async def catch_up(self) -> None:
         """Refresh stale metadata from the other members. Raise `NotReady` if that fails."""
@@ -171,7 +173,7 @@ class BucketCoordinator:
             bucket = await self._read_for_change(name, deadline, client_left)
             if (applied_stamp := earlier_stamp(bucket, attempt)) is not None:
                 if not bucket.exists:
-                    report_replaced(attempt)
+                    reject_replaced_retry(attempt)
                 return await self._replay_response(bucket, applied_stamp, deadline)
             if bucket.exists:
                 if not change:
@@ -183,9 +185,9 @@ class BucketCoordinator:
                     )
                     return BucketClaimReply(self.view.name, updated_bucket, False)
                 continue  # The bucket was deleted meanwhile.
-            require_generation(bucket)
+            check_generation_limit(bucket)
             stamp = self._next_stamp(bucket)
-            may_have_rivals = not bucket.is_entry or name.startswith(CONTESTED)
+            may_have_rivals = not bucket.is_system_entry or name.startswith(CONTESTED)
             intent = bucket.with_intent(stamp) if may_have_rivals else bucket
             # Use the hybrid clock, because the local wall clock may be behind.
             date_ms = wall_ms_of(stamp) if created_ms is None else created_ms
@@ -200,13 +202,13 @@ class BucketCoordinator:
                 created_bucket = await self._publish_creation(bucket, new_state, deadline)
                 if created_bucket is None:
                     continue
-                if not new_state.is_entry:
+                if not new_state.is_system_entry:
                     self.notify(bucket_made(name, self.view.name))
                 return BucketClaimReply(node, created_bucket, True)
             # Another request was faster. Wait until it has made the bucket, or has failed.
             await deferLater(self.clock, RETRY_S)  # type: ignore[arg-type]
 
-    async def change_entry(self, name: str, edit: Callable[[bytes], bytes]) -> None:
+    async def change_system_entry(self, name: str, edit: Callable[[bytes], bytes]) -> None:
         """Update a system entry's payload with `edit`, which may raise.
 
         Raises `NoSuchBucket` if the entry does not exist, and `QuorumNotMet`.
@@ -276,7 +278,7 @@ class BucketCoordinator:
         bucket = await self._read_for_change(name, deadline, client_left)
         if (applied_stamp := earlier_stamp(bucket, attempt)) is not None:
             if bucket.exists:
-                report_replaced(attempt)
+                reject_replaced_retry(attempt)
             return await self._replay_response(bucket, applied_stamp, deadline)
         if not bucket.exists:
             raise NoSuchBucket(name)
@@ -286,27 +288,27 @@ class BucketCoordinator:
             self._make_deletion(bucket, stamp, 0 if purge else self.grace_s), attempt, stamp
         )
         await self.register.publish(deleted_state, deadline)
-        if not deleted_state.is_entry:
+        if not deleted_state.is_system_entry:
             self.notify(bucket_deleted(name, self.view.name))
-            await self._purge_unwanted(deleted_state, deadline)
+            await self._purge_unretained(deleted_state, deadline)
         return BucketClaimReply(self.view.name, deleted_state, False)
 
-    def can_retain(self) -> bool:
+    def supports_undelete(self) -> bool:
         """Return True if all members support retaining deleted buckets for undelete."""
         return bool(self.table.retaining_names) or self.view.protocol.all_support(RETAINED_BUCKETS)
 
     def _make_deletion(self, bucket: Bucket, stamp: int, grace_s: float) -> Bucket:
-        if bucket.is_entry or not self.can_retain():
+        if bucket.is_system_entry or not self.supports_undelete():
             return bucket.delete(stamp)
         # Even without a grace period, only consensus may free the data. A concurrent deletion may
         # have retained the bucket, and an undelete may follow that one.
         until_ms = self.stamps.wall_ms() + round(grace_s * 1000) if grace_s else 0
         return retention.delete(bucket, stamp, until_ms)
 
-    async def _purge_unwanted(self, deleted_state: Bucket, deadline: float) -> None:
-        """Purge deleted buckets without a grace period or over the limit. `BucketExpiry`
+    async def _purge_unretained(self, deleted_state: Bucket, deadline: float) -> None:
+        """Purge deleted buckets without a grace period or over the limit. `RetainedBucketPurger`
         retries."""
-        victims = retention.excess_of_name(deleted_state) + [
+        victims = retention.over_per_name_limit(deleted_state) + [
             r for r in deleted_state.retained if not r.until_ms
         ]
         with suppress(QuorumNotMet, NotReady):
@@ -420,14 +422,14 @@ class BucketCoordinator:
             new_properties = msgspec.structs.replace(
                 edit(old_properties), owner=old_properties.owner, documents=old_properties.documents
             )
-            await self._require_copies(state, new_properties)
+            await self._guard_replication_drop(state, new_properties)
             changed_state = state.change(
                 state.stamp if new_properties == old_properties else stamp, new_properties
             )
             return _record_attempt(changed_state, attempt, stamp)
 
         # The secret and the policy of a key share an entry. One change must not undo the other.
-        if not bucket.is_entry or bucket.name.startswith(ACCESS_KEY_PREFIX):
+        if not bucket.is_system_entry or bucket.name.startswith(ACCESS_KEY_PREFIX):
             return await self._change_by_ballot(bucket, derive, deadline, client_left)
         # Other entries are replaced as a whole, so the later of two changes may simply win.
         new_state = await derive(bucket, self._next_stamp(bucket))
@@ -440,7 +442,7 @@ class BucketCoordinator:
         read = partial(self._read_for_change, bucket.name, deadline, client_left)
         return await self.ballots.change(bucket, derive, deadline, read)
 
-    async def _require_copies(self, bucket: Bucket, properties: BucketProperties) -> None:
+    async def _guard_replication_drop(self, bucket: Bucket, properties: BucketProperties) -> None:
         """Raise `NotReady` if the replication factor would drop while a member recovers a lost
         disk.
 
@@ -471,7 +473,7 @@ class BucketCoordinator:
         return self.clock.seconds() + self.defaults.timeout
 
 
-def require_generation(bucket: Bucket) -> None:
+def check_generation_limit(bucket: Bucket) -> None:
     """Raise `BadRequest` if the bucket name has been created `GENERATIONS_MAX` times."""
     if bucket.generation == GENERATIONS_MAX:
         raise BadRequest(
@@ -487,4 +489,4 @@ def earlier_stamp(bucket: Bucket, attempt: Attempt | None) -> int | None:
 
 
 def _record_attempt(bucket: Bucket, attempt: Attempt | None, stamp: int) -> Bucket:
-    return bucket if attempt is None else bucket.with_change(attempt.write, stamp)
+    return bucket if attempt is None else bucket.with_idempotency_key(attempt.write, stamp)

@@ -18,7 +18,7 @@ from dynamo.kernel.coordinator.buckets.bucket_changes import earlier_stamp
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import STRICT, Attempt, never_disconnects
 from dynamo.kernel.coordinator.scans import FETCH_KEYS, MergedScan
-from dynamo.kernel.coordinator.skipping_scan import TOMBSTONES, SkippingScan
+from dynamo.kernel.coordinator.skipping_scan import TOMBSTONES, DeadKeySkippingScan
 from dynamo.kernel.model.bucket import CLOSING, DELETION, Bucket, BucketProperties
 from dynamo.kernel.model.formats.versions import version_id_of
 from dynamo.kernel.wire.peer_messages import BucketClaimReply, Scan
@@ -113,7 +113,7 @@ class BucketCloser:
 
     async def _require_empty(self, name: str, refusal: Exception) -> None:
         async def reject_any_file(scan: MergedScan) -> None:
-            records = SkippingScan(scan, TOMBSTONES, is_bounded=True)
+            records = DeadKeySkippingScan(scan, TOMBSTONES, is_bounded=True)
             while (entry := await records.next()) is not None:
                 if version_id_of(entry[0].decode()) and entry[1].siblings():
                     raise refusal

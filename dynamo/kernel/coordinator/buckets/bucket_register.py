@@ -19,7 +19,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from dynamo.errors import DynamoError, PeerUnreachable, QuorumNotMet, StorageFault
-from dynamo.kernel.coordinator.older_members import OlderMembers
+from dynamo.kernel.coordinator.older_members import FirstReleaseCompat
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import INTENT, Bucket, describe_name
@@ -62,11 +62,11 @@ class BucketRegister:
     clock: IReactorTime
     stamps: StampClock
     """The hybrid clock. Replies advance it, so a recreated bucket is newer than its old files."""
-    older_members: OlderMembers | None = None
+    older_members: FirstReleaseCompat | None = None
     _revalidations: SingleFlight[tuple[str, int], Bucket] = attrs.field(factory=SingleFlight)
     _revalidations_sent: int = 0
 
-    async def fit_to_members(self, old_state: Bucket, new_state: Bucket) -> Bucket:
+    async def adapt_to_older_members(self, old_state: Bucket, new_state: Bucket) -> Bucket:
         """Adapt `new_state` to what members of older releases can store."""
         return (
             new_state
@@ -157,7 +157,7 @@ class BucketRegister:
 
         It must contain no new client-visible change. Raises `QuorumNotMet` at the `deadline`.
         """
-        self._require_time(bucket, deadline)
+        self._check_deadline(bucket, deadline)
         requests = _BucketRequests(self.clock)
         failure = await self._write_majority(bucket, requests, deadline)
         if failure is not None:
@@ -171,8 +171,8 @@ class BucketRegister:
         On return it is durable on a majority, and every other live member has it or knows that it
         is stale. Raises `QuorumNotMet` at the `deadline`.
         """
-        bucket = await self.fit_to_members(self.table.get(bucket.name), bucket)
-        self._require_time(bucket, deadline)
+        bucket = await self.adapt_to_older_members(self.table.get(bucket.name), bucket)
+        self._check_deadline(bucket, deadline)
         requests = _BucketRequests(self.clock)
         failure = await self._write_majority(bucket, requests, deadline)
         if failure is not None:
@@ -203,7 +203,7 @@ class BucketRegister:
         ring = self.view.ring
         return list(map(host_of, ring.ranking(ring.partition(NAMESPACE, name.encode()))))
 
-    def _require_time(self, bucket: Bucket, deadline: float) -> None:
+    def _check_deadline(self, bucket: Bucket, deadline: float) -> None:
         if self._now() >= deadline:
             # This process may have been stopped for hours, and the client has given up long ago.
             reason = "this node took too long, so nothing was changed"
@@ -222,7 +222,7 @@ class BucketRegister:
         # Store a bucket deletion locally last. Otherwise a coordinator that crashed before
         # replicating it would later delete files written meanwhile. System entries have no files.
         local_name = self.view.name
-        stores_locally_last = bucket.deleted and not bucket.is_entry
+        stores_locally_last = bucket.deleted and not bucket.is_system_entry
 
         def is_met(*extra_names: str) -> bool:
             return self._quorums().is_met({*requests.responses, *extra_names})

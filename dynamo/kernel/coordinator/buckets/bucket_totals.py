@@ -44,7 +44,7 @@ class VersionedTotal(BucketTotal):
 
 
 @attrs.define(eq=False)
-class BucketTotals:
+class BucketTotalsCollector:
     """Collects and sums the members' per-bucket counters."""
 
     view: ClusterView
@@ -92,14 +92,14 @@ class BucketTotals:
                 is_settled and files % copies == 0,
             )
             if has_versions(bucket.properties):
-                current_fraction, is_counted = self._current_fraction(bucket.bucket_id)
+                current_fraction, is_counted = self._current_version_fraction(bucket.bucket_id)
                 current_files = round(files * current_fraction / counted_copies)
                 is_exact = total.exact and is_counted
                 total = VersionedTotal(current_files, total.bytes, is_exact, total.objects)
             totals[bucket.name] = total
         return totals
 
-    def _current_fraction(self, bucket_id: bytes) -> tuple[float, bool]:
+    def _current_version_fraction(self, bucket_id: bytes) -> tuple[float, bool]:
         """Return the fraction of a bucket's object versions that are current, and whether it is
         exact.
 

@@ -7,10 +7,10 @@ from collections.abc import Callable
 import attrs
 
 from dynamo.errors import BucketExists, CallersFault
-from dynamo.kernel.coordinator.buckets.bucket_changes import earlier_stamp, require_generation
+from dynamo.kernel.coordinator.buckets.bucket_changes import check_generation_limit, earlier_stamp
 from dynamo.kernel.coordinator.client_disconnects import require_client
 from dynamo.kernel.coordinator.replicas import Replicas
-from dynamo.kernel.coordinator.requests import Attempt, never_disconnects, report_replaced
+from dynamo.kernel.coordinator.requests import Attempt, never_disconnects, reject_replaced_retry
 from dynamo.kernel.events import bucket_purged, bucket_undeleted
 from dynamo.kernel.model import retention
 from dynamo.kernel.model.bucket import Bucket, RetainedBucket
@@ -31,10 +31,10 @@ class NoSuchDeletedBucket(CallersFault):
 
 
 @attrs.define(eq=False)
-class DeletedBuckets:
+class DeletedBucketService:
     replicas: Replicas
 
-    async def list_all(self) -> list[RetainedBucket]:
+    async def list_restorable(self) -> list[RetainedBucket]:
         """Return the buckets that can be undeleted, the latest deletion first."""
         self.replicas.require_joined()
         if self.replicas.view.check_stale():
@@ -61,7 +61,7 @@ class DeletedBuckets:
         bucket, deadline = await self._read_bucket(name, client_left)
         if earlier_stamp(bucket, attempt) is not None:
             if not bucket.exists:
-                report_replaced(attempt)
+                reject_replaced_retry(attempt)
             await buckets.register.publish(bucket, deadline)
             return bucket
         target = _select_retained(bucket, generation)[-1]
@@ -72,13 +72,17 @@ class DeletedBuckets:
             (retained,) = _select_retained(state, target.generation)
             if state.exists:
                 raise BucketExists(name)
-            require_generation(state)
+            check_generation_limit(state)
             stamp = buckets.stamps.tick(after=state.last_stamp)
             new_state = retention.undelete(state, retained, stamp)
             buckets.limits.require_capacity(
                 buckets.table.live, buckets.table.sizes, state, new_state
             )
-            return new_state if attempt is None else new_state.with_change(attempt.write, stamp)
+            return (
+                new_state
+                if attempt is None
+                else new_state.with_idempotency_key(attempt.write, stamp)
+            )
 
         restored_bucket = await buckets.consensus.decide(bucket, derive, deadline)
         buckets.notify(bucket_undeleted(name, buckets.view.name))

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 
 from dynamo.errors import NoSuchBucket
 from dynamo.kernel.coordinator.buckets.bucket_closing import BucketCloser
-from dynamo.kernel.coordinator.buckets.deleted_buckets import DeletedBuckets
-from dynamo.kernel.coordinator.extension_points import DeletionCheck
+from dynamo.kernel.coordinator.buckets.deleted_buckets import DeletedBucketService
+from dynamo.kernel.coordinator.extension_points import BucketDeletionGuard
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import Attempt, never_disconnects
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
@@ -16,13 +16,13 @@ from dynamo.kernel.model.bucket import Bucket, BucketProperties
 class BucketOperations:
     """The half of `Coordinator` that creates, changes, finds and deletes buckets."""
 
-    def __init__(self, replicas: Replicas, locks: DeletionCheck | None) -> None:
+    def __init__(self, replicas: Replicas, locks: BucketDeletionGuard | None) -> None:
         self.replicas = replicas
         self.locks = locks
         self.buckets = replicas.buckets
         self.totals = replicas.totals
         self.closer = BucketCloser(replicas)
-        self.deleted_buckets = DeletedBuckets(replicas)
+        self.deleted_buckets = DeletedBucketService(replicas)
 
     async def create_bucket(
         self,

@@ -17,7 +17,7 @@ from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.model.bucket import RetainedBucket
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.kernel.storage.disk.engine import View
-from dynamo.kernel.storage.disk.health import DiskHealth
+from dynamo.kernel.storage.disk.health import DiskHealthTracker
 from dynamo.kernel.storage.records import fragment_rows, record_rows, row_keys
 from dynamo.kernel.storage.records.bucket_sizes import read_sizes
 from dynamo.kernel.storage.records.chunk_references import count_references
@@ -46,7 +46,7 @@ MEASURED_CHUNKS_MAX = 256
 @attrs.define(eq=False)
 class SpaceShortageDetector:
     records: RecordStore
-    health: DiskHealth
+    health: DiskHealthTracker
     clock: IReactorTime
     _short_since: float | None = None
 
@@ -54,7 +54,7 @@ class SpaceShortageDetector:
         """Restart the timer of the shortage, for example because records were just deleted."""
         self._short_since = None
 
-    async def select_buckets(self) -> list[RetainedBucket]:
+    async def select_buckets_to_purge(self) -> list[RetainedBucket]:
         """Return the retained buckets to purge now. Call this every few seconds."""
         retained_buckets = dict(self.records.buckets.retained)
         usable_bytes, threshold = self._measure_space()
@@ -70,7 +70,7 @@ class SpaceShortageDetector:
             retained_buckets, key=lambda bucket_id: retained_buckets[bucket_id].stamp
         )
         gains = await self.records.preloader.call(
-            lambda: _estimate_gains(self.records, oldest_first, is_full=usable_bytes <= 0)
+            lambda: _estimate_freed_bytes(self.records, oldest_first, is_full=usable_bytes <= 0)
         )
         # An unfinished upload may turn out too large, and then frees at most this much.
         upload_bytes = CHUNK_BYTES * self.records.pins.count_upload_chunks()
@@ -107,7 +107,7 @@ def select_victims(gains: Mapping[bytes, float], missing_bytes: float) -> list[b
     return victims
 
 
-def _estimate_gains(
+def _estimate_freed_bytes(
     records: RecordStore, bucket_ids: Sequence[bytes], *, is_full: bool
 ) -> dict[bytes, float]:
     """Estimate the bytes that purging each bucket frees here.
@@ -125,7 +125,7 @@ def _estimate_gains(
     }
     counts = Counter(digest for sample in samples.values() for digest, _ in sample.chunks)
 
-    def estimate_gain(sample: _Sample) -> float:
+    def estimate_gain(sample: _BucketSample) -> float:
         freed_chunks = [
             (d, n / counts[d]) for d, n in sample.chunks if counts[d] >= count_references(view, d)
         ]
@@ -139,13 +139,13 @@ def _estimate_gains(
     return {bucket_id: estimate_gain(sample) for bucket_id, sample in samples.items()}
 
 
-class _Sample(NamedTuple):
+class _BucketSample(NamedTuple):
     chunks: list[tuple[bytes, float]]
     """Chunk digests, each with the number of the bucket's chunks that it represents."""
     inline_bytes: float
 
 
-def _sample_bucket(view: View, bucket_id: bytes, total_bytes: int) -> _Sample:
+def _sample_bucket(view: View, bucket_id: bytes, total_bytes: int) -> _BucketSample:
     """Read a bucket's first fragments, and extrapolate its first records to `total_bytes`."""
     digests: list[bytes] = []
     inline_bytes = sampled_bytes = 0
@@ -163,4 +163,4 @@ def _sample_bucket(view: View, bucket_id: bytes, total_bytes: int) -> _Sample:
         (digest, 1.0) for fragment in fragments for digest in dict.fromkeys(fragment.own_chunks)
     )
     chunks = [*((digest, scale) for digest in digests), *islice(coded_chunks, SAMPLE_MAX)]
-    return _Sample(chunks, inline_bytes * scale)
+    return _BucketSample(chunks, inline_bytes * scale)

@@ -47,7 +47,7 @@ class ProbeByStream:
 
 
 @attrs.frozen
-class ExchangeState:
+class StartPushPull:
     """Send `SwimMachine.state()` over peer HTTP, and pass the response to `receive_state`."""
 
     address: str
@@ -141,7 +141,7 @@ class GossipStopped:
 Effect = (
     SendDatagram
     | ProbeByStream
-    | ExchangeState
+    | StartPushPull
     | MemberChanged
     | PersistIncarnation
     | PersistMembers

@@ -23,7 +23,7 @@ TIMEOUT_MS_MAX = 30_000
 """Upper limit on the requester's timeout."""
 
 
-class Relay(NamedTuple):
+class RelayedProbe(NamedTuple):
     """A pending ping-req and its reply address."""
 
     request: PingRequest
@@ -31,23 +31,23 @@ class Relay(NamedTuple):
 
 
 @attrs.define(eq=False)
-class IndirectProbes:
+class ProbeRelay:
     """The probes that this node relays for other members."""
 
     _local: MachineState
     _table: MemberTable
     _disseminator: Disseminator
-    _relays: dict[int, Relay] = attrs.field(factory=dict)
+    _relays: dict[int, RelayedProbe] = attrs.field(factory=dict)
     """Pending requests by the sequence number of this node's ping."""
 
     def handle_request(self, sender: str, message: PingRequest) -> None:
         """Ping the target for the member at the address `sender`."""
         local = self._local
         if len(self._relays) >= RELAYS_MAX:
-            local.add_count("relays_full")
+            local.increment_counter("relays_full")
             return
         number = local.rng.getrandbits(32)
-        self._relays[number] = Relay(message, sender)
+        self._relays[number] = RelayedProbe(message, sender)
         timeout = min(max(message.patience_ms, 1), TIMEOUT_MS_MAX) / 1000
         if local.settings.lifeguard:
             nack_at = local.now + timeout * local.settings.nack_share
@@ -70,7 +70,7 @@ class IndirectProbes:
     def _send_nack(self, number: int) -> None:
         self._send_reply(self._relays[number], Nack)
 
-    def _send_reply(self, relay: Relay, reply_type: type[Ack | Nack]) -> None:
+    def _send_reply(self, relay: RelayedProbe, reply_type: type[Ack | Nack]) -> None:
         reply = reply_type(self._local.origin, relay.request.number)
         self._disseminator.send(relay.sender, reply, self._table.get(relay.request.origin.name))
 

@@ -15,7 +15,7 @@ import attrs
 
 from dynamo.kernel.gossip.swim.dissemination import Disseminator
 from dynamo.kernel.gossip.swim.effects import ProbeByStream
-from dynamo.kernel.gossip.swim.lineages import Lineages
+from dynamo.kernel.gossip.swim.lineages import LineageAllowlist
 from dynamo.kernel.gossip.swim.liveness_rules import LivenessRules
 from dynamo.kernel.gossip.swim.member import (
     Liveness,
@@ -69,7 +69,7 @@ class MemberVerifier:
     _disseminator: Disseminator
     _liveness: LivenessRules
     _refutation: Refutation
-    _lineages: Lineages
+    _lineages: LineageAllowlist
     _challenges: dict[int, Challenge] = attrs.field(factory=dict)
     """Pending challenges by ping sequence number."""
     _numbers: dict[tuple[str, int, str], int] = attrs.field(factory=dict)
@@ -85,9 +85,9 @@ class MemberVerifier:
         for update in message.updates:
             # Without a secret, an unknown sender may report only its own record.
             if not is_member and update.member.name != origin.name:
-                local.add_count("hearsay")
+                local.increment_counter("hearsay")
             elif validation_error(update.member):
-                local.add_count("bad_member")
+                local.increment_counter("bad_member")
             elif local.stopped:
                 continue
             elif local.skips_verification or self.admit_or_challenge(
@@ -98,9 +98,9 @@ class MemberVerifier:
     def apply_update(self, update: Update, cause: str, *, exchange: bool = False) -> None:
         """Apply a trusted record. `exchange` is True if it came from a full state exchange."""
         if not self._lineages.admit_record(update.member):
-            self._local.add_count("other_cluster")
+            self._local.increment_counter("other_cluster")
         elif update.member.name == self._local.me.name:
-            self._refutation.handle_evidence(update.member, cause)
+            self._refutation.handle_own_record(update.member, cause)
         else:
             self._liveness.apply_update(update, cause, exchange=exchange)
 
@@ -207,7 +207,7 @@ class MemberVerifier:
                 challenge.member = record
             return
         if len(self._challenges) >= CHALLENGES_MAX:
-            self._local.add_count("hearsay")
+            self._local.increment_counter("hearsay")
             self._drop_challenge(next(iter(self._challenges)))
         number = self._local.rng.getrandbits(32)
         pings = PINGS_MAX if from_member else 1

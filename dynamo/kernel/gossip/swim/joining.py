@@ -7,8 +7,8 @@ It also retries dead or stopped members and unresponsive seeds indefinitely, at 
 heals partitions of any duration, and finds a member that returns empty while its seeds are down.
 
 A host's secondary processes use its primary as their only seed, and wait for its invitation
-(`MemberRecord.invited`). So they never form a cluster of their own, and older releases never see
-them.
+(`MemberRecord.invited_process_count`). So they never form a cluster of their own, and older
+releases never see them.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ import attrs
 
 from dynamo.bounds import backoff
 from dynamo.kernel.gossip.swim.dissemination import Disseminator
-from dynamo.kernel.gossip.swim.effects import ExchangeState, OperatorNotice
+from dynamo.kernel.gossip.swim.effects import OperatorNotice, StartPushPull
 from dynamo.kernel.gossip.swim.introductions import MemberVerifier
-from dynamo.kernel.gossip.swim.lineages import Lineages
+from dynamo.kernel.gossip.swim.lineages import LineageAllowlist
 from dynamo.kernel.gossip.swim.liveness_rules import LivenessRules
 from dynamo.kernel.gossip.swim.member import (
     Liveness,
@@ -36,7 +36,7 @@ from dynamo.kernel.gossip.swim.probing import Prober
 from dynamo.kernel.gossip.swim.refutation import Refutation
 from dynamo.kernel.gossip.swim.remembered import RememberedMembers
 from dynamo.kernel.gossip.swim.state import MachineState
-from dynamo.kernel.hosts import host_of, index_of, is_first
+from dynamo.kernel.hosts import host_of, is_first, process_index_of
 
 JOIN_BACKOFF_MAX = 4
 """The wait between two attempts to join grows up to this many times `seed_interval`."""
@@ -45,7 +45,7 @@ SEEDS_AT_ONCE = 3
 """Number of seed or member addresses contacted per join attempt."""
 
 
-def exchange_scale(member_count: int) -> int:
+def exchange_interval_scale(member_count: int) -> int:
     """Return the factor by which the exchange interval grows with the cluster.
 
     Above 32 members it is ceil(log2 n - 5) + 1. So the number of exchanges in the whole cluster
@@ -65,7 +65,7 @@ class Joiner:
     _refutation: Refutation
     _prober: Prober
     _verifier: MemberVerifier
-    _lineages: Lineages
+    _lineages: LineageAllowlist
     _seeds: dict[str, str] = attrs.field(factory=dict)
     """The seeds' addresses, each with the name of the member that answered there, or ""."""
     _has_all_seeds: bool = True
@@ -95,7 +95,7 @@ class Joiner:
             self._refutation.claim_name()
         if self._table.remembered:
             local.timers.set(
-                (self._restore_unreported,), local.now + local.settings.remembered_timeout
+                (self._restore_persisted_members,), local.now + local.settings.remembered_timeout
             )
         self._bootstrap_if_alone()
         if not self.joined:
@@ -115,7 +115,7 @@ class Joiner:
         self._has_all_seeds = is_complete
         new_seeds = [seed for seed in self._seeds if seed not in old_seeds]
         for address in local.rng.sample(new_seeds, min(SEEDS_AT_ONCE, len(new_seeds))):
-            local.effects.append(ExchangeState(address))
+            local.effects.append(StartPushPull(address))
         self._bootstrap_if_alone()
 
     def stop(self) -> None:
@@ -133,7 +133,7 @@ class Joiner:
         addresses |= dict.fromkeys(e.member.address for e in self._table if e.member.is_running)
         addresses.pop(local.me.address, None)
         for address in local.rng.sample(list(addresses), min(SEEDS_AT_ONCE, len(addresses))):
-            local.effects.append(ExchangeState(address))
+            local.effects.append(StartPushPull(address))
         local.timers.set(
             (self._attempt_join,), local.now + self._join_delay_s * local.rng.uniform(0.75, 1)
         )
@@ -148,7 +148,7 @@ class Joiner:
         initiated."""
         local = self._local
         if remote.cluster != local.cluster:
-            local.add_count("other_cluster")
+            local.increment_counter("other_cluster")
             local.effects.append(
                 OperatorNotice("other_cluster", remote.origin.name, remote.cluster)
             )
@@ -203,7 +203,7 @@ class Joiner:
         """Start a full exchange with a random live member."""
         local = self._local
         running_count = self._table.running_count
-        scale = exchange_scale(running_count)
+        scale = exchange_interval_scale(running_count)
         if not is_first(local.me.name):
             # Secondary processes exchange less often, so per-process cost does not grow with their
             # number.
@@ -239,9 +239,9 @@ class Joiner:
             self._prober.ping(down_members[target])
             self._push_pull(down_members[target])
         else:
-            local.effects.append(ExchangeState(target))
+            local.effects.append(StartPushPull(target))
 
-    def _restore_unreported(self) -> None:
+    def _restore_persisted_members(self) -> None:
         """Add persisted members that no peer has reported since startup, as suspects if they were
         up."""
         for _, member in sorted(self._table.remembered.items()):
@@ -252,7 +252,7 @@ class Joiner:
         `seed_interval`."""
         if self._local.now - self._unknown_sender_at >= self._local.settings.seed_interval:
             self._unknown_sender_at = self._local.now
-            self._local.effects.append(ExchangeState(sender, origin.name))
+            self._local.effects.append(StartPushPull(sender, origin.name))
 
     def _is_unjoined_sibling(self, remote: State) -> bool:
         """Return True if the peer is another new process of this host that has not joined either.
@@ -267,7 +267,7 @@ class Joiner:
         return not has_layout and (is_first(me) or not _is_invited(me, remote.members))
 
     def _push_pull(self, entry: MemberEntry) -> None:
-        self._local.effects.append(ExchangeState(entry.member.address, entry.member.name))
+        self._local.effects.append(StartPushPull(entry.member.address, entry.member.name))
 
     def _should_reconnect(self, member: MemberRecord) -> bool:
         """Return True for a dead or stopped member, unless this node now uses its address."""
@@ -305,7 +305,7 @@ class Joiner:
             if self._local.stopped:
                 return
             if validation_error(member):
-                self._local.add_count("bad_member")
+                self._local.increment_counter("bad_member")
             elif is_trusted or admit_record(member):
                 self._verifier.apply_update(
                     Update(member, remote.origin.name), cause, exchange=True
@@ -330,7 +330,7 @@ class Joiner:
         # The peer's state named no live holder of this node's name, so the name can be claimed.
         elif not local.has_claimed_name:
             self._refutation.claim_name()
-            local.effects.append(ExchangeState(peer_address, origin.name))
+            local.effects.append(StartPushPull(peer_address, origin.name))
 
     def _bootstrap_if_alone(self) -> None:
         """Bootstrap a cluster if there is no other seed and no known member that could return."""
@@ -355,5 +355,5 @@ def _is_uninvited(node: MemberId, records: Iterable[MemberRecord]) -> bool:
 
 def _is_invited(name: str, records: Iterable[MemberRecord]) -> bool:
     host = host_of(name)
-    index = index_of(name)
-    return any(record.name == host and index < record.invited for record in records)
+    index = process_index_of(name)
+    return any(record.name == host and index < record.invited_process_count for record in records)

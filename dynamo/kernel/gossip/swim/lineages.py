@@ -26,7 +26,7 @@ from dynamo.kernel.hosts import is_first
 ADMITTED_MAX = 64
 
 
-class Lineages:
+class LineageAllowlist:
     """The lineages whose members this node accepts."""
 
     def __init__(self, local: MachineState) -> None:
@@ -76,9 +76,9 @@ class Lineages:
             return True
         return False
 
-    def list_hosts(self) -> tuple[int, ...]:
+    def host_checksums(self) -> tuple[int, ...]:
         """Return a checksum of the name and address of each host, for `State.hosts`."""
-        return _list_hosts([self._local.me, *self._local.table.known_members()])
+        return _host_checksums([self._local.me, *self._local.table.known_members()])
 
     def _is_lost_newcomer(self, remote: State, sender: MemberRecord) -> bool:
         """Return True for a new node that still waits for its own seeds."""
@@ -93,11 +93,11 @@ class Lineages:
                 member.name == me.name and member.layout for member in remote.members
             )
             return self.is_seeking and has_predecessor
-        local_hosts = set(self.list_hosts())
+        local_hosts = set(self.host_checksums())
         remote_hosts = set(remote.hosts)
         return local_hosts <= remote_hosts or remote_hosts <= local_hosts
 
 
-def _list_hosts(members: Iterable[MemberRecord]) -> tuple[int, ...]:
+def _host_checksums(members: Iterable[MemberRecord]) -> tuple[int, ...]:
     hosts = [member for member in members if is_first(member.name) and not member.has_left]
     return tuple(crc32(f"{host.name} {host.address}".encode()) for host in hosts)

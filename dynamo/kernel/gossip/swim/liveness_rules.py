@@ -165,7 +165,7 @@ class LivenessRules:
     def _add_member(self, update: Update, cause: str, exchange: bool) -> None:
         record = update.member
         if len(self._table) >= MEMBERS_MAX:
-            self._local.add_count("members_full")
+            self._local.increment_counter("members_full")
             return
         # Dead and stopped members may still own data, so add them. Also accept the departure of a
         # persisted member, which would otherwise be assumed to be up.

@@ -37,10 +37,10 @@ from dynamo.kernel.gossip.swim.effects import (
     ReminderReceived,
     SendDatagram,
 )
-from dynamo.kernel.gossip.swim.indirect_probing import IndirectProbes
+from dynamo.kernel.gossip.swim.indirect_probing import ProbeRelay
 from dynamo.kernel.gossip.swim.introductions import MemberVerifier
 from dynamo.kernel.gossip.swim.joining import Joiner
-from dynamo.kernel.gossip.swim.lineages import Lineages
+from dynamo.kernel.gossip.swim.lineages import LineageAllowlist
 from dynamo.kernel.gossip.swim.liveness_rules import LivenessRules
 from dynamo.kernel.gossip.swim.member import (
     Liveness,
@@ -63,9 +63,9 @@ from dynamo.kernel.gossip.swim.messages import (
 from dynamo.kernel.gossip.swim.probing import ProbeOutcome, Prober
 from dynamo.kernel.gossip.swim.refutation import Refutation
 from dynamo.kernel.gossip.swim.remembered import RememberedMembers
-from dynamo.kernel.gossip.swim.reminders import Reminders
+from dynamo.kernel.gossip.swim.reminders import ReminderSender
 from dynamo.kernel.gossip.swim.settings import GossipSettings
-from dynamo.kernel.gossip.swim.state import NEVER, Awareness, MachineState
+from dynamo.kernel.gossip.swim.state import NEVER, LocalHealthScore, MachineState
 
 
 class SwimMachine:
@@ -89,7 +89,7 @@ class SwimMachine:
         replaced data directory take its name back.
         """
         validate_member(me)
-        awareness = Awareness(settings.awareness_max if settings.lifeguard else 1)
+        awareness = LocalHealthScore(settings.awareness_max if settings.lifeguard else 1)
         me = me.with_incarnation(me.incarnation, Liveness.ALIVE)
         self._table = table = MemberTable(rng)
         self._local = local = MachineState(settings, me, cluster, rng, table, awareness, secret)
@@ -98,9 +98,9 @@ class SwimMachine:
         self._refutation = Refutation(local, self._disseminator, reclaims_name or not me.layout)
         self._liveness = LivenessRules(*components)
         self._prober = Prober(*components, self._liveness)
-        self._relays = IndirectProbes(*components)
-        self._reminders = Reminders(*components, self._liveness)
-        self.lineages = Lineages(local)
+        self._relays = ProbeRelay(*components)
+        self._reminders = ReminderSender(*components, self._liveness)
+        self.lineages = LineageAllowlist(local)
         rules = (self._liveness, self._refutation)
         self._verifier = MemberVerifier(*components, *rules, self.lineages)
         self._joiner = Joiner(*components, *rules, self._prober, self._verifier, self.lineages)
@@ -133,7 +133,7 @@ class SwimMachine:
         return self._local.awareness.score
 
     @property
-    def reminder_s(self) -> float:
+    def reminder_timeout_s(self) -> float:
         """The maximum duration of `remind`, including retries."""
         return reminders.TRANSMISSIONS_MAX * reminders.retransmit_interval_s(self._local.settings)
 
@@ -158,7 +158,7 @@ class SwimMachine:
         """Return all known records, this node's first. Members that left are included."""
         return (self._local.me, *(entry.member for entry in self._table))
 
-    def blocked_members(self) -> frozenset[str]:
+    def udp_blocked_members(self) -> frozenset[str]:
         """Return the names of running members that answer over TCP but not over UDP."""
         return frozenset(
             e.member.name for e in self._table if e.is_udp_blocked and e.member.is_running
@@ -166,7 +166,7 @@ class SwimMachine:
 
     def state(self, address: str | None = None) -> State:
         """Return all member records, for a full state exchange with the node at `address`."""
-        hosts = self.lineages.list_hosts()
+        hosts = self.lineages.host_checksums()
         is_to_seed = self._joiner.is_merge_seed(address)
         return State(self._local.cluster, self._local.origin, self.members(), hosts, is_to_seed)
 
@@ -195,7 +195,7 @@ class SwimMachine:
         """Handle a datagram that came from the address `sender`."""
         if not self._enter_call(now):
             return []
-        self._local.add_count("received")
+        self._local.increment_counter("received")
         self._verifier.receive_updates(message)
         if not self._local.stopped:
             self._dispatch_message(sender, message)
@@ -308,7 +308,7 @@ class SwimMachine:
         if local.settings.lifeguard and lateness_s > local.settings.stall_min:
             local.timers.postpone_all(lateness_s)
             self._liveness.postpone_suspicions(lateness_s)
-            local.add_count("stalls")
+            local.increment_counter("stalls")
             if lateness_s > local.settings.probe_timeout:
                 local.awareness.change_by(1)
                 local.effects.append(OperatorNotice("stalled", local.me.name, f"{lateness_s:.3f}"))
@@ -362,7 +362,7 @@ class SwimMachine:
                 pass
             case _:
                 assert_never(message)
-        self._compare_claim(sender, origin, entry, was_acked=isinstance(message, Ping))
+        self._reconcile_sender(sender, origin, entry, was_acked=isinstance(message, Ping))
 
     def _bytes_queued_for(self, address: str) -> int:
         """Return the bytes queued for an address while handling the current event."""
@@ -371,7 +371,7 @@ class SwimMachine:
             encoded_size(datagram.message) for datagram in datagrams if datagram.address == address
         )
 
-    def _compare_claim(
+    def _reconcile_sender(
         self, sender: str, origin: MemberId, entry: MemberEntry | None, was_acked: bool
     ) -> None:
         """Reconcile the sender's incarnation and identity with the local record.

@@ -33,7 +33,7 @@ SPEAKS_TLS = b"t"
 """The first byte of `meta` if the member uses TLS for peer traffic."""
 
 _INVITED = re.compile(rb"p(\d{1,4});")
-"""Encoding of `MemberRecord.invited` in `meta`."""
+"""Encoding of `MemberRecord.invited_process_count` in `meta`."""
 
 _DISKS = re.compile(rb"d(\d{1,10});")
 """Encoding of `MemberRecord.disks_digest` in `meta`."""
@@ -110,7 +110,7 @@ class MemberRecord(msgspec.Struct, frozen=True, array_like=True):
         return self.meta.startswith(SPEAKS_TLS)
 
     @property
-    def invited(self) -> int:
+    def invited_process_count(self) -> int:
         """For a host's primary process, how many of the host's processes may join."""
         match = _INVITED.search(self.meta)
         return int(match[1]) if match else 1
@@ -164,7 +164,7 @@ class Update(msgspec.Struct, frozen=True, array_like=True):
 _encode = msgspec.msgpack.Encoder().encode
 
 
-def with_invited(meta: bytes, count: int) -> bytes:
+def with_invited_count(meta: bytes, count: int) -> bytes:
     """Return `meta` updated to let `count` processes of the host join, including the primary."""
     return _INVITED.sub(b"", meta) + (b"p%d;" % count if count > 1 else b"")
 
@@ -174,12 +174,12 @@ def with_disks_digest(meta: bytes, digest: int) -> bytes:
     return _DISKS.sub(b"", meta) + (b"d%d;" % digest if digest else b"")
 
 
-def is_name(name: str) -> bool:
+def is_valid_name(name: str) -> bool:
     """Return True if a name is short enough to be gossiped."""
     return _fits_in_bytes(name, NAME_BYTES_MAX)
 
 
-def is_address(address: str) -> bool:
+def is_valid_address(address: str) -> bool:
     """Return True if an address is short enough to be gossiped."""
     return _fits_in_bytes(address, ADDRESS_BYTES_MAX)
 
@@ -190,7 +190,7 @@ def validation_error(member: MemberRecord) -> str:
     address = member.address
     if not name or not address:
         return "empty"
-    if not (is_name(name) and is_address(address) and is_address(member.api)):
+    if not (is_valid_name(name) and is_valid_address(address) and is_valid_address(member.api)):
         return "name"
     if not 0 <= member.incarnation < INCARNATION_MAX or not 0 <= member.identity <= IDENTITY_MAX:
         return "range"

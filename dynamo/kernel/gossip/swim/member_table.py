@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 import attrs
 
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord
-from dynamo.kernel.hosts import host_of, index_of
+from dynamo.kernel.hosts import host_of, process_index_of
 
 
 @attrs.define
@@ -83,7 +83,7 @@ class MemberTable:
 
     def running_on_same_host(self, name: str) -> list[MemberEntry]:
         """Return the other running members on the same host as `name`, in process order."""
-        names = sorted(self._running.get(host_of(name), ()), key=index_of)
+        names = sorted(self._running.get(host_of(name), ()), key=process_index_of)
         return [self._entries[sibling] for sibling in names if sibling != name]
 
     def put(self, member: MemberRecord, now: float) -> MemberEntry:
@@ -126,7 +126,7 @@ class MemberTable:
             if not self._running[host]:
                 del self._running[host]
 
-    def next_target(self) -> MemberEntry | None:
+    def next_probe_target(self) -> MemberEntry | None:
         """Return the next member to probe, or None if no other member is up."""
         for _ in range(len(self._probe_order) + 1):
             if self._next_index >= len(self._probe_order):

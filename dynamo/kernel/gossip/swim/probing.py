@@ -18,7 +18,7 @@ from typing import Literal
 import attrs
 
 from dynamo.kernel.gossip.swim.dissemination import Disseminator
-from dynamo.kernel.gossip.swim.effects import ExchangeState, OperatorNotice, ProbeByStream
+from dynamo.kernel.gossip.swim.effects import OperatorNotice, ProbeByStream, StartPushPull
 from dynamo.kernel.gossip.swim.liveness_rules import LivenessRules
 from dynamo.kernel.gossip.swim.member import Liveness, MemberId, MemberRecord
 from dynamo.kernel.gossip.swim.member_table import MemberEntry, MemberTable
@@ -89,7 +89,7 @@ class Prober:
         watches_hosts = (
             is_first(local.me.name) and self._table.count_running_hosts(local.me.name) > 1
         )
-        while (entry := self._table.next_target()) is not None:
+        while (entry := self._table.next_probe_target()) is not None:
             self.probe(entry)
             if not watches_hosts or host_of(entry.member.name) != local.me.name:
                 return
@@ -248,7 +248,7 @@ class Prober:
             self._local.awareness.change_by(len(probe.silent_relays) if probe.relays else 1)
         entry = self._table.get(probe.member.name)
         if entry and entry.member.claim == probe.member.claim and entry.member.is_running:
-            self._local.add_count("probes_failed")
+            self._local.increment_counter("probes_failed")
             self._liveness.suspect(entry, refused=probe.refused)
             for sibling in self._table.running_on_same_host(entry.member.name):
                 self.probe_soon(sibling)
@@ -261,7 +261,7 @@ class Prober:
         if not entry.is_udp_blocked:
             entry.is_udp_blocked = True
             self._local.effects.append(OperatorNotice("udp_blocked", probe.member.name))
-        self._local.effects.append(ExchangeState(probe.member.address, probe.member.name))
+        self._local.effects.append(StartPushPull(probe.member.address, probe.member.name))
 
     def _handle_wrong_responder(self, probe: Probe, name: str) -> None:
         self._finish_probe(probe)

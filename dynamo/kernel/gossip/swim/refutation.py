@@ -12,7 +12,7 @@ own address, as a volume does that was not mounted for one start.
 from __future__ import annotations
 
 from dynamo.kernel.gossip.swim.dissemination import Disseminator
-from dynamo.kernel.gossip.swim.effects import ExchangeState, GossipStopped, OperatorNotice
+from dynamo.kernel.gossip.swim.effects import GossipStopped, OperatorNotice, StartPushPull
 from dynamo.kernel.gossip.swim.member import INCARNATION_MAX, MemberRecord
 from dynamo.kernel.gossip.swim.state import NEVER, MachineState
 
@@ -38,20 +38,20 @@ class Refutation:
         self._local.raise_incarnation(self._local.me.incarnation + 1)
         self._announce_claim()
 
-    def handle_evidence(self, record: MemberRecord, cause: str) -> None:
+    def handle_own_record(self, record: MemberRecord, cause: str) -> None:
         """Handle a received member record that has this node's name."""
         # No valid incarnation would be left to refute such a record.
         if record.incarnation >= INCARNATION_MAX - TAKEOVER_LEAP:
-            self._local.add_count("bad_member")
+            self._local.increment_counter("bad_member")
         elif record.identity == self._local.me.identity:
             self._refute(record, cause)
         elif record.claim > self._local.me.claim:
             self._handle_rival(record)
         elif self._local.has_claimed_name:
-            self._local.add_count("name_conflicts")
+            self._local.increment_counter("name_conflicts")
             self._assert_name(record)
 
-    def _give_up(self) -> None:
+    def _stop_on_name_conflict(self) -> None:
         """Stop, because another member has held the name beyond `name_conflict_timeout`."""
         if not self._local.has_claimed_name:
             self._local.stop(GossipStopped("name_taken"))
@@ -78,7 +78,7 @@ class Refutation:
         self._disseminator.broadcast_self()
         if not local.is_stopping:
             local.awareness.change_by(1)
-            local.add_count("refutations")
+            local.increment_counter("refutations")
             local.effects.append(OperatorNotice("refuted", record.liveness.label, cause))
 
     def _send_own_record(self, address: str) -> None:
@@ -90,7 +90,7 @@ class Refutation:
         if local.secret:
             self._disseminator.send_record(address, local.me)
         else:
-            local.effects.append(ExchangeState(address, local.me.name))
+            local.effects.append(StartPushPull(address, local.me.name))
 
     def _check_for_clone(self, record: MemberRecord) -> None:
         """Report that others know this node under another address.
@@ -119,11 +119,13 @@ class Refutation:
             local.stop(GossipStopped("name_taken", record))
         else:
             self.is_contested = True
-            if local.timers.due_at((self._give_up,)) == NEVER:
+            if local.timers.due_at((self._stop_on_name_conflict,)) == NEVER:
                 local.effects.append(OperatorNotice("name_contended", record.name, record.address))
-                local.timers.set((self._give_up,), local.now + local.settings.name_conflict_timeout)
+                local.timers.set(
+                    (self._stop_on_name_conflict,), local.now + local.settings.name_conflict_timeout
+                )
 
     def _announce_claim(self) -> None:
         self.is_contested = False
-        self._local.timers.cancel((self._give_up,))
+        self._local.timers.cancel((self._stop_on_name_conflict,))
         self._disseminator.broadcast_self()

@@ -53,7 +53,7 @@ class PendingReminder:
 
 
 @attrs.define(eq=False)
-class Reminders:
+class ReminderSender:
     """Sends and retransmits missed-change notifications."""
 
     _local: MachineState

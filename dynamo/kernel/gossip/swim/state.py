@@ -30,7 +30,7 @@ ADDRESSES_MAX = 4096
 """The number of former member addresses that a node remembers."""
 
 
-class Timers:
+class TimerHeap:
     """A heap of pending timers, with at most one deadline per key."""
 
     def __init__(self) -> None:
@@ -91,7 +91,7 @@ class Timers:
 
 
 @attrs.define(eq=False)
-class Awareness:
+class LocalHealthScore:
     """The local health score (Lifeguard §IV-A, LHA-Probe), from 0 (healthy) to `limit` - 1.
 
     Missed nacks, refutations and process pauses raise it; successful probes lower it. Probe
@@ -119,12 +119,12 @@ class MachineState:
     cluster: str
     rng: random.Random
     table: MemberTable
-    awareness: Awareness
+    awareness: LocalHealthScore
     silence_grace_s: float = attrs.field(default=0.0, init=False)
     """The minimum duration of a probe under the current load."""
     secret: bool = True
     """True if messages are authenticated with a shared secret."""
-    timers: Timers = attrs.field(factory=Timers)
+    timers: TimerHeap = attrs.field(factory=TimerHeap)
     now: float = 0.0
     """Monotonic time of the current call, in seconds."""
     effects: list[Effect] = attrs.field(factory=list)
@@ -188,5 +188,5 @@ class MachineState:
         self.timers.clear()
         self.effects.append(effect)
 
-    def add_count(self, counter: str) -> None:
+    def increment_counter(self, counter: str) -> None:
         self.counts[counter] = self.counts.get(counter, 0) + 1

@@ -17,11 +17,11 @@ from msgspec.structs import replace
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.kernel.gossip.swim.member import Role
-from dynamo.kernel.hosts import host_of, index_of, is_first, member_name
+from dynamo.kernel.hosts import host_of, is_first, member_name, process_index_of
 from dynamo.kernel.membership.peer_table import PeerTable
-from dynamo.kernel.membership.protocol_versions import ProtocolVersions
-from dynamo.kernel.ring.layout.host_disks import HostDisk, HostDisks, members_with_disks
-from dynamo.kernel.ring.layout.layout import NONE, Layout, on_host
+from dynamo.kernel.membership.protocol_versions import ProtocolVersionTracker
+from dynamo.kernel.ring.layout.host_disks import HostDisk, HostDiskList, members_with_disks
+from dynamo.kernel.ring.layout.layout import NONE, Layout, members_on_host
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.kernel.wire.protocol import BALANCED_FRAGMENTS, DISK_SIZES, MULTI_PROCESS_HOSTS
 from dynamo.text.phrases import format_names
@@ -39,9 +39,9 @@ class HostMembers:
 
     me: RingMember
     count: int
-    disks: HostDisks
+    disks: HostDiskList
     peers: PeerTable
-    protocol: ProtocolVersions
+    protocol: ProtocolVersionTracker
     clock: IReactorTime
 
     _ready_since: tuple[int, float] | None = None
@@ -57,14 +57,19 @@ class HostMembers:
             version = MULTI_PROCESS_HOSTS
         allowed_count = 1 if count == 1 or self._older_members(layout, version) else count
         return max(
-            [allowed_count, *(1 + index_of(name) for name in layout.members_of(self.me.name))]
+            [
+                allowed_count,
+                *(1 + process_index_of(name) for name in layout.members_of(self.me.name)),
+            ]
         )
 
     def has_disks(self, layout: Layout) -> bool:
         """Return True if this host has data disks in its configuration or in the ring."""
         if self.disks.entries or not layout.has_disks:
             return bool(self.disks.entries)
-        return any(member.size for member in on_host(layout.next_members, host_of(self.me.name)))
+        return any(
+            member.size for member in members_on_host(layout.next_members, host_of(self.me.name))
+        )
 
     def lost_members(self) -> list[str]:
         """Return this host's members whose disks an operator has declared lost."""
@@ -73,17 +78,19 @@ class HostMembers:
     def own_members(self, layout: Layout) -> tuple[RingMember, ...]:
         """Return the ring members to propose for this host, or () if it is not ready to join."""
         if self.has_disks(layout):
-            current_members = on_host(layout.next_members, self.me.name)
+            current_members = members_on_host(layout.next_members, self.me.name)
             if self._older_members(layout, DISK_SIZES):
                 return current_members
             ready_members, unready_disks = self._plan_disk_members(self.me, layout)
             return (
-                self._check_gathered(len(ready_members), len(ready_members) + len(unready_disks))
+                self._check_gathering_done(
+                    len(ready_members), len(ready_members) + len(unready_disks)
+                )
                 and ready_members
             ) or current_members
         count = min(self.count, self.invited_count(layout))
         ready_members = self._ready_members(self.me, count, layout)
-        if self._check_gathered(len(ready_members), count):
+        if self._check_gathering_done(len(ready_members), count):
             return ready_members
         return tuple(member for member in ready_members if _is_member(layout, member.name))
 
@@ -106,7 +113,7 @@ class HostMembers:
         has_me = any(member.name == self.me.name for member in ready_members)
         return (
             ready_members
-            if self._check_gathered(len(ready_members), expected_count) and has_me
+            if self._check_gathering_done(len(ready_members), expected_count) and has_me
             else ()
         )
 
@@ -142,17 +149,17 @@ class HostMembers:
         """
         if self._is_configured(self.me.name) or layout.has_member(self.me.name):
             return False
-        return layout.version > 0 or self._check_gathered(0, 1)
+        return layout.version > 0 or self._check_gathering_done(0, 1)
 
     def retired_members(self, layout: Layout) -> list[str]:
         """Return this host's evicted members that its configuration no longer has."""
-        names = (member.name for member in on_host(layout.evicted, self.me.name))
+        names = (member.name for member in members_on_host(layout.evicted, self.me.name))
         return [name for name in names if not self._is_configured(name)]
 
     def _is_configured(self, name: str) -> bool:
         disks = self.disks.entries
         active_indexes = [0, *(disk.index for disk in disks if disk.state == "stays")]
-        return index_of(name) in (active_indexes if disks else range(self.count))
+        return process_index_of(name) in (active_indexes if disks else range(self.count))
 
     def shortfall_reason(self, layout: Layout) -> str:
         """Return why the ring has fewer members of this host than it is configured for, or ""."""
@@ -169,7 +176,7 @@ class HostMembers:
                 f"Upgrade {format_names(older_members)}."
             )
         ready_count = len(self._ready_members(self.me, self.count, layout))
-        if ready_count < self.count and self._check_gathered(ready_count, self.count):
+        if ready_count < self.count and self._check_gathering_done(ready_count, self.count):
             unready_name = member_name(name, ready_count)
             return f"{usage}, because {unready_name} is not ready. The log of {name} says why."
         return ""
@@ -183,7 +190,7 @@ class HostMembers:
                 f"Upgrade {format_names(older_members)}."
             )
         ready_members, unready_disks = self._plan_disk_members(self.me, layout)
-        if unready_disks and self._check_gathered(
+        if unready_disks and self._check_gathering_done(
             len(ready_members), len(ready_members) + len(unready_disks)
         ):
             return (
@@ -203,7 +210,7 @@ class HostMembers:
         record = self.peers.record(host)
         if self._disks_of(host):
             return 1  # Its other members join with their disk sizes, not with equal shares.
-        return self.count if record is None else record.invited
+        return self.count if record is None else record.invited_process_count
 
     def _disks_of(self, host: str) -> tuple[HostDisk, ...]:
         if host == self.me.name:
@@ -224,7 +231,7 @@ class HostMembers:
             return not disk.index or self._is_ready(layout, name)
 
         disks = self._disks_of(primary.name)
-        current_members = on_host(layout.next_members, primary.name)
+        current_members = members_on_host(layout.next_members, primary.name)
         unready_disks = [d for d in disks if d.state == "stays" and not (d.fault or is_ready(d))]
         # The placement algorithm is chosen at bootstrap, because changing it would move data.
         is_new = not (layout.version or self._older_members(layout, BALANCED_FRAGMENTS))
@@ -246,7 +253,7 @@ class HostMembers:
         secondaries = takewhile(partial(self._is_ready, layout), names)
         return (primary, *(replace(primary, name=name) for name in secondaries))
 
-    def _check_gathered(self, ready_count: int, expected_count: int) -> bool:
+    def _check_gathering_done(self, ready_count: int, expected_count: int) -> bool:
         """Return True if all members are ready, or if none has become ready for `GATHER_S`."""
         now = self.clock.seconds()
         if ready_count >= expected_count:

@@ -12,14 +12,17 @@ from shlex import quote
 from typing import Protocol
 
 from dynamo.kernel.gossip.swim.member import MemberRecord
-from dynamo.kernel.hosts import belongs_to, hosts_of, members_by_host
+from dynamo.kernel.hosts import hosts_of, matches_member_or_host, members_by_host
 from dynamo.kernel.quorum.counting import majority
-from dynamo.kernel.ring.layout.data_requirements import find_stale_owners, owners_without_data
+from dynamo.kernel.ring.layout.data_requirements import (
+    find_stale_owners,
+    owners_of_unpulled_partition,
+)
 from dynamo.kernel.ring.layout.layout import (
     Layout,
     MissingStep,
     count_hosts,
-    describe_waiting,
+    describe_awaited_members,
     missing_step,
     without_members,
 )
@@ -53,7 +56,7 @@ class OwnProgress(Protocol):
     second_ring: Ring | None
 
 
-class ProgressHost(Protocol):
+class ProgressSource(Protocol):
     """The knowledge about members and buckets that `LayoutProgress` needs."""
 
     def record(self, name: str) -> MemberRecord | None:
@@ -72,7 +75,7 @@ class ProgressHost(Protocol):
 class LayoutProgress:
     """The progress of all members through the current ring change."""
 
-    def __init__(self, me: str, host: ProgressHost, local_progress: OwnProgress) -> None:
+    def __init__(self, me: str, host: ProgressSource, local_progress: OwnProgress) -> None:
         self._me = me
         self._host = host
         self._local_progress = local_progress
@@ -102,7 +105,7 @@ class LayoutProgress:
             self._polled_at = now
             if not self.is_acked_by_all(layout):
                 self._host.poll_member(self._last_match["use"])
-            elif not self._are_ready(layout):
+            elif not self._are_all_members_ready(layout):
                 self._host.poll_member(self._last_match["ready"])
                 if layout.is_decommissioning(self._last_match["ready"]):
                     self._poll_new_owner(layout)
@@ -164,15 +167,15 @@ class LayoutProgress:
 
     def can_advance(self, layout: Layout) -> bool:
         """Return True if the ring change can advance to its next stage."""
-        if not self._are_ready(layout) or self.stale_owners(layout):
+        if not self._are_all_members_ready(layout) or self.stale_owners(layout):
             return False
         return not self._owners_without_data(layout)
 
     def can_drop_old_ring(self, layout: Layout, lost_host: str) -> bool:
         """Return True if only down owners block the last stage, and one is on `lost_host`."""
-        is_ready_to_finish = layout.stage == "going" and self._are_ready(layout)
+        is_ready_to_finish = layout.stage == "going" and self._are_all_members_ready(layout)
         return is_ready_to_finish and any(
-            belongs_to(name, lost_host) for name in self.stale_owners(layout)
+            matches_member_or_host(name, lost_host) for name in self.stale_owners(layout)
         )
 
     def missing_members(self, layout: Layout) -> list[str]:
@@ -192,7 +195,7 @@ class LayoutProgress:
         if any(map(layout.in_ring, self.missing_members(layout))):
             return reasons  # The others may only wait for that owner, so their names would mislead.
         missing_steps = ((name, self._missing_step(layout, name)) for name in layout.names())
-        return [*reasons, *describe_waiting(layout, missing_steps)]
+        return [*reasons, *describe_awaited_members(layout, missing_steps)]
 
     def _blockers_by_reason(self, layout: Layout) -> dict[str, list[str]]:
         """Return the members that block the ring change, keyed by message template."""
@@ -253,7 +256,10 @@ class LayoutProgress:
         """Return advice for the operator about a host whose members block a ring change."""
         host, (name, *_) = blocked_host
         if not self.is_running(name) and self.is_running(host):
-            if any(m.size and belongs_to(m.name, host) for m in self._local_progress.ring.members):
+            if any(
+                m.size and matches_member_or_host(m.name, host)
+                for m in self._local_progress.ring.members
+            ):
                 return f"Its disk {name} is down. `dynamo doctor` says what to do."
             return f"Its process {name} is down. The log of {host} says why."
         if not self.is_running(name):
@@ -328,7 +334,7 @@ class LayoutProgress:
         )
         return bool(changed_members) and are_dead and self._overdue_version == layout.version
 
-    def _are_ready(self, layout: Layout) -> bool:
+    def _are_all_members_ready(self, layout: Layout) -> bool:
         """Return True if all members are ready for the next stage of the ring change."""
         return not self._any_member(
             "ready", layout, lambda name: self._missing_step(layout, name) != ""
@@ -368,7 +374,7 @@ class LayoutProgress:
         # Comparing two rings is slow, so the result is kept until one of these values changes.
         cache_key = (layout.version, copy_counts, synced_members, awaited_members, full_members)
         if self._without_data_cache[0] != cache_key:
-            unsynced_owners = owners_without_data(
+            unsynced_owners = owners_of_unpulled_partition(
                 local_progress.ring,
                 local_progress.second_ring,
                 copy_counts,

@@ -16,9 +16,9 @@ from dynamo.kernel.quorum.scatter_gather import ScatterGather
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.layout.paxos import (
     NO_BALLOT,
+    AcceptorAvailability,
     Ballot,
     LayoutProposal,
-    Votes,
     acceptors,
     exempt_acceptors,
     next_ballot,
@@ -81,7 +81,7 @@ class Proposer:
             return ballot_round.newer
         return chosen_value if proposal.decided else None
 
-    async def poll_acceptors(self, base: Layout, value: Layout) -> Votes:
+    async def poll_acceptors(self, base: Layout, value: Layout) -> AcceptorAvailability:
         """Find out who could vote for `value`, with a ballot so low that it changes no acceptor.
 
         An acceptor counts as absent only if it is believed to be down and does not respond.
@@ -91,9 +91,9 @@ class Proposer:
         exempt = exempt_acceptors(value, names, live_acceptors.__contains__)
         poll = ScatterGather[str, LayoutReply](self.clock)
 
-        def count_votes(present: Set[str], forgetful: Set[str]) -> Votes:
+        def count_votes(present: Set[str], forgetful: Set[str]) -> AcceptorAvailability:
             absent = names - present
-            return Votes(
+            return AcceptorAvailability(
                 needed=quorum, present=present, absent=absent, forgetful=forgetful, exempt=exempt
             )
 

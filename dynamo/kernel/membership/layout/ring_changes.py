@@ -16,8 +16,13 @@ from dynamo.errors import NoSuchMember, NotReady, OperationRefused
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.membership.layout.service import LayoutBuilder, LayoutService
-from dynamo.kernel.ring.layout.change_plan import describe_missing_votes, refusal_reason
-from dynamo.kernel.ring.layout.layout import Layout, on_host, with_host_members, without_members
+from dynamo.kernel.ring.layout.change_plan import describe_missing_quorum, refusal_reason
+from dynamo.kernel.ring.layout.layout import (
+    Layout,
+    members_on_host,
+    replace_host_members,
+    without_members,
+)
 from dynamo.kernel.storage.bucket_table import BucketTable
 
 TIMEOUT_S = 5.0
@@ -27,7 +32,7 @@ Action = Literal["leave", "remove", "cancel"]
 
 
 @attrs.define(eq=False)
-class RingChanges:
+class HostRemovalService:
     layouts: LayoutService
     view: ClusterView
     buckets: BucketTable
@@ -66,7 +71,7 @@ class RingChanges:
         votes = await self.layouts.proposer.poll_acceptors(base, value)
         if votes.can_decide or self.layouts.layout != base:
             return ""
-        return describe_missing_votes(votes, hosts if action == "remove" else ())
+        return describe_missing_quorum(votes, hosts if action == "remove" else ())
 
     def can_drop_old_ring(self, layout: Layout, hosts: Sequence[str]) -> bool:
         """Return True if the removal of these hosts may end the last stage of the previous change.
@@ -84,7 +89,7 @@ class RingChanges:
         return not any(map(progress.is_running, members)) and progress.can_advance(layout)
 
     async def _propose(self, action: Action, hosts: Sequence[str], force: bool) -> Layout:
-        build_layout = self._guard_roles(
+        build_layout = self._refuse_on_role_change(
             action, hosts, partial(self._build_layout, action, hosts, force)
         )
         try:
@@ -125,7 +130,7 @@ class RingChanges:
             return base.remove_hosts(hosts)
         return base.change(without_members(base.next_members, name))
 
-    def _guard_roles(
+    def _refuse_on_role_change(
         self, action: Action, hosts: Sequence[str], build_layout: LayoutBuilder
     ) -> LayoutBuilder:
         """Wrap a layout builder to raise `OperationRefused` once a host's ring role has changed."""
@@ -158,8 +163,8 @@ def _cancel_leave(host: str, base: Layout) -> Layout | None:
             f"{host} has handed over all its data, so its leave cannot be cancelled. "
             "It can join again with an empty data_dir.",
         )
-    host_members = on_host(base.next_members, host) or on_host(base.members, host)
-    return base.change(with_host_members(base.next_members, *host_members))
+    host_members = members_on_host(base.next_members, host) or members_on_host(base.members, host)
+    return base.change(replace_host_members(base.next_members, *host_members))
 
 
 def _keeps_role(action: Action, host: str, before: Layout, after: Layout) -> bool:
@@ -173,7 +178,7 @@ def _keeps_role(action: Action, host: str, before: Layout, after: Layout) -> boo
     if action == "remove" and after.stage == "coming" and after.is_decommissioning(host):
         return True
     roles = [
-        (layout.in_ring(host), bool(on_host(layout.next_members, host)))
+        (layout.in_ring(host), bool(members_on_host(layout.next_members, host)))
         for layout in (before, after)
     ]
     return roles[0] == roles[1]

@@ -26,7 +26,7 @@ from dynamo.kernel.gossip.swim.member import Role
 from dynamo.kernel.hosts import is_first
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.membership.layout.host_processes import HostMembers
-from dynamo.kernel.membership.layout.progress import FOLLOW_S, LayoutProgress, ProgressHost
+from dynamo.kernel.membership.layout.progress import FOLLOW_S, LayoutProgress, ProgressSource
 from dynamo.kernel.membership.layout.proposer import BACKOFF_S, Proposer
 from dynamo.kernel.membership.layout.ring_cache import RingCache
 from dynamo.kernel.membership.peer_table import PeerTable
@@ -36,10 +36,10 @@ from dynamo.kernel.ring.layout.layout import (
     NONE,
     Layout,
     count_hosts,
-    on_host,
-    with_host_members,
+    members_on_host,
+    replace_host_members,
 )
-from dynamo.kernel.ring.layout.paxos import AcceptorState, decided_alone
+from dynamo.kernel.ring.layout.paxos import AcceptorState, layout_decided_by_one_vote
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.wire.control_messages import (
@@ -48,7 +48,7 @@ from dynamo.kernel.wire.control_messages import (
     LayoutPrepare,
     LayoutRead,
     LayoutReply,
-    make_vote,
+    make_acceptor_reply,
 )
 from dynamo.kernel.wire.message import AnyRequest, PeerReply
 from dynamo.log import make_logger
@@ -79,7 +79,7 @@ LayoutBuilder = Callable[[Layout], Layout | None]
 log = make_logger()
 
 
-class LayoutHost(ClusterView, ProgressHost, Protocol):
+class LayoutHost(ClusterView, ProgressSource, Protocol):
     """The membership interface that the layout service needs."""
 
     peers: PeerTable
@@ -88,10 +88,10 @@ class LayoutHost(ClusterView, ProgressHost, Protocol):
     def may_propose(self) -> bool:
         """Return True if this node has finished startup and may propose layouts."""
 
-    def is_reached(self) -> bool:
+    def was_reached_over_tcp(self) -> bool:
         """Return True if a member has reached this node over TCP."""
 
-    def complete_layout(self, layout: Layout) -> Layout:
+    def restore_dropped_fields(self, layout: Layout) -> Layout:
         """Restore the fields of a decided layout that an older release has dropped."""
 
     def invite_processes(self) -> None:
@@ -176,7 +176,9 @@ class LayoutService:
         by an older layout are rejected, because they could miss some owners.
         """
         self._apply(layout_store.layout)
-        self._own_decision = decided_alone(me.name, layout_store.layout, layout_store.last_vote)
+        self._own_decision = layout_decided_by_one_vote(
+            me.name, layout_store.layout, layout_store.last_vote
+        )
         """A layout decided by this node's vote alone but not applied before a crash, or None. Other
         members may already use it."""
         self.acked_version = layout_store.layout.version
@@ -199,7 +201,7 @@ class LayoutService:
         return is_pending and self._highest_reported > layout.version
 
     @property
-    def is_stuck(self) -> bool:
+    def is_persist_stuck(self) -> bool:
         """True if this node has been unable to persist a newer layout for several seconds."""
         storing_since = self._storing_since
         return storing_since is not None and self._clock.seconds() - storing_since > FOLLOW_S
@@ -238,7 +240,7 @@ class LayoutService:
             # Without an actor this node may have lost its disk, and with it an earlier vote.
             return succeed(LayoutReply(self.layout, yes=False))
         voting = self._layout_store.vote(version, change)
-        return voting.addCallback(lambda outcome: make_vote(self.layout, *outcome))
+        return voting.addCallback(lambda outcome: make_acceptor_reply(self.layout, *outcome))
 
     def _accept(self, op: LayoutAccept) -> Deferred[PeerReply]:
         if op.value.version == 1:
@@ -276,9 +278,9 @@ class LayoutService:
         be on disk without this node ever using it.
         """
         completion: Deferred[None] = Deferred()
-        Deferred.fromCoroutine(self._adopt(self._host.complete_layout(layout))).chainDeferred(
-            completion
-        )
+        Deferred.fromCoroutine(
+            self._adopt(self._host.restore_dropped_fields(layout))
+        ).chainDeferred(completion)
         await completion
 
     async def _adopt(self, layout: Layout) -> None:
@@ -296,7 +298,7 @@ class LayoutService:
             and layout.birth not in self._offered_lineages
         )
         has_history = was_discovered or old_layout.version > 0
-        gains_data = has_history and layout.in_ring(me) and not self._is_prepared_for(layout)
+        gains_data = has_history and layout.in_ring(me) and not self._has_all_data_for(layout)
         is_same_change = (
             layout.version == old_layout.version + 1 and layout.second_members == self._synced_for
         )
@@ -324,7 +326,7 @@ class LayoutService:
             self._host.layout_changed(self._layout_store.has_left, old_layout.has_handed_over(me))
             self.check_soon()
 
-    def _is_prepared_for(self, layout: Layout) -> bool:
+    def _has_all_data_for(self, layout: Layout) -> bool:
         """Return True if this node already holds all data that it owns under a newer layout.
 
         After three or more versions the ring may have changed and changed back, so equal members
@@ -462,7 +464,7 @@ class LayoutService:
         self._timer = self._clock.callLater(TICK_S, self._tick)
         self.progress.track_layout(self.layout, self._clock.seconds())
         self.advance_progress()
-        if not (is_first(self.me.name) or self._is_check_due) and self._is_at_rest:
+        if not (is_first(self.me.name) or self._is_check_due) and self._is_ring_stable:
             self._timer.reset(IDLE_TICK_S)
         self._host.invite_processes()
         self.progress.log_waiting(self.layout, self._clock.seconds())
@@ -476,7 +478,7 @@ class LayoutService:
             proposal.addBoth(self._on_proposal_done)
 
     @property
-    def _is_at_rest(self) -> bool:
+    def _is_ring_stable(self) -> bool:
         """True if this node is in a stable ring that all live members have acknowledged."""
         layout = self.layout
         is_acked = self.min_layout == self.acked_version == layout.version
@@ -519,7 +521,7 @@ class LayoutService:
         if not layout.version:
             founders = self._host.processes.founders()
             return partial(self._bootstrap, founders) if founders else None
-        current_members = on_host(layout.next_members, me.name)
+        current_members = members_on_host(layout.next_members, me.name)
         # An empty node replaces the dead member that is being removed, and stays.
         may_stay = self._is_replacement or layout.is_evicted(me.name)
         is_leaving = layout.in_ring(me.name) and not current_members and not may_stay
@@ -528,12 +530,16 @@ class LayoutService:
         )
         if layout.stage != "going" and set(desired_members) != set(current_members):
             may_propose = self._check_join_turn(layout) and (
-                layout.has_member(me.name) or self._host.is_reached()
+                layout.has_member(me.name) or self._host.was_reached_over_tcp()
             )
             return (lambda base: self._with_own_host(base, layout.version)) if may_propose else None
         lost_members = self._host.processes.lost_members()
-        if lost_members and layout.stage == "coming" and self._without_lost(layout, layout.version):
-            return lambda base: self._without_lost(base, layout.version)
+        if (
+            lost_members
+            and layout.stage == "coming"
+            and self._without_lost_disks(layout, layout.version)
+        ):
+            return lambda base: self._without_lost_disks(base, layout.version)
         if any(self.progress.can_drop_old_ring(layout, name) for name in lost_members):
             return lambda base: base.finish() if base.version == layout.version else None
         if layout.stage == "steady":
@@ -548,14 +554,14 @@ class LayoutService:
             return None
         if not self.progress.can_advance(layout) or not self._check_stage_turn():
             return None
-        return lambda base: self._next_step(base, layout.version)
+        return lambda base: self._next_stage_layout(base, layout.version)
 
     def _bootstrap(self, founders: Sequence[RingMember], base: Layout) -> Layout | None:
         # If two separately bootstrapped clusters meet, the one that began with more hosts wins.
         birth = (count_hosts(founders) - 1 << BIRTH_BITS) + self._bootstrap_birth
         return None if base.version else base.bootstrap(founders, birth, self._bootstrap_key)
 
-    def _next_step(self, base: Layout, version: int) -> Layout | None:
+    def _next_stage_layout(self, base: Layout, version: int) -> Layout | None:
         """Return the layout for the next stage, or None if a member is no longer ready for it."""
         if base.version != version or not self.progress.can_advance(base):
             return None
@@ -568,10 +574,10 @@ class LayoutService:
             return None
         members = base.next_members
         for host_members in (own_members, *processes.joiners(base)):
-            members = with_host_members(members, *host_members)
+            members = replace_host_members(members, *host_members)
         return base.change(members, lost=processes.lost_members())
 
-    def _without_lost(self, base: Layout, version: int) -> Layout | None:
+    def _without_lost_disks(self, base: Layout, version: int) -> Layout | None:
         """Return a layout that stops waiting for disks that failed while they were being
         drained."""
         lost_members = self._host.processes.lost_members()

@@ -19,7 +19,7 @@ _COMPLIANCE_STAMP = 1 << 60
 """A timestamp in the 26th century, above any real one."""
 
 
-def least_stamp(name: str, text: str) -> int:
+def min_attribute_stamp(name: str, text: str) -> int:
     """Return the minimum timestamp for an attribute value.
 
     Concurrent retention changes merge by timestamp. `COMPLIANCE` mode must win, and so must its

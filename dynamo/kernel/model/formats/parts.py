@@ -40,12 +40,12 @@ def parts_count(meta: str) -> int:
     return int(meta.partition(" ")[0])
 
 
-def list_size(meta: str) -> int:
+def part_list_bytes(meta: str) -> int:
     """Return the length of the stored list in bytes. `meta` is the value of `PARTS_META`."""
     return int(meta.partition(" ")[2])
 
 
-def etag_of(etag: str) -> str:
+def unquoted_s3_etag(etag: str) -> str:
     """Return an ETag as S3 clients expect it, without quotes.
 
     A file that was stored through `/v1` has no MD5. Its ETag ends in a hyphen and a number, so that

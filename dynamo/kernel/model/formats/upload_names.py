@@ -18,7 +18,7 @@ def marker_key(key: str, upload_id: str) -> str:
     return f"{MARKERS}{key}\0{upload_id}"
 
 
-def split_marker(internal_key: str) -> tuple[str, str]:
+def parse_marker_key(internal_key: str) -> tuple[str, str]:
     """Parse a marker record's key into the object key and the upload id."""
     key, _, upload_id = internal_key.removeprefix(MARKERS).partition("\0")
     return key, upload_id
@@ -33,21 +33,21 @@ def part_key(key: str, upload_id: str, number: int) -> str:
     return f"{parts_prefix(key, upload_id)}{number:05d}"
 
 
-def list_key(key: str, upload_id: str) -> str:
+def receipts_key(key: str, upload_id: str) -> str:
     """Return the key of an upload's receipts. Releases up to 0.4.0 store its part list there."""
     return f"{key}\0list/{upload_id}"
 
 
 def claims_prefix(key: str, upload_id: str) -> str:
     """Return the key prefix of the claims that completions of an upload store."""
-    return f"{list_key(key, upload_id)}/"
+    return f"{receipts_key(key, upload_id)}/"
 
 
 def parse_upload_key(internal_key: str) -> tuple[str, str, int] | None:
     """Parse a multipart upload's internal key into (object key, upload id, start in ms), or
     None."""
     if internal_key.startswith(MARKERS):
-        key, upload_id = split_marker(internal_key)
+        key, upload_id = parse_marker_key(internal_key)
     else:
         key, _, rest = internal_key.partition("\0")
         kind, _, upload_id = rest.partition("/")

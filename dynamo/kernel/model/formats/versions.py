@@ -50,12 +50,12 @@ def keeps_versions(properties: BucketProperties, key: str) -> bool:
     return has_versions(properties) and "\0" not in key
 
 
-def can_lock(properties: BucketProperties) -> bool:
+def supports_object_lock(properties: BucketProperties) -> bool:
     """Return True if objects of the bucket can be locked."""
     return properties.document(LOCK) != ""
 
 
-def make_id(stamp: int, salt: int) -> str:
+def make_version_id(stamp: int, salt: int) -> str:
     """Return a version id from a timestamp and a random 32-bit `salt` that breaks ties."""
     return f"{STAMP_MAX - stamp:016x}{salt:08x}"
 
@@ -65,7 +65,7 @@ def stamp_of(version_id: str) -> int:
     return STAMP_MAX - int(version_id[:_STAMP_DIGITS], 16)
 
 
-def is_id(text: str) -> bool:
+def is_version_id(text: str) -> bool:
     """Return True if `text` is a well-formed object version id."""
     if text == NULL:
         return True

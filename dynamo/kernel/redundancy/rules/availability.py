@@ -15,7 +15,7 @@ import attrs
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.quorum.counting import majority
-from dynamo.kernel.redundancy.rules.shards import Scheme
+from dynamo.kernel.redundancy.rules.shards import FragmentPlacement
 from dynamo.kernel.ring.preference_list import PreferenceList, covering_nodes, make_preference_list
 from dynamo.kernel.ring.ring import Ring
 
@@ -27,17 +27,17 @@ Replica = tuple[str, int, int]
 
 
 @attrs.frozen
-class BucketNeeds:
+class BucketRequirements:
     """The settings of a bucket that decide whether its requests succeed."""
 
     read: QuorumOptions
     write: QuorumOptions
     is_versioned: bool = False
-    scheme: Scheme | None = None
+    scheme: FragmentPlacement | None = None
 
 
 @attrs.frozen
-class RequestOutlook:
+class AvailabilityForecast:
     """What happens to the requests of buckets with the same needs."""
 
     unreadable: frozenset[int]
@@ -60,7 +60,7 @@ class RequestOutlook:
         return bool(self.unreadable if kind == "read" else self.unwritable)
 
 
-class OwnerCount(NamedTuple):
+class AvailableOwnerCount(NamedTuple):
     """The members of a partition that can take part in a request."""
 
     owners: int
@@ -87,10 +87,13 @@ class OwnerCount(NamedTuple):
         return min(self.spare_for_responses(quorum), self.complete - 1)
 
     def spare_for_responses(self, quorum: QuorumOptions) -> int:
-        return self._preference(quorum).count_spare(quorum.r) - self.stalled * quorum.strict
+        return (
+            self._preference(quorum).count_tolerable_failures(quorum.r)
+            - self.stalled * quorum.strict
+        )
 
     def spare_for_write(self, quorum: QuorumOptions) -> int:
-        return self._preference(quorum).count_spare(quorum.w)
+        return self._preference(quorum).count_tolerable_failures(quorum.w)
 
     def spare_for_majority(self) -> int:
         return self.owners - self.down - majority(self.owners)
@@ -109,7 +112,7 @@ def _is_up(name: str) -> bool:
     return not name.startswith("down")
 
 
-Groups = Mapping[OwnerCount, Sequence[int]]
+Groups = Mapping[AvailableOwnerCount, Sequence[int]]
 Spares = list[tuple[int, Sequence[int]]]
 """Groups of partitions, each after the number of hosts that may fail."""
 
@@ -126,7 +129,7 @@ class RingOutage:
 
     _groups: dict[object, Groups] = attrs.field(factory=dict, init=False)
 
-    def assess(self, needs: BucketNeeds) -> RequestOutlook:
+    def assess(self, needs: BucketRequirements) -> AvailabilityForecast:
         """Return what happens to the requests of a bucket."""
         read = needs.read
         groups = self._group_partitions(self.ring, read.copies, self.down)
@@ -146,7 +149,7 @@ class RingOutage:
         spares += [count.spare_for_read(read) for count in listing_groups]
         is_covered = all(count.is_covered(read) for count in listing_groups)
         has_all_files = all(count.complete for count in listing_groups)
-        return RequestOutlook(
+        return AvailabilityForecast(
             unreadable=_list_failing(reads),
             unwritable=_list_failing(writes),
             can_list=is_covered and has_all_files,
@@ -165,7 +168,7 @@ class RingOutage:
     def _rings(self) -> Iterator[Ring]:
         return filter(None, (self.ring, self.second_ring))
 
-    def _other_read_spares(self, needs: BucketNeeds) -> Iterator[tuple[int, Sequence[int]]]:
+    def _other_read_spares(self, needs: BucketRequirements) -> Iterator[tuple[int, Sequence[int]]]:
         if needs.read.is_exact and self.second_ring is not None:  # See `write_back`.
             groups = self._group_partitions(self.second_ring, needs.read.copies, self.down)
             yield from ((count.spare_for_majority(), group) for count, group in groups.items())
@@ -190,16 +193,18 @@ class RingOutage:
     def _count_owners(self, ring: Ring, copies: int, down: frozenset[str]) -> Groups:
         n = min(copies, len(ring.hosts))
         if not down:
-            return {OwnerCount(n, 0, 0, min(len(ring.hosts) - n, n)): range(ring.partitions)}
+            return {
+                AvailableOwnerCount(n, 0, 0, min(len(ring.hosts) - n, n)): range(ring.partitions)
+            }
         intact_hosts = len(set(ring.hosts).difference(hosts_of(down)))
-        groups: dict[OwnerCount, list[int]] = {}
+        groups: dict[AvailableOwnerCount, list[int]] = {}
         for partition in range(ring.partitions):
             live_owners = [name for name in ring.owners(partition, n) if name not in down]
             stalled_count = sum((name, copies, partition) in self.stalled for name in live_owners)
             fallbacks = n
             if intact_hosts < 2 * n:  # Otherwise the ranking, which is costly, is not needed.
                 fallbacks = sum(name not in down for name in ring.ranking(partition)[n:])
-            count = OwnerCount(n, n - len(live_owners), stalled_count, min(fallbacks, n))
+            count = AvailableOwnerCount(n, n - len(live_owners), stalled_count, min(fallbacks, n))
             groups.setdefault(count, []).append(partition)
         return groups
 
@@ -208,7 +213,7 @@ def _list_failing(spares: Spares) -> frozenset[int]:
     return frozenset().union(*(partitions for spare, partitions in spares if spare < 0))
 
 
-class QuorumRelief(NamedTuple):
+class LowerQuorumSuggestion(NamedTuple):
     """A smaller quorum that lets failing requests succeed."""
 
     option: Literal["r", "w"]
@@ -225,14 +230,14 @@ class BucketGroup:
     """Buckets with the same settings."""
 
     names: tuple[str, ...]
-    outlook: RequestOutlook
-    reliefs: tuple[QuorumRelief, ...] = ()
+    outlook: AvailabilityForecast
+    reliefs: tuple[LowerQuorumSuggestion, ...] = ()
     fails_if_strict: bool = False
     """True if requests that ask for a strict quorum fail, as all S3 requests do."""
 
 
 @attrs.frozen(slots=False, eq=False)
-class Availability:
+class ClusterAvailability:
     """What happens to the requests of all buckets."""
 
     groups: tuple[BucketGroup, ...] = ()

@@ -18,7 +18,7 @@ FileState = Literal["healthy", "degraded", "unavailable", "lost", "deleted"]
 
 
 @attrs.frozen
-class Scheme:
+class FragmentPlacement:
     """The planned placement of a bucket's erasure-coded files."""
 
     ring: Ring
@@ -53,7 +53,9 @@ class Location:
     @property
     def spare(self) -> int:
         """The number of further hosts that may fail. Negative if the file cannot be read."""
-        return min(count_spare(sets, self.holdings) for sets in self.shard_combinations())
+        return min(
+            count_tolerable_failures(sets, self.holdings) for sets in self.shard_combinations()
+        )
 
     @property
     def damaged_members(self) -> list[str]:
@@ -86,13 +88,13 @@ class Location:
         return list(dict.fromkeys(combinations))
 
 
-def count_spare(sets: Iterable[ShardSet], members: Container[str]) -> int:
+def count_tolerable_failures(sets: Iterable[ShardSet], members: Container[str]) -> int:
     """Return how many hosts of `members` may fail. Negative if too few are left."""
     return max((_count_spare_hosts(shard_set, members) for shard_set in sets), default=-1)
 
 
 def group_shards(shards: Iterable[tuple[str, int, int]]) -> list[ShardSet]:
-    """Group (member, k, index) triples of intact shards by k, for `count_spare`."""
+    """Group (member, k, index) triples of intact shards by k, for `count_tolerable_failures`."""
     by_k: dict[int, list[tuple[int, str]]] = {}
     for name, k, index in sorted(shards):
         by_k.setdefault(k, []).append((index, name))

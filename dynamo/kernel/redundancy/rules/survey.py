@@ -15,8 +15,8 @@ from typing import Literal, NamedTuple
 import attrs
 
 from dynamo.kernel.hosts import format_member
-from dynamo.kernel.redundancy.rules.availability import Availability, RequestKind
-from dynamo.kernel.redundancy.rules.shards import Scheme, count_spare
+from dynamo.kernel.redundancy.rules.availability import ClusterAvailability, RequestKind
+from dynamo.kernel.redundancy.rules.shards import FragmentPlacement, count_tolerable_failures
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.wire.redundancy_messages import MemberReport, PlacementFinding
 from dynamo.text.phrases import format_names
@@ -26,7 +26,7 @@ STATES: tuple[State, ...] = ("healthy", "unknown", "degraded", "unavailable")
 """Partition health states, from best to worst."""
 
 
-class Grade(NamedTuple):
+class RedundancyGrade(NamedTuple):
     """The health and failure tolerance of a partition, bucket or cluster."""
 
     state: State
@@ -34,16 +34,16 @@ class Grade(NamedTuple):
     """Verified number of tolerable host failures. Negative if the data may be unreadable."""
 
 
-def worst_grade(grades: Iterable[Grade]) -> Grade:
+def worst_grade(grades: Iterable[RedundancyGrade]) -> RedundancyGrade:
     """Combine grades into the worst state and the lowest failure tolerance."""
     states, spares = zip(*grades, strict=True)
-    return Grade(max(states, key=STATES.index), min(spares))
+    return RedundancyGrade(max(states, key=STATES.index), min(spares))
 
 
-def _grade_from_bounds(lower: int, upper: int, target: int) -> Grade:
+def _grade_from_bounds(lower: int, upper: int, target: int) -> RedundancyGrade:
     if upper < target:
-        return Grade("unavailable" if upper < 0 else "degraded", lower)
-    return Grade("healthy" if lower >= target else "unknown", lower)
+        return RedundancyGrade("unavailable" if upper < 0 else "degraded", lower)
+    return RedundancyGrade("healthy" if lower >= target else "unknown", lower)
 
 
 def _flatten_gaps(gaps: Mapping[str, Mapping[int, Iterable[int]]]) -> set[tuple[str, int, int]]:
@@ -68,7 +68,7 @@ class Survey:
     """True if there are buckets, and none of them has the default replication factor."""
 
     reports: Mapping[str, MemberReport]
-    schemes: Mapping[bytes, Scheme] = {}
+    schemes: Mapping[bytes, FragmentPlacement] = {}
     bucket_names: Mapping[bytes, str] = {}
     deleted_buckets: Mapping[bytes, int] = {}
     """The generation of each bucket in `bucket_names` that is deleted but not purged."""
@@ -80,13 +80,13 @@ class Survey:
     older: Mapping[str, bool] = {}
     """Running members too old to send reports, mapped to False while recovering a disk."""
 
-    availability: Availability = attrs.field(factory=Availability)
+    availability: ClusterAvailability = attrs.field(factory=ClusterAvailability)
 
     @cached_property
-    def partitions(self) -> list[Grade]:
+    def partitions(self) -> list[RedundancyGrade]:
         """The health of each partition, by partition number."""
         if not self.ring.members:
-            return [Grade("unknown", -1)] * self.ring.partitions
+            return [RedundancyGrade("unknown", -1)] * self.ring.partitions
         if self._is_uniform:
             return [worst_grade(self._grade_planned(0))] * self.ring.partitions
         grades = [
@@ -103,12 +103,12 @@ class Survey:
         return {state: counter[state] for state in STATES}
 
     @cached_property
-    def grade(self) -> Grade:
+    def grade(self) -> RedundancyGrade:
         """The worst health of any partition."""
         return worst_grade(set(self.partitions))
 
     @cached_property
-    def without_replica(self) -> int:
+    def dataless_partition_count(self) -> int:
         """The number of partitions that are unavailable for lack of data, not just of a quorum."""
         grades = self._without_unused_default.partitions
         return sum(grade.state == "unavailable" and grade.spare < 0 for grade in grades)
@@ -119,7 +119,7 @@ class Survey:
         return self._without_unused_default.grade.spare
 
     @cached_property
-    def findings(self) -> list[tuple[PlacementFinding, Grade]]:
+    def findings(self) -> list[tuple[PlacementFinding, RedundancyGrade]]:
         """Damaged or misplaced data, with its health."""
         return list(self._grade_findings(frozenset()))
 
@@ -138,7 +138,7 @@ class Survey:
         return {**failing_buckets, "read": sorted(unreadable_names)}
 
     @cached_property
-    def coded_buckets(self) -> dict[bytes, Grade]:
+    def coded_buckets(self) -> dict[bytes, RedundancyGrade]:
         """The health of each bucket's erasure-coded files."""
         partitions = range(1 if self._is_uniform else self.ring.partitions)
         by_scheme = {
@@ -194,7 +194,7 @@ class Survey:
         return attrs.evolve(self, copy_counts=copy_counts, is_default_unused=False)
 
     @cached_property
-    def _schemes(self) -> list[Scheme]:
+    def _schemes(self) -> list[FragmentPlacement]:
         return list(dict.fromkeys(self.schemes.values()))
 
     @cached_property
@@ -258,11 +258,11 @@ class Survey:
             for n in remaining_owners
         )
 
-    def _grade_planned(self, partition: int) -> Iterator[Grade]:
+    def _grade_planned(self, partition: int) -> Iterator[RedundancyGrade]:
         yield from (self._grade_replicas(copies, partition) for copies in self.copy_counts)
         yield from (self._grade_fragments(scheme, partition) for scheme in self._schemes)
 
-    def _grade_replicas(self, copies: int, partition: int) -> Grade:
+    def _grade_replicas(self, copies: int, partition: int) -> RedundancyGrade:
         owners = self.ring.owners(partition, copies)
         live_owners = set(owners) - self.down
         filled_owners = live_owners - self._recovering_owners(live_owners, copies, partition)
@@ -288,17 +288,17 @@ class Survey:
         if partition in self.availability.unreadable or (
             len(live_owners) < len(owners) and not filled_owners
         ):
-            return Grade("unavailable", lower)
+            return RedundancyGrade("unavailable", lower)
         if len(current_owners) < len(owners):  # Together, the stale owners still have every key.
-            return Grade("degraded", lower)
-        return Grade("healthy" if current_owners == compared_owners else "unknown", lower)
+            return RedundancyGrade("degraded", lower)
+        return RedundancyGrade("healthy" if current_owners == compared_owners else "unknown", lower)
 
-    def _grade_fragments(self, scheme: Scheme, partition: int) -> Grade:
+    def _grade_fragments(self, scheme: FragmentPlacement, partition: int) -> RedundancyGrade:
         live_holders = set(scheme.holders(partition)) - self.down
         lower = len(self._confirmed_holders(scheme, partition)) - scheme.k
         return _grade_from_bounds(lower, len(live_holders) - scheme.k, scheme.width - scheme.k)
 
-    def _confirmed_holders(self, scheme: Scheme, partition: int) -> set[str]:
+    def _confirmed_holders(self, scheme: FragmentPlacement, partition: int) -> set[str]:
         """Return the assigned fragment holders that all running owners have inspected."""
         owners = {
             name for name in self.ring.owners(partition, scheme.copies) if name in self.reports
@@ -311,7 +311,7 @@ class Survey:
 
     def _grade_findings(
         self, removed_members: frozenset[str]
-    ) -> Iterator[tuple[PlacementFinding, Grade]]:
+    ) -> Iterator[tuple[PlacementFinding, RedundancyGrade]]:
         live_members = {*self.reports, *self.silent, *self.older}
         for name, report in sorted(self.reports.items()):
             inspected_members = self._inspected_members[name] - removed_members
@@ -319,11 +319,11 @@ class Survey:
             for finding in report.findings:
                 if finding.bucket_id in self.bucket_names:
                     lower, upper = (
-                        count_spare(finding.sets, members)
+                        count_tolerable_failures(finding.sets, members)
                         for members in (inspected_members, live_members)
                     )
                     if upper < 0 and not has_seen_all:
-                        yield finding, Grade("degraded", lower)
+                        yield finding, RedundancyGrade("degraded", lower)
                     else:
                         yield finding, _grade_from_bounds(lower, upper, finding.target)
 

@@ -21,11 +21,11 @@ from dynamo.kernel.ring.layout.layout import (
     Layout,
     count_hosts,
     keeps_majorities,
-    on_host,
-    with_host_members,
+    members_on_host,
+    replace_host_members,
     without_members,
 )
-from dynamo.kernel.ring.layout.paxos import Votes
+from dynamo.kernel.ring.layout.paxos import AcceptorAvailability
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.text.phrases import format_names
 
@@ -137,7 +137,7 @@ def members_after(change: RingChange, layout: Layout, joiner: RingMember) -> tup
             raise OperationRefused("already_member", f"{change.name} is in the ring already.")
         names = [member_name(change.name, index) for index in range(change.processes)]
         new_members = [msgspec.structs.replace(joiner, name=name) for name in names]
-        return with_host_members(
+        return replace_host_members(
             members, *[_apply_change(member, change) for member in new_members]
         )
     if change.kind in ("leave", "remove"):
@@ -145,8 +145,8 @@ def members_after(change: RingChange, layout: Layout, joiner: RingMember) -> tup
             if not layout.may_hold_data(host):
                 raise NoSuchMember(host)
         return without_members(members, *change.hosts)
-    if host_members := on_host(members, change.name):
-        return with_host_members(
+    if host_members := members_on_host(members, change.name):
+        return replace_host_members(
             members, *[_apply_change(member, change) for member in host_members]
         )
     raise NoSuchMember(change.name)
@@ -247,7 +247,7 @@ def describe_refusal(
     return ALMOST_FINISHED if layout.stage == "going" else None
 
 
-def describe_missing_votes(votes: Votes, removed: Sequence[str]) -> str:
+def describe_missing_quorum(votes: AcceptorAvailability, removed: Sequence[str]) -> str:
     """Explain why a ring change cannot be decided, and what to do. It would remove `removed`."""
     shortfall = votes.needed - len(votes.present)
     absent_voters = sorted(votes.absent if shortfall > 0 else votes.absent - votes.exempt)
@@ -325,7 +325,7 @@ def _refusal_by_liveness(kind: str, name: str, is_up: bool, me: str) -> Operatio
 def _refusal_by_role(kind: str, name: str, layout: Layout) -> OperationRefused | None:
     """Reject decommissioning a host that is joining or leaving. It can still be removed."""
     is_removed = name in layout.removed and not layout.is_evicted(name)
-    if not on_host(layout.next_members, name) and (kind == "leave" or is_removed):
+    if not members_on_host(layout.next_members, name) and (kind == "leave" or is_removed):
         reason = f"{name} is leaving already. `dynamo status` shows the progress."
     elif kind == "leave" and not layout.in_ring(name):
         reason = f"{name} is still joining. Wait until it has joined, or stop it and remove it."
@@ -339,7 +339,7 @@ def _refusal_by_size(
 ) -> OperationRefused | None:
     """Reject a change that leaves no host, or fewer hosts than replicas."""
     remaining_members = without_members(layout.next_members, *hosts)
-    name = next((host for host in hosts if on_host(layout.next_members, host)), hosts[0])
+    name = next((host for host in hosts if members_on_host(layout.next_members, host)), hosts[0])
     if not remaining_members and kind == "leave":
         return OperationRefused(
             "last_member", f"{name} is the last member. All data would be lost."

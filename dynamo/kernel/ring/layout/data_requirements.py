@@ -124,7 +124,7 @@ def shrunk_partitions(
     }
 
 
-def owners_without_data(
+def owners_of_unpulled_partition(
     ring: Ring,
     pending_ring: Ring,
     copy_counts: Iterable[int],

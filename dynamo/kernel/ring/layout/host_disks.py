@@ -40,7 +40,7 @@ class HostDisk(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 @attrs.define(eq=False)
-class HostDisks:
+class HostDiskList:
     """The current disk list of this host. The disks feature may replace `entries` at any time."""
 
     entries: tuple[HostDisk, ...] = ()
@@ -51,7 +51,7 @@ def digest_disks(disks: Sequence[HostDisk]) -> int:
     return crc32(msgspec.msgpack.encode(disks)) if disks else 0
 
 
-def list_faulty(disks: Mapping[str, Iterable[HostDisk]]) -> list[str]:
+def list_faulty_members(disks: Mapping[str, Iterable[HostDisk]]) -> list[str]:
     """Return the members whose disk has a fault, given the disks of each host."""
     return [member_name(host, disk.index) for host in disks for disk in disks[host] if disk.fault]
 

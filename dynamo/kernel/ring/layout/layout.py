@@ -26,7 +26,7 @@ from typing import Literal
 
 import msgspec
 
-from dynamo.kernel.hosts import belongs_to, host_of, hosts_of, is_first, members_by_host
+from dynamo.kernel.hosts import host_of, hosts_of, is_first, matches_member_or_host, members_by_host
 from dynamo.kernel.ring.ring import RingMember
 
 BIRTH_BITS = 48
@@ -108,7 +108,7 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
     def is_evicted(self, name: str) -> bool:
         return any(member.name == name for member in self.evicted)
 
-    def list_rebuilt(self) -> list[str]:
+    def list_fully_evicted(self) -> list[str]:
         """Return the evicted members whose removal is complete."""
         return [member.name for member in self.evicted if not self.has_member(member.name)]
 
@@ -349,21 +349,23 @@ def keeps_majorities(before: int, after: int) -> bool:
     return (before - 1) // 2 <= after // 2
 
 
-def with_host_members(
+def replace_host_members(
     members: Iterable[RingMember], *host_members: RingMember
 ) -> tuple[RingMember, ...]:
     """Return `members` with all members of one host replaced by `host_members`."""
     return (*without_members(members, host_of(host_members[0].name)), *host_members)
 
 
-def on_host(members: Iterable[RingMember], host: str) -> tuple[RingMember, ...]:
+def members_on_host(members: Iterable[RingMember], host: str) -> tuple[RingMember, ...]:
     """Return those members of a ring that run on a host."""
     return tuple(m for m in members if host_of(m.name) == host)
 
 
 def without_members(members: Iterable[RingMember], *names: str) -> tuple[RingMember, ...]:
     """Return the ring without some members. For the name of a host, leave out all its members."""
-    return tuple(m for m in members if not any(belongs_to(m.name, name) for name in names))
+    return tuple(
+        m for m in members if not any(matches_member_or_host(m.name, name) for name in names)
+    )
 
 
 def count_hosts(members: Iterable[RingMember]) -> int:
@@ -403,7 +405,9 @@ def missing_step(
 LAGGING_ADVICE = "Older requests must end there first. Stop a member that stays behind for minutes."
 
 
-def describe_waiting(layout: Layout, missing_steps: Iterable[tuple[str, MissingStep]]) -> list[str]:
+def describe_awaited_members(
+    layout: Layout, missing_steps: Iterable[tuple[str, MissingStep]]
+) -> list[str]:
     """Describe, for operators, which running members a ring change is waiting for."""
     by_name = dict(missing_steps)
     reasons = []

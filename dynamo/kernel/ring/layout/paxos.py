@@ -64,7 +64,7 @@ class AcceptorState(msgspec.Struct, frozen=True, array_like=True):
 
 
 @attrs.frozen(kw_only=True)
-class Votes:
+class AcceptorAvailability:
     """The acceptors that take part in a ballot, and those that do not."""
 
     needed: int
@@ -147,7 +147,7 @@ class LayoutProposal:
         return self._is_quorum(self._accepts)
 
     def _is_quorum(self, names: Set[str]) -> bool:
-        return Votes(
+        return AcceptorAvailability(
             needed=self.needed,
             present=names,
             absent=self.acceptor_names - set(names),
@@ -196,7 +196,7 @@ def acceptors(layout: Layout, value: Layout, proposer: str) -> tuple[frozenset[s
     return names, len(names) // 2 + 1
 
 
-def decided_alone(name: str, layout: Layout, vote: AcceptorState) -> Layout | None:
+def layout_decided_by_one_vote(name: str, layout: Layout, vote: AcceptorState) -> Layout | None:
     """Return the layout after `layout` if the vote of member `name` was enough to decide it."""
     value = vote.value
     if value is None or value.version != layout.version + 1:

@@ -27,7 +27,7 @@ def digest_state(state: Bucket) -> int:
     return int.from_bytes(blake2b(_encode_for_digest(state), digest_size=8).digest())
 
 
-def format_sum(digest_sum: int) -> str:
+def format_sum_digest(digest_sum: int) -> str:
     """Return the digest of a table from the sum of its states' digests."""
     return f"{_SUM_MARK}{digest_sum >> 4:015x}"
 
@@ -36,7 +36,7 @@ def is_sum_digest(digest: str) -> bool:
     return digest.startswith(_SUM_MARK)
 
 
-def digest_sequentially(view: View, resident_states: Mapping[str, Bucket]) -> str:
+def compute_legacy_digest(view: View, resident_states: Mapping[str, Bucket]) -> str:
     """Return the digest of the table as releases before 0.7.0 compute it. This reads all rows."""
     hasher = blake2b(digest_size=8)
     states = {name.encode(): state for name, state in resident_states.items()}
@@ -54,6 +54,6 @@ def digest_sequentially(view: View, resident_states: Mapping[str, Bucket]) -> st
 
 def _encode_for_digest(state: Bucket) -> bytes:
     """Encode a bucket state for hashing, compatibly with older releases where they can exist."""
-    if state.is_retaining:
+    if state.retains_deleted_data:
         return BUCKET.encode(state)
     return FORMAT + msgspec.msgpack.encode(msgspec.structs.astuple(state)[:_COMMON_FIELDS])

@@ -13,7 +13,7 @@ from typing import NamedTuple
 import attrs
 
 from dynamo.kernel.merkle import MASK
-from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
+from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
 from dynamo.kernel.storage.row_codec import RowCodec
 
 TABLE = "bucket_index"
@@ -21,14 +21,14 @@ TABLE = "bucket_index"
 _SUM_CODEC = RowCodec(tuple[int, int], TABLE)
 
 
-class RangeSum(NamedTuple):
+class RangeDigestSum(NamedTuple):
     """The number of items in a range and the sum of their digests, or a change of both."""
 
     items: int = 0
     digest: int = 0
 
-    def plus(self, other: RangeSum) -> RangeSum:
-        return RangeSum(self.items + other.items, (self.digest + other.digest) & MASK)
+    def plus(self, other: RangeDigestSum) -> RangeDigestSum:
+        return RangeDigestSum(self.items + other.items, (self.digest + other.digest) & MASK)
 
 
 @attrs.frozen
@@ -45,18 +45,20 @@ class HashTree:
         """Return the prefix of the smallest range with this position."""
         return position.hex()[: self.depth]
 
-    def read_sum(self, view: View, prefix: str = "") -> RangeSum:
-        return RangeSum(*_SUM_CODEC.read(view, self._sum_row(prefix)) or ())
+    def read_sum(self, view: View, prefix: str = "") -> RangeDigestSum:
+        return RangeDigestSum(*_SUM_CODEC.read(view, self._sum_row(prefix)) or ())
 
-    def split_range(self, view: View, prefix: str) -> dict[str, RangeSum]:
+    def split_range(self, view: View, prefix: str) -> dict[str, RangeDigestSum]:
         """Return the non-empty ranges on the next level, by prefix. A leaf has none."""
         start = self.sum_tag + bytes([len(prefix) + 1]) + prefix.encode()
-        rows = view.scan(TABLE, start, after_prefix(start))
-        return {row[2:].decode(): RangeSum(*_SUM_CODEC.decode(row, data)) for row, data in rows}
+        rows = view.scan(TABLE, start, prefix_upper_bound(start))
+        return {
+            row[2:].decode(): RangeDigestSum(*_SUM_CODEC.decode(row, data)) for row, data in rows
+        }
 
     def cover_range(
         self, view: View, items_max: int, prefix: str = ""
-    ) -> Iterator[tuple[str, RangeSum]]:
+    ) -> Iterator[tuple[str, RangeDigestSum]]:
         """Divide a range into the largest ranges that are leaves or have at most `items_max`."""
         for child, range_sum in self.split_range(view, prefix).items():
             if range_sum.items <= items_max or len(child) == self.depth:
@@ -69,13 +71,13 @@ class HashTree:
         width = len(prefix) + len(prefix) % 2
         first_position = bytes.fromhex(prefix.ljust(width, "0"))
         last_position = bytes.fromhex(prefix.ljust(width, "f"))
-        stop = after_prefix(self.item_tag + last_position)
+        stop = prefix_upper_bound(self.item_tag + last_position)
         return view.scan(TABLE, self.item_tag + max(first_position, start), stop)
 
-    def add_sums(self, txn: Transaction, changes: Mapping[str, RangeSum]) -> None:
+    def add_sums(self, txn: Transaction, changes: Mapping[str, RangeDigestSum]) -> None:
         """Apply changes of leaves, given by prefix, to them and to all ranges above."""
         while changes:
-            parents: dict[str, RangeSum] = {}
+            parents: dict[str, RangeDigestSum] = {}
             for prefix, change in changes.items():
                 row = self._sum_row(prefix)
                 range_sum = self.read_sum(txn, prefix).plus(change)
@@ -84,7 +86,7 @@ class HashTree:
                 else:
                     txn.delete(TABLE, row)
                 if prefix:
-                    parents[prefix[:-1]] = change.plus(parents.get(prefix[:-1], RangeSum()))
+                    parents[prefix[:-1]] = change.plus(parents.get(prefix[:-1], RangeDigestSum()))
             changes = parents
 
     def _sum_row(self, prefix: str) -> bytes:

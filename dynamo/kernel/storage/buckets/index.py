@@ -22,8 +22,8 @@ from dynamo.kernel.model.bucket import ENTRY_PREFIX, Bucket
 from dynamo.kernel.model.formats.entries import bucket_id_of_permission, permissions_prefix
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.storage.buckets.digests import digest_state
-from dynamo.kernel.storage.buckets.hash_tree import TABLE, HashTree, RangeSum
-from dynamo.kernel.storage.disk.engine import Engine, Transaction, View, after_prefix
+from dynamo.kernel.storage.buckets.hash_tree import TABLE, HashTree, RangeDigestSum
+from dynamo.kernel.storage.disk.engine import Engine, Transaction, View, prefix_upper_bound
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.row_codec import STATE, RowCodec
 
@@ -131,14 +131,14 @@ def clear(engine: Engine) -> None:
         sole_outcome(engine.commit([job]))
 
 
-def needs_memory(state: Bucket) -> bool:
+def must_stay_resident(state: Bucket) -> bool:
     """Return False for a tombstone that has no retained data and no undecided proposal."""
     return not state.deleted or bool(state.retained) or state.vote.proposal is not None
 
 
 def list_purged_ids(old: Bucket, new: Bucket) -> list[bytes]:
     """Return the ids of the generations that are purged by the change from `old` to `new`."""
-    if new.is_entry:
+    if new.is_system_entry:
         return []
     ended_generations = range(old.deleted_generations + 1, new.deleted_generations + 1)
     bucket_ids = [
@@ -156,7 +156,7 @@ def has_records(view: View, bucket_id: bytes) -> bool:
 def scan_permissions(view: View, bucket_id: bytes) -> Iterator[Bucket]:
     """Yield the intact permission entries of a bucket, with tombstones."""
     prefix = permissions_prefix(bucket_id).encode()
-    for row, data in view.scan("buckets", prefix, after_prefix(prefix)):
+    for row, data in view.scan("buckets", prefix, prefix_upper_bound(prefix)):
         if state := STATE.decode_intact(row, data):
             yield state
 
@@ -164,11 +164,11 @@ def scan_permissions(view: View, bucket_id: bytes) -> Iterator[Bucket]:
 # The functions that read the index raise `Corrupt`.
 
 
-def list_resident(view: View) -> list[str]:
+def list_resident_names(view: View) -> list[str]:
     return sorted(_NAME_CODEC.decode(*row) for row in _scan_tag(view, _RESIDENT))
 
 
-def read_uncleaned(view: View) -> dict[bytes, str]:
+def read_uncleaned_buckets(view: View) -> dict[bytes, str]:
     """Return the names of the purged buckets that may still have records, by bucket id."""
     return {row[1:]: _NAME_CODEC.decode(row, data) for row, data in _scan_tag(view, _UNCLEANED)}
 
@@ -205,7 +205,7 @@ def list_by_day(view: View, prefix: str) -> list[str]:
 
 
 def _scan_tag(view: View, tag: bytes) -> Iterator[tuple[bytes, bytes]]:
-    return view.scan(TABLE, tag, after_prefix(tag))
+    return view.scan(TABLE, tag, prefix_upper_bound(tag))
 
 
 @attrs.define
@@ -213,12 +213,14 @@ class IndexWriter:
     """Updates the index in a transaction. Call `flush` last. Raises `Corrupt`."""
 
     _txn: Transaction
-    _changes: dict[HashTree, dict[str, RangeSum]] = attrs.Factory(lambda: {BY_NAME: {}, BY_DAY: {}})
+    _changes: dict[HashTree, dict[str, RangeDigestSum]] = attrs.Factory(
+        lambda: {BY_NAME: {}, BY_DAY: {}}
+    )
 
     def update(self, old: Bucket, new: Bucket) -> None:
         """Index a changed state, and the permissions whose residence depends on it."""
         bucket_ids = self.mark_purged(old, new)
-        for bucket_id in new.stored_buckets() if not new.is_entry else ():
+        for bucket_id in new.stored_buckets() if not new.is_system_entry else ():
             if is_purged(self._txn, bucket_id):  # An older release has deleted the bucket.
                 self._txn.delete(TABLE, _PURGED + bucket_id)
                 mark_cleaned(self._txn, bucket_id)
@@ -240,7 +242,7 @@ class IndexWriter:
     def put(self, state: Bucket) -> None:
         bucket_id = bucket_id_of_permission(state.name)
         day = None
-        if not needs_memory(state) or (bucket_id and is_purged(self._txn, bucket_id)):
+        if not must_stay_resident(state) or (bucket_id and is_purged(self._txn, bucket_id)):
             day = wall_ms_of(state.stamp) // _DAY_MS % 256**_DAY_BYTES
         self._replace_item(IndexedState(digest_state(state), state.name, day))
 
@@ -269,7 +271,7 @@ class IndexWriter:
 
     def _count_item(self, position: bytes, state: IndexedState, sign: int) -> bytes:
         """Add an item to the sums, or subtract it. Return the row that marks its residence."""
-        change = RangeSum(sign, sign * state.digest)
+        change = RangeDigestSum(sign, sign * state.digest)
         self._add_change(BY_NAME, position, change)
         if state.day is None:
             return _RESIDENT + position
@@ -277,10 +279,10 @@ class IndexWriter:
         self._add_change(BY_DAY, day_position, change)
         return BY_DAY.item_tag + day_position
 
-    def _add_change(self, tree: HashTree, position: bytes, change: RangeSum) -> None:
+    def _add_change(self, tree: HashTree, position: bytes, change: RangeDigestSum) -> None:
         changes = self._changes[tree]
         leaf = tree.leaf_of(position)
-        changes[leaf] = change.plus(changes.get(leaf, RangeSum()))
+        changes[leaf] = change.plus(changes.get(leaf, RangeDigestSum()))
 
     def _put_name(self, row: bytes, name: str) -> None:
         self._txn.put(TABLE, row, _NAME_CODEC.encode(row, name))

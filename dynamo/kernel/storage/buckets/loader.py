@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 from dynamo.errors import Corrupt, DynamoError, StorageFault
 from dynamo.kernel.model.bucket import Bucket, describe_name
 from dynamo.kernel.storage.buckets import index
-from dynamo.kernel.storage.buckets.purged import PurgedBuckets
+from dynamo.kernel.storage.buckets.purged import PurgedBucketIndex
 from dynamo.kernel.storage.buckets.summary import TableSummary, summarize_table
 from dynamo.kernel.storage.disk.engine import Engine, Transaction
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
@@ -34,7 +34,7 @@ class TableLoader:
     _engine: Engine
     _committer: GroupCommitter
     _states: Mapping[str, Bucket]
-    _purged: PurgedBuckets
+    _purged: PurgedBucketIndex
     _damaged_names: set[str]
     _damage_watchers: Sequence[Callable[[], object]]
     _log: Any
@@ -63,8 +63,8 @@ class TableLoader:
         """Load what the index lists. Return False if a row is corrupt or missing."""
         view = self._engine.view()
         try:
-            names = index.list_resident(view)
-            uncleaned = index.read_uncleaned(view)
+            names = index.list_resident_names(view)
+            uncleaned = index.read_uncleaned_buckets(view)
             self.digest_sum = index.BY_NAME.read_sum(view).digest
         except Corrupt:
             return False
@@ -84,7 +84,7 @@ class TableLoader:
         def read_states() -> Iterator[Bucket]:
             for row, data in self._engine.view().scan("buckets", b""):
                 if state := self._decode_state(row, data):
-                    if index.needs_memory(state):
+                    if index.must_stay_resident(state):
                         resident_states.append(state)
                     yield state
                 else:

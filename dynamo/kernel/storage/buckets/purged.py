@@ -13,7 +13,7 @@ from dynamo.kernel.storage.disk.engine import Engine, View
 
 
 @attrs.define(eq=False)
-class PurgedBuckets:
+class PurgedBucketIndex:
     """The ids of purged buckets. The commit thread reads them while the reactor changes them."""
 
     _engine: Engine

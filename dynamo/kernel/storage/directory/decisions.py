@@ -24,7 +24,7 @@ RECLAIM_NAME = "reclaim_name"
 
 
 @attrs.frozen
-class DecisionMarkers:
+class DecisionMarkerFiles:
     """The marker files in a data directory. An unreadable directory has decided nothing."""
 
     _directory: Folder

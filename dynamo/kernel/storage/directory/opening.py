@@ -23,14 +23,19 @@ from dynamo.kernel.storage.directory.identity import check_owner
 from dynamo.kernel.storage.disk.disk import PREALLOCATED_BYTES, LocalDisk
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.disk.files import DirectoryLock, drop_cache, make_private_directory
-from dynamo.kernel.storage.disk.label import LABEL_FOLDER, ChunkLabel, read_label, read_members
+from dynamo.kernel.storage.disk.label import (
+    LABEL_FOLDER,
+    ChunkDirectoryLabel,
+    read_label,
+    read_members,
+)
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE, LOCK_FILE
 from dynamo.kernel.storage.disk.quarantine import QUARANTINE, UNCLAIMED
 from dynamo.kernel.storage.disk.reserve import SpaceReserve
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.storage.row_codec import LAYOUT, MEMBER_LIST
-from dynamo.kernel.storage.salvage.inspection import Inspection, inspect_data_file
+from dynamo.kernel.storage.salvage.inspection import InspectionResult, inspect_data_file
 from dynamo.kernel.storage.salvage.recheck import recheck_lost_records
 from dynamo.kernel.storage.salvage.replacement import RebuildInputs, replace_store
 from dynamo.kernel.storage.state.layout_store import LAYOUT_ROW
@@ -88,14 +93,14 @@ def open_directory(
     except Corrupt:
         opener.prepare("LMDB refuses to open it")
         disk = LocalDisk(config.node.data_dir, reactor, handle_damage)
-    opener.begin_run(disk)
+    opener.write_new_run_id(disk)
     return disk
 
 
 def check_directory(config: Settings, *, has_only_replicas: bool = False) -> None:
     """Raise as `open_directory` would for a missing or foreign part, but change nothing."""
     opener = _DirectoryOpener(config, Random(0), has_only_replicas)
-    if opener.find_store():
+    if opener.check_store_exists():
         opener.check_store()
 
 
@@ -106,8 +111,8 @@ class _DirectoryOpener:
     config: Settings
     rng: Random
     has_only_replicas: bool
-    label: ChunkLabel | None = None
-    inspection: Inspection = attrs.field(factory=Inspection)
+    label: ChunkDirectoryLabel | None = None
+    inspection: InspectionResult = attrs.field(factory=InspectionResult)
 
     is_same_state: bool = False
     """True if the store last used these chunks, and has not been rolled back since."""
@@ -124,7 +129,7 @@ class _DirectoryOpener:
         """Check the directory. Rebuild the store if it is corrupt, or if `damage` gives a
         reason."""
         make_private_directory(str(self.config.node.data_dir))
-        if not self.find_store():
+        if not self.check_store_exists():
             if self.label is None:
                 return
             self.store_dir.mkdir(exist_ok=True)
@@ -137,7 +142,7 @@ class _DirectoryOpener:
                 log.info("This node has read its whole store, and found no damage.")
             suspect_marker.unlink(missing_ok=True)
 
-    def find_store(self) -> bool:
+    def check_store_exists(self) -> bool:
         """Return whether a store exists. Raise `DynamoError` if one is missing."""
         self.label = read_label(self.config.node.data_dir)
         if not (
@@ -155,9 +160,9 @@ class _DirectoryOpener:
             self.inspection = inspect_data_file(path, is_suspect=is_suspect)
         self.inspection.damage = self.inspection.damage or damage
         if not self.inspection.is_foreign:
-            self._check_parts()
+            self._check_store_matches_chunks()
 
-    def begin_run(self, disk: LocalDisk) -> None:
+    def write_new_run_id(self, disk: LocalDisk) -> None:
         """Write a new run id to both the store and the chunk directory's label."""
         name = self.config.node.name
         label = self.label
@@ -173,12 +178,12 @@ class _DirectoryOpener:
             write_fact(txn, STORE_ID_KEY, store_id.encode())
             write_fact(txn, RUN_ID_KEY, run_id.encode())
 
-        def current_label() -> tuple[ChunkLabel, bytes]:
+        def current_label() -> tuple[ChunkDirectoryLabel, bytes]:
             members = None
             with suppress(DynamoError):  # The store may be closed already.
                 members = read_fact(engine.view(), MEMBERS_KEY)
             is_verified = is_run_stored and not chunks.needs_audit
-            return ChunkLabel(
+            return ChunkDirectoryLabel(
                 name, store_id, run_id if is_verified else "", engine.last_commit
             ), members or b""
 
@@ -210,7 +215,7 @@ class _DirectoryOpener:
                 "those files are lost",
             )
 
-    def _check_parts(self) -> None:
+    def _check_store_matches_chunks(self) -> None:
         """Raise `DynamoError` unless this node may use the store and the chunks together."""
         inspection = self.inspection
         label = self.label
@@ -261,7 +266,7 @@ class _DirectoryOpener:
             self.inspection.chunks and self.label is None and not self._has_chunks()
         )
         if (is_unmounted and store_id) or (
-            are_chunks_missing and (exists(self.chunks_dir) or self._is_alone())
+            are_chunks_missing and (exists(self.chunks_dir) or self._is_only_host())
         ):
             self._refuse_start(
                 f"{self.chunks_dir} is empty or missing, but the store keeps the contents of large "
@@ -315,7 +320,7 @@ class _DirectoryOpener:
         )
         inputs = RebuildInputs(
             damage=inspection.damage,
-            is_alone=self._is_alone(),
+            is_alone=self._is_only_host(),
             copies=self.config.replication.n,
             actor_epoch=random_epoch(self.rng),
             facts={MEMBERS_KEY: read_members(self.config.node.data_dir)}
@@ -325,7 +330,7 @@ class _DirectoryOpener:
         report, is_loss = replace_store(self.store_dir, inputs)
         (log.error if is_loss else log.warn)("{told}", told=report)
 
-    def _is_alone(self) -> bool:
+    def _is_only_host(self) -> bool:
         """Return True if neither the data directory nor the configuration mentions another host.
 
         Other processes on this host do not count, since they hold no replicas of these files.

@@ -13,7 +13,7 @@ from math import inf
 from operator import call
 
 from dynamo.kernel.storage.disk.files import BTRFS, EXT4, TMPFS, XFS, file_system_type
-from dynamo.kernel.storage.disk.sync_latency import SyncTimes
+from dynamo.kernel.storage.disk.sync_latency import SyncLatencyTracker
 
 FILE_SYSTEMS = (EXT4, XFS, BTRFS, TMPFS)
 """File systems with a reliable `syncfs`. On FUSE, for example, it may return too early."""
@@ -30,7 +30,7 @@ hardly count, because large files bypass the page cache."""
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-class BulkSync:
+class BulkFileSyncer:
     """Syncs files and directories on the file system of `directory`, one call at a time."""
 
     def __init__(self, directory: str) -> None:
@@ -39,7 +39,7 @@ class BulkSync:
         self._fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         self.close = weakref.finalize(self, os.close, self._fd)
 
-    def sync(self, paths: Collection[str], sync_times: SyncTimes | None = None) -> None:
+    def sync(self, paths: Collection[str], sync_times: SyncLatencyTracker | None = None) -> None:
         """Make those of the paths durable that still exist. Raises `OSError`.
 
         `sync_times` records the latency of each system call.

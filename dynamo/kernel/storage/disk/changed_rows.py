@@ -10,7 +10,7 @@ CHANGED_BYTES_MAX = 64 << 20
 ROW_OVERHEAD_BYTES = 200
 
 
-class ChangedRows:
+class RowBeforeImages:
     """The values that the changed rows of `tables` had when `Engine.track_changes` was called.
 
     It may also list unchanged rows, for example those of a failed commit.

@@ -92,7 +92,7 @@ class ChunkDirectory:
             self._changed_sizes[digest] = new_size
 
 
-class ChunkDirectories:
+class ChunkDirectoryTree:
     """All chunk directories below `root`, with the byte counts that the last process saved."""
 
     def __init__(self, root: str) -> None:
@@ -131,14 +131,15 @@ class ChunkDirectories:
                     os.setxattr(self._root, USAGE_ATTRIBUTE, usage)
                     self._saved_usage = usage
 
-    def mark_complete(self) -> None:
+    def write_complete_marker(self) -> None:
         """Record at shutdown that no referenced chunk is known to be missing."""
         if sys.platform == "linux":
             with suppress(OSError):
                 os.setxattr(self._root, COMPLETE_ATTRIBUTE, self._fingerprint())
 
     def take_complete_marker(self) -> bool:
-        """Remove the marker of `mark_complete`. Return True unless its fingerprint has changed."""
+        """Remove the marker of `write_complete_marker`. Return True unless its fingerprint has
+        changed."""
         with suppress(OSError):
             if sys.platform == "linux":
                 marker = os.getxattr(self._root, COMPLETE_ATTRIBUTE)

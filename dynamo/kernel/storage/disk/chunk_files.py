@@ -74,7 +74,7 @@ def decode_content(digest: bytes, file_content: bytes) -> bytes:
     return _decompress_frames(file_content, bounds) if bounds else file_content
 
 
-def content_bytes(fd: int, digest: bytes) -> int:
+def uncompressed_size(fd: int, digest: bytes) -> int:
     """Return the length of the chunk in an open file, before compression. Raises `OSError`."""
     bounds, _ = _parse_header(digest, os.pread(fd, _HEADER_BYTES_MAX, 0))
     if not bounds:

@@ -28,10 +28,10 @@ from twisted.internet.defer import Deferred, succeed
 
 from dynamo.errors import Corrupt, MissingChunks, StorageFault, StorageFull
 from dynamo.kernel.storage.disk import chunk_files
-from dynamo.kernel.storage.disk.bulk_sync import BulkSync
+from dynamo.kernel.storage.disk.bulk_sync import BulkFileSyncer
 from dynamo.kernel.storage.disk.chunk_directories import (
     DIRECTORY_NAMES,
-    ChunkDirectories,
+    ChunkDirectoryTree,
     file_size,
     parse_digest,
 )
@@ -44,11 +44,11 @@ from dynamo.kernel.storage.disk.files import (
     suggest_remedy,
     write_file,
 )
-from dynamo.kernel.storage.disk.path_checks import ManagedFolders
+from dynamo.kernel.storage.disk.path_checks import DirectoryRestorer
 from dynamo.kernel.storage.disk.quarantine import QUARANTINE, UNCLAIMED
 from dynamo.kernel.storage.disk.staging import StagedChunk, StagingArea
-from dynamo.kernel.storage.disk.sync_latency import SyncTimes
-from dynamo.kernel.storage.disk.warm_chunks import RANGE_BYTES_MAX, WarmChunks, read_ahead
+from dynamo.kernel.storage.disk.sync_latency import SyncLatencyTracker
+from dynamo.kernel.storage.disk.warm_chunks import RANGE_BYTES_MAX, WarmChunkReader, read_ahead
 from dynamo.runtime.paths import has_entries
 from dynamo.runtime.worker_threads import Executor
 
@@ -117,7 +117,7 @@ class Chunks(Protocol):
     def flush(self, digests: Iterable[bytes]) -> Deferred[None]:
         """Run `sync` in a chunk thread."""
 
-    def find_pending(self, digests: Iterable[bytes]) -> set[bytes]:
+    def find_unsynced(self, digests: Iterable[bytes]) -> set[bytes]:
         """Return those of the chunks that need a `sync` to become durable. Does not block."""
 
     def free_bytes(self, *, uses_reserve: bool = False) -> int | None:
@@ -160,13 +160,13 @@ class Chunks(Protocol):
 
 
 @attrs.frozen
-class _LocalFiles:
+class _LocalStagingOps:
     """The system calls with which `StagingArea` syncs and renames chunk files."""
 
-    directories: ChunkDirectories
-    folders: ManagedFolders
-    bulk_sync: BulkSync
-    sync_times: SyncTimes
+    directories: ChunkDirectoryTree
+    folders: DirectoryRestorer
+    bulk_sync: BulkFileSyncer
+    sync_times: SyncLatencyTracker
 
     def sync_data(self, chunks: Sequence[StagedChunk]) -> None:
         with _translating_write_errors():
@@ -177,7 +177,7 @@ class _LocalFiles:
             self.directories.directory_of(chunk.digest).add, chunk.digest, chunk.path, chunk.size
         )
         with _translating_write_errors():
-            self.folders.call_restoring(add_file)
+            self.folders.retry_after_restore(add_file)
 
     def sync_names(self, digests: Sequence[bytes]) -> None:
         paths = {self.directories.directory_of(digest).path for digest in digests}
@@ -204,17 +204,17 @@ class FileChunks:
         run: Executor,
         *,
         reserve_bytes: int = 0,
-        warm: WarmChunks | None = None,
+        warm: WarmChunkReader | None = None,
     ) -> None:
         self._directory = os.path.abspath(os.fspath(directory))
         self._run = run
         self._warm_chunks = warm
         self._reserve_bytes = reserve_bytes
         self._temp_dir = os.path.join(self._directory, "tmp")
-        self._directories = ChunkDirectories(self._directory)
+        self._directories = ChunkDirectoryTree(self._directory)
         self._quarantine = self._directories.quarantine
         self._unclaimed_dir = os.path.join(self._directory, UNCLAIMED)
-        self.sync_times = SyncTimes()
+        self.sync_times = SyncLatencyTracker()
         self.needs_audit = False
         self.is_complete: Callable[[], bool] = lambda: False
         self.was_complete = self._directories.take_complete_marker()
@@ -224,8 +224,8 @@ class FileChunks:
         self._write_locks = [threading.Lock() for _ in DIRECTORY_NAMES]
         """Serializes writers of the same chunk, so that an intact file is never replaced."""
         try:
-            self.folders = ManagedFolders(self._directory, ("tmp", QUARANTINE, *DIRECTORY_NAMES))
-            self._bulk_sync = BulkSync(self._directory)
+            self.folders = DirectoryRestorer(self._directory, ("tmp", QUARANTINE, *DIRECTORY_NAMES))
+            self._bulk_sync = BulkFileSyncer(self._directory)
         except OSError as error:
             raise StorageFault(
                 f"{error.filename or self._directory} cannot be used ({error.strerror}). "
@@ -234,7 +234,9 @@ class FileChunks:
         with suppress(OSError):
             for temp_name in os.listdir(self._temp_dir):
                 os.unlink(os.path.join(self._temp_dir, temp_name))
-        self._files = _LocalFiles(self._directories, self.folders, self._bulk_sync, self.sync_times)
+        self._files = _LocalStagingOps(
+            self._directories, self.folders, self._bulk_sync, self.sync_times
+        )
         self._staging = StagingArea(self._files)
         # The previous process may have died between a rename and its sync.
         with suppress(OSError):
@@ -274,7 +276,7 @@ class FileChunks:
         self.sync([chunk.digest])
         if chunk.fault is not None:  # The flush of another thread has failed.
             raise chunk.fault
-        self._free_replaced(chunk.digest)
+        self._delete_quarantined_copy(chunk.digest)
 
     def sync(self, digests: Iterable[bytes]) -> None:
         self._staging.sync(digests)
@@ -282,8 +284,8 @@ class FileChunks:
     def flush(self, digests: Iterable[bytes]) -> Deferred[None]:
         return self._run(partial(self.sync, digests))
 
-    def find_pending(self, digests: Iterable[bytes]) -> set[bytes]:
-        return self._staging.find_pending(digests)
+    def find_unsynced(self, digests: Iterable[bytes]) -> set[bytes]:
+        return self._staging.find_unsynced(digests)
 
     def maintain(self) -> None:
         """Save the byte counts, and flush the chunks of stalled uploads. Call this periodically."""
@@ -296,7 +298,7 @@ class FileChunks:
             self._staging.sync_all()
         self._directories.save_usage()
         if self.is_complete():
-            self._directories.mark_complete()
+            self._directories.write_complete_marker()
         self._bulk_sync.close()
 
     async def _begin_compressing(self, digest: bytes, data: bytes) -> None:
@@ -364,7 +366,7 @@ class FileChunks:
     def measure(self, digest: bytes) -> ChunkSize:
         with suppress(OSError), open(self._path(digest), "rb", buffering=0) as file:
             fd = file.fileno()
-            return ChunkSize(os.fstat(fd).st_size, chunk_files.content_bytes(fd, digest))
+            return ChunkSize(os.fstat(fd).st_size, chunk_files.uncompressed_size(fd, digest))
         return ChunkSize()
 
     def _write(
@@ -411,7 +413,7 @@ class FileChunks:
             write_file(path, file_content, sync=chunk.is_synced)
 
         try:
-            self.folders.call_restoring(write)
+            self.folders.retry_after_restore(write)
         except BaseException:
             self._files.unlink(chunk)
             raise
@@ -426,9 +428,9 @@ class FileChunks:
             with suppress(Corrupt, FileNotFoundError):
                 data = _read_file(path, digest, start, stop)
                 if stop is None:
-                    self._free_replaced(digest)
+                    self._delete_quarantined_copy(digest)
                 return data
-            return self._recheck(digest)[start:stop]
+            return self._recheck_suspect_chunk(digest)[start:stop]
         except FileNotFoundError:
             self.folders.check()  # An unmounted disk must not report its chunks as missing.
             raise MissingChunks((digest,)) from None
@@ -442,7 +444,7 @@ class FileChunks:
         read_ahead(self._path(digest))
         return self._read(digest, start, stop)
 
-    def _recheck(self, digest: bytes) -> bytes:
+    def _recheck_suspect_chunk(self, digest: bytes) -> bytes:
         """Read a suspect chunk from the device, and move it into or out of quarantine."""
         directory = self._directories.directory_of(digest)
         with directory.lock:  # A writer may be repairing the chunk.
@@ -459,7 +461,7 @@ class FileChunks:
         self._files.sync_names([digest])
         return data
 
-    def _free_replaced(self, digest: bytes) -> None:
+    def _delete_quarantined_copy(self, digest: bytes) -> None:
         """Delete the quarantined copy of a chunk that was just written or verified."""
         with suppress(OSError), self._directories.directory_of(digest).lock:
             if self.has(digest):
@@ -482,7 +484,7 @@ class FileChunks:
         return self._directories.directory_of(digest).path_of(digest)
 
 
-def _mark_warm(data: bytes, warm_chunks: WarmChunks, digest: bytes) -> bytes:
+def _mark_warm(data: bytes, warm_chunks: WarmChunkReader, digest: bytes) -> bytes:
     warm_chunks.mark_opened(digest)
     return data
 

@@ -20,13 +20,13 @@ from dynamo.errors import StorageFault, StorageFull
 from dynamo.kernel.storage.disk.chunks import Chunks, FileChunks
 from dynamo.kernel.storage.disk.engine import Engine, Transaction
 from dynamo.kernel.storage.disk.files import disk_space, make_private_directory
-from dynamo.kernel.storage.disk.health import DiskHealth
-from dynamo.kernel.storage.disk.label import ChunkLabel, write_label
+from dynamo.kernel.storage.disk.health import DiskHealthTracker
+from dynamo.kernel.storage.disk.label import ChunkDirectoryLabel, write_label
 from dynamo.kernel.storage.disk.lmdb import AddressSpaceExhausted, LmdbEngine
 from dynamo.kernel.storage.disk.preloader import Preloader
 from dynamo.kernel.storage.disk.quarantine import find_quarantined_data
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
-from dynamo.kernel.storage.disk.warm_chunks import WarmChunks
+from dynamo.kernel.storage.disk.warm_chunks import WarmChunkReader
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.runtime.node_reactor import INodeReactor
 from dynamo.runtime.paths import is_dir
@@ -64,7 +64,7 @@ class Disk(Protocol):
         """Moves engine reads to worker threads while the disk is slow."""
 
     @property
-    def health(self) -> DiskHealth:
+    def health(self) -> DiskHealthTracker:
         """Recent disk errors and free space."""
 
     def check(self) -> Deferred[None]:
@@ -115,18 +115,18 @@ class LocalDisk:
             on_damage=on_damage,
         )
         self._seconds = reactor.seconds
-        self.health = DiskHealth(reactor.seconds)
+        self.health = DiskHealthTracker(reactor.seconds)
         self.run: Executor = self.health.watch("store", self._writer.run)
         self.preloader = Preloader(self._readers.run)
         self.health.space = self._measure_space()
         self.health.quarantined = find_quarantined_data(self._data_dir)
-        self._current_label: Callable[[], tuple[ChunkLabel, bytes]] | None = None
+        self._current_label: Callable[[], tuple[ChunkDirectoryLabel, bytes]] | None = None
         self._restore_count = 0
         self.chunks = FileChunks(
             os.path.join(data_dir, "chunks"),
             self.health.guard("chunks", self._chunk_threads.run, CHUNK_THREADS),
             reserve_bytes=RESERVE_BYTES,
-            warm=WarmChunks(reactor.seconds),
+            warm=WarmChunkReader(reactor.seconds),
         )
         for name, sync_times in (
             ("store", self.engine.sync_times),
@@ -135,7 +135,9 @@ class LocalDisk:
             sync_times.seconds = reactor.seconds
             self.health.sync_times[os.path.join(self._data_dir, name)] = sync_times
 
-    def maintain_label(self, current_label: Callable[[], tuple[ChunkLabel, bytes]]) -> None:
+    def maintain_label(
+        self, current_label: Callable[[], tuple[ChunkDirectoryLabel, bytes]]
+    ) -> None:
         """Write the label from `current_label()` now, at each disk check, and at shutdown."""
         self._current_label = current_label
         self._write_label()

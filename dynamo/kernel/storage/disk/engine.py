@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple, Protocol
 
-from dynamo.kernel.storage.disk.changed_rows import ChangedRows
+from dynamo.kernel.storage.disk.changed_rows import RowBeforeImages
 
 KEY_BYTES_MAX = 511
 """LMDB's default limit on key length."""
@@ -54,7 +54,7 @@ TABLES = (
 """
 
 
-class PageRun(NamedTuple):
+class LeafPageRun(NamedTuple):
     """A run of consecutive leaf pages of a table."""
 
     stop: bytes
@@ -125,7 +125,7 @@ class Engine(Protocol):
     def snapshot(self) -> View:
         """Return a view for any thread. Drop it soon: meanwhile, every commit grows the file."""
 
-    def track_changes(self, changes: ChangedRows | None) -> None:
+    def track_changes(self, changes: RowBeforeImages | None) -> None:
         """Report the writes of all later commits to `changes`, instead of the previous one."""
 
     def load(self, table: str, key: bytes) -> None:
@@ -158,7 +158,7 @@ class Engine(Protocol):
     def count_pages(self, table: str) -> int:
         """Return a table's number of leaf pages, or 0 if the engine has no pages."""
 
-    def measure_pages(self, table: str, start: bytes, count: int) -> PageRun:
+    def measure_pages(self, table: str, start: bytes, count: int) -> LeafPageRun:
         """Measure the fill factor of `count` pages from row `start`. Thread-safe."""
 
     def commit(self, jobs: Sequence[Job]) -> list[Any]:
@@ -180,7 +180,7 @@ class Engine(Protocol):
     def close(self) -> None: ...
 
 
-def after_prefix(prefix: bytes) -> bytes | None:
+def prefix_upper_bound(prefix: bytes) -> bytes | None:
     """Return the smallest byte string above all that begin with `prefix`, or None."""
     stripped = prefix.rstrip(b"\xff")
     return stripped[:-1] + bytes([stripped[-1] + 1]) if stripped else None

@@ -15,7 +15,7 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, MissingChunks, NotReady, StorageFault, StorageFull
 from dynamo.kernel.storage.disk.quarantined_data import QuarantinedData
-from dynamo.kernel.storage.disk.sync_latency import SyncTimes
+from dynamo.kernel.storage.disk.sync_latency import SyncLatencyTracker
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.runtime.worker_threads import Executor
 
@@ -36,7 +36,7 @@ RESTORE_REPORTED_S = 3600.0
 """How long recreated directories are reported."""
 
 
-class DiskHealth:
+class DiskHealthTracker:
     """The errors and free space of one disk. `seconds` is a monotonic clock."""
 
     def __init__(self, seconds: Callable[[], float]) -> None:
@@ -55,7 +55,7 @@ class DiskHealth:
         """Why the store cannot grow despite free disk space, or ""."""
         self._restore_count = 0
         self._restored_at: float | None = None
-        self.sync_times: dict[str, SyncTimes] = {}
+        self.sync_times: dict[str, SyncLatencyTracker] = {}
         """Sync latencies by directory."""
         self.faults: Counter[str] = Counter()
         """Error counts by component: "store", "chunks" or "check"."""

@@ -27,7 +27,7 @@ cluster."""
 MEMBERS_BYTES_MAX = 4 << 20
 
 
-class ChunkLabel(NamedTuple):
+class ChunkDirectoryLabel(NamedTuple):
     """The comma-separated fields of the label."""
 
     node: str
@@ -42,12 +42,14 @@ class ChunkLabel(NamedTuple):
     """A lower bound on the store's commit number."""
 
 
-def read_label(data_dir: Path) -> ChunkLabel | None:
+def read_label(data_dir: Path) -> ChunkDirectoryLabel | None:
     """Return the label of a data directory, or None if it is missing or damaged."""
     try:
         # Restoring over an existing directory leaves several labels, which forces an audit.
         names = [map(unquote, name.split(",")) for name in os.listdir(data_dir / LABEL_FOLDER)]
-        labels = [ChunkLabel(node, store, run, int(commit)) for node, store, run, commit in names]
+        labels = [
+            ChunkDirectoryLabel(node, store, run, int(commit)) for node, store, run, commit in names
+        ]
         latest_label = max(labels, key=lambda label: label.commit)
     except (OSError, ValueError):
         return None
@@ -61,7 +63,7 @@ def read_members(data_dir: Path) -> bytes:
     return b""
 
 
-def write_label(data_dir: Path, label: ChunkLabel, members: bytes) -> None:
+def write_label(data_dir: Path, label: ChunkDirectoryLabel, members: bytes) -> None:
     """Rewrite the label and the members file if they changed. Blocks; not thread-safe."""
     with suppress(OSError):
         _rename_label(

@@ -30,27 +30,27 @@ from typing import Any
 import lmdb
 
 from dynamo.errors import Corrupt, StorageFault, StorageFull
-from dynamo.kernel.storage.disk.changed_rows import ChangedRows
-from dynamo.kernel.storage.disk.engine import TABLES, Job, PageRun, TouchedPages, View
+from dynamo.kernel.storage.disk.changed_rows import RowBeforeImages
+from dynamo.kernel.storage.disk.engine import TABLES, Job, LeafPageRun, TouchedPages, View
 from dynamo.kernel.storage.disk.files import (
     DirectoryLock,
     bytes_free,
     is_disk_full,
     suggest_remedy,
 )
-from dynamo.kernel.storage.disk.lmdb_device import DeviceView, find_mapping
+from dynamo.kernel.storage.disk.lmdb_device import UncachedDeviceView, find_mapping
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE, choose_map_bytes, open_environment
-from dynamo.kernel.storage.disk.lmdb_pages import PAGE_HEADER_BYTES, LmdbPages
+from dynamo.kernel.storage.disk.lmdb_pages import PAGE_HEADER_BYTES, LmdbPageAccessor
 from dynamo.kernel.storage.disk.lmdb_transaction import (
     DAMAGE_ERRORS,
-    InPlaceView,
     LmdbTransaction,
     LmdbView,
+    ZeroCopyView,
 )
-from dynamo.kernel.storage.disk.loaded_values import LoadedValues, evict_value, page_of
-from dynamo.kernel.storage.disk.path_checks import WatchedPath
+from dynamo.kernel.storage.disk.loaded_values import ValueAddressCache, evict_value, page_of
+from dynamo.kernel.storage.disk.path_checks import PathReplacementDetector
 from dynamo.kernel.storage.disk.reserve import SpaceReserve
-from dynamo.kernel.storage.disk.sync_latency import SyncTimes
+from dynamo.kernel.storage.disk.sync_latency import SyncLatencyTracker
 from dynamo.kernel.storage.disk.transaction import commit_jobs, is_freeing_job
 from dynamo.runtime.atomic_file import sync_directory
 
@@ -91,7 +91,7 @@ class LmdbEngine:
         self._path = os.fspath(path)
         self._reserve_bytes = reserve_bytes
         self._on_damage = on_damage
-        self.sync_times = SyncTimes()
+        self.sync_times = SyncLatencyTracker()
         os.makedirs(self._path, exist_ok=True)
         self._lock = DirectoryLock(self._path)
         data_file = os.path.join(self._path, DATA_FILE)
@@ -101,12 +101,12 @@ class LmdbEngine:
             self._open()
             sync_directory(self._path)
             sync_directory(os.path.dirname(os.path.abspath(self._path)))
-            self._file = WatchedPath(data_file)
-            self._pages = LmdbPages(data_file)
+            self._file = PathReplacementDetector(data_file)
+            self._pages = LmdbPageAccessor(data_file)
         except (lmdb.Error, OSError) as error:
             self._lock.close()
-            raise _open_fault(self._path, error) from error
-        self._loaded_values = LoadedValues()
+            raise _translate_open_error(self._path, error) from error
+        self._loaded_values = ValueAddressCache()
         # A file from another architecture may have a different page size.
         self._page_bytes: int = self._env.stat()["psize"]
         self._has_native_pages = self._page_bytes == mmap.PAGESIZE
@@ -116,7 +116,7 @@ class LmdbEngine:
         self._max_file_bytes = 0
         """The largest file size observed, used to detect truncation."""
         self._views: list[weakref.ref[LmdbView]] = []
-        self._changes: ChangedRows | None = None
+        self._changes: RowBeforeImages | None = None
         self._closed = self._needs_reopen = False
         self._used_bytes = self._file_bytes()
         self._reserve.replenish(self._used_bytes)
@@ -125,14 +125,16 @@ class LmdbEngine:
         return self._track_view(self._open_view(LmdbView))
 
     def view_in_place(self) -> LmdbView:
-        return self._track_view(self._open_view(InPlaceView, buffers=True))
+        return self._track_view(self._open_view(ZeroCopyView, buffers=True))
 
     def view_device(self, decayed_rows: list[tuple[str, bytes]]) -> View:
         if not self._mapping:
             return self.view()
         self._file.check()
         cached_view = self._track_view(self._open_view(LmdbView, buffers=True))
-        return DeviceView(cached_view, self._file.path, self._mapping, self._pages, decayed_rows)
+        return UncachedDeviceView(
+            cached_view, self._file.path, self._mapping, self._pages, decayed_rows
+        )
 
     def _track_view(self, view: LmdbView) -> LmdbView:
         self._views.append(weakref.ref(view))
@@ -143,16 +145,19 @@ class LmdbEngine:
     def snapshot(self) -> LmdbView:
         return self._open_view(LmdbView)
 
-    def track_changes(self, changes: ChangedRows | None) -> None:
+    def track_changes(self, changes: RowBeforeImages | None) -> None:
         self._changes = changes
 
     def _open_view(self, view_class: type[LmdbView], buffers: bool = False) -> LmdbView:
         try:
             return view_class(
-                self._env.begin(buffers=buffers), self._dbs, self.last_commit, self._read_fault
+                self._env.begin(buffers=buffers),
+                self._dbs,
+                self.last_commit,
+                self._translate_read_error,
             )
         except lmdb.Error as error:
-            raise self._read_fault(error) from error
+            raise self._translate_read_error(error) from error
 
     def load(self, table: str, key: bytes) -> None:
         with self._read_transaction() as txn:
@@ -186,7 +191,7 @@ class LmdbEngine:
         with self._read_transaction() as txn:
             return int(txn.stat(self._dbs[table])["leaf_pages"])
 
-    def measure_pages(self, table: str, start: bytes, count: int) -> PageRun:
+    def measure_pages(self, table: str, start: bytes, count: int) -> LeafPageRun:
         pages = 0
         used_bytes = 0
         last_page = 0
@@ -197,7 +202,7 @@ class LmdbEngine:
         with self._read_transaction() as txn:
             cursor = txn.cursor(self._dbs[table])
             if not (self._has_native_pages and cursor.set_range(start)):
-                return PageRun(b"", 1.0)
+                return LeafPageRun(b"", 1.0)
             for key, value in cursor.iternext():
                 page = page_of(key)
                 if page != last_page:
@@ -208,7 +213,7 @@ class LmdbEngine:
                     last_page = page
                 size = ROW_HEADER_BYTES + len(key) + len(value)
                 used_bytes += size if size <= row_bytes_max else ROW_HEADER_BYTES + len(key) + 8
-        return PageRun(stop, used_bytes / (pages * usable_bytes))
+        return LeafPageRun(stop, used_bytes / (pages * usable_bytes))
 
     def commit(self, jobs: Sequence[Job]) -> list[Any]:
         if self._closed:
@@ -243,7 +248,7 @@ class LmdbEngine:
                 if self._is_map_full() and self._available_bytes(txn) < 1 << 20:
                     raise self._full_error()
         except (lmdb.Error, OSError) as error:
-            raise self._write_fault(error) from error
+            raise self._translate_write_error(error) from error
 
     def close(self) -> None:
         """Close the store and all its views, and unlock the directory."""
@@ -291,10 +296,11 @@ class LmdbEngine:
             with self._env.begin(buffers=True) as txn:
                 yield txn
         except lmdb.Error as error:
-            raise self._read_fault(error) from error
+            raise self._translate_read_error(error) from error
 
     def _read_tree_header(self, txn: Any, table: str) -> bytes:
-        """Return a table's B-tree header for `LmdbPages`, or b"" if it is empty or unsupported."""
+        """Return a table's B-tree header for `LmdbPageAccessor`, or b"" if it is empty or
+        unsupported."""
         tree = bytes(txn.get(table.encode(), b""))
         return tree if self._has_native_pages and any(tree[8:32]) else b""
 
@@ -318,7 +324,7 @@ class LmdbEngine:
             available_bytes = self._available_bytes(txn) if is_growing else 0
             if available_bytes < 0:
                 raise self._full_error()
-            transaction = LmdbTransaction(txn, self._dbs, self._read_fault)
+            transaction = LmdbTransaction(txn, self._dbs, self._translate_read_error)
             outcomes = [transaction.run(job, self._changes) for job in jobs]
             if transaction.has_changes:
                 if is_growing and available_bytes < _estimate_growth(transaction, self._page_bytes):
@@ -338,7 +344,7 @@ class LmdbEngine:
             if txn is not None:
                 txn.abort()
         self._recover()
-        raise self._write_fault(failure) from failure
+        raise self._translate_write_error(failure) from failure
 
     def _recover(self) -> None:
         """Try to reopen LMDB if a failed commit has left it unusable."""
@@ -361,7 +367,7 @@ class LmdbEngine:
         )
         if free_bytes >= AMPLE_BYTES:
             return free_bytes
-        return max(free_bytes, self._spare_bytes(txn) - self._reserve_bytes)
+        return max(free_bytes, self._free_page_bytes(txn) - self._reserve_bytes)
 
     def _is_map_full(self) -> bool:
         """Return True if the map size, rather than the disk, limits the store."""
@@ -378,7 +384,7 @@ class LmdbEngine:
             "address space of this process."
         )
 
-    def _spare_bytes(self, txn: Any) -> int:
+    def _free_page_bytes(self, txn: Any) -> int:
         """Return the size of the free pages inside the file."""
         stats = [txn.stat(db) for db in self._dbs.values()]
         used_pages: int = sum(
@@ -391,7 +397,7 @@ class LmdbEngine:
         page_count: int = self._env.info()["last_pgno"] + 1
         return page_count * self._page_bytes
 
-    def _write_fault(self, error: Exception) -> StorageFault:
+    def _translate_write_error(self, error: Exception) -> StorageFault:
         """Translate a commit error. LMDB reports a short write on a full disk as EIO."""
         code = _errno_of(error)
         if isinstance(error, DAMAGE_ERRORS):
@@ -403,7 +409,7 @@ class LmdbEngine:
                 return self._full_error()
         return StorageFault(f"The store cannot be written: {error}.")
 
-    def _read_fault(self, error: lmdb.Error) -> StorageFault:
+    def _translate_read_error(self, error: lmdb.Error) -> StorageFault:
         if isinstance(error, DAMAGE_ERRORS):
             return self._report_damage(str(error))
         return StorageFault(f"The store cannot be read: {error}.")
@@ -430,7 +436,7 @@ def _estimate_growth(transaction: LmdbTransaction, page_bytes: int) -> int:
     return transaction.put_bytes + 2 * page_bytes * (transaction.puts + 8)
 
 
-def _open_fault(path: str, error: Exception) -> StorageFault:
+def _translate_open_error(path: str, error: Exception) -> StorageFault:
     code = _errno_of(error)
     if is_disk_full(code):
         return StorageFull(

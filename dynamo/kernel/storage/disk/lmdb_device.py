@@ -11,7 +11,7 @@ import attrs
 
 from dynamo.errors import Corrupt, StorageFault
 from dynamo.kernel.storage.disk.files import BAD_SECTOR_ERRNOS, BLOCK_BYTES, drop_cache, read_device
-from dynamo.kernel.storage.disk.lmdb_pages import LmdbPages
+from dynamo.kernel.storage.disk.lmdb_pages import LmdbPageAccessor
 from dynamo.kernel.storage.disk.lmdb_transaction import LmdbView
 from dynamo.kernel.storage.disk.loaded_values import address_of, unmap_pages
 from dynamo.kernel.storage.row_codec import RowSeal
@@ -31,13 +31,13 @@ def find_mapping(data: memoryview) -> range:
 
 
 @attrs.define(eq=False, slots=False)
-class DeviceView:
+class UncachedDeviceView:
     """Implements `Engine.view_device`. `cached_view` returns buffers in the `mapping` of `path`."""
 
     cached_view: LmdbView
     path: str
     mapping: range
-    pages: LmdbPages
+    pages: LmdbPageAccessor
     decayed_rows: list[tuple[str, bytes]]
 
     def __attrs_post_init__(self) -> None:
@@ -73,7 +73,7 @@ class DeviceView:
         return bytes(key), device_value
 
     def _read(self, data: memoryview) -> bytes:
-        start, stop, offset = self._locate(data, BLOCK_BYTES)
+        start, stop, offset = self._aligned_file_range(data, BLOCK_BYTES)
         try:
             return self._read_blocks(start, stop)[offset : offset + len(data)]
         except OSError as error:
@@ -82,12 +82,12 @@ class DeviceView:
             raise StorageFault(f"The store cannot be read: {error.strerror}.") from error
 
     def _evict(self, data: memoryview) -> None:
-        start, stop, _ = self._locate(data, FOLIO_BYTES)
+        start, stop, _ = self._aligned_file_range(data, FOLIO_BYTES)
         unmap_pages(self.mapping[start:stop])
         self.pages.unmap()
         drop_cache(self.path, start, stop - start)
 
-    def _locate(self, data: memoryview, unit: int) -> tuple[int, int, int]:
+    def _aligned_file_range(self, data: memoryview, unit: int) -> tuple[int, int, int]:
         """Return the aligned file range around `data`, and the offset of `data` in that range."""
         offset = address_of(data) - self.mapping.start
         return offset - offset % unit, -(-(offset + len(data)) // unit) * unit, offset % unit

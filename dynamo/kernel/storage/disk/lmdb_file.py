@@ -1,8 +1,8 @@
 """A defensive parser for LMDB data files that may be corrupt.
 
 LMDB follows pointers in its memory map unchecked, so truncation, corruption or a bad sector kills
-the process. `LmdbFile` uses `pread` and validates every page, to decide whether LMDB can open the
-file and to salvage its rows.
+the process. `LmdbFileParser` uses `pread` and validates every page, to decide whether LMDB can open
+the file and to salvage its rows.
 
 The layout follows `MDB_meta`, `MDB_db`, `MDB_page` and `MDB_node` of 64-bit LMDB 0.9.
 """
@@ -75,7 +75,7 @@ class UnreadableRange(NamedTuple):
         return self.start <= key and (self.stop is None or key < self.stop)
 
 
-class _Node(NamedTuple):
+class _BTreeNode(NamedTuple):
     key: bytes
     flags: int
     size: int
@@ -84,7 +84,7 @@ class _Node(NamedTuple):
     value: bytes
 
 
-class LmdbFile:
+class LmdbFileParser:
     """A data file that no process is writing. Raises `OSError` if it cannot be opened."""
 
     def __init__(self, path: str) -> None:
@@ -238,7 +238,7 @@ class LmdbFile:
             raise Corrupt(f"page {first_page} is referenced twice or out of range")
         self._used_pages[first_page : first_page + page_count] = b"\x01" * page_count
 
-    def _read_nodes(self, page_number: int, page_type: int) -> list[_Node]:
+    def _read_nodes(self, page_number: int, page_type: int) -> list[_BTreeNode]:
         """Return the nodes of a branch or a leaf. Raises `Corrupt`."""
         page = self._read_page(page_number, self.page_bytes)
         corrupt_error = Corrupt(f"page {page_number} is corrupt")
@@ -265,13 +265,13 @@ class LmdbFile:
                 raise corrupt_error
             node_bytes += end - offset + (end - offset) % 2
             nodes.append(
-                _Node(page[offset + NODE_HEADER_BYTES : start], flags, size, page[start:end])
+                _BTreeNode(page[offset + NODE_HEADER_BYTES : start], flags, size, page[start:end])
             )
         if node_bytes != len(page) - upper:  # LMDB packs nodes without gaps.
             raise corrupt_error
         return nodes
 
-    def _read_value(self, node: _Node) -> tuple[bytes, int, int]:
+    def _read_value(self, node: _BTreeNode) -> tuple[bytes, int, int]:
         """Return a node's value, its first overflow page, and its number of overflow pages."""
         if node.flags != IS_OVERFLOW:
             return node.value, 0, 0

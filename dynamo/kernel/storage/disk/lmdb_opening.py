@@ -27,8 +27,8 @@ MAP_BYTES = 1 << 40
 """The minimum map size, which allows a small disk to be enlarged."""
 
 MAP_SHARE = 4
-"""The map uses at most 1/MAP_SHARE of the free address space. `LmdbPages` maps the file again, and
-the heap needs space too."""
+"""The map uses at most 1/MAP_SHARE of the free address space. `LmdbPageAccessor` maps the file
+again, and the heap needs space too."""
 
 GROWTH_BYTES = 128 << 20
 """Minimum map size beyond the end of the file, so that deletes always work."""

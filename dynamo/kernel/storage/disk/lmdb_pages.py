@@ -3,9 +3,9 @@
 A page fault in LMDB's map blocks the calling thread. LMDB also sets `MADV_RANDOM`, with which Linux
 6.3 and later ignore access recency, and evict hot index pages as early as cold bodies.
 
-`LmdbPages` parses the B-tree to locate pages without faulting them in. A read with `RWF_NOWAIT`
-then marks a cached page as used, or starts loading an uncached one. On other systems, the methods
-do nothing. The layout follows `MDB_page`, `MDB_node` and `MDB_db` in LMDB's `mdb.c`.
+`LmdbPageAccessor` parses the B-tree to locate pages without faulting them in. A read with
+`RWF_NOWAIT` then marks a cached page as used, or starts loading an uncached one. On other systems,
+the methods do nothing. The layout follows `MDB_page`, `MDB_node` and `MDB_db` in LMDB's `mdb.c`.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ def read_nowait(fd: int, buffer: bytearray, offset: int) -> int:
     return count
 
 
-class LmdbPages:
+class LmdbPageAccessor:
     """Page-level access to an LMDB file whose page size is `PAGE_BYTES`. Not thread-safe.
 
     `tree` arguments are B-tree headers, and their read transaction must still be open.

@@ -1,6 +1,6 @@
 """The `View` and `Transaction` implementations of `LmdbEngine`.
 
-Values are copied out of the memory map, except by `InPlaceView`. LMDB's exceptions become
+Values are copied out of the memory map, except by `ZeroCopyView`. LMDB's exceptions become
 `StorageFault`, and a failed write invalidates the whole transaction.
 """
 
@@ -26,13 +26,13 @@ DAMAGE_ERRORS = (
 """The exceptions by which LMDB reports a corrupt file."""
 
 COPIED_BYTES_MAX = 72 * 1024
-"""`InPlaceView` still copies values up to this size, which includes all inline bodies."""
+"""`ZeroCopyView` still copies values up to this size, which includes all inline bodies."""
 
 ReadFault = Callable[[lmdb.Error], StorageFault]
 """Reports a read error, and translates it to a `StorageFault`."""
 
 
-class _LmdbReads:
+class _LmdbLookupMixin:
     """Point lookups, shared by views and transactions."""
 
     def __init__(self, txn: Any, dbs: dict[str, Any], read_fault: ReadFault) -> None:
@@ -51,7 +51,7 @@ class _LmdbReads:
             raise self._read_fault(error) from error
 
 
-class LmdbView(_LmdbReads):
+class LmdbView(_LmdbLookupMixin):
     """A snapshot of the last commit, closed when its last reference is dropped."""
 
     def __init__(
@@ -98,7 +98,7 @@ class LmdbView(_LmdbReads):
         self._txn.abort()
 
 
-class InPlaceView(LmdbView):
+class ZeroCopyView(LmdbView):
     """A view that returns large values as buffers into the memory map."""
 
     def get(self, table: str, key: bytes) -> bytes | None:
@@ -122,7 +122,7 @@ class InPlaceView(LmdbView):
         return map(bytes, super().keys(table, start))
 
 
-class LmdbTransaction(_LmdbReads, JournaledTransaction):
+class LmdbTransaction(_LmdbLookupMixin, JournaledTransaction):
     """The write transaction of one commit."""
 
     def scan(

@@ -1,8 +1,8 @@
 """Checks whether a stored value is in the page cache, without faulting it in.
 
-`mincore` needs the value's address, which LMDB only reveals by reading the value. `LoadedValues`
-therefore caches the addresses of values in overflow pages, which never move. The entry of a deleted
-value is stale, but is never queried.
+`mincore` needs the value's address, which LMDB only reveals by reading the value.
+`ValueAddressCache` therefore caches the addresses of values in overflow pages, which never move.
+The entry of a deleted value is stale, but is never queried.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ SLOTS = 1 << 17
 _PAGE_OFFSET_MASK = mmap.PAGESIZE - 1
 
 
-class _Buffer(ctypes.Structure):
+class _PyBuffer(ctypes.Structure):
     """Python's `Py_buffer`. Only the first field is used here."""
 
     _fields_ = (
@@ -31,9 +31,9 @@ class _Buffer(ctypes.Structure):
 
 
 _get_buffer = ctypes.pythonapi.PyObject_GetBuffer
-_get_buffer.argtypes = (ctypes.py_object, ctypes.POINTER(_Buffer), ctypes.c_int)
+_get_buffer.argtypes = (ctypes.py_object, ctypes.POINTER(_PyBuffer), ctypes.c_int)
 _release_buffer = ctypes.pythonapi.PyBuffer_Release
-_release_buffer.argtypes = (ctypes.POINTER(_Buffer),)
+_release_buffer.argtypes = (ctypes.POINTER(_PyBuffer),)
 _release_buffer.restype = None
 
 # `PyDLL` holds the GIL, because releasing it would cost more than these calls.
@@ -48,7 +48,7 @@ _madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
 
 
 def address_of(data: memoryview) -> int:
-    buffer = _Buffer()
+    buffer = _PyBuffer()
     _get_buffer(data, buffer, 0)
     start = buffer.start or 0
     _release_buffer(buffer)
@@ -70,7 +70,7 @@ def evict_value(value: memoryview) -> None:
     _madvise(page_of(value), -(-len(value) // mmap.PAGESIZE) * mmap.PAGESIZE, _MADV_PAGEOUT)
 
 
-class LoadedValues:
+class ValueAddressCache:
     """A direct-mapped cache of the addresses of recently read values."""
 
     def __init__(self) -> None:

@@ -9,22 +9,23 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from dynamo.kernel.storage.disk.changed_rows import ChangedRows
+from dynamo.kernel.storage.disk.changed_rows import RowBeforeImages
 from dynamo.kernel.storage.disk.engine import View
 
 SignedRow = tuple[str, bytes, bytes, int]
 """A table, key and value, then 1 to count that row or -1 to take it back."""
 
 
-class MovingScan:
-    """The position of a scan of `tables`. Each step calls `corrections`, and then `next_rows`."""
+class CrossSnapshotScan:
+    """The position of a scan of `tables`. Each step calls `correct_passed_rows`, and then
+    `next_rows`."""
 
     def __init__(self, tables: Sequence[str]) -> None:
         self._tables = tables
         self._position = 0, b""
         """The table index and the key of the last row that was passed."""
 
-    def corrections(self, view: View, changes: ChangedRows) -> Iterator[SignedRow]:
+    def correct_passed_rows(self, view: View, changes: RowBeforeImages) -> Iterator[SignedRow]:
         """Yield what turns the passed rows of the previous snapshot into those of `view`."""
         for (table, key), old_value in changes.old_values.items():
             if (self._tables.index(table), key) <= self._position:

@@ -12,7 +12,7 @@ from dynamo.runtime.atomic_file import sync_directory
 from dynamo.runtime.paths import is_dir
 
 
-class WatchedPath:
+class PathReplacementDetector:
     """Remembers the inode of a path, to detect its replacement.
 
     Writes to an open file succeed after it is moved or deleted, but are lost at the next startup.
@@ -35,7 +35,7 @@ class WatchedPath:
         return path_stat
 
 
-class ManagedFolders:
+class DirectoryRestorer:
     """The subdirectories `names` of `root`, recreated if they disappear. Thread-safe.
 
     Nothing is recreated if the parent of `root` was replaced since startup.
@@ -53,7 +53,7 @@ class ManagedFolders:
             # A full disk must not prevent startup. `restore` creates the rest later.
             if not (is_disk_full(error.errno) and is_dir(root)):
                 raise
-        self._parent = WatchedPath(os.path.dirname(root))
+        self._parent = PathReplacementDetector(os.path.dirname(root))
         self._device = os.stat(root).st_dev
         self._is_mount_point = self._device != os.stat(os.path.dirname(root)).st_dev
 
@@ -75,7 +75,7 @@ class ManagedFolders:
                 self.restore_count += 1
                 self._create_folders()
 
-    def call_restoring(self, operation: Callable[[], None]) -> None:
+    def retry_after_restore(self, operation: Callable[[], None]) -> None:
         """Run a file operation. If a directory is missing, recreate it and retry once."""
         try:
             operation()

@@ -174,7 +174,7 @@ class Preloader:
         """Record the latency of a prefetch, as zero if it finished before its data was needed."""
         self._add_sample(0.0 if has_ended else self.seconds() - started_at, 1)
 
-    def read_index(self, read: Callable[[], T]) -> T:
+    def measure_index_read(self, read: Callable[[], T]) -> T:
         """Run a metadata read in the calling thread, and update the cache miss rate."""
         faults_before = self._count_faults()
         result = read()

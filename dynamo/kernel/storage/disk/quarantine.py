@@ -7,7 +7,7 @@ from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 
-from dynamo.kernel.storage.disk.quarantined_data import DamagedStore, QuarantinedData
+from dynamo.kernel.storage.disk.quarantined_data import QuarantinedData, QuarantinedStore
 from dynamo.runtime.paths import exists, has_entries, list_matching
 
 DAMAGED_PREFIX = "damaged-"
@@ -32,7 +32,7 @@ def find_quarantined_data(data_dir: str) -> QuarantinedData:
         for folder in list_matching(Path(data_dir, "store"), f"{DAMAGED_PREFIX}*"):
             with suppress(OSError), open(folder / REPORT_FILE, errors="replace") as file:
                 report = file.readline(REPORT_CHARS_MAX).strip()
-                stores.append(DamagedStore(str(folder), report, exists(folder / LOST_FILES)))
+                stores.append(QuarantinedStore(str(folder), report, exists(folder / LOST_FILES)))
     unclaimed_dir = os.path.join(data_dir, "chunks", UNCLAIMED)
     corrupt_bytes = 0
     with suppress(OSError):

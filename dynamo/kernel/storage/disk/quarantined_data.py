@@ -6,7 +6,7 @@ import attrs
 
 
 @attrs.frozen
-class DamagedStore:
+class QuarantinedStore:
     """A store that the node has replaced by a rebuilt one."""
 
     folder: str
@@ -20,7 +20,7 @@ class DamagedStore:
 class QuarantinedData:
     """All quarantined data in one data directory."""
 
-    stores: tuple[DamagedStore, ...] = ()
+    stores: tuple[QuarantinedStore, ...] = ()
 
     unclaimed: str = ""
     """The path of `chunks/unclaimed`, or "" if it is empty."""

@@ -40,7 +40,7 @@ class StagedChunk:
     """The error that caused the file to be discarded."""
 
 
-class StagedFiles(Protocol):
+class StagingFileOps(Protocol):
     """The file operations of a flush. All block, and all but `unlink` raise `StorageFault`."""
 
     def sync_data(self, chunks: Sequence[StagedChunk]) -> None: ...
@@ -52,7 +52,7 @@ class StagedFiles(Protocol):
 class StagingArea:
     """The chunks of one store that are not durable yet. Thread-safe."""
 
-    def __init__(self, files: StagedFiles, group_chunks: int = GROUP_CHUNKS) -> None:
+    def __init__(self, files: StagingFileOps, group_chunks: int = GROUP_CHUNKS) -> None:
         self._files = files
         self._group_chunks = group_chunks
         self._staged: dict[bytes, StagedChunk] = {}
@@ -77,7 +77,7 @@ class StagingArea:
     def get(self, digest: bytes) -> StagedChunk | None:
         return self._staged.get(digest)
 
-    def find_pending(self, digests: Iterable[bytes]) -> set[bytes]:
+    def find_unsynced(self, digests: Iterable[bytes]) -> set[bytes]:
         """Return those of the chunks that need a flush to become durable."""
         return (
             self._pending_digests().intersection(digests)
@@ -111,9 +111,9 @@ class StagingArea:
 
     def sync(self, digests: Iterable[bytes]) -> None:
         """Flush if any of these chunks is pending. Raises `StorageFault`."""
-        if pending_digests := self.find_pending(digests):
+        if pending_digests := self.find_unsynced(digests):
             with self._flush_lock:
-                if self.find_pending(pending_digests):
+                if self.find_unsynced(pending_digests):
                     self._flush()
 
     def sync_all(self) -> None:

@@ -18,7 +18,7 @@ SLOW_SYNC_S = 0.08
 
 
 @attrs.define(eq=False)
-class SyncTimes:
+class SyncLatencyTracker:
     """Recent sync latencies of one directory. `seconds` is a monotonic clock. Thread-safe."""
 
     seconds: Callable[[], float] = float

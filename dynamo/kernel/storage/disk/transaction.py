@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, TypeVar
 
 from dynamo.errors import StorageFault, StorageFull
-from dynamo.kernel.storage.disk.changed_rows import ChangedRows
+from dynamo.kernel.storage.disk.changed_rows import RowBeforeImages
 from dynamo.kernel.storage.disk.engine import KEY_BYTES_MAX, Job, Transaction
 
 J = TypeVar("J", bound=Callable[..., Any])
@@ -74,7 +74,7 @@ class JournaledTransaction(Transaction):
             self._undo_log.append((table, key, old_value))
             self.has_changes = True
 
-    def run(self, job: Job, changes: ChangedRows | None = None) -> Any:
+    def run(self, job: Job, changes: RowBeforeImages | None = None) -> Any:
         """Run a job. Return its result, or the exception it raised after undoing its writes.
 
         Its writes are reported to `changes`. Raises `engine_error` if the store itself failed.

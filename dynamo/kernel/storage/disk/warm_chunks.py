@@ -25,7 +25,7 @@ RANGE_BYTES_MAX = 128 * 1024
 """The largest range that is read on the reactor thread."""
 
 
-class WarmChunks:
+class WarmChunkReader:
     """The chunks with a recent small range read. Reactor thread only."""
 
     def __init__(self, seconds: Callable[[], float]) -> None:

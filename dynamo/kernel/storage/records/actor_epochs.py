@@ -27,7 +27,7 @@ ACTOR_EPOCH = b"hand"
 """The row of `meta` with the current actor epoch number."""
 
 DOT_FLOOR = b"floor"
-"""The row of `meta` with the floor for new counters and timestamps (`min_dot`)."""
+"""The row of `meta` with the floor for new counters and timestamps (`read_dot_floor`)."""
 
 ISSUED_BOUND = b"given"
 """The row of `meta` with an upper bound on the counters that this node has issued."""
@@ -72,7 +72,7 @@ def highest_counter(view: View, actor: str, context: Context) -> int:
     return max(counters, default=0)
 
 
-def issued_bound(view: View) -> int:
+def issued_counter_bound(view: View) -> int:
     """Return an upper bound on the counters that this node has issued."""
     stored_value = read_fact(view, ISSUED_BOUND)
     return ISSUED_BOUND_UNKNOWN if stored_value is None else int(_U64.unpack(stored_value)[0])
@@ -80,7 +80,7 @@ def issued_bound(view: View) -> int:
 
 def raise_issued_bound(txn: Transaction, counter: int) -> None:
     """Raise the stored bound on issued counters if `counter` exceeds it."""
-    if txn.get("meta", ISSUED_BOUND) is None or counter > issued_bound(txn):
+    if txn.get("meta", ISSUED_BOUND) is None or counter > issued_counter_bound(txn):
         write_fact(txn, ISSUED_BOUND, _U64.pack(counter + ISSUED_BOUND_STEP))
 
 
@@ -107,8 +107,8 @@ def next_dot_bounds(txn: Transaction, actor: str, *contexts: Context) -> DotBoun
     while True:
         bounds = txn.meta_cache.get(actor)
         if bounds is None:
-            counter, stamp = min_dot(txn, actor)
-            bounds = DotBounds(current_actor(txn, actor), counter, stamp, issued_bound(txn))
+            counter, stamp = read_dot_floor(txn, actor)
+            bounds = DotBounds(current_actor(txn, actor), counter, stamp, issued_counter_bound(txn))
             # Cached for the whole commit, until table `meta` changes.
             txn.meta_cache[actor] = bounds
         max_counter = bounds.counter
@@ -151,7 +151,7 @@ def start_actor_epoch(txn: Transaction, actor_epoch: int) -> None:
     write_fact(txn, ACTOR_EPOCH, _U64.pack(actor_epoch))
 
 
-def min_dot(view: View, actor: str) -> tuple[int, int]:
+def read_dot_floor(view: View, actor: str) -> tuple[int, int]:
     """Return the counter and timestamp that all new dots of this node must exceed."""
     stored_value = read_fact(view, DOT_FLOOR)
     if stored_value is None:
@@ -164,12 +164,12 @@ def min_dot(view: View, actor: str) -> tuple[int, int]:
 def raise_dot_floor(txn: Transaction, actor: str, record: Record) -> None:
     """Raise the floor for new dots above a record that is about to be purged or pruned."""
     max_counter = highest_counter(txn, actor, record.context)
-    if max_counter > issued_bound(txn):
+    if max_counter > issued_counter_bound(txn):
         # This node never issued that counter, so it must not raise the floor.
         advance_actor_epoch(txn)
         max_counter = 0
     current_name = current_actor(txn, actor)
-    counter, stamp = min_dot(txn, actor)
+    counter, stamp = read_dot_floor(txn, actor)
     counter = max(counter, max_counter)
     stamp = max([stamp, *(version.stamp for version in record.versions)])
     write_fact(txn, DOT_FLOOR, _FLOOR.pack(counter, stamp) + current_name.encode())

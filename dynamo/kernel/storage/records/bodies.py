@@ -49,7 +49,9 @@ _TABLE_TAGS = {"records": b"\x01", "held": b"\x02"}
 _TABLES_BY_TAG = {tag: table for table, tag in _TABLE_TAGS.items()}
 
 
-def separate_bodies(txn: Transaction, table: str, row: bytes, old: Record, new: Record) -> Record:
+def store_bodies_separately(
+    txn: Transaction, table: str, row: bytes, old: Record, new: Record
+) -> Record:
     """Write the long bodies of `new`, delete obsolete ones of `old`, and return the row's record.
 
     Raises `ValueError` if a version that is not stored yet lacks its content.
@@ -75,7 +77,7 @@ def separate_bodies(txn: Transaction, table: str, row: bytes, old: Record, new: 
         elif version.stripped:
             raise ValueError(f"The content of version {version.id} is missing.")
         elif len(version.body) > INLINE_BYTES_MAX:
-            head_bytes = _head_bytes(len(version.body))
+            head_bytes = _inline_body_bytes(len(version.body))
             body_row = _body_row_key(table, row, version)
             txn.put(BODIES, body_row, BODY.seal(body_row, version.body[head_bytes:]))
             version = replace(version, body=version.body[:head_bytes], stripped=True)
@@ -85,7 +87,7 @@ def separate_bodies(txn: Transaction, table: str, row: bytes, old: Record, new: 
     return Record(new.context, tuple(versions), new.replaced)
 
 
-def join_bodies(view: View, table: str, row: bytes, record: Record) -> Record:
+def load_bodies(view: View, table: str, row: bytes, record: Record) -> Record:
     """Return a stored record with its bodies loaded. Raises `Corrupt` if one is bad or missing."""
     if not any(map(_IS_STRIPPED, record.versions)):
         return record
@@ -150,7 +152,7 @@ def _hash_actor(actor: str) -> int:
     return int.from_bytes(hashlib.blake2b(actor.encode(), digest_size=8).digest(), "big")
 
 
-def _head_bytes(size: int) -> int:
+def _inline_body_bytes(size: int) -> int:
     """Return how many bytes of a body of `size` bytes stay in the record."""
     excess_bytes = (size + OVERHEAD_BYTES) % PAGE_BYTES
     return (

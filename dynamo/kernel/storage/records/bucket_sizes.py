@@ -14,7 +14,7 @@ from typing import NamedTuple
 from dynamo.kernel.model.formats.deliveries import CHECKPOINT_PREFIX
 from dynamo.kernel.model.formats.versions import VERSION_PREFIX
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
+from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 
 
@@ -58,7 +58,7 @@ def read_totals(view: View) -> tuple[int, int]:
 
 def read_sizes(view: View) -> dict[bytes, BucketSize]:
     """Return this node's usage by bucket id."""
-    rows = [row for row, _ in view.scan("meta", SIZE_PREFIX, after_prefix(SIZE_PREFIX))]
+    rows = [row for row, _ in view.scan("meta", SIZE_PREFIX, prefix_upper_bound(SIZE_PREFIX))]
     return {row.removeprefix(SIZE_PREFIX): _read_size(view, row) for row in rows}
 
 
@@ -68,7 +68,7 @@ def _read_size(view: View, row: bytes) -> BucketSize:
     return BucketSize(*_SIZE.unpack(stored_value)) if stored_value else NO_FILES
 
 
-def count_change(
+def add_size_change(
     sizes: dict[bytes, BucketSize], bucket_id: bytes, key: bytes, old: Record, new: Record
 ) -> None:
     """Add the difference between two states of an owned record to `sizes`."""
@@ -79,7 +79,7 @@ def count_change(
         size = size - size_before
     if objects or size:
         files, companions, total_bytes = sizes.get(bucket_id, NO_FILES)
-        if not is_companion(key):
+        if not is_auxiliary_key(key):
             files += objects
         elif key.startswith(_CHECKPOINT_PREFIX):
             return  # Internal progress records do not count as usage.
@@ -88,7 +88,7 @@ def count_change(
         sizes[bucket_id] = BucketSize(files, companions, total_bytes + size)
 
 
-def store_changes(txn: Transaction, changes: Iterable[tuple[bytes, BucketSize]]) -> None:
+def store_size_changes(txn: Transaction, changes: Iterable[tuple[bytes, BucketSize]]) -> None:
     """Add a whole commit's changes, each with its bucket id, to the stored sizes and totals."""
     sizes: dict[bytes, BucketSize] = {}
     objects = size = 0
@@ -129,6 +129,6 @@ def _measure_record(record: Record) -> tuple[int, int]:
     return objects, size
 
 
-def is_companion(key: bytes) -> bool:
+def is_auxiliary_key(key: bytes) -> bool:
     """Return True for an auxiliary key. Noncurrent object versions count as files."""
     return b"\0" in key and not key.partition(b"\0")[2].startswith(VERSION_PREFIX)

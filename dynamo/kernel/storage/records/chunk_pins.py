@@ -26,11 +26,11 @@ INTERNAL_UPLOAD_PREFIX = b"own work "
 """The name prefix of internal uploads, which no client has started."""
 
 ABANDONED_CHECKS = 240
-"""Calls of `ChunkPins.expire` (an hour) after which an inactive upload loses its pins. Counting
-calls instead of seconds tolerates a pause of this process."""
+"""Calls of `ChunkPinTracker.expire` (an hour) after which an inactive upload loses its pins.
+Counting calls instead of seconds tolerates a pause of this process."""
 
 IDLE_CHECKS_MAX = 4
-"""The same limit for the chunks of deleted files, and after `ChunkPins.shorten_timeouts`."""
+"""The same limit for the chunks of deleted files, and after `ChunkPinTracker.shorten_timeouts`."""
 
 REPLICATION_PIN_CHECKS = 7 * 24 * ABANDONED_CHECKS
 """The lifetime of a replication pin (a week) while other chunks keep arriving. It must outlast the
@@ -42,7 +42,7 @@ def is_client_upload(upload: bytes) -> bool:
 
 
 @attrs.frozen
-class ChunkReader:
+class DownloadLease:
     """The chunks that a download still needs."""
 
     digests: tuple[bytes, ...]
@@ -51,7 +51,7 @@ class ChunkReader:
 
 
 @attrs.define
-class ChunkPins:
+class ChunkPinTracker:
     """The chunk pins of one process. Only `is_pinned` and `has_reader` are thread-safe."""
 
     retained_max: int = RETAINED_MAX
@@ -65,7 +65,7 @@ class ChunkPins:
     evicted: dict[bytes, float] = attrs.field(factory=dict)
     """The uploads that have lost pins to the limit and may still run, with those pins' deadline."""
 
-    _readers: dict[str, ChunkReader] = attrs.field(factory=dict)
+    _readers: dict[str, DownloadLease] = attrs.field(factory=dict)
     _reader_counts: Counter[bytes] = attrs.field(factory=Counter)
     """Number of readers of each chunk."""
 
@@ -146,7 +146,7 @@ class ChunkPins:
         old_reader = self._readers.pop(reader_id, None)
         needed_chunks = tuple(dict.fromkeys(digests))
         if needed_chunks:
-            self._readers[reader_id] = ChunkReader(needed_chunks, expires_at)
+            self._readers[reader_id] = DownloadLease(needed_chunks, expires_at)
             self._reader_counts.update(needed_chunks)
         if old_reader is None:
             return []
@@ -186,14 +186,14 @@ class ChunkPins:
             for name, deadline in list(self._uploads.get(digest, {}).items()):
                 if name in expired_uploads or deadline < self._checks:
                     self._retained[digest] = None
-                    freeable += self.end_upload([digest], name)
+                    freeable += self.unpin_aborted_upload([digest], name)
         return freeable
 
     def renew_upload(self, upload: bytes) -> None:
         """Reset an upload's inactivity timeout."""
         self._idle_checks.pop(upload, None)
 
-    def add_upload(self, digest: bytes, upload: bytes = b"") -> list[bytes]:
+    def pin_for_upload(self, digest: bytes, upload: bytes = b"") -> list[bytes]:
         """Pin a chunk for an upload. Return the chunks to free because of the pin limit.
 
         An empty name means replication: any record with the chunk releases the pin, or it expires.
@@ -209,16 +209,16 @@ class ChunkPins:
         oldest_chunk = next(iter(self._uploads))
         name, deadline = next(iter(self._uploads[oldest_chunk].items()))
         self.evicted[name] = deadline
-        return self.end_upload([oldest_chunk], name)
+        return self.unpin_aborted_upload([oldest_chunk], name)
 
-    def end_upload(self, digests: Iterable[bytes], upload: bytes = b"") -> list[bytes]:
+    def unpin_aborted_upload(self, digests: Iterable[bytes], upload: bytes = b"") -> list[bytes]:
         """Release an aborted upload's pins. Return the chunks to free."""
         chunks = list(digests)
         for digest in chunks:
             self._unpin_upload(digest, upload)
         return self._release_unpinned(chunks)
 
-    def release_stored(self, write_id: bytes, digests: Iterable[bytes]) -> list[bytes]:
+    def unpin_stored_version(self, write_id: bytes, digests: Iterable[bytes]) -> list[bytes]:
         """Release the upload and replication pins of a stored version. Return the chunks to
         free."""
         chunks = [digest for digest in digests if digest in self._uploads]

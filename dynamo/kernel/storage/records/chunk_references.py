@@ -20,12 +20,12 @@ from operator import attrgetter
 from dynamo.errors import Corrupt, MissingChunks
 from dynamo.kernel.model.record import Record, Version
 from dynamo.kernel.storage.disk.chunks import DIGEST_BYTES, Chunks
-from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
+from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
 from dynamo.kernel.storage.facts import write_fact
 from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.records.commit_effects import ChunkLists, CommitEffects
 from dynamo.kernel.storage.row_codec import META, REFS
-from dynamo.kernel.storage.state.store_format import CODED_FILES, raise_format
+from dynamo.kernel.storage.state.store_format import CODED_FILES, raise_format_version
 
 CHUNKS_PER_JOB = 2000
 """Chunks counted per job, which takes milliseconds. With fewer, the largest uploads would time
@@ -84,7 +84,7 @@ def update_references(txn: Transaction, effects: CommitEffects, old: Record, new
     if not any(map(_CHUNKS, old.versions + new.versions)):
         return
     if any(version.coded for version in new.versions):
-        raise_format(txn, CODED_FILES)  # Earlier releases would report the chunks as lost.
+        raise_format_version(txn, CODED_FILES)  # Earlier releases would report the chunks as lost.
     old_lists = old.chunk_lists()
     new_lists = new.chunk_lists()
     if old_lists == new_lists:
@@ -208,7 +208,7 @@ def has_pending_list(view: View, list_number: int) -> bool:
 
 
 def pending_list_numbers(view: View) -> list[int]:
-    rows = view.scan("meta", PENDING_PREFIX, after_prefix(PENDING_PREFIX))
+    rows = view.scan("meta", PENDING_PREFIX, prefix_upper_bound(PENDING_PREFIX))
     return [_NUMBER.unpack(row.removeprefix(PENDING_PREFIX))[0] for row, _ in rows]
 
 
@@ -237,7 +237,7 @@ def read_counted_groups(view: View, list_number: int) -> list[list[bytes]]:
     return group_chunks([chunks], group_count)[:counted_groups]
 
 
-def count_group(
+def adjust_group_references(
     txn: Transaction, list_number: int, counted_groups: int, group: Sequence[bytes], change: int
 ) -> list[bytes]:
     """Add `change` to a group's reference counts, and return the chunks that have none left.

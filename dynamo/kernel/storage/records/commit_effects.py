@@ -8,13 +8,13 @@ from typing import Any, NamedTuple
 import msgspec
 
 from dynamo.kernel.storage.records.bucket_sizes import BucketSize
-from dynamo.kernel.storage.records.hooks import FileCounter, RecordChange
+from dynamo.kernel.storage.records.hooks import RecordChange, VersionedFileCounter
 
 ChunkLists = Sequence[Sequence[bytes]]
 """The chunks of some versions, one list for each version."""
 
 
-class PendingList(NamedTuple):
+class PendingReferenceList(NamedTuple):
     """References that were counted ahead of their record (see `chunk_references`)."""
 
     number: int
@@ -24,7 +24,7 @@ class PendingList(NamedTuple):
 class CommitEffects(msgspec.Struct):
     """The side effects of one job. They are applied at the end of its commit and after it."""
 
-    counter: FileCounter | None = None
+    counter: VersionedFileCounter | None = None
     """Called within the job for each change of an owned record."""
 
     unused_chunks: list[bytes] = []
@@ -54,7 +54,7 @@ class CommitEffects(msgspec.Struct):
     sizes: dict[bytes, BucketSize] = {}
     """Changes in usage, by bucket id."""
 
-    pending_list: PendingList | None = None
+    pending_list: PendingReferenceList | None = None
     """References counted in advance for the record that this job stores."""
 
     released_lists: tuple[int, ...] = ()

@@ -12,14 +12,14 @@ from collections.abc import Sequence
 import attrs
 
 from dynamo.errors import Corrupt
-from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
+from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.records import bucket_sizes, hints
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.hooks import CommitHook
 from dynamo.kernel.storage.records.key_index import KeyIndex
 from dynamo.kernel.storage.row_codec import WATERMARK
-from dynamo.kernel.wire.commit_watermarks import CommitWatermarks
+from dynamo.kernel.wire.commit_watermarks import CommitWatermarkTracker
 from dynamo.log import make_logger
 
 WATERMARK_PREFIX = b"seen:"
@@ -28,18 +28,18 @@ WATERMARK_PREFIX = b"seen:"
 log = make_logger()
 
 
-class WatermarkStore:
+class CommitWatermarkStore:
     """The latest commit numbers seen from other members, in memory and on disk."""
 
     def __init__(self) -> None:
-        self.sightings = CommitWatermarks()
+        self.sightings = CommitWatermarkTracker()
         """Updated in the reactor's thread."""
         self._unconfirmed: dict[bytes, bytes] = {}
         """Rows whose commit may have failed. They are kept until a later commit finds them."""
 
     def load(self, view: View) -> None:
         """Load the stored commit numbers of peers, skipping corrupt rows."""
-        for row, data in view.scan("meta", WATERMARK_PREFIX, after_prefix(WATERMARK_PREFIX)):
+        for row, data in view.scan("meta", WATERMARK_PREFIX, prefix_upper_bound(WATERMARK_PREFIX)):
             try:
                 self.sightings.record_message(WATERMARK.decode(row, data))
             except Corrupt as error:
@@ -64,14 +64,14 @@ class WatermarkStore:
 
 
 @attrs.define(eq=False)
-class CommitSummary:
+class CommitEffectAccumulator:
     """Accumulates the effects of one commit's jobs, on the commit thread.
 
     A commit is retried with fewer jobs on a full disk, so a new transaction starts over.
     """
 
     _key_index: KeyIndex
-    _watermarks: WatermarkStore
+    _watermarks: CommitWatermarkStore
     _hooks: Sequence[CommitHook]
     _txn: Transaction | None = None
     _effects: list[CommitEffects] = attrs.Factory(list)
@@ -92,7 +92,7 @@ class CommitSummary:
         self._txn = None
         self._effects = []
         self._watermarks.write(txn)
-        bucket_sizes.store_changes(
+        bucket_sizes.store_size_changes(
             txn, [change for job in job_effects for change in job.sizes.items()]
         )
         if hint_deltas := [change for job in job_effects for change in job.hint_deltas]:

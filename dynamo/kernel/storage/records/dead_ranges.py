@@ -23,7 +23,7 @@ TOTAL_RANGES_MAX = 8 * RANGES_MAX
 
 
 @attrs.define
-class KeyRanges:
+class KeyRangeSet:
     """A set of at most `RANGES_MAX` disjoint key ranges."""
 
     _bounds: list[bytes] = attrs.field(factory=list)
@@ -54,11 +54,11 @@ class KeyRanges:
             del self._bounds[low + 1 : low + 3]
 
 
-class DeadRanges:
+class DeadRangeCache:
     """The known dead ranges of recently used buckets. Only one thread may use it."""
 
     def __init__(self) -> None:
-        self._buckets = BoundedMap[bytes, dict[DeadRule, KeyRanges]](
+        self._buckets = BoundedMap[bytes, dict[DeadRule, KeyRangeSet]](
             TOTAL_RANGES_MAX, lambda _, rules: 1 + sum(map(len, rules.values()))
         )
         """An entry is taken out while it changes, because its weight changes too."""
@@ -72,7 +72,7 @@ class DeadRanges:
         """Remember a range that was read in the current turn of the reactor."""
         if after < last_key:
             rules = self._buckets.pop(bucket_id, {})
-            rules.setdefault(rule, KeyRanges()).add(after, last_key)
+            rules.setdefault(rule, KeyRangeSet()).add(after, last_key)
             self._buckets[bucket_id] = rules
 
     def invalidate(self, changes: Iterable[RecordChange]) -> None:

@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 
 @attrs.define(eq=False)
-class FlushQueue:
+class ChunkFlushQueue:
     """The operations that wait for a flush, in order of arrival. They share one chunk thread."""
 
     chunks: Chunks
@@ -66,7 +66,7 @@ class FlushQueue:
     async def _flush_queued(self) -> None:
         while self._queue:
             digests, turn = self._queue[0]
-            if pending_digests := self.chunks.find_pending(digests):
+            if pending_digests := self.chunks.find_unsynced(digests):
                 await self.chunks.flush(pending_digests).addBoth(turn.callback)
             else:  # An earlier flush has covered them.
                 turn.callback(None)

@@ -19,7 +19,7 @@ from dynamo.kernel.storage.records.chunk_references import update_references
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.row_keys import scan_bases
 from dynamo.kernel.storage.row_codec import FRAGMENT
-from dynamo.kernel.storage.state.store_format import CODED_FILES, raise_format
+from dynamo.kernel.storage.state.store_format import CODED_FILES, raise_format_version
 
 FRAGMENTS = "fragments"
 
@@ -62,7 +62,7 @@ def put_fragment(txn: Transaction, effects: CommitEffects, row: bytes, fragment:
     """Store a fragment whose chunks are on this disk, unless an intact row exists."""
     if read_intact_row(txn, row) is None:
         delete_fragment(txn, effects, row)
-        raise_format(txn, CODED_FILES)
+        raise_format_version(txn, CODED_FILES)
         txn.put(FRAGMENTS, row, FRAGMENT.encode(row, fragment))
         update_references(txn, effects, EMPTY, fragment.as_record())
 

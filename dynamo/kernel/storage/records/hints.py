@@ -11,7 +11,7 @@ import hashlib
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 
-from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
+from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.records import actor_epochs, record_rows
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
@@ -45,7 +45,7 @@ class HintStore:
         """The number of hints for each target. Targets without hints are left out."""
         self.failed_stores = 0
         """Hints that this coordinator failed to store on any node since startup."""
-        rows = view.scan("meta", TARGET_PREFIX, after_prefix(TARGET_PREFIX))
+        rows = view.scan("meta", TARGET_PREFIX, prefix_upper_bound(TARGET_PREFIX))
         for target, name in parse_target_names(rows).items():
             if count := _count_hints(view, target):
                 self.counts[name] = count
@@ -68,7 +68,7 @@ class HintStore:
     ) -> list[tuple[bytes, Hint]]:
         """Return up to `limit` hints for `target` after the row `after`, each with its row key."""
         prefix = target_id(target)
-        rows = view.scan(HINTS, max(prefix, after + b"\x00"), after_prefix(prefix))
+        rows = view.scan(HINTS, max(prefix, after + b"\x00"), prefix_upper_bound(prefix))
         # The scrub repairs corrupt hints.
         intact_hints = (
             (row, hint) for row, data in rows if (hint := HINT.decode_intact(row, data))
@@ -115,7 +115,7 @@ def _count_hints(view: View, target: bytes, change: int = 0) -> int:
     """Return a target's stored number of hints plus `change`. If none is stored, count the rows."""
     if stored_count := read_optional_fact(view, COUNT_PREFIX + target):
         return max(int.from_bytes(stored_count) + change, 0)
-    return sum(1 for _ in view.scan(HINTS, target, after_prefix(target)))
+    return sum(1 for _ in view.scan(HINTS, target, prefix_upper_bound(target)))
 
 
 def parse_target_names(meta_rows: Iterable[tuple[bytes, bytes]]) -> dict[bytes, str]:
@@ -147,14 +147,14 @@ def delete_hints(
         fallback = record_rows.read_stored(txn, HELD, *record_id)
         # Also delete an empty record, which the repair of a corrupt row can leave.
         if fallback is not record_rows.NO_ROW:
-            record_rows.record_damage(txn, effects, HELD, *record_id, fallback)
+            record_rows.handle_corrupt_row(txn, effects, HELD, *record_id, fallback)
             actor_epochs.end_epoch_if_dots_leave(txn, actor, fallback.record)
             record_rows.delete_record(txn, effects, HELD, *record_id, fallback)
 
 
 def list_target_ids(view: View, exclude: str = "") -> list[bytes]:
     """Return the ids of all targets that ever had a hint here, except the one named `exclude`."""
-    rows = view.scan("meta", TARGET_PREFIX, after_prefix(TARGET_PREFIX))
+    rows = view.scan("meta", TARGET_PREFIX, prefix_upper_bound(TARGET_PREFIX))
     return [key[len(TARGET_PREFIX) :] for key, name in rows if name != exclude.encode()]
 
 

@@ -31,7 +31,7 @@ class CommitHook(Protocol):
         """Handle a job's changes once they are durable, on the reactor thread."""
 
 
-class FileCounter(Protocol):
+class VersionedFileCounter(Protocol):
     """Counts the files of buckets in which one file has several records.
 
     Implemented by `dynamo.features.versioning.counter.VersionCounter`. Without one, each record
@@ -43,10 +43,10 @@ class FileCounter(Protocol):
     ) -> None:
         """Count the change of an owned record, directly after its job has stored it."""
 
-    def repeated_bytes(self, view: View) -> dict[bytes, int]:
+    def double_counted_bytes(self, view: View) -> dict[bytes, int]:
         """Return, by bucket id, the bytes counted repeatedly because versions share content."""
 
-    def hidden_records(self, view: View) -> tuple[tuple[bytes, int, bool], ...]:
+    def count_hidden_versions(self, view: View) -> tuple[tuple[bytes, int, bool], ...]:
         """Return each bucket's count of noncurrent versions and delete markers."""
 
     async def step(self) -> bool:

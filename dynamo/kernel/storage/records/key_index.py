@@ -83,7 +83,7 @@ _GUARDS = (
 )
 
 
-def put_guards(txn: Transaction) -> None:
+def put_sentinel_rows(txn: Transaction) -> None:
     """Write an index row for a dummy key, and log its deletion as change 0.
 
     This release skips both rows. Releases before 0.5.0 do not maintain the stored trees, and apply
@@ -93,7 +93,7 @@ def put_guards(txn: Transaction) -> None:
         txn.put(*guard)
 
 
-def has_guards(view: View) -> bool:
+def has_sentinel_rows(view: View) -> bool:
     """Return False if `places` may have been changed without updating the stored trees."""
     return all(view.get(table, row) == value for table, row, value in _GUARDS)
 

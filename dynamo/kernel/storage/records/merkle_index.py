@@ -20,7 +20,7 @@ from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.records import key_index, stored_trees
 from dynamo.kernel.storage.records.key_index import IndexChange, IndexEntry
-from dynamo.kernel.storage.records.stored_trees import TreeId, TreeSums
+from dynamo.kernel.storage.records.stored_trees import MerkleLeafSums, TreeId
 from dynamo.runtime.worker_threads import Executor
 
 REBUILD_ROWS = 500
@@ -52,7 +52,7 @@ class MerkleIndex:
         """The rebuild's cursor in `places`, or None once the trees are complete."""
         self._skipped_keys: frozenset[bytes] = frozenset()
         """Rows of `places` that the rebuild skips, because `start` added newer entries."""
-        self._rebuilt_sums: TreeSums | None = None
+        self._rebuilt_sums: MerkleLeafSums | None = None
         """The leaves that a rebuild has computed from the flushed index rows, kept until
         `save_rebuilt` saves them."""
         self.is_stored = False
@@ -97,7 +97,7 @@ class MerkleIndex:
             if len(self._buffered_changes) >= BUFFERED_MAX:
                 self._apply_buffered()
 
-    def check_copies(self, bucket_ids: Iterable[bytes]) -> bool:
+    def reset_if_copies_changed(self, bucket_ids: Iterable[bytes]) -> bool:
         """Reset the trees and return False if a bucket's replication factor has changed."""
         for bucket_id in bucket_ids:
             old_copies = self._bucket_copies.get(bucket_id)
@@ -140,7 +140,7 @@ class MerkleIndex:
             self.is_stored = True
         else:
             self._skipped_keys = frozenset(pending)
-            self._rebuilt_sums = TreeSums(self.shape)
+            self._rebuilt_sums = MerkleLeafSums(self.shape)
         self.is_started = True
         for index_key, entry in pending.items():
             self._add_delta(
@@ -155,7 +155,9 @@ class MerkleIndex:
         """Return the buckets' replication factors and the stored trees, or None if unusable."""
         try:
             header = stored_trees.read_header(view)
-            if not (header and header[0] == self.shape.partitions and key_index.has_guards(view)):
+            if not (
+                header and header[0] == self.shape.partitions and key_index.has_sentinel_rows(view)
+            ):
                 return None
             trees = {}
             for tree_id, leaves in stored_trees.read_trees(view, range(header[0])):
@@ -164,7 +166,7 @@ class MerkleIndex:
                     tree[leaf] = leaf_sum
             for index_key in pending_keys:
                 key_index.stored_fingerprint(view, index_key)  # Warms the page cache for `start`.
-            return stored_trees.read_buckets(view), trees
+            return stored_trees.read_copies_by_bucket(view), trees
         except Corrupt:
             return None
 
@@ -178,7 +180,7 @@ class MerkleIndex:
         @frees_space
         def job(txn: Transaction) -> None:
             stored_trees.replace_all(txn, sums, default_copies)
-            key_index.put_guards(txn)
+            key_index.put_sentinel_rows(txn)
 
         await committer.submit(job)
         if self._rebuilt_sums is sums:

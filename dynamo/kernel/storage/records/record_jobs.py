@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from dynamo.kernel.model.record import DECIDED, EMPTY, Context, Record, Version, make_draft
-from dynamo.kernel.model.size_limits import check_growth
+from dynamo.kernel.model.size_limits import check_sibling_limits
 from dynamo.kernel.storage.disk.chunks import Chunks
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import actor_epochs, hints, proposal_rows
@@ -70,7 +70,7 @@ def write_version(
         write=write_id,
         author=author,
     )
-    check_growth(record, new_record)
+    check_sibling_limits(record, new_record)
     counter = new_record.context.get(bounds.actor, 0)
     if counter > bounds.issued_bound or bounds.issued_bound == actor_epochs.ISSUED_BOUND_UNKNOWN:
         actor_epochs.raise_issued_bound(txn, counter)
@@ -146,7 +146,9 @@ def store_fallback(
 # Records of deleted buckets, which accept no new versions.
 
 
-def merge_into_purged(txn: Transaction, effects: CommitEffects, request: MergeRequest) -> Record:
+def merge_into_purged_bucket(
+    txn: Transaction, effects: CommitEffects, request: MergeRequest
+) -> Record:
     """Merge a tombstone into a deleted bucket, so that the file is not moved to its successor."""
     bucket_id, key, record, latest = request
     if record.is_tombstone():
@@ -158,7 +160,7 @@ def merge_into_purged(txn: Transaction, effects: CommitEffects, request: MergeRe
     return EMPTY
 
 
-def hint_for_purged(
+def store_purged_bucket_hint(
     txn: Transaction, effects: CommitEffects, request: MergeRequest, target: str
 ) -> Record:
     """Store only a hint for a key of a deleted bucket, if this node owns a record of it.

@@ -28,7 +28,7 @@ from dynamo.kernel.storage.disk.preloader import CACHE_HIT_MAX_S, Preloader
 from dynamo.kernel.storage.records import bodies, bucket_sizes, fragment_rows, record_rows, row_keys
 from dynamo.kernel.storage.records.bucket_sizes import BucketSize
 from dynamo.kernel.storage.records.hints import HintStore
-from dynamo.kernel.storage.records.hooks import FileCounter
+from dynamo.kernel.storage.records.hooks import VersionedFileCounter
 from dynamo.kernel.storage.records.record_rows import HELD, RECORDS, TABLES, load_row
 from dynamo.kernel.storage.row_codec import RECORD_ROWS, SEAL_BYTES
 
@@ -37,7 +37,7 @@ CORRUPT_ROW = b"\x00"
 
 T = TypeVar("T")
 
-_decode_owned = RECORD_ROWS[RECORDS].decode_brief
+_decode_owned = RECORD_ROWS[RECORDS].decode_summary_or_row
 
 
 @attrs.define(eq=False)
@@ -61,12 +61,12 @@ class PrefetchedRead:
         Raises `Corrupt` if the body is damaged, or was deleted in the meantime.
         """
         has_ended = self._engine.poll_prefetch(self._prefetch_token)
-        record = bodies.join_bodies(self._engine.view(), RECORDS, self._row, self._record)
+        record = bodies.load_bodies(self._engine.view(), RECORDS, self._row, self._record)
         self._preloader.record_prefetch(self._started_at, has_ended)
         return record
 
 
-class DamageWatcher(Protocol):
+class CorruptionListener(Protocol):
     """Receives reports of corruption on this disk. Implemented by `CorruptionRepair`."""
 
     def record_corrupt(self, bucket_id: bytes, key: bytes) -> None:
@@ -93,10 +93,10 @@ class RecordReader:
 
     hints: HintStore = attrs.field(init=False)
 
-    counter: FileCounter | None = attrs.field(default=None, init=False)
+    counter: VersionedFileCounter | None = attrs.field(default=None, init=False)
     """Set by the versioning feature before the node starts."""
 
-    damage_watchers: list[DamageWatcher] = attrs.field(factory=list, init=False)
+    damage_watchers: list[CorruptionListener] = attrs.field(factory=list, init=False)
 
     def __attrs_post_init__(self) -> None:
         self.hints = HintStore(self.engine.view())
@@ -124,12 +124,12 @@ class RecordReader:
     ) -> Record | Deferred[Record]:
         """Like `read`, but return a Deferred if the record must be preloaded.
 
-        With `replaces`, read as `read_replaced` does.
+        With `replaces`, read as `read_before_overwrite` does.
         """
 
         def read(_: None = None) -> Record:
             if replaces:
-                return self.read_replaced(bucket_id, key, with_body=with_body)[0]
+                return self.read_before_overwrite(bucket_id, key, with_body=with_body)[0]
             return self.read(bucket_id, key, with_body=with_body, brief=brief)
 
         if self._would_block(bucket_id, key, with_body):
@@ -220,12 +220,12 @@ class RecordReader:
             row = row_keys.row_key(bucket_id, key)
             record = load_row(view, RECORDS, row, key, brief or not with_body)
             if with_body:
-                record = bodies.join_bodies(view, RECORDS, row, record)
+                record = bodies.load_bodies(view, RECORDS, row, record)
             if self.hints.has_any():
                 fallback = load_row(view, HELD, row, key, brief or not with_body)
                 if fallback.has_history():
                     fallback = (
-                        bodies.join_bodies(view, HELD, row, fallback) if with_body else fallback
+                        bodies.load_bodies(view, HELD, row, fallback) if with_body else fallback
                     )
                     record = self._merge_fallback(bucket_id, record, fallback)
         except Corrupt:
@@ -256,7 +256,7 @@ class RecordReader:
                     return chunk_list
         return chunks_in(self.read(bucket_id, key), version_id)
 
-    def read_replaced(
+    def read_before_overwrite(
         self, bucket_id: bytes, key: bytes, *, with_body: bool = True
     ) -> tuple[Record, bool]:
         """Return the record that a write replaces, and whether it is unrecoverably corrupt.
@@ -275,7 +275,7 @@ class RecordReader:
                 record = self._merge_fallback(bucket_id, record, stored.record)
             return record if with_body else record.strip(), True
 
-    def read_owned_and_held(
+    def read_owned_and_fallback(
         self, bucket_id: bytes, key: bytes, *, with_body: bool = True
     ) -> tuple[Record, Record, tuple[str, ...]]:
         """Return a key's owned record, fallback replica and hint targets.
@@ -287,8 +287,8 @@ class RecordReader:
         owned = load_row(view, RECORDS, row, key)
         fallback = load_row(view, HELD, row, key)
         if with_body:
-            owned = bodies.join_bodies(view, RECORDS, row, owned)
-            fallback = bodies.join_bodies(view, HELD, row, fallback)
+            owned = bodies.load_bodies(view, RECORDS, row, owned)
+            fallback = bodies.load_bodies(view, HELD, row, fallback)
         else:
             owned = owned.strip()
             fallback = fallback.strip()
@@ -328,7 +328,7 @@ class RecordReader:
             except Corrupt:
                 if corrupt_keys is None:
                     self.request_repair(bucket_id, key)
-                    raise record_rows.corrupt_record(key) from None
+                    raise record_rows.corrupt_record_error(key) from None
                 corrupt_keys.add(key)
                 record = EMPTY
             yield key, record
@@ -336,11 +336,12 @@ class RecordReader:
     def _merge_rows(self, bucket_id: bytes, row: bytes, rows_by_table: dict[str, bytes]) -> Record:
         """Decode and merge a key's rows, given by table."""
         records = [
-            RECORD_ROWS[table].decode_brief(row, data) for table, data in rows_by_table.items()
+            RECORD_ROWS[table].decode_summary_or_row(row, data)
+            for table, data in rows_by_table.items()
         ]
         return self._merge_fallback(bucket_id, *records) if len(records) > 1 else records[0]
 
-    def rows_to_send(
+    def encode_pulled_records(
         self, record_ids: Sequence[tuple[bytes, bytes]], bytes_max: int
     ) -> list[bytes]:
         """Return encoded records with their bodies for `Pull`, up to `bytes_max`. Thread-safe.
@@ -364,7 +365,7 @@ class RecordReader:
             return data
         try:
             return RECORD_ROWS[RECORDS].encode_to_send(
-                row, bodies.join_bodies(view, RECORDS, row, record)
+                row, bodies.load_bodies(view, RECORDS, row, record)
             )
         except Corrupt:
             return CORRUPT_ROW
@@ -380,17 +381,19 @@ class RecordReader:
     def bucket_sizes(self) -> dict[bytes, BucketSize]:
         return bucket_sizes.read_sizes(self.engine.view())
 
-    def list_sizes(self) -> tuple[tuple[bytes, int, int], ...]:
+    def list_bucket_usage(self) -> tuple[tuple[bytes, int, int], ...]:
         """Return each bucket's id, files and bytes. Restored versions' bytes count once."""
-        repeated_bytes = self.counter.repeated_bytes(self.engine.view()) if self.counter else {}
+        repeated_bytes = (
+            self.counter.double_counted_bytes(self.engine.view()) if self.counter else {}
+        )
         return tuple(
             (bucket_id, files, max(size - repeated_bytes.get(bucket_id, 0), 0))
             for bucket_id, (files, _, size) in self.bucket_sizes().items()
         )
 
-    def list_hidden(self) -> tuple[tuple[bytes, int, bool], ...]:
+    def count_hidden_versions(self) -> tuple[tuple[bytes, int, bool], ...]:
         """Return each bucket's count of noncurrent versions and delete markers."""
-        return self.counter.hidden_records(self.engine.view()) if self.counter else ()
+        return self.counter.count_hidden_versions(self.engine.view()) if self.counter else ()
 
     # Preloading in another thread. Background tasks always preload, because they read cold data.
 
@@ -429,7 +432,9 @@ class RecordReader:
         row = row_keys.row_key(bucket_id, key)
         size = 0
         for table in self._tables():
-            record = self.preloader.read_index(partial(load_row, view, table, row, key, brief=True))
+            record = self.preloader.measure_index_read(
+                partial(load_row, view, table, row, key, brief=True)
+            )
             size += sum(version.size for version in record.versions)
             for body_row, _ in bodies.list_body_rows(table, row, record) if with_body else ():
                 self.engine.load(bodies.BODIES, body_row)
@@ -440,4 +445,6 @@ class RecordReader:
         return TABLES if self.hints.has_any() else TABLES[:1]
 
     def _merge_fallback(self, bucket_id: bytes, owned: Record, fallback: Record) -> Record:
-        return owned.merge_own(fallback, may_be_latest=self.buckets.may_keep_latest(bucket_id))
+        return owned.merge_local(
+            fallback, may_be_latest=self.buckets.may_be_last_write_wins(bucket_id)
+        )

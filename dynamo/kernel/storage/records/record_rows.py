@@ -83,7 +83,7 @@ def load_row(view: View, table: str, row: bytes, key: bytes, brief: bool = False
         return EMPTY
     codec = RECORD_ROWS[table]
     try:
-        return codec.decode_brief(row, data) if brief else codec.decode(row, data)
+        return codec.decode_summary_or_row(row, data) if brief else codec.decode(row, data)
     except Corrupt:
         return require_intact(decode_stored(table, row, data), key)
 
@@ -140,7 +140,7 @@ def check_bodies(
     row = row_keys.row_key(bucket_id, key)
     try:
         if not stored.is_corrupt:
-            bodies.join_bodies(view, table, row, stored.record)
+            bodies.load_bodies(view, table, row, stored.record)
     except Corrupt:
         return StoredRecord(EMPTY, view.get(table, row), is_unmarked=True)
     return stored
@@ -149,11 +149,11 @@ def check_bodies(
 def require_intact(stored: StoredRecord, key: bytes) -> Record:
     """Return the stored record, or raise `Corrupt`."""
     if stored.is_corrupt:
-        raise corrupt_record(key)
+        raise corrupt_record_error(key)
     return stored.record
 
 
-def corrupt_record(key: bytes) -> Corrupt:
+def corrupt_record_error(key: bytes) -> Corrupt:
     return Corrupt(f"The record of {key!r} is corrupt on this node and waits for its repair.")
 
 
@@ -174,7 +174,7 @@ def put_record(
     _update_indexes(txn, effects, table, bucket_id, key, old, new)
 
 
-def mark_coded(
+def mark_erasure_coded(
     txn: Transaction,
     effects: CommitEffects,
     bucket_id: bytes,
@@ -226,7 +226,7 @@ def restore_row(
     new: Record,
 ) -> None:
     """Replace a corrupt row by an intact record."""
-    record_damage(txn, effects, table, bucket_id, key, stored)
+    handle_corrupt_row(txn, effects, table, bucket_id, key, stored)
     verdicts.put_verdict(txn, table, bucket_id, key, verdicts.INTACT)
     write_row(txn, effects, table, bucket_id, key, stored.record, new)
     _update_indexes(txn, effects, table, bucket_id, key, None, new)
@@ -244,7 +244,7 @@ def put_corrupted_row(
     """Replace a corrupt row by a `CorruptedRow` with `record`."""
     assert stored.corrupt_bytes is not None
     row = row_keys.row_key(bucket_id, key)
-    record_damage(txn, effects, table, bucket_id, key, stored)
+    handle_corrupt_row(txn, effects, table, bucket_id, key, stored)
     corrupt_bytes = stored.corrupt_bytes[:CORRUPT_BYTES_MAX]
     corrupted_row = CorruptedRow(record, corrupt_bytes, stored.is_unrecoverable)
     txn.put(table, row, CORRUPTED_ROWS[table].encode(row, corrupted_row))
@@ -252,7 +252,7 @@ def put_corrupted_row(
     effects.unindexed_changes.append((bucket_id, key, None, record))
 
 
-def record_damage(
+def handle_corrupt_row(
     txn: Transaction,
     effects: CommitEffects,
     table: str,
@@ -277,8 +277,8 @@ def write_row(
     new: Record,
 ) -> None:
     """Store a record and its bodies, and count its chunk references, but update no index."""
-    row = row_keys.put_markers(txn, table, bucket_id, key)
-    row_record = bodies.separate_bodies(txn, table, row, old, new)
+    row = row_keys.put_long_key_markers(txn, table, bucket_id, key)
+    row_record = bodies.store_bodies_separately(txn, table, row, old, new)
     row_format = (
         PACKED_FORMAT if row_record is not new and bodies.has_body_rows(row_record) else ROW_FORMAT
     )
@@ -308,6 +308,6 @@ def _update_indexes(
     if old is None:
         actor_epochs.request_recount(txn)
     else:
-        bucket_sizes.count_change(effects.sizes, bucket_id, key, old, new)
+        bucket_sizes.add_size_change(effects.sizes, bucket_id, key, old, new)
     if effects.counter is not None:
         effects.counter.count_change(txn, bucket_id, key, old or EMPTY, new)

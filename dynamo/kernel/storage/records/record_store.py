@@ -34,16 +34,19 @@ from dynamo.kernel.storage.records import (
     row_keys,
     unused_chunks,
 )
-from dynamo.kernel.storage.records.chunk_pins import ChunkPins
+from dynamo.kernel.storage.records.chunk_pins import ChunkPinTracker
 from dynamo.kernel.storage.records.chunk_references import (
     has_many_chunks,
     require_chunks,
     track_incoming_chunks,
 )
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
-from dynamo.kernel.storage.records.commit_summary import CommitSummary, WatermarkStore
-from dynamo.kernel.storage.records.dead_ranges import DeadRanges
-from dynamo.kernel.storage.records.flush_queue import FlushQueue
+from dynamo.kernel.storage.records.commit_summary import (
+    CommitEffectAccumulator,
+    CommitWatermarkStore,
+)
+from dynamo.kernel.storage.records.dead_ranges import DeadRangeCache
+from dynamo.kernel.storage.records.flush_queue import ChunkFlushQueue
 from dynamo.kernel.storage.records.hooks import CommitHook
 from dynamo.kernel.storage.records.key_index import KeyIndex
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
@@ -60,7 +63,7 @@ from dynamo.kernel.storage.records.record_rows import (
     TABLES,
     put_record,
 )
-from dynamo.kernel.storage.records.reference_jobs import ReferenceJobs
+from dynamo.kernel.storage.records.reference_jobs import BatchedReferenceCounter
 from dynamo.kernel.storage.row_codec import Hint
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Lock
@@ -90,12 +93,12 @@ class RecordStore(RecordReader):
 
     key_index: KeyIndex = attrs.field(init=False)
 
-    dead_ranges: DeadRanges = attrs.field(factory=DeadRanges, init=False)
+    dead_ranges: DeadRangeCache = attrs.field(factory=DeadRangeCache, init=False)
 
     hooks: list[CommitHook] = attrs.field(factory=list, init=False)
     """Commit hooks, which features register before the node starts."""
 
-    watermarks: WatermarkStore = attrs.field(factory=WatermarkStore)
+    watermarks: CommitWatermarkStore = attrs.field(factory=CommitWatermarkStore)
     """The highest commit number seen of each other member."""
 
     watches: KeyWatches = attrs.field(factory=KeyWatches)
@@ -104,14 +107,14 @@ class RecordStore(RecordReader):
     in_flight: WorkInFlight = attrs.field(factory=WorkInFlight)
     """In-flight operations that carry records, which purges and ring changes wait for."""
 
-    pins: ChunkPins = attrs.field(factory=ChunkPins)
+    pins: ChunkPinTracker = attrs.field(factory=ChunkPinTracker)
     """Chunks that uploads and downloads still need, although no record may refer to them."""
 
     sibling_counts: dict[RecordId, int] = attrs.field(factory=dict)
     """The sibling count of each owned record with many siblings that has changed since startup."""
 
-    flush_queue: FlushQueue = attrs.field(init=False)
-    reference_jobs: ReferenceJobs = attrs.field(init=False)
+    flush_queue: ChunkFlushQueue = attrs.field(init=False)
+    reference_jobs: BatchedReferenceCounter = attrs.field(init=False)
 
     deleting_chunks: Sequence[bytes] = attrs.field(default=(), init=False)
     """The chunks that are being deleted right now."""
@@ -122,7 +125,7 @@ class RecordStore(RecordReader):
     _retired_epoch: int = attrs.field(default=0, init=False)
     """An actor epoch in which a dot may have been sent but not stored locally, or 0."""
 
-    _summary: CommitSummary = attrs.field(init=False)
+    _summary: CommitEffectAccumulator = attrs.field(init=False)
 
     _discard_lock: Lock = attrs.field(factory=Lock, init=False)
     """Allows only one batch of chunk deletions between two commits."""
@@ -131,10 +134,10 @@ class RecordStore(RecordReader):
         super().__attrs_post_init__()
         self.key_index = KeyIndex(self.engine.view())
         self.watermarks.load(self.engine.view())
-        self._summary = CommitSummary(self.key_index, self.watermarks, self.hooks)
+        self._summary = CommitEffectAccumulator(self.key_index, self.watermarks, self.hooks)
         self.committer.last_job = self._summary.close
-        self.flush_queue = FlushQueue(self.chunks, self.watches, self.in_flight)
-        self.reference_jobs = ReferenceJobs(
+        self.flush_queue = ChunkFlushQueue(self.chunks, self.watches, self.in_flight)
+        self.reference_jobs = BatchedReferenceCounter(
             self, self.submit, self.committer, self.chunks, self.watches, self.in_flight
         )
 
@@ -187,7 +190,7 @@ class RecordStore(RecordReader):
                 if new is EMPTY:
                     return new  # A delete of a key that was never written leaves nothing to store.
             # The other replicas need the bodies of the siblings too.
-            full_record = bodies.join_bodies(txn, table, row, new)
+            full_record = bodies.load_bodies(txn, table, row, new)
             if new is not old:
                 require_chunks(self.chunks, effects, old, new)
                 put_record(txn, effects, table, bucket_id, key, old, new)
@@ -211,7 +214,7 @@ class RecordStore(RecordReader):
         is_pulled: bool = False,
     ) -> Deferred[Record]:
         """Merge another replica's record into the owned one. Fires with the result."""
-        self.handle_arrival(bucket_id, key, record)
+        self.observe_incoming_record(bucket_id, key, record)
         job = partial(self._merge, (bucket_id, key, record, latest), is_pulled=is_pulled)
         return self.submit_versions(
             (bucket_id, key), record.versions, [RECORDS], job, latest=latest
@@ -229,11 +232,11 @@ class RecordStore(RecordReader):
         is_behind = delayed_keys and any(request[:2] in delayed_keys for request in requests)
         if is_behind or (
             chunked_versions
-            and (has_many_chunks(chunked_versions) or self._find_staged(chunked_versions))
+            and (has_many_chunks(chunked_versions) or self._find_staged_chunks(chunked_versions))
         ):
             return Deferred.fromCoroutine(self._merge_separately(requests, is_pulled))
         for bucket_id, key, record, _ in requests:
-            self.handle_arrival(bucket_id, key, record)
+            self.observe_incoming_record(bucket_id, key, record)
 
         def job(txn: Transaction, effects: CommitEffects) -> list[Record | DynamoError]:
             outcomes: list[Record | DynamoError] = []
@@ -245,9 +248,11 @@ class RecordStore(RecordReader):
             return outcomes
 
         commit = self.submit(job, frees_space=False, writes=len(requests))
-        return commit.addErrback(self._merge_deletes, requests) if is_pulled else commit
+        return commit.addErrback(self._merge_only_tombstones, requests) if is_pulled else commit
 
-    def _merge_deletes(self, failure: Failure, requests: Sequence[MergeRequest]) -> Deferred[Any]:
+    def _merge_only_tombstones(
+        self, failure: Failure, requests: Sequence[MergeRequest]
+    ) -> Deferred[Any]:
         """After a full disk has rejected a batch, store its tombstones, which free space."""
         failure.trap(StorageFull)
         self.free_chunks(self.pins.handle_disk_full())
@@ -273,12 +278,12 @@ class RecordStore(RecordReader):
     ) -> Deferred[Record]:
         """Store a record and a hint for the owner `target`, which is down. If this node owns the
         key and has all of the record already, store only the hint."""
-        self.handle_arrival(bucket_id, key, record)
+        self.observe_incoming_record(bucket_id, key, record)
         request = bucket_id, key, record, latest
 
         def job(txn: Transaction, effects: CommitEffects) -> Record:
             if self.buckets.purged.includes(bucket_id, txn):
-                return record_jobs.hint_for_purged(txn, effects, request, target)
+                return record_jobs.store_purged_bucket_hint(txn, effects, request, target)
             return record_jobs.store_fallback(txn, effects, self.chunks, request, target)
 
         return self.submit_versions((bucket_id, key), record.versions, TABLES, job, latest=latest)
@@ -307,10 +312,10 @@ class RecordStore(RecordReader):
     ) -> Record:
         effects.is_pulled = is_pulled
         if self.buckets.purged.includes(request[0], txn):
-            return record_jobs.merge_into_purged(txn, effects, request)
+            return record_jobs.merge_into_purged_bucket(txn, effects, request)
         return record_jobs.merge_record(txn, effects, self.chunks, request)
 
-    def handle_arrival(self, bucket_id: bytes, key: bytes, record: Record) -> None:
+    def observe_incoming_record(self, bucket_id: bytes, key: bytes, record: Record) -> None:
         """Cancel any purge of the key, and advance the hybrid clock past an incoming record."""
         self.watches.record_write(bucket_id, key)
         for version in record.versions:
@@ -335,7 +340,7 @@ class RecordStore(RecordReader):
         for start in range(0, len(digests), unused_chunks.DELETE_BATCH_CHUNKS):
             batch = digests[start : start + unused_chunks.DELETE_BATCH_CHUNKS]
             if self.committer.is_closing:
-                return  # After the next start, `ChunkSweep` deletes the others.
+                return  # After the next start, `OrphanChunkSweeper` deletes the others.
             job = partial(
                 unused_chunks.delete_unused, self.chunks, self.pins, batch, stale_references
             )
@@ -426,13 +431,13 @@ class RecordStore(RecordReader):
             submit = partial(self.reference_jobs.store, record_id, versions, tables, work, latest)
         else:
             submit = partial(self.submit, work, frees_space=all(map(_IS_DELETED, versions)))
-        staged_chunks = self._find_staged(versions) if has_chunks else ()
+        staged_chunks = self._find_staged_chunks(versions) if has_chunks else ()
         if staged_chunks or record_id in self.flush_queue.last_turns:
             return self.flush_queue.delay(record_id, staged_chunks, submit)
         return submit()
 
-    def _find_staged(self, versions: Sequence[Version]) -> set[bytes]:
-        return self.chunks.find_pending(chain.from_iterable(map(_CHUNKS, versions)))
+    def _find_staged_chunks(self, versions: Sequence[Version]) -> set[bytes]:
+        return self.chunks.find_unsynced(chain.from_iterable(map(_CHUNKS, versions)))
 
     def submit(
         self, work: Callable[[Transaction, CommitEffects], T], *, frees_space: bool, writes: int = 1
@@ -480,7 +485,7 @@ class RecordStore(RecordReader):
             self.reference_jobs.release(effects.released_lists)
         freeable = effects.unused_chunks
         for write, chunks in effects.arrived_chunks:
-            freeable += self.pins.release_stored(write, chunks)
+            freeable += self.pins.unpin_stored_version(write, chunks)
         if freeable:
             self.free_chunks(freeable)
         return result
@@ -502,5 +507,5 @@ def _load_write_base(
     if not other_record.has_history():
         return record, record
     row = row_keys.row_key(bucket_id, key)
-    other_record = bodies.join_bodies(txn, other_table, row, other_record)
+    other_record = bodies.load_bodies(txn, other_table, row, other_record)
     return record, record.merge(other_record, latest=latest)

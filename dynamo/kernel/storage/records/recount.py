@@ -1,7 +1,8 @@
 """Recounts chunk references and bucket sizes online, for example after a corrupt record.
 
-Each pass of `Recount` computes the error of the stored counts at one commit, with a `MovingScan`.
-Commits change records and counts together, so the error stays constant and can be subtracted later.
+Each pass of `ReferenceRecounter` computes the error of the stored counts at one commit, with a
+`CrossSnapshotScan`. Commits change records and counts together, so the error stays constant and can
+be subtracted later.
 
 Millions of counts do not fit in memory. The first pass therefore compares only sums of digests in
 65,536 ranges. Further passes count the chunks of differing ranges, a bounded number at a time.
@@ -14,9 +15,9 @@ from collections import Counter
 from collections.abc import Collection
 
 from dynamo.kernel.model.record import EMPTY, Record
-from dynamo.kernel.storage.disk.changed_rows import ChangedRows
+from dynamo.kernel.storage.disk.changed_rows import RowBeforeImages
 from dynamo.kernel.storage.disk.engine import Engine, Transaction, View
-from dynamo.kernel.storage.disk.moving_scan import MovingScan, SignedRow
+from dynamo.kernel.storage.disk.moving_scan import CrossSnapshotScan, SignedRow
 from dynamo.kernel.storage.records import actor_epochs, bucket_sizes, chunk_references, row_keys
 from dynamo.kernel.storage.records.bucket_sizes import NO_FILES, BucketSize
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
@@ -45,7 +46,7 @@ def needs_recount(view: View) -> bool:
     return is_requested or any(bucket_sizes.totals_excess(view))
 
 
-class Recount:
+class ReferenceRecounter:
     """A recount in progress. Call `take_snapshot` before each `step`, and `close` in the end."""
 
     def __init__(self, engine: Engine) -> None:
@@ -55,8 +56,8 @@ class Recount:
         """The chunks that `apply_corrections` changes next, and the excess of each count."""
         self.is_complete = False
         """True if the next `apply_corrections` is the last one."""
-        self._changes = ChangedRows(SCANNED_TABLES)
-        self._snapshots: list[tuple[View, ChangedRows]] = []
+        self._changes = RowBeforeImages(SCANNED_TABLES)
+        self._snapshots: list[tuple[View, RowBeforeImages]] = []
         self._pass: _RecountPass | None = None
         self._remaining_passes: list[list[bytes] | None] = [None]
         """The ranges of each unfinished pass. None stands for the first pass."""
@@ -67,7 +68,7 @@ class Recount:
     def take_snapshot(self) -> None:
         """Take the snapshot for the next step. Call this between two commits."""
         self._snapshots = [(self._engine.snapshot(), self._changes)]
-        self._changes = ChangedRows(SCANNED_TABLES)
+        self._changes = RowBeforeImages(SCANNED_TABLES)
         self._engine.track_changes(self._changes)
 
     def close(self) -> None:
@@ -86,17 +87,17 @@ class Recount:
         self.is_complete = not (self._remaining_passes or self._wrong_counts)
         return not (self.surplus or self.is_complete)
 
-    def _continue_pass(self, snapshot: View, changes: ChangedRows) -> None:
+    def _continue_pass(self, snapshot: View, changes: RowBeforeImages) -> None:
         if self._pass is None or changes.has_overflowed:
             prefixes = self._remaining_passes[0]
-            self._pass = _RangePass() if prefixes is None else _ChunkPass(prefixes)
+            self._pass = _RangeRecountPass() if prefixes is None else _ChunkRecountPass(prefixes)
         if not self._pass.advance(snapshot, changes):
             return
-        if isinstance(self._pass, _RangePass):
+        if isinstance(self._pass, _RangeRecountPass):
             self._remaining_passes += self._pass.group_wrong_ranges()
             self._size_corrections = self._pass.compare_sizes(snapshot)
             self._totals_excess = bucket_sizes.totals_excess(snapshot)
-        elif isinstance(self._pass, _ChunkPass):
+        elif isinstance(self._pass, _ChunkRecountPass):
             self._wrong_counts = sorted(self._pass.surplus.items())
         del self._remaining_passes[0]
         self._pass = None
@@ -119,11 +120,11 @@ class _RecountPass(ABC):
     """Compares the stored counts with the records, fragments, proposals and pending lists."""
 
     def __init__(self) -> None:
-        self._scan = MovingScan(SCANNED_TABLES)
+        self._scan = CrossSnapshotScan(SCANNED_TABLES)
 
-    def advance(self, snapshot: View, changes: ChangedRows) -> bool:
+    def advance(self, snapshot: View, changes: RowBeforeImages) -> bool:
         """Read some rows. Return True if the pass has ended, with the result for `snapshot`."""
-        for row in self._scan.corrections(snapshot, changes):
+        for row in self._scan.correct_passed_rows(snapshot, changes):
             self._count_row(row)
         row_count = 0
         for row in self._scan.next_rows(snapshot):
@@ -162,7 +163,7 @@ class _RecountPass(ABC):
         """Count a record's size, if this pass compares sizes."""
 
 
-class _RangePass(_RecountPass):
+class _RangeRecountPass(_RecountPass):
     """The first pass, which finds the ranges with wrong counts, and the sizes of the buckets."""
 
     def __init__(self) -> None:
@@ -170,7 +171,7 @@ class _RangePass(_RecountPass):
         self._sums = Counter[bytes]()
         self._lengths = {True: Counter[bytes](), False: Counter[bytes]()}
         """The additions to each range, and the subtractions. The larger estimates its chunks."""
-        self._ranges = row_keys.NestedRanges()
+        self._ranges = row_keys.LongKeyRangeResolver()
         self._sizes: dict[bytes, BucketSize] = {}
 
     def _add_surplus(self, digests: Collection[bytes], change: int) -> None:
@@ -188,7 +189,7 @@ class _RangePass(_RecountPass):
             base = key[: row_keys.BASE_BYTES]
             key_suffix = key[row_keys.BASE_BYTES :]
             old, new = (EMPTY, record) if sign > 0 else (record, EMPTY)
-            bucket_sizes.count_change(self._sizes, base, key_suffix, old, new)
+            bucket_sizes.add_size_change(self._sizes, base, key_suffix, old, new)
 
     def group_wrong_ranges(self) -> list[list[bytes]]:
         """Return the prefixes of the ranges with wrong counts, grouped into passes."""
@@ -209,13 +210,13 @@ class _RangePass(_RecountPass):
         corrections = {bucket_id: NO_FILES.minus(size) for bucket_id, size in stored_sizes.items()}
         for base, size in self._sizes.items():
             bucket_id, key_prefix = self._ranges.resolve_base(base)
-            if bucket_sizes.is_companion(key_prefix):
+            if bucket_sizes.is_auxiliary_key(key_prefix):
                 size = BucketSize(0, size.files + size.companions, size.size)
             corrections[bucket_id] = size.plus(corrections.get(bucket_id, NO_FILES))
         return corrections
 
 
-class _ChunkPass(_RecountPass):
+class _ChunkRecountPass(_RecountPass):
     """A pass that finds the wrong counts in the ranges with these prefixes."""
 
     def __init__(self, prefixes: Collection[bytes]) -> None:

@@ -24,7 +24,11 @@ from dynamo.kernel.storage.disk.chunks import Chunks
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.records import chunk_references, record_rows
-from dynamo.kernel.storage.records.commit_effects import ChunkLists, CommitEffects, PendingList
+from dynamo.kernel.storage.records.commit_effects import (
+    ChunkLists,
+    CommitEffects,
+    PendingReferenceList,
+)
 from dynamo.kernel.storage.records.record_reader import RecordReader
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Lock
@@ -41,7 +45,7 @@ class JobSubmitter(Protocol):
 
 
 @attrs.define(eq=False)
-class ReferenceJobs:
+class BatchedReferenceCounter:
     """The pending lists of one node, and the jobs that count their chunks."""
 
     reader: RecordReader
@@ -83,10 +87,10 @@ class ReferenceJobs:
                 lock = self.key_locks.setdefault(record_id, Lock())
                 await lock.acquire()
                 try:
-                    read = partial(self._find_uncounted, record_id, versions, tables, latest)
+                    read = partial(self._find_uncounted_chunks, record_id, versions, tables, latest)
                     lists, groups = await self.reader.preloader.call(read)
                     if lists:
-                        return await self._store_counted(record_id, lists, groups, work)
+                        return await self._count_then_commit(record_id, lists, groups, work)
                     self.watches.record_write(*record_id)
                     return await self.submit(work, frees_space=False)
                 finally:
@@ -98,7 +102,7 @@ class ReferenceJobs:
         Deferred.fromCoroutine(count_and_commit()).chainDeferred(deferred)
         return deferred
 
-    def _find_uncounted(
+    def _find_uncounted_chunks(
         self, record_id: RecordId, versions: Sequence[Version], tables: Sequence[str], latest: bool
     ) -> tuple[ChunkLists, list[list[bytes]]]:
         """Return the chunks to count, by version and by job. Thread-safe."""
@@ -117,7 +121,7 @@ class ReferenceJobs:
         ]
         return lists, chunk_references.group_chunks(lists)
 
-    async def _store_counted(
+    async def _count_then_commit(
         self, record_id: RecordId, lists: ChunkLists, groups: list[list[bytes]], work: Work[T]
     ) -> T:
         """Count chunks into a pending list, then commit the job that takes over its references."""
@@ -127,7 +131,7 @@ class ReferenceJobs:
         )
 
         def job(txn: Transaction, effects: CommitEffects) -> T:
-            effects.pending_list = PendingList(list_number, lists)
+            effects.pending_list = PendingReferenceList(list_number, lists)
             return work(txn, effects)
 
         has_missing_chunks = False
@@ -152,7 +156,7 @@ class ReferenceJobs:
         ) -> list[bytes]:
             group_missing = [digest for digest in group if not self.chunks.has(digest)]
             if not (missing_chunks or group_missing):
-                chunk_references.count_group(txn, list_number, index + 1, group, 1)
+                chunk_references.adjust_group_references(txn, list_number, index + 1, group, 1)
             return group_missing
 
         for index, group in enumerate(groups):
@@ -164,14 +168,14 @@ class ReferenceJobs:
     def release(self, list_numbers: Iterable[int], *, keeps_chunks: bool = False) -> None:
         """Release pending lists in the background, freeing their chunks unless `keeps_chunks`."""
         if self.committer.is_closing:
-            return  # `ChunkSweep` releases them after the next start.
+            return  # `OrphanChunkSweeper` releases them after the next start.
         for list_number in list_numbers:
             if chunk_references.has_pending_list(self.reader.engine.view(), list_number):
                 self._decrement_lock.run(
                     self._decrement_references, list_number, keeps_chunks
                 ).addErrback(_log_release_failure)
 
-    async def release_leftover(self) -> bool:
+    async def release_leftover_list(self) -> bool:
         """Release one pending list from before the restart. Return False if there is none."""
         if not self._leftover_lists:
             return False
@@ -202,7 +206,7 @@ class ReferenceJobs:
             return
 
         def decrement_group(txn: Transaction, effects: CommitEffects) -> None:
-            unused_chunks = chunk_references.count_group(
+            unused_chunks = chunk_references.adjust_group_references(
                 txn, list_number, len(groups) - 1, groups[-1], -1
             )
             if not keeps_chunks:

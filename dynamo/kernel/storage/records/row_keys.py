@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from heapq import merge
 from itertools import groupby, repeat
 
-from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
+from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
 
 BASE_BYTES = 8
 SEGMENT_BYTES = 470
@@ -31,7 +31,7 @@ def row_key(base: bytes, key: bytes) -> bytes:
     return base + key
 
 
-def put_markers(txn: Transaction, table: str, base: bytes, key: bytes) -> bytes:
+def put_long_key_markers(txn: Transaction, table: str, base: bytes, key: bytes) -> bytes:
     """Write the marker rows that `walk_keys` needs to find a long key. Return its row key."""
     while len(key) > SEGMENT_BYTES:
         marker = base + key[:SEGMENT_BYTES] + MARKER_BYTE
@@ -61,7 +61,7 @@ def walk_keys(
         first_row = base + segment + MARKER_BYTE + MARKER_BYTE
     else:
         first_row = base + start
-    for stored_key, value in view.scan(table, first_row, after_prefix(base)):
+    for stored_key, value in view.scan(table, first_row, prefix_upper_bound(base)):
         key = stored_key[len(base) :]
         if key.endswith(MARKER_BYTE):
             segment = key[:-1]
@@ -71,7 +71,7 @@ def walk_keys(
             yield key, value
 
 
-class NestedRanges:
+class LongKeyRangeResolver:
     """Maps the nested ranges of long keys back to their buckets during a full table scan."""
 
     def __init__(self) -> None:
@@ -111,4 +111,4 @@ def scan_bases(view: View, table: str) -> Iterator[bytes]:
     start: bytes | None = b""
     while start is not None and (stored_key := next(view.keys(table, start), None)) is not None:
         yield stored_key[:BASE_BYTES]
-        start = after_prefix(stored_key[:BASE_BYTES])
+        start = prefix_upper_bound(stored_key[:BASE_BYTES])

@@ -68,7 +68,7 @@ async def verify_record(records: RecordStore, bucket_id: bytes, key: bytes) -> b
     return not any(stored.is_corrupt for stored in stored_records)
 
 
-async def merge_damaged(
+async def merge_with_lost_chunks(
     records: RecordStore, request: MergeRequest, lost_chunks: Collection[bytes]
 ) -> Record:
     """Merge a record whose `lost_chunks` are missing on every member, and queue them for repair.
@@ -83,11 +83,11 @@ async def merge_damaged(
     def job(txn: Transaction, effects: CommitEffects) -> Record:
         effects.is_pulled = True
         if bucket_id in records.buckets.purged:
-            return record_jobs.merge_into_purged(txn, effects, request)
+            return record_jobs.merge_into_purged_bucket(txn, effects, request)
         record_rows.load_owned(txn, bucket_id, key)  # Raises `Corrupt`.
         return record_jobs.merge_record(txn, effects, records.chunks, request, lost_chunks)
 
-    records.handle_arrival(bucket_id, key, record)
+    records.observe_incoming_record(bucket_id, key, record)
     submit = partial(records.submit, job, frees_space=False)
     merged_record = await records.flush_queue.delay(
         (bucket_id, key), record.chunk_digests(), submit
@@ -105,7 +105,7 @@ def _reinstate_row(
     stored = record_rows.read_stored(txn, table, bucket_id, key)
     try:
         original_record = RECORD_ROWS[table].decode(row, stored.corrupt_bytes or b"")
-        merged_record = bodies.join_bodies(txn, table, row, original_record).merge(
+        merged_record = bodies.load_bodies(txn, table, row, original_record).merge(
             stored.record, latest=False
         )
     except Corrupt:
@@ -114,7 +114,7 @@ def _reinstate_row(
 
 
 @attrs.define(eq=False)
-class RowRepair:
+class CorruptRowRepairer:
     records: RecordStore
 
     def store_verdict(
@@ -169,7 +169,7 @@ class RowRepair:
                     )
                     restore_row(txn, effects, table, bucket_id, key, stored, merged_record)
 
-        self.records.handle_arrival(bucket_id, key, record)
+        self.records.observe_incoming_record(bucket_id, key, record)
         if lost_chunks:
             submit = partial(self.records.submit, job, frees_space=False)
             return self.records.flush_queue.delay((bucket_id, key), record.chunk_digests(), submit)

@@ -23,7 +23,7 @@ import msgspec
 from dynamo.errors import Corrupt
 from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.record import Record, Version, make_draft
-from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
+from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
 from dynamo.kernel.storage.records import actor_epochs, bodies, row_keys
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_rows import CORRUPT_BYTES_MAX, StoredRecord, delete_record
@@ -93,7 +93,7 @@ def set_aside(
         if version.deleted or is_delete_marker(version):
             continue
         try:
-            (full_version,) = bodies.join_bodies(txn, table, row, Record({}, (version,))).versions
+            (full_version,) = bodies.load_bodies(txn, table, row, Record({}, (version,))).versions
         except Corrupt:
             files.append(SetAsideFile(bucket_id, key, version, is_corrupt=True))
         else:
@@ -123,7 +123,7 @@ def _put_derived_rows(txn: Transaction, row: bytes, file: SetAsideFile, is_new: 
             old_totals.files + 1, old_totals.size + file.version.size, row[-8:].hex()
         )
         txn.put(ASIDE, _TOTALS, _TOTALS_ROW.encode(_TOTALS, new_totals))
-    update_barrier(txn)
+    update_downgrade_barrier(txn)
 
 
 def _put_text(txn: Transaction, row: bytes, text: str) -> None:
@@ -138,7 +138,7 @@ def _find_bucket_name(view: View, bucket_id: bytes) -> str:
     return ""
 
 
-def update_barrier(txn: Transaction) -> None:
+def update_downgrade_barrier(txn: Transaction) -> None:
     """Lock out the releases that would delete the chunks, as long as anything is set aside."""
     if not has_rows(txn):
         txn.delete("meta", SET_ASIDE_BARRIER)
@@ -163,7 +163,7 @@ def discard_rows(txn: Transaction, effects: CommitEffects) -> None:
         txn.delete(ASIDE, row)
         if row.startswith(_CHUNK):
             effects.unused_chunks.append(row.removeprefix(_CHUNK))
-    update_barrier(txn)
+    update_downgrade_barrier(txn)
 
 
 # Reads.
@@ -194,7 +194,7 @@ def read_bucket_name(view: View, bucket_id: bytes) -> str:
 
 def walk_files(view: View, start: bytes = b"") -> Iterator[tuple[bytes, SetAsideFile]]:
     """Yield the files with their ids, from the id `start` on. A corrupt row gives an empty file."""
-    for row, data in view.scan(ASIDE, _FILE + start, after_prefix(_FILE)):
+    for row, data in view.scan(ASIDE, _FILE + start, prefix_upper_bound(_FILE)):
         file_id = row.removeprefix(_FILE)
         file = FILE_ROW.decode_intact(row, data)
         if file is None:

@@ -15,7 +15,7 @@ import attrs
 
 from dynamo.errors import Corrupt
 from dynamo.kernel.merkle import HASH_BYTES, MASK, TreeShape
-from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
+from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
 from dynamo.kernel.storage.row_codec import RowCodec
 
 TREES = "trees"
@@ -41,7 +41,7 @@ RowChange = tuple[bytes, bytes, int | None, int | None]
 
 
 @attrs.define
-class TreeSums:
+class MerkleLeafSums:
     """Sparse sums over rows of the key index, or over changes of such rows."""
 
     shape: TreeShape
@@ -69,14 +69,14 @@ def read_header(view: View) -> tuple[int, int] | None:
     return _PAIR_CODEC.read(view, HEADER)
 
 
-def read_bucket(view: View, bucket_id: bytes) -> tuple[int, int] | None:
+def read_bucket_copies_and_keys(view: View, bucket_id: bytes) -> tuple[int, int] | None:
     """Return a bucket's stored replication factor and key count, or None. Raises `Corrupt`."""
     return _PAIR_CODEC.read(view, _BUCKET + bucket_id)
 
 
-def read_buckets(view: View) -> dict[bytes, int]:
+def read_copies_by_bucket(view: View) -> dict[bytes, int]:
     """Return the replication factor under which each bucket is stored. Raises `Corrupt`."""
-    rows = view.scan(TREES, _BUCKET, after_prefix(_BUCKET))
+    rows = view.scan(TREES, _BUCKET, prefix_upper_bound(_BUCKET))
     return {row[1:]: _PAIR_CODEC.decode(row, data)[0] for row, data in rows}
 
 
@@ -100,10 +100,12 @@ def apply_changes(
     try:
         if (header := read_header(txn)) is None:
             return
-        sums = TreeSums(TreeShape.for_partitions(header[0]))
+        sums = MerkleLeafSums(TreeShape.for_partitions(header[0]))
         for change in changes:
             bucket_id = change[1]
-            if bucket_id not in sums.buckets and (stored_bucket := read_bucket(txn, bucket_id)):
+            if bucket_id not in sums.buckets and (
+                stored_bucket := read_bucket_copies_and_keys(txn, bucket_id)
+            ):
                 sums.buckets[bucket_id] = stored_bucket
             sums.add(change, copies.get(bucket_id, header[1]))
         _add_sums(txn, sums)
@@ -111,7 +113,7 @@ def apply_changes(
         invalidate(txn)
 
 
-def replace_all(txn: Transaction, sums: TreeSums, default_copies: int) -> None:
+def replace_all(txn: Transaction, sums: MerkleLeafSums, default_copies: int) -> None:
     """Replace the stored trees by `sums`, which must cover exactly the rows of `places`."""
     for row in list(txn.keys(TREES, b"")):
         txn.delete(TREES, row)
@@ -123,7 +125,7 @@ def invalidate(txn: Transaction) -> None:
     txn.delete(TREES, HEADER)
 
 
-def _add_sums(txn: Transaction, sums: TreeSums) -> None:
+def _add_sums(txn: Transaction, sums: MerkleLeafSums) -> None:
     for bucket_id, (copies, key_count) in sums.buckets.items():
         row = _BUCKET + bucket_id
         if key_count:

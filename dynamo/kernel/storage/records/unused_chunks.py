@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dynamo.kernel.storage.disk.chunks import Chunks
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import chunk_references, set_aside
-from dynamo.kernel.storage.records.chunk_pins import ChunkPins
+from dynamo.kernel.storage.records.chunk_pins import ChunkPinTracker
 
 DELETE_BATCH_CHUNKS = 8
 """Chunks that are deleted between two commits, which each unlink can delay by milliseconds."""
@@ -15,7 +15,7 @@ DELETE_BATCH_CHUNKS = 8
 
 def delete_unused(
     chunks: Chunks,
-    pins: ChunkPins,
+    pins: ChunkPinTracker,
     digests: Sequence[bytes],
     stale_references: Mapping[bytes, int],
     txn: Transaction,

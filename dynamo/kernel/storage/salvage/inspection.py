@@ -14,7 +14,7 @@ import attrs
 
 from dynamo.errors import Corrupt
 from dynamo.kernel.storage.bucket_table import COPIES_KEY
-from dynamo.kernel.storage.disk.lmdb_file import LmdbFile, MetaPage, UnreadableRange
+from dynamo.kernel.storage.disk.lmdb_file import LmdbFileParser, MetaPage, UnreadableRange
 from dynamo.kernel.storage.disk.lmdb_pages import TREE_HEADER
 from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.records.key_index import CHANGES, CHANGES_CODEC
@@ -49,7 +49,7 @@ VITAL_ROWS = (
 
 
 @attrs.define
-class Inspection:
+class InspectionResult:
     """The result of checking a data file."""
 
     damage: str = ""
@@ -77,18 +77,20 @@ class Inspection:
             return b""
 
 
-def inspect_data_file(path: str, *, is_suspect: bool = False) -> Inspection:
+def inspect_data_file(path: str, *, is_suspect: bool = False) -> InspectionResult:
     """Check the data file at `path`. Raises `OSError` if it cannot be opened."""
     if not lexists(path):
-        return Inspection("it is missing")
-    with closing(LmdbFile(path)) as file:
+        return InspectionResult("it is missing")
+    with closing(LmdbFileParser(path)) as file:
         if file.is_foreign:
-            return Inspection(is_foreign=True)
+            return InspectionResult(is_foreign=True)
         if not file.meta_pages:
-            return Inspection("its first pages cannot be read" if file.size else "it is empty")
+            return InspectionResult(
+                "its first pages cannot be read" if file.size else "it is empty"
+            )
         meta_page = file.meta_pages[0]
         missing_bytes = max(meta_page.pages * file.page_bytes - file.size, 0)
-        inspection = Inspection(commit=meta_page.commit, missing_bytes=missing_bytes)
+        inspection = InspectionResult(commit=meta_page.commit, missing_bytes=missing_bytes)
         is_thorough = is_suspect or missing_bytes > 0 or file.size <= SMALL_FILE_BYTES
         gaps = _read_tables(file, meta_page, inspection, is_thorough)
         if len(file.meta_pages) < 2:
@@ -108,7 +110,7 @@ def inspect_data_file(path: str, *, is_suspect: bool = False) -> Inspection:
 
 
 def read_catalog(
-    file: LmdbFile, meta_page: MetaPage, gaps: list[UnreadableRange]
+    file: LmdbFileParser, meta_page: MetaPage, gaps: list[UnreadableRange]
 ) -> dict[str, bytes]:
     """Return each table's B-tree header by name. Unreadable ranges are appended to `gaps`."""
     trees = {
@@ -122,7 +124,7 @@ def read_catalog(
 
 
 def read_valid_rows(
-    file: LmdbFile, table: str, tree: bytes, gaps: list[UnreadableRange]
+    file: LmdbFileParser, table: str, tree: bytes, gaps: list[UnreadableRange]
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield a table's rows. Corrupt rows that would prevent startup go to `gaps` instead."""
     for row, data in file.read_rows(tree, gaps):
@@ -140,7 +142,7 @@ def read_valid_rows(
 
 
 def _read_tables(
-    file: LmdbFile, meta_page: MetaPage, inspection: Inspection, is_thorough: bool
+    file: LmdbFileParser, meta_page: MetaPage, inspection: InspectionResult, is_thorough: bool
 ) -> list[UnreadableRange]:
     gaps: list[UnreadableRange] = []
     for table, tree in read_catalog(file, meta_page, gaps).items():

@@ -32,7 +32,7 @@ from dynamo.kernel.merkle import fingerprint
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.storage.disk.engine import KEY_BYTES_MAX, TABLES, Engine, Transaction, View
-from dynamo.kernel.storage.disk.lmdb_file import LmdbFile, UnreadableRange
+from dynamo.kernel.storage.disk.lmdb_file import LmdbFileParser, UnreadableRange
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.records import (
     bodies,
@@ -103,7 +103,7 @@ class RebuildOutcome:
 class StoreRebuilder:
     """Salvages the corrupt `file` (None if it is missing) into the empty `engine`."""
 
-    file: LmdbFile | None
+    file: LmdbFileParser | None
     engine: Engine
 
     is_alone: bool
@@ -122,7 +122,7 @@ class StoreRebuilder:
     """The bucket names with retained or undeleted data."""
 
     _buckets: dict[bytes, Bucket] = attrs.field(factory=dict)
-    _ranges: row_keys.NestedRanges = attrs.field(factory=row_keys.NestedRanges)
+    _ranges: row_keys.LongKeyRangeResolver = attrs.field(factory=row_keys.LongKeyRangeResolver)
     _unconfirmed: set[bytes] = attrs.field(factory=set)
     """The keys of orphaned records that the key index does not confirm."""
 
@@ -134,7 +134,7 @@ class StoreRebuilder:
 
     def complete(self) -> None:
         """After `copy_tables`, recover orphaned rows and derived data. Raises `StorageFault`."""
-        self._commit_in_batches(list(self._scan_table(CHANGES)), _apply_changes)
+        self._commit_in_batches(list(self._scan_table(CHANGES)), _replay_index_log_row)
         if self.file is not None and any(self.gaps.values()):
             self._commit_in_batches(
                 self.file.read_orphaned_rows(), self._salvage_orphaned_row, BODY_ROWS
@@ -142,20 +142,22 @@ class StoreRebuilder:
         for row, data in self._scan_table("buckets"):
             if bucket := STATE.decode_intact(row, data):
                 self._buckets |= {bucket.bucket_id: bucket, **bucket.stored_buckets()}
-                if bucket.is_retaining:
+                if bucket.retains_deleted_data:
                     self.retaining_names.append(row)
-        self._commit_in_batches(self._scan_table(PLACES), self._check_entry)
+        self._commit_in_batches(self._scan_table(PLACES), self._reconcile_index_entry)
         is_index_lost = bool(self.gaps[PLACES] or self.gaps[CHANGES])
         if is_index_lost and self.gaps["records"]:
             self._commit_in_batches(
-                self._scan_table(bodies.BODIES, BODY_ROWS), self._check_body, BODY_ROWS
+                self._scan_table(bodies.BODIES, BODY_ROWS), self._detect_loss_from_body, BODY_ROWS
             )
         self._index_table("records")
         self._targets = list(hints.parse_target_names(self.meta.items()))
-        self._commit_in_batches(self._scan_table(hints.HINTS), self._check_hint)
+        self._commit_in_batches(self._scan_table(hints.HINTS), self._drop_orphaned_hint)
         self._index_table(HELD)
         self._commit_in_batches(
-            self._scan_table(fragment_rows.FRAGMENTS, BODY_ROWS), _count_fragment, BODY_ROWS
+            self._scan_table(fragment_rows.FRAGMENTS, BODY_ROWS),
+            _count_fragment_references,
+            BODY_ROWS,
         )
         sole_outcome(self.engine.commit([frees_space(set_aside.delete_totals)]))
         self._commit_in_batches(
@@ -191,7 +193,7 @@ class StoreRebuilder:
     def _salvage_orphaned_row(self, txn: Transaction, row: bytes, data: bytes) -> None:
         if not 0 < len(row) <= KEY_BYTES_MAX:
             return
-        if self.gaps["meta"] and _may_be_fact(row, data):
+        if self.gaps["meta"] and _looks_like_meta_row(row, data):
             self.orphaned_meta.append((row, data))
         if self._is_in_gap(set_aside.ASIDE, row) and set_aside.FILE_ROW.decode_intact(row, data):
             txn.put(set_aside.ASIDE, row, data)  # These rows never change, so it is not stale.
@@ -215,17 +217,17 @@ class StoreRebuilder:
         existing_data = txn.get("records", row)
         if existing_data is not None and row not in self._unconfirmed:
             return
-        if self._is_confirmed(txn, row, record):
+        if self._matches_key_index(txn, row, record):
             self._unconfirmed.discard(row)
         else:
             self._unconfirmed.add(row)
             if existing_data is not None:
                 existing_record = RECORD_ROWS["records"].decode(row, existing_data)
-                record = existing_record.merge_own(record, may_be_latest=True)
+                record = existing_record.merge_local(record, may_be_latest=True)
         form = PACKED_FORMAT if bodies.has_body_rows(record) else ROW_FORMAT
         txn.put("records", row, RECORD_ROWS["records"].encode(row, record, form))
 
-    def _is_confirmed(self, view: View, row: bytes, record: Record) -> bool:
+    def _matches_key_index(self, view: View, row: bytes, record: Record) -> bool:
         """Return True if the key index has the fingerprint of this record."""
         index_key = key_index.index_row(row[: row_keys.BASE_BYTES], row[row_keys.BASE_BYTES :])
         entry = _read_index_entry(view, index_key)
@@ -241,20 +243,20 @@ class StoreRebuilder:
             )
             txn.put("buckets", row, STATE.encode(row, merged_bucket))
 
-    def _check_entry(self, txn: Transaction, index_key: bytes, data: bytes) -> None:
+    def _reconcile_index_entry(self, txn: Transaction, index_key: bytes, data: bytes) -> None:
         """Reconcile a key index entry with its record, which may be missing."""
         entry = _read_index_entry(txn, index_key)
         if entry is not None and key_index.index_row(entry.bucket_id, entry.key) == index_key:
             row = row_keys.row_key(entry.bucket_id, entry.key)
             if txn.get("records", row) is not None:
-                row_keys.put_markers(txn, "records", entry.bucket_id, entry.key)
+                row_keys.put_long_key_markers(txn, "records", entry.bucket_id, entry.key)
                 return
             if self._is_in_gap("records", row):
                 self._mark_lost(txn, entry.bucket_id, entry.key)
                 return
         txn.delete(PLACES, index_key)
 
-    def _check_body(self, txn: Transaction, body_row: bytes, data: bytes) -> None:
+    def _detect_loss_from_body(self, txn: Transaction, body_row: bytes, data: bytes) -> None:
         """Identify a lost record from the key of its body row, unless that row is orphaned."""
         table, row = bodies.locate_record(body_row)
         bucket_id = row[: row_keys.BASE_BYTES]
@@ -272,23 +274,23 @@ class StoreRebuilder:
     def _mark_lost(self, txn: Transaction, bucket_id: bytes, key: bytes) -> None:
         """Drop a lost record for recovery from peers, or mark it corrupt if it has no replica."""
         if self._is_only_copy(bucket_id):
-            row = row_keys.put_markers(txn, "records", bucket_id, key)
+            row = row_keys.put_long_key_markers(txn, "records", bucket_id, key)
             txn.put("records", row, CORRUPTED_ROWS["records"].encode(row, CorruptedRow(EMPTY, b"")))
             return
         _drop_record(txn, bucket_id, key)
 
-    def _check_hint(self, txn: Transaction, row: bytes, data: bytes) -> None:
+    def _drop_orphaned_hint(self, txn: Transaction, row: bytes, data: bytes) -> None:
         """Delete a hint whose record or target name is lost."""
         hint = HINT.decode_intact(row, data)
         is_needed = hint is None  # The scrub finds the key of a corrupt hint.
         for table in RECORD_ROWS:
             if hint and txn.get(table, row_keys.row_key(hint.bucket_id, hint.key)) is not None:
-                row_keys.put_markers(txn, table, hint.bucket_id, hint.key)
+                row_keys.put_long_key_markers(txn, table, hint.bucket_id, hint.key)
                 is_needed = True
         if not (is_needed and row.startswith(tuple(self._targets))):
             txn.delete(hints.HINTS, row)
 
-    def _accept_held(self, txn: Transaction, bucket_id: bytes, key: bytes) -> bool:
+    def _accept_fallback_record(self, txn: Transaction, bucket_id: bytes, key: bytes) -> bool:
         """Decide whether to keep a record held for other nodes, and ensure that it has a hint.
 
         It may be the only copy of an acknowledged write, and is never delivered without a hint.
@@ -315,9 +317,9 @@ class StoreRebuilder:
         bucket_id, key_prefix = self._ranges.resolve_base(row[: row_keys.BASE_BYTES])
         key = key_prefix + row[row_keys.BASE_BYTES :]
         stored = record_rows.read_verified(txn, table, bucket_id, key)
-        if table == "records" and not self._accept_owned(txn, bucket_id, key, stored):
+        if table == "records" and not self._accept_owned_record(txn, bucket_id, key, stored):
             return
-        if table == HELD and not self._accept_held(txn, bucket_id, key):
+        if table == HELD and not self._accept_fallback_record(txn, bucket_id, key):
             return
         for digest in sorted(stored.record.chunk_digests()):
             chunk_references.change_references(txn, digest, 1)
@@ -328,11 +330,11 @@ class StoreRebuilder:
                 if _read_index_entry(txn, index_key) != entry:
                     key_index.put_rows(txn, [(index_key, entry)], {})
             tombstone_index.update_tombstone_index(txn, bucket_id, key, EMPTY, stored.record)
-            bucket_sizes.count_change(effects.sizes, bucket_id, key, EMPTY, stored.record)
-            bucket_sizes.store_changes(txn, effects.sizes.items())
+            bucket_sizes.add_size_change(effects.sizes, bucket_id, key, EMPTY, stored.record)
+            bucket_sizes.store_size_changes(txn, effects.sizes.items())
             self.outcome.records += 1
 
-    def _accept_owned(
+    def _accept_owned_record(
         self, txn: Transaction, bucket_id: bytes, key: bytes, stored: record_rows.StoredRecord
     ) -> bool:
         """Decide whether to keep an owned record, and report it if it is lost or uncertain."""
@@ -357,17 +359,17 @@ class StoreRebuilder:
                 is_lost = True
             elif not (is_indexed or is_lost) and stored.record.versions:
                 outcome.uncertain_count += 1
-                self._list_file_name(outcome.uncertain_names, bucket_id, key)
+                self._append_file_name(outcome.uncertain_names, bucket_id, key)
         elif stored.is_unmarked:
             self._mark_lost(txn, bucket_id, key)
         if is_lost and is_only_copy:
             outcome.lost_count += 1
             if outcome.lost_count <= NAMES_MAX:
                 verdicts.put_verdict(txn, "records", bucket_id, key, verdicts.CORRUPT)
-            self._list_file_name(outcome.lost_names, bucket_id, key)
+            self._append_file_name(outcome.lost_names, bucket_id, key)
         return not is_lost or (stored.is_corrupt and not stored.is_unmarked)
 
-    def _list_file_name(self, names: list[str], bucket_id: bytes, key: bytes) -> None:
+    def _append_file_name(self, names: list[str], bucket_id: bytes, key: bytes) -> None:
         bucket = self._buckets.get(bucket_id)
         if len(names) < NAMES_MAX:
             file_name = key.partition(b"\0")[0].decode(errors="replace")
@@ -414,13 +416,13 @@ def _copy_row(table: str, txn: Transaction, row: bytes, data: bytes) -> None:
         txn.put(table, row, data)
 
 
-def _apply_changes(txn: Transaction, log_key: bytes, data: bytes) -> None:
+def _replay_index_log_row(txn: Transaction, log_key: bytes, data: bytes) -> None:
     for entry in key_index.CHANGES_CODEC.decode(data):
         key_index.put_rows(txn, [(key_index.index_row(entry.bucket_id, entry.key), entry)], {})
     txn.delete(CHANGES, log_key)
 
 
-def _count_fragment(txn: Transaction, row: bytes, data: bytes) -> None:
+def _count_fragment_references(txn: Transaction, row: bytes, data: bytes) -> None:
     """Count a fragment's chunk references. A corrupt fragment is deleted, and rebuilt later."""
     fragment = fragment_rows.read_intact_row(txn, row)
     if fragment is None:
@@ -436,7 +438,7 @@ def _salvage_body(txn: Transaction, row: bytes, data: bytes) -> None:
     txn.put(bodies.BODIES, row, data)
 
 
-def _may_be_fact(row: bytes, data: bytes) -> bool:
+def _looks_like_meta_row(row: bytes, data: bytes) -> bool:
     """Return True if an orphaned row looks like one of `meta`. The caller verifies it."""
     return len(row) < 32 and row.replace(b" ", b"").isalnum() and data[:1] == ROW_FORMAT
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from dynamo.errors import Corrupt
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.disk.files import drop_cache
-from dynamo.kernel.storage.disk.lmdb_file import LmdbFile
+from dynamo.kernel.storage.disk.lmdb_file import LmdbFileParser
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE
 from dynamo.kernel.storage.facts import read_optional_fact
 from dynamo.kernel.storage.records import bodies, chunk_references, record_rows, row_keys, verdicts
@@ -26,7 +26,7 @@ def recheck_lost_records(store_dir: Path, txn: Transaction) -> int:
         return 0
     restored_count = 0
     drop_cache(path := str(store_dir / folder.decode() / DATA_FILE))
-    with suppress(OSError), closing(LmdbFile(path)) as file:
+    with suppress(OSError), closing(LmdbFileParser(path)) as file:
         # A single meta page may describe the commit before the last one.
         trees = read_catalog(file, file.meta_pages[0], []) if len(file.meta_pages) == 2 else {}
         for record_id in verdicts.list_corrupt(txn):

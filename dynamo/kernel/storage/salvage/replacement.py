@@ -19,7 +19,7 @@ from dynamo.errors import Corrupt, StorageFull
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.disk.files import bytes_free, is_disk_full, write_file
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
-from dynamo.kernel.storage.disk.lmdb_file import LmdbFile
+from dynamo.kernel.storage.disk.lmdb_file import LmdbFileParser
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE
 from dynamo.kernel.storage.disk.quarantine import DAMAGED_PREFIX, LOST_FILES, REPORT_FILE
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
@@ -123,7 +123,11 @@ def replace_store(folder: Path, inputs: RebuildInputs) -> tuple[str, bool]:
 
 def _rebuild_store(data_file: Path, work_dir: Path, inputs: RebuildInputs) -> RebuildOutcome:
     with ExitStack() as stack:
-        file = stack.enter_context(closing(LmdbFile(str(data_file)))) if exists(data_file) else None
+        file = (
+            stack.enter_context(closing(LmdbFileParser(str(data_file))))
+            if exists(data_file)
+            else None
+        )
         engine = stack.enter_context(closing(LmdbEngine(work_dir)))
         rebuilder = StoreRebuilder(file, engine, inputs.is_alone, inputs.copies)
         rebuilder.copy_tables()
@@ -145,12 +149,12 @@ def _write_node_state(rebuilder: StoreRebuilder, inputs: RebuildInputs, txn: Tra
     format_version = store_format.highest_format(meta_rows)
     store_format.check_format(format_version, [])
     # If the format number is lost, assume the newest format of this release.
-    store_format.raise_format(
+    store_format.raise_format_version(
         txn, max(format_version or max(store_format.FORMATS), store_format.BASE_FORMAT)
     )
     for name in rebuilder.retaining_names:
-        store_format.mark_retaining(txn, name, True)
-    set_aside.update_barrier(txn)
+        store_format.update_retention_barrier(txn, name, True)
+    set_aside.update_downgrade_barrier(txn)
     for row, value in inputs.facts.items():
         write_fact(txn, row, value)
     is_meta_intact = not rebuilder.gaps["meta"]

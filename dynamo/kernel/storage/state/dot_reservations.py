@@ -52,7 +52,7 @@ class DotReserver:
     _max_reserved: int = 0
     """The highest counter that this process has reserved."""
 
-    def persist_marker(self) -> Deferred[Any]:
+    def persist_crash_marker(self) -> Deferred[Any]:
         """Persist the marker that forces a new actor epoch after a crash. Must precede
         `reserve`."""
         if self._has_marker:
@@ -62,7 +62,7 @@ class DotReserver:
             self.records.leave_retired_epoch(txn)
             write_fact(txn, actor_epochs.RESERVATION_MARKER, b"")
 
-        return self.records.submit(job, frees_space=True).addCallback(self._marker_stored)
+        return self.records.submit(job, frees_space=True).addCallback(self._on_marker_stored)
 
     def retain_marker(self) -> bool:
         """If the reservation marker is on disk, retain it even at shutdown, and return True."""
@@ -82,16 +82,16 @@ class DotReserver:
 
         `context` is the client's causal context, or None to supersede all local versions.
         `peer_record` is the other owners' record, if this node has lost its own. Call only after
-        `persist_marker` has fired.
+        `persist_crash_marker` has fired.
 
         Raise `NoSuchBucket`, `Corrupt` or `Overloaded`. On `UnissuedDot`, the caller must await
         `renew_epoch` and retry.
         """
         bucket_id, _ = record_id
         self.records.buckets.require_not_deleted(bucket_id)
-        local_record, is_lost = self.records.read_replaced(*record_id, with_body=False)
+        local_record, is_lost = self.records.read_before_overwrite(*record_id, with_body=False)
         view = self.records.engine.view()
-        min_counter, stamp = actor_epochs.min_dot(view, self.actor())
+        min_counter, stamp = actor_epochs.read_dot_floor(view, self.actor())
         known_record = local_record.merge(peer_record or EMPTY, latest=latest)
         write_context = context
         if write_context is None:
@@ -103,7 +103,7 @@ class DotReserver:
         prior_version = known_record.version_of(write_id)
         if prior_version is not None or survivors.versions:
             # Reread with bodies, since the reply will contain versions.
-            known_record = self.records.read_replaced(*record_id)[0].merge(
+            known_record = self.records.read_before_overwrite(*record_id)[0].merge(
                 peer_record or EMPTY, latest=latest
             )
             if prior_version is not None and write_id:
@@ -146,7 +146,7 @@ class DotReserver:
             actor_epoch=actor_epochs.actor_epoch_of(view, actor),
             min_counter=min_counter,
         )
-        self._record_issued(view, dot[1])
+        self._raise_issued_watermark(view, dot[1])
         return dot
 
     def _require_issued(self, view: View, actor: str, min_counter: int, context: Context) -> None:
@@ -154,12 +154,14 @@ class DotReserver:
         max_counter = max(
             min_counter, actor_epochs.highest_counter(view, actor, context) if context else 0
         )
-        if max_counter > self._max_reserved and max_counter > actor_epochs.issued_bound(view):
+        if max_counter > self._max_reserved and max_counter > actor_epochs.issued_counter_bound(
+            view
+        ):
             raise UnissuedDot(
                 f"A request or record names version {max_counter} of {actor}, which never existed."
             )
 
-    def release_stored(self, record_id: RecordId, local_record: Record) -> None:
+    def release_used_reservations(self, record_id: RecordId, local_record: Record) -> None:
         """Release a key's reservations that its `local_record` already contains."""
         if self.reservations:
             self.reservations.release_arrived(record_id, local_record)
@@ -174,10 +176,10 @@ class DotReserver:
             lambda txn, _: txn.delete("meta", actor_epochs.RESERVATION_MARKER), frees_space=True
         )
 
-    def _record_issued(self, view: View, counter: int) -> None:
+    def _raise_issued_watermark(self, view: View, counter: int) -> None:
         """Record `counter` in the high-water mark of issued dots."""
         self._max_reserved = max(self._max_reserved, counter)
-        if counter > actor_epochs.issued_bound(view):
+        if counter > actor_epochs.issued_counter_bound(view):
             commit = self.records.submit(
                 lambda txn, _: actor_epochs.raise_issued_bound(txn, counter), frees_space=True
             )
@@ -189,7 +191,7 @@ class DotReserver:
                 )
             )
 
-    def _marker_stored(self, _: object) -> None:
+    def _on_marker_stored(self, _: object) -> None:
         self._has_marker = True
 
     def renew_epoch(self) -> Deferred[Any]:

@@ -26,7 +26,7 @@ from dynamo.kernel.storage.state.store_format import (
     MULTI_MEMBER_BARRIER,
     PLACEMENT_BARRIER,
     SIZED_MEMBERS,
-    raise_format,
+    raise_format_version,
 )
 
 LAYOUT_ROW = b"layout"
@@ -86,7 +86,7 @@ class LayoutStore:
         def job(txn: Transaction) -> bool:
             if layout.order <= (old_layout := _read_layout(txn)).order:
                 return False
-            _update_barriers(txn, old_layout, layout)
+            _update_downgrade_barriers(txn, old_layout, layout)
             write_fact(txn, LAYOUT_ROW, LAYOUT.encode(layout))
             if needs_refill:
                 write_fact(txn, REFILL, ROW_FORMAT)
@@ -168,7 +168,7 @@ def _read_layout(view: View) -> Layout:
     return LAYOUT.decode(data) if data is not None else NONE
 
 
-def _update_barriers(txn: Transaction, old_layout: Layout, layout: Layout) -> None:
+def _update_downgrade_barriers(txn: Transaction, old_layout: Layout, layout: Layout) -> None:
     """Keep releases that would misread `layout` from opening the store."""
     if layout.has_secondary_members:
         txn.put("meta", MULTI_MEMBER_BARRIER, ROW_FORMAT)
@@ -181,4 +181,4 @@ def _update_barriers(txn: Transaction, old_layout: Layout, layout: Layout) -> No
     if layout.balances_fragments:
         txn.put("meta", PLACEMENT_BARRIER, ROW_FORMAT)
     if layout.has_disks:
-        raise_format(txn, SIZED_MEMBERS)
+        raise_format_version(txn, SIZED_MEMBERS)

@@ -26,7 +26,7 @@ from dynamo.kernel.storage.row_codec import ACTORS, ADDRESSES, MEMBER_LIST, ROW_
 from dynamo.kernel.storage.state.store_format import (
     BASE_FORMAT,
     check_format,
-    raise_format,
+    raise_format_version,
     read_format,
 )
 from dynamo.log import make_logger
@@ -134,7 +134,9 @@ class NodeState:
         check_format(format_version, facts)
         if 0 < format_version < BASE_FORMAT:
             sole_outcome(
-                self.engine.commit([frees_space(lambda txn: raise_format(txn, BASE_FORMAT))])
+                self.engine.commit(
+                    [frees_space(lambda txn: raise_format_version(txn, BASE_FORMAT))]
+                )
             )
         try:
             self._read_facts(self.engine.view())
@@ -296,5 +298,5 @@ class NodeState:
         return self.committer.submit(frees_space(lambda txn: self._write_fact(txn, key, value)))
 
     def _write_fact(self, txn: Transaction, key: bytes, value: bytes) -> None:
-        raise_format(txn, BASE_FORMAT)
+        raise_format_version(txn, BASE_FORMAT)
         write_fact(txn, key, value)

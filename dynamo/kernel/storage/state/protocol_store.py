@@ -14,7 +14,7 @@ from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.row_codec import Codec
 from dynamo.kernel.storage.state.node_state import INODE_KEY, RELEASE
-from dynamo.kernel.storage.state.store_format import raise_format
+from dynamo.kernel.storage.state.store_format import raise_format_version
 from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES, RELEASE_0_1
 
 OLDEST_ROW = b"oldest protocol"
@@ -49,7 +49,7 @@ KNOWN_VERSIONS: Codec[KnownVersions] = Codec(KnownVersions)
 
 
 @attrs.define
-class ProtocolStore:
+class ProtocolVersionStore:
     """Loads and saves protocol versions. Writes succeed even on a full disk."""
 
     engine: Engine
@@ -77,7 +77,7 @@ class ProtocolStore:
             stored_version = int.from_bytes(read_optional_fact(txn, OLDEST_ROW))
             write_fact(txn, OLDEST_ROW, max(stored_version, version).to_bytes(4))
             if version in STORE_FORMATS:
-                raise_format(txn, STORE_FORMATS[version])
+                raise_format_version(txn, STORE_FORMATS[version])
 
         return self.committer.submit(job)
 

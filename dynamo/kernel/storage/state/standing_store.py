@@ -19,7 +19,7 @@ SUCCESSOR_ROW = b"successor"
 """The `meta` key for the address of the directory that has replaced this one."""
 
 
-class StandingStore:
+class PurgeStandingStore:
     """This node's `Standing`. A change takes effect at once; its Deferred fires when it is durable.
 
     A corrupt row counts as generation 0, so the node verifies its records.

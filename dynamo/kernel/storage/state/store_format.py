@@ -1,8 +1,8 @@
 """The on-disk format version, which determines the releases that can open a store.
 
 It is encoded in a `meta` key such as `format 3`, and a release rejects higher versions than it
-knows. Code that writes data which earlier releases would misread must call `raise_format` in the
-same transaction; until then, a downgrade remains possible. Numbers are never reused.
+knows. Code that writes data which earlier releases would misread must call `raise_format_version`
+in the same transaction; until then, a downgrade remains possible. Numbers are never reused.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Iterable
 
 from dynamo.errors import Corrupt, StorageFault
 from dynamo.kernel.storage.disk.chunk_files import HAS_ZSTD
-from dynamo.kernel.storage.disk.engine import Transaction, View, after_prefix
+from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
 from dynamo.kernel.storage.row_codec import META, ROW_FORMAT
 
 FORMATS = {
@@ -89,7 +89,7 @@ def read_format(view: View) -> int:
     return highest_format(_list_format_rows(view))
 
 
-def raise_format(txn: Transaction, version: int) -> None:
+def raise_format_version(txn: Transaction, version: int) -> None:
     """Raise the store's format to at least `version`, locking out older releases. Cheap to
     repeat."""
     if version not in FORMATS:
@@ -103,14 +103,14 @@ def raise_format(txn: Transaction, version: int) -> None:
     txn.meta_cache[_CACHE_KEY] = version
 
 
-def mark_retaining(txn: Transaction, name: bytes, is_retaining: bool) -> None:
+def update_retention_barrier(txn: Transaction, name: bytes, is_retaining: bool) -> None:
     """Record whether a bucket requires `RETENTION_BARRIER`, which is set while any bucket does."""
     if is_retaining:
         txn.put("meta", RETAINING_PREFIX + name, ROW_FORMAT)
         txn.put("meta", RETENTION_BARRIER, ROW_FORMAT)
         return
     txn.delete("meta", RETAINING_PREFIX + name)
-    if not any(txn.scan("meta", RETAINING_PREFIX, after_prefix(RETAINING_PREFIX))):
+    if not any(txn.scan("meta", RETAINING_PREFIX, prefix_upper_bound(RETAINING_PREFIX))):
         txn.delete("meta", RETENTION_BARRIER)
 
 
@@ -127,7 +127,7 @@ def check_format(version: int, facts: Iterable[tuple[bytes, bytes]]) -> None:
     identity_rows = list(facts)
     if version in FORMATS or not (version or identity_rows):
         return
-    if version or all(_is_sealed(*fact) for fact in identity_rows):
+    if version or all(_has_valid_checksum(*fact) for fact in identity_rows):
         format_name = f"format {version}" if version else "an unknown format"
         raise StorageFault(
             "The data directory was written by a later release, use that one. The store has "
@@ -143,11 +143,13 @@ def check_format(version: int, facts: Iterable[tuple[bytes, bytes]]) -> None:
 
 def _list_format_rows(view: View) -> list[bytes]:
     return [
-        row for row, _ in view.scan("meta", PREFIX, after_prefix(PREFIX)) if row not in _BARRIERS
+        row
+        for row, _ in view.scan("meta", PREFIX, prefix_upper_bound(PREFIX))
+        if row not in _BARRIERS
     ]
 
 
-def _is_sealed(row: bytes, data: bytes) -> bool:
+def _has_valid_checksum(row: bytes, data: bytes) -> bool:
     try:
         META.unseal(row, data)
     except Corrupt:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from shlex import quote
 
-from dynamo.kernel.redundancy.rules.availability import QuorumRelief, RequestOutlook
-from dynamo.ops.problems.rules.snapshot import Remedy, Snapshot
+from dynamo.kernel.redundancy.rules.availability import AvailabilityForecast, LowerQuorumSuggestion
+from dynamo.ops.problems.rules.snapshot import HealthSnapshot, Remedy
 from dynamo.text.phrases import format_count, format_names
 
 OUTAGE_CODES = ("quorum_lost", "partitions_unreadable", "buckets_unavailable")
@@ -16,14 +16,16 @@ SENTENCES_MAX = 4
 """The number of differently affected groups of buckets that a message describes."""
 
 
-def describe_failures(snapshot: Snapshot) -> str:
+def describe_failing_buckets(snapshot: HealthSnapshot) -> str:
     """Return sentences that say which buckets cannot be read, written or listed, or ""."""
     total = snapshot.partitions.whole + snapshot.partitions.short + snapshot.partitions.unreadable
     by_effect: dict[str, list[str]] = {}
     groups = sorted(snapshot.availability.groups, key=lambda group: -len(group.outlook.unreadable))
     for group in groups:
         if group.names and group.outlook.spare < 0:
-            by_effect.setdefault(_describe_effect(group.outlook, total), []).extend(group.names)
+            by_effect.setdefault(_describe_failure_rate(group.outlook, total), []).extend(
+                group.names
+            )
     effects = list(by_effect.items())
     sentences = [
         f"In {_format_buckets(names)}, {effect}." for effect, names in effects[:SENTENCES_MAX]
@@ -33,7 +35,7 @@ def describe_failures(snapshot: Snapshot) -> str:
     return " ".join(sentences)
 
 
-def describe_successes(snapshot: Snapshot, may_lose_files: bool) -> str:
+def describe_what_still_works(snapshot: HealthSnapshot, may_lose_files: bool) -> str:
     """Return a sentence that says what still works while a node is down, or "" if in doubt."""
     availability = snapshot.availability
     is_faulty = snapshot.has_unavailable_data or snapshot.has_failing_disks
@@ -51,9 +53,9 @@ def describe_successes(snapshot: Snapshot, may_lose_files: bool) -> str:
     return "Requests still succeed." if may_lose_files else "All data is still available."
 
 
-def list_reliefs(snapshot: Snapshot) -> Iterator[Remedy]:
+def smaller_quorum_remedies(snapshot: HealthSnapshot) -> Iterator[Remedy]:
     """Yield the smaller quorums that restore requests, each with its price and its undoing."""
-    buckets_by_relief: dict[QuorumRelief, list[str]] = {}
+    buckets_by_relief: dict[LowerQuorumSuggestion, list[str]] = {}
     for group in snapshot.availability.groups:
         for relief in group.reliefs if group.names else ():
             buckets_by_relief.setdefault(relief, []).extend(group.names)
@@ -77,13 +79,13 @@ def list_reliefs(snapshot: Snapshot) -> Iterator[Remedy]:
         )
 
 
-def format_share(count: int, total: int) -> str:
+def format_percentage(count: int, total: int) -> str:
     """Return a fraction that is neither 0 nor 1 as a percentage, such as "0.4 %" or "20 %"."""
     percent = 100 * count / total
     return f"{percent:.1g} %" if percent < 0.95 else f"{min(percent, 99):.0f} %"
 
 
-def _describe_effect(prospect: RequestOutlook, partitions: int) -> str:
+def _describe_failure_rate(prospect: AvailabilityForecast, partitions: int) -> str:
     """Return a clause such as "about 20 % of reads and writes fail, and listings fail"."""
     kinds_by_count: dict[int, list[str]] = {}
     for kind, failures in (
@@ -94,14 +96,14 @@ def _describe_effect(prospect: RequestOutlook, partitions: int) -> str:
             kinds_by_count.setdefault(len(failures), []).append(kind)
     clauses = []
     for count, kinds in kinds_by_count.items():
-        share = "all" if count == partitions else f"about {format_share(count, partitions)} of"
+        share = "all" if count == partitions else f"about {format_percentage(count, partitions)} of"
         clauses.append(f"{share} {' and '.join(kinds)} fail")
     if not prospect.can_list:
         clauses.append("listings lack files" if prospect.is_listing_partial else "listings fail")
     return ", and ".join(clauses)
 
 
-def _describe_tradeoff(relief: QuorumRelief) -> str:
+def _describe_tradeoff(relief: LowerQuorumSuggestion) -> str:
     stale_warning = "A read may then return an outdated or deleted file, or miss a new one."
     if relief.option == "r":
         return stale_warning if relief.is_stale else "Reads still see every acknowledged write."

@@ -14,27 +14,33 @@ from dynamo.kernel.hosts import members_by_host
 from dynamo.kernel.quorum.counting import majority
 from dynamo.ops.problems.rules.bucket_rules import (
     OUTAGE_CODES,
-    describe_failures,
-    describe_successes,
-    format_share,
-    list_reliefs,
+    describe_failing_buckets,
+    describe_what_still_works,
+    format_percentage,
+    smaller_quorum_remedies,
 )
 from dynamo.ops.problems.rules.disk_rules import disk_problems
 from dynamo.ops.problems.rules.host_rules import (
-    check_log_remedy,
+    inspect_logs_remedy,
     merge_host_processes,
-    process_problems,
+    missing_process_problems,
 )
 from dynamo.ops.problems.rules.member_rules import member_problems, tcp_problems
-from dynamo.ops.problems.rules.snapshot import Partitions, PeerSnapshot, Problem, Remedy, Snapshot
+from dynamo.ops.problems.rules.snapshot import (
+    HealthSnapshot,
+    Partitions,
+    PeerSnapshot,
+    Problem,
+    Remedy,
+)
 from dynamo.ops.problems.rules.speed_rules import (
     DOWN_GRACE_S,
     SLOWNESS_CODES,
-    explain_by_speed,
+    extract_slowness_problems,
     slowness_remedy,
 )
 from dynamo.ops.problems.rules.task_rules import task_problems
-from dynamo.text.phrases import format_count, format_names, format_time
+from dynamo.text.phrases import format_count, format_names, format_seconds
 
 LONG_OUTAGE_S = 3600.0
 """A member that is down for longer than this is unlikely to return on its own."""
@@ -61,13 +67,15 @@ _CHECK_SEEDS = Remedy(
 )
 
 
-def find_problems(snapshot: Snapshot, feature_problems: Iterable[Problem] = ()) -> list[Problem]:
+def find_problems(
+    snapshot: HealthSnapshot, feature_problems: Iterable[Problem] = ()
+) -> list[Problem]:
     """Return the problems in a snapshot together with those of features, the worst first."""
     if snapshot.directory_fault == "replaced":
         # The node has left the gossip, so it takes all members for down.
         return list(serving_problems(snapshot))
-    slowness, snapshot = explain_by_speed(snapshot)
-    host_problems = list(process_problems(snapshot))
+    slowness, snapshot = extract_slowness_problems(snapshot)
+    host_problems = list(missing_process_problems(snapshot))
     snapshot = merge_host_processes(snapshot)
     # List a closed port before its consequences.
     problems = [
@@ -93,10 +101,12 @@ def find_problems(snapshot: Snapshot, feature_problems: Iterable[Problem] = ()) 
     problems += (
         p for p in feature_problems if not (is_reported and p.code == "partitions_unreadable")
     )
-    return sorted((_add_node_option(problem, snapshot) for problem in problems), key=urgency_key)
+    return sorted(
+        (_add_node_to_commands(problem, snapshot) for problem in problems), key=urgency_key
+    )
 
 
-def _add_node_option(problem: Problem, snapshot: Snapshot) -> Problem:
+def _add_node_to_commands(problem: Problem, snapshot: HealthSnapshot) -> Problem:
     """Add this node's address to each `dynamo` command of a problem that lacks one."""
     remedies = (
         Remedy(remedy.text, f"{remedy.command} --node {snapshot.node}")
@@ -120,10 +130,10 @@ def urgency_key(problem: Problem) -> tuple[int, bool, bool, bool]:
     )
 
 
-def serving_problems(snapshot: Snapshot) -> Iterator[Problem]:
+def serving_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     """Yield the problems that keep this node or its cluster from serving all files."""
     if snapshot.directory_fault:
-        yield directory_problem(
+        yield data_directory_problem(
             snapshot.directory_fault, snapshot.name, snapshot.not_joined_reason, stops=True
         )
     elif not snapshot.joined:
@@ -148,14 +158,14 @@ def serving_problems(snapshot: Snapshot) -> Iterator[Problem]:
         yield _quorum_lost_problem(snapshot)
 
 
-def directory_problem(fault: str, name: str, explanation: str, *, stops: bool) -> Problem:
+def data_directory_problem(fault: str, name: str, explanation: str, *, stops: bool) -> Problem:
     """Return the problem of an outdated or replaced data directory, alike on all nodes."""
     code = "directory_outdated" if fault == "outdated" else "directory_replaced"
     impact = "That node serves no requests. The other nodes do not use its files."
     return Problem(code, "warn", name, explanation, impact, stops=stops)
 
 
-def _not_joined_problem(snapshot: Snapshot) -> Problem:
+def _not_joined_problem(snapshot: HealthSnapshot) -> Problem:
     remedies = (_FIX_CONFIGURATION if snapshot.mismatch else _CHECK_SEEDS,)
     if not snapshot.mismatch and (
         snapshot.unreached_by or any(peer.tcp_blocked for peer in snapshot.peers)
@@ -179,7 +189,7 @@ def _not_joined_problem(snapshot: Snapshot) -> Problem:
     )
 
 
-def _quorum_lost_problem(snapshot: Snapshot) -> Problem:
+def _quorum_lost_problem(snapshot: HealthSnapshot) -> Problem:
     down_names = format_names(snapshot.silent)
     summary = f"{format_count(snapshot.alive, 'node is', 'nodes are')} up. Down: {down_names}."
     if any(peer.tcp_blocked for peer in snapshot.peers):
@@ -189,18 +199,18 @@ def _quorum_lost_problem(snapshot: Snapshot) -> Problem:
         )
     # `/readyz` shows the message to all clients, so it names no bucket.
     message = f"A read or write needs {snapshot.needed} nodes, and only {summary}"
-    impact = describe_failures(snapshot) or "Requests with the default quorum fail."
-    remedies = (*_outage_remedies(snapshot), *list_reliefs(snapshot))
+    impact = describe_failing_buckets(snapshot) or "Requests with the default quorum fail."
+    remedies = (*_outage_remedies(snapshot), *smaller_quorum_remedies(snapshot))
     return Problem("quorum_lost", "bad", snapshot.name, message, impact, remedies, stops=True)
 
 
-def _outage_problems(snapshot: Snapshot) -> Iterator[Problem]:
+def _outage_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     """Yield the effects that unreachable members have on requests and replicas."""
     partitions = snapshot.partitions
     remedies = _outage_remedies(snapshot)
     if snapshot.role == "active" and snapshot.alive < snapshot.needed:
         return  # `quorum_lost` describes them.
-    if message := describe_failures(snapshot):
+    if message := describe_failing_buckets(snapshot):
         is_unreadable = snapshot.availability.failing_buckets["read"]
         code = "partitions_unreadable" if is_unreadable else "buckets_unavailable"
         impact = (
@@ -208,7 +218,12 @@ def _outage_problems(snapshot: Snapshot) -> Iterator[Problem]:
             "disks of the missing nodes exist."
         )
         yield Problem(
-            code, "bad", snapshot.name, message, impact, (*remedies, *list_reliefs(snapshot))
+            code,
+            "bad",
+            snapshot.name,
+            message,
+            impact,
+            (*remedies, *smaller_quorum_remedies(snapshot)),
         )
     # If only processes are down, `process_away` describes the impact.
     if (
@@ -220,14 +235,14 @@ def _outage_problems(snapshot: Snapshot) -> Iterator[Problem]:
             "copies_missing",
             "warn",
             snapshot.name,
-            f"{_describe_share(partitions.short, partitions)} have fewer than "
+            f"{_describe_file_fraction(partitions.short, partitions)} have fewer than "
             f"{snapshot.copies} reachable replicas.",
             "They survive fewer failures than configured.",
             remedies,
         )
 
 
-def _outage_remedies(snapshot: Snapshot) -> tuple[Remedy, ...]:
+def _outage_remedies(snapshot: HealthSnapshot) -> tuple[Remedy, ...]:
     """Return the remedies for the members that this node cannot reach."""
     blocked_addresses = {peer.name: peer.address for peer in snapshot.peers if peer.tcp_blocked}
     down_hosts = [
@@ -253,21 +268,21 @@ def _outage_remedies(snapshot: Snapshot) -> tuple[Remedy, ...]:
         (slowness_remedy(snapshot), snapshot.slow),
         (start_remedy, down_hosts),
         (firewall_remedy, blocked_addresses),
-        (check_log_remedy(degraded_hosts), degraded_hosts),
+        (inspect_logs_remedy(degraded_hosts), degraded_hosts),
         (mount_remedy, disk_hosts),
     )
     return tuple(remedy for remedy, nodes in candidates if nodes)
 
 
-def _describe_share(count: int, partitions: Partitions) -> str:
+def _describe_file_fraction(count: int, partitions: Partitions) -> str:
     """Describe the fraction of files in `count` partitions, such as "About 5 % of all files"."""
     total = partitions.whole + partitions.short + partitions.unreadable
     if count == total:
         return "All files"
-    return f"About {format_share(count, total)} of all files ({count} of {total} partitions)"
+    return f"About {format_percentage(count, total)} of all files ({count} of {total} partitions)"
 
 
-def _peer_problems(snapshot: Snapshot, peer: PeerSnapshot) -> Iterator[Problem]:
+def _peer_problems(snapshot: HealthSnapshot, peer: PeerSnapshot) -> Iterator[Problem]:
     if peer.mismatch:
         message = f"{peer.name} {peer.mismatch}."
         impact = "The two nodes are incompatible."
@@ -288,7 +303,7 @@ def _peer_problems(snapshot: Snapshot, peer: PeerSnapshot) -> Iterator[Problem]:
         )
 
 
-def _node_down_problem(snapshot: Snapshot, peer: PeerSnapshot) -> Problem:
+def _node_down_problem(snapshot: HealthSnapshot, peer: PeerSnapshot) -> Problem:
     state = "was stopped" if peer.liveness == "left" else "is down"
     long_outage_note = ", for over an hour" if peer.downtime_s >= LONG_OUTAGE_S else ""
     impact = "Other nodes store its writes as hints."
@@ -304,7 +319,7 @@ def _node_down_problem(snapshot: Snapshot, peer: PeerSnapshot) -> Problem:
         )
     # The remedy that is more likely to be right comes first.
     remedies = (_permanent_loss_remedy(snapshot, peer.name), Remedy(start_advice))
-    successes = describe_successes(snapshot, _may_lose_files(snapshot))
+    successes = describe_what_still_works(snapshot, _may_lose_files(snapshot))
     message = f"{peer.name} {state}{long_outage_note}. {successes}".strip()
     ordered_remedies: tuple[Remedy, ...] = remedies[:: 1 if long_outage_note else -1]
     if peer.is_removed:
@@ -312,7 +327,7 @@ def _node_down_problem(snapshot: Snapshot, peer: PeerSnapshot) -> Problem:
     return Problem("node_away", "warn", peer.name, message, impact, ordered_remedies)
 
 
-def _may_lose_files(snapshot: Snapshot) -> bool:
+def _may_lose_files(snapshot: HealthSnapshot) -> bool:
     """Return True if some files may have no replica on the members that are up."""
     down_count = sum(peer.downtime_s > 0 for peer in snapshot.peers)
     # Two members may be the only ones that have acknowledged a write.
@@ -326,7 +341,7 @@ def _may_lose_files(snapshot: Snapshot) -> bool:
     )
 
 
-def _describe_removal(snapshot: Snapshot, name: str) -> tuple[str, tuple[Remedy, ...]]:
+def _describe_removal(snapshot: HealthSnapshot, name: str) -> tuple[str, tuple[Remedy, ...]]:
     """Return the status message and the remedies for a member that is being removed."""
     if not snapshot.change_needs:
         wait_remedy = Remedy(
@@ -353,7 +368,7 @@ def _describe_removal(snapshot: Snapshot, name: str) -> tuple[str, tuple[Remedy,
     return message, (Remedy(f"Start {format_names(down_hosts)} again."), *remedies)
 
 
-def _permanent_loss_remedy(snapshot: Snapshot, name: str) -> Remedy:
+def _permanent_loss_remedy(snapshot: HealthSnapshot, name: str) -> Remedy:
     """Return the remedy for a permanently lost member: removal if possible, else replacement.
 
     All members that are down are removed together. Otherwise each could block the others' removal.
@@ -364,7 +379,7 @@ def _permanent_loss_remedy(snapshot: Snapshot, name: str) -> Remedy:
     if _may_lose_files(snapshot):
         risk = "Some files may have no replica on the nodes that are up, and would be lost. "
     condition = f"{risk}If {name} and its disk are permanently lost"
-    if shortfall := _count_replacements(snapshot, hosts):
+    if shortfall := _count_hosts_to_restore(snapshot, hosts):
         advice = f"{condition}, replace it with an empty node. This command prints the steps."
         if shortfall < len(hosts):
             verb = "is" if shortfall == 1 else "are"
@@ -382,7 +397,7 @@ def _permanent_loss_remedy(snapshot: Snapshot, name: str) -> Remedy:
     return Remedy(advice, f"dynamo ring remove {join(hosts)}{loss_option} --node {snapshot.node}")
 
 
-def _count_replacements(snapshot: Snapshot, down_hosts: Collection[str]) -> int:
+def _count_hosts_to_restore(snapshot: HealthSnapshot, down_hosts: Collection[str]) -> int:
     """Return how many of the hosts that are down must be up before the rest can be removed.
 
     A majority must vote, and each replica needs a host.
@@ -396,7 +411,7 @@ def _count_replacements(snapshot: Snapshot, down_hosts: Collection[str]) -> int:
     return max(majority(snapshot.members) - snapshot.alive, copies - remaining, 0)
 
 
-def _clock_problems(snapshot: Snapshot) -> Iterator[Problem]:
+def _clock_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     """Yield clock skew problems. If a majority of peers is off the same way, blame this node."""
     live_count = sum(not peer.downtime_s for peer in snapshot.peers)
     for direction, sign in (("behind", 1), ("ahead of", -1)):
@@ -431,7 +446,7 @@ def _clock_skew_problem(about: str, message: str) -> Problem:
     return Problem("clock_off", "warn", about, message, impact, (remedy,))
 
 
-def _waiting_problems(snapshot: Snapshot) -> Iterator[Problem]:
+def _waiting_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     if snapshot.change_waits:
         message = f"The ring change is blocked. {' '.join(snapshot.change_waits)}"
         yield Problem("change_waits", "note", snapshot.name, message, "Files are served as before.")
@@ -441,7 +456,7 @@ def _waiting_problems(snapshot: Snapshot) -> Iterator[Problem]:
             "warn",
             snapshot.name,
             f"The scrub of {snapshot.name} is late: no pass has completed for "
-            f"{format_time(snapshot.late_scrub_age_s)}.",
+            f"{format_seconds(snapshot.late_scrub_age_s)}.",
             "Corruption of rarely read files may go undetected.",
             (
                 Remedy(
@@ -462,7 +477,7 @@ def _waiting_problems(snapshot: Snapshot) -> Iterator[Problem]:
         yield Problem("tombstones_wait", "note", snapshot.name, message, impact)
 
 
-def _exposure_problems(snapshot: Snapshot) -> Iterator[Problem]:
+def _exposure_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     if snapshot.flooded_at:
         port = snapshot.flooded_at.rpartition(":")[2]
         yield Problem(
@@ -514,7 +529,7 @@ def _exposure_problems(snapshot: Snapshot) -> Iterator[Problem]:
         )
 
 
-def _certificate_problems(snapshot: Snapshot) -> Iterator[Problem]:
+def _certificate_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     for use, remaining_s in snapshot.certificates_end_s.items():
         if remaining_s >= EXPIRY_WARNING_S:
             continue

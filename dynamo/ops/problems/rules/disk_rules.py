@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from dynamo.ops.capacity.rules import DAY_S, WEEK_S
-from dynamo.ops.problems.rules.snapshot import DiskState, Problem, Remedy, Severity, Snapshot
+from dynamo.ops.problems.rules.snapshot import DiskState, HealthSnapshot, Problem, Remedy, Severity
 from dynamo.text.phrases import format_count, format_size
 
 MONTH_S = 30 * DAY_S
@@ -20,8 +20,8 @@ LOW_BYTES = 2 * 10**9
 data."""
 
 
-def disk_problems(snapshot: Snapshot) -> Iterator[Problem]:
-    yield from _failure_problems(snapshot)
+def disk_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
+    yield from _disk_failure_problems(snapshot)
     yield from _space_problems(snapshot)
     yield from _damage_problems(snapshot)
     yield from _quarantine_problems(snapshot)
@@ -31,7 +31,7 @@ def _describe_disk(disk: DiskState, node: str) -> str:
     return f"The disk {disk.path} of {node}" if disk.is_listed else f"The disk of {node}"
 
 
-def _failure_problems(snapshot: Snapshot) -> Iterator[Problem]:
+def _disk_failure_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     disk = snapshot.disk
     node = snapshot.name
     impact = f"{node} cannot store anything{' on it' * disk.is_listed}."
@@ -58,7 +58,7 @@ def _failure_problems(snapshot: Snapshot) -> Iterator[Problem]:
         yield Problem("disk_hangs", severity, node, message, impact, (log_remedy,), stops=True)
 
 
-def _space_problems(snapshot: Snapshot) -> Iterator[Problem]:
+def _space_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     disk = snapshot.disk
     node = snapshot.name
     space_remedy = Remedy("Free up space, or add a disk or a node.", f"df -h '{disk.path}'")
@@ -113,7 +113,7 @@ def _low_space_warning(disk: DiskState, node: str) -> str:
     return ""
 
 
-def _damage_problems(snapshot: Snapshot) -> Iterator[Problem]:
+def _damage_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     disk = snapshot.disk
     node = snapshot.name
     process_label = snapshot.process_label
@@ -145,7 +145,7 @@ def _damage_problems(snapshot: Snapshot) -> Iterator[Problem]:
             )
 
 
-def _quarantine_problems(snapshot: Snapshot) -> Iterator[Problem]:
+def _quarantine_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     quarantine = snapshot.disk.set_aside
     node = snapshot.name
     if quarantine.stores:

@@ -10,9 +10,9 @@ from shlex import quote
 
 import attrs
 
-from dynamo.kernel.hosts import host_of, index_of, members_by_host
+from dynamo.kernel.hosts import host_of, members_by_host, process_index_of
 from dynamo.kernel.ring.layout.host_disks import HostDisk
-from dynamo.ops.problems.rules.snapshot import PeerSnapshot, Problem, Remedy, Snapshot
+from dynamo.ops.problems.rules.snapshot import HealthSnapshot, PeerSnapshot, Problem, Remedy
 from dynamo.ops.problems.rules.speed_rules import slowness_remedy
 from dynamo.text.phrases import format_names, format_size
 
@@ -20,7 +20,7 @@ CAPACITY_RATIO_MAX = 1.25
 """The tolerated ratio between the disk capacities of a node's processes."""
 
 
-def merge_host_processes(snapshot: Snapshot) -> Snapshot:
+def merge_host_processes(snapshot: HealthSnapshot) -> HealthSnapshot:
     """Return the snapshot with each remote host's processes merged into a single peer entry."""
     peers = {peer.name: peer for peer in snapshot.peers}
     return attrs.evolve(
@@ -64,7 +64,7 @@ def _merge_processes(name: str, processes: Sequence[PeerSnapshot]) -> PeerSnapsh
     )
 
 
-def process_problems(snapshot: Snapshot) -> Iterator[Problem]:
+def missing_process_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     """Yield a problem for each live host with missing processes. Needs a per-process snapshot."""
     if snapshot.unused_processes:
         impact = "No file is affected, but the node is slower than it could be."
@@ -97,16 +97,18 @@ def process_problems(snapshot: Snapshot) -> Iterator[Problem]:
             "warn",
             host,
             f"{host} is up, but {len(names)} of its {count} processes {verb} down ({noun} "
-            f"{format_names(str(index_of(name) + 1) for name in names)}).",
+            f"{format_names(str(process_index_of(name) + 1) for name in names)}).",
             f"{data_impact} If a process has exited, {host} restarts it.",
             (
-                check_log_remedy([host]),
+                inspect_logs_remedy([host]),
                 slowness_remedy(snapshot) if is_slow else Remedy(firewall_advice),
             ),
         )
 
 
-def _disk_problems(snapshot: Snapshot, peers: Mapping[str, PeerSnapshot]) -> Iterator[Problem]:
+def _disk_problems(
+    snapshot: HealthSnapshot, peers: Mapping[str, PeerSnapshot]
+) -> Iterator[Problem]:
     """Yield a problem for each failed disk, and for processes on disks of different sizes."""
     for name, disk in snapshot.disks.items():
         is_unreachable = (
@@ -134,7 +136,7 @@ def _disk_problems(snapshot: Snapshot, peers: Mapping[str, PeerSnapshot]) -> Ite
         )
 
 
-def _disk_down_problem(snapshot: Snapshot, name: str, disk: HostDisk) -> Problem:
+def _disk_down_problem(snapshot: HealthSnapshot, name: str, disk: HostDisk) -> Problem:
     host = host_of(name)
     folder = disk.folder or name
     data_impact = "The files on it temporarily have one replica fewer."
@@ -148,7 +150,7 @@ def _disk_down_problem(snapshot: Snapshot, name: str, disk: HostDisk) -> Problem
         add_command = f"dynamo disk add {quote(host)} FOLDER --node {snapshot.node}"
         restore_remedy = Remedy("If the disk still exists, specify its directory.", add_command)
     remedies = [
-        restore_remedy if disk.fault else check_log_remedy([host]),
+        restore_remedy if disk.fault else inspect_logs_remedy([host]),
         Remedy(
             "If it is broken, mount a new disk there, and run:", f"dynamo disk replace {arguments}"
         ),
@@ -173,6 +175,6 @@ def _is_host_member(process: PeerSnapshot) -> bool:
     return process.is_running or process.downtime_s > 0
 
 
-def check_log_remedy(hosts: Iterable[str]) -> Remedy:
+def inspect_logs_remedy(hosts: Iterable[str]) -> Remedy:
     """Return the remedy for hosts with processes that are down."""
     return Remedy(f"If this persists, check the log of {format_names(hosts)}.")

@@ -5,28 +5,28 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from dynamo.kernel.model.size_limits import VERSIONS_MANY, VERSIONS_MAX
-from dynamo.ops.problems.rules.snapshot import PeerSnapshot, Problem, Remedy, Snapshot
+from dynamo.ops.problems.rules.snapshot import HealthSnapshot, PeerSnapshot, Problem, Remedy
 from dynamo.text.phrases import format_count, format_names
 
 SIMULTANEOUS_S = 3.0
 """Member failures detected within this many seconds count as simultaneous."""
 
 
-def member_problems(snapshot: Snapshot) -> Iterator[Problem]:
+def member_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     """Yield the problems of live members, and of simultaneous failures in a zone."""
     for peer in snapshot.peers:
         if peer.undelivered and not peer.tcp_blocked:
             yield _stuck_hints_problem(snapshot, peer)
         if peer.udp_blocked:
             yield _udp_blocked_problem(snapshot, peer)
-    yield from _zone_problems(snapshot)
+    yield from _zone_outage_problems(snapshot)
     if len(snapshot.releases) > 1:
         yield _mixed_releases_problem(snapshot)
     if snapshot.crowded:
         yield _many_siblings_problem(snapshot)
 
 
-def tcp_problems(snapshot: Snapshot) -> Iterator[Problem]:
+def tcp_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     """Yield problems for unreachable TCP ports on members whose UDP gossip works."""
     blocked_peers = [peer for peer in snapshot.peers if peer.tcp_blocked]
     live_peers = [peer for peer in snapshot.peers if not peer.downtime_s]
@@ -73,7 +73,7 @@ def _closed_port_problem(name: str, address: str, reporters: str) -> Problem:
     )
 
 
-def _stuck_hints_problem(snapshot: Snapshot, peer: PeerSnapshot) -> Problem:
+def _stuck_hints_problem(snapshot: HealthSnapshot, peer: PeerSnapshot) -> Problem:
     local_name = snapshot.name
     name = peer.name
     hints = format_count(peer.undelivered, "hint")
@@ -94,7 +94,7 @@ def _stuck_hints_problem(snapshot: Snapshot, peer: PeerSnapshot) -> Problem:
     )
 
 
-def _udp_blocked_problem(snapshot: Snapshot, peer: PeerSnapshot) -> Problem:
+def _udp_blocked_problem(snapshot: HealthSnapshot, peer: PeerSnapshot) -> Problem:
     advice = (
         f"Configure the firewalls to allow UDP between {snapshot.address} and {peer.address}, both "
         "ways."
@@ -114,7 +114,7 @@ def _udp_blocked_problem(snapshot: Snapshot, peer: PeerSnapshot) -> Problem:
     )
 
 
-def _zone_problems(snapshot: Snapshot) -> Iterator[Problem]:
+def _zone_outage_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     """Yield a problem for each zone of which several members died at the same time."""
     deaths_by_zone: dict[str, list[tuple[float, str]]] = {}
     for peer in snapshot.peers:
@@ -139,7 +139,7 @@ def _zone_problems(snapshot: Snapshot) -> Iterator[Problem]:
             )
 
 
-def _mixed_releases_problem(snapshot: Snapshot) -> Problem:
+def _mixed_releases_problem(snapshot: HealthSnapshot) -> Problem:
     summary = ", ".join(
         f"{release or 'an older one'} ({format_names(names)})"
         for release, names in sorted(snapshot.releases.items())
@@ -154,7 +154,7 @@ def _mixed_releases_problem(snapshot: Snapshot) -> Problem:
     )
 
 
-def _many_siblings_problem(snapshot: Snapshot) -> Problem:
+def _many_siblings_problem(snapshot: HealthSnapshot) -> Problem:
     """Return one problem for all files with many siblings, naming the worst."""
     name, count = max(snapshot.crowded.items(), key=lambda item: (item[1], item[0]))
     other_count = len(snapshot.crowded) - 1

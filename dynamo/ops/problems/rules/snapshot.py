@@ -1,4 +1,4 @@
-"""The input (`Snapshot`) and output (`Problem`) of the problem rules."""
+"""The input (`HealthSnapshot`) and output (`Problem`) of the problem rules."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Literal
 import attrs
 import msgspec
 
-from dynamo.kernel.redundancy.rules.availability import Availability
+from dynamo.kernel.redundancy.rules.availability import ClusterAvailability
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.storage.disk.quarantined_data import QuarantinedData
 from dynamo.kernel.wire.speed import SpeedReport
@@ -201,7 +201,7 @@ class DiskState:
 
 
 @attrs.frozen(kw_only=True)
-class Snapshot:
+class HealthSnapshot:
     """The state of a node (host) and its peers at one point in time."""
 
     name: str
@@ -257,7 +257,7 @@ class Snapshot:
     """True if the last survey of redundancy has found data without a readable replica."""
 
     has_failing_disks: bool = False
-    availability: Availability = attrs.field(factory=Availability)
+    availability: ClusterAvailability = attrs.field(factory=ClusterAvailability)
     serves_s3: bool = False
 
     partitions: Partitions = attrs.field(factory=Partitions)
@@ -265,7 +265,7 @@ class Snapshot:
     disk: DiskState = attrs.field(factory=DiskState)
     speed: SpeedReport = attrs.field(factory=SpeedReport)
     slow: tuple[str, ...] = ()
-    """Slow nodes, possibly including this one. Set by `explain_by_speed`."""
+    """Slow nodes, possibly including this one. Set by `extract_slowness_problems`."""
 
     paused: tuple[str, ...] = ()
     """Names of paused background tasks."""

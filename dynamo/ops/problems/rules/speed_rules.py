@@ -14,7 +14,7 @@ import attrs
 
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.wire.speed import SpeedReport
-from dynamo.ops.problems.rules.snapshot import PeerSnapshot, Problem, Remedy, Snapshot
+from dynamo.ops.problems.rules.snapshot import HealthSnapshot, PeerSnapshot, Problem, Remedy
 from dynamo.text.phrases import render_latency
 
 SLOWNESS_CODES = ("processors_starved", "node_slow", "disk_slow")
@@ -29,7 +29,7 @@ DOWN_GRACE_S = 20.0
 _EFFECT = "Requests that need this node are slow, and some may fail. Nothing is lost."
 
 
-def explain_by_speed(snapshot: Snapshot) -> tuple[list[Problem], Snapshot]:
+def extract_slowness_problems(snapshot: HealthSnapshot) -> tuple[list[Problem], HealthSnapshot]:
     """Return slowness problems (one per host and code), and the snapshot minus their symptoms."""
     problems: dict[tuple[str, str], Problem] = {}
     for problem in _speed_problems(snapshot):
@@ -54,7 +54,7 @@ def explain_by_speed(snapshot: Snapshot) -> tuple[list[Problem], Snapshot]:
     return list(problems.values()), reduced_snapshot
 
 
-def slowness_remedy(snapshot: Snapshot) -> Remedy:
+def slowness_remedy(snapshot: HealthSnapshot) -> Remedy:
     """Return the remedy for a problem caused by slow nodes."""
     return Remedy(
         f"Fix the slowness of {' and '.join(snapshot.slow[:3])}. This command shows the cause.",
@@ -62,7 +62,7 @@ def slowness_remedy(snapshot: Snapshot) -> Remedy:
     )
 
 
-def _speed_problems(snapshot: Snapshot) -> Iterator[Problem]:
+def _speed_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     is_hindered = not snapshot.joined or any(
         _has_timeouts(snapshot, peer) for peer in snapshot.peers if not peer.downtime_s
     )
@@ -76,7 +76,7 @@ def _speed_problems(snapshot: Snapshot) -> Iterator[Problem]:
         yield from _round_trip_problems(snapshot)
 
 
-def _has_timeouts(snapshot: Snapshot, peer: PeerSnapshot) -> bool:
+def _has_timeouts(snapshot: HealthSnapshot, peer: PeerSnapshot) -> bool:
     """Return True if requests between this node and a member are timing out."""
     return peer.tcp_blocked or peer.udp_blocked or peer.name in snapshot.unreached_by
 
@@ -125,7 +125,7 @@ def _stall_problem(node: str, speed: SpeedReport) -> Problem:
     return Problem("node_slow", "warn", node, message, impact, (remedy,))
 
 
-def _round_trip_problems(snapshot: Snapshot) -> Iterator[Problem]:
+def _round_trip_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     """Yield problems for members with high round-trip times that report no stalls themselves."""
     peers = [peer for peer in snapshot.peers if not peer.downtime_s and not peer.speed.stalls]
     round_trips = {

@@ -6,8 +6,8 @@ from collections.abc import Collection, Iterator
 
 from dynamo.ops.problems.rules import speed_rules
 from dynamo.ops.problems.rules.bucket_rules import OUTAGE_CODES
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy, Snapshot
-from dynamo.text.phrases import format_time
+from dynamo.ops.problems.rules.snapshot import HealthSnapshot, Problem, Remedy
+from dynamo.text.phrases import format_seconds
 
 STALLED_S = 300.0
 """How long a task must fail or hang without progress before that is a problem."""
@@ -38,12 +38,12 @@ _CAUSES_BY_TASK = {
 """The problems that already report the failures of one task, or their cause."""
 
 
-def is_explained(task: str, codes: Collection[str]) -> bool:
+def is_stall_explained(task: str, codes: Collection[str]) -> bool:
     """Return True if a problem with one of these codes explains why a task makes no progress."""
     return any(code in _CAUSES or code in _CAUSES_BY_TASK.get(task, ()) for code in codes)
 
 
-def task_problems(snapshot: Snapshot) -> Iterator[Problem]:
+def task_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     for task in snapshot.paused:
         resume_command = snapshot.curl_command(f"/v1/background/{task}/resume", " -X POST")
         yield Problem(
@@ -59,7 +59,7 @@ def task_problems(snapshot: Snapshot) -> Iterator[Problem]:
             yield _stalled_task_problem(snapshot, task, last_failure)
 
 
-def _stalled_task_problem(snapshot: Snapshot, task: str, last_failure: str) -> Problem:
+def _stalled_task_problem(snapshot: HealthSnapshot, task: str, last_failure: str) -> Problem:
     remedies: tuple[Remedy, ...] = (Remedy(f"Restart {snapshot.name}. The task then continues."),)
     reason = "Its current step does not end."
     if last_failure:
@@ -74,7 +74,7 @@ def _stalled_task_problem(snapshot: Snapshot, task: str, last_failure: str) -> P
         "warn",
         task,
         f"The background task {task} on {snapshot.name} has made no progress for over "
-        f"{format_time(STALLED_S)}. {reason}",
+        f"{format_seconds(STALLED_S)}. {reason}",
         "Requests are served, but the repair or cleanup that this task does is delayed.",
         remedies,
     )

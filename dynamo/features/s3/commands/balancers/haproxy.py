@@ -25,17 +25,19 @@ def render_config(upstreams: Upstreams) -> str:
     }
     api_addresses = {node.name: node.api for node in upstreams.nodes}
     config += _REST % {
-        **_render_parts("nodes", api_addresses, upstreams),
+        **_render_shared_sections("nodes", api_addresses, upstreams),
         "repeatable": _render_acl("is_repeatable", REPEATABLE_ROUTES),
         "slow": _render_acl("is_slow", SLOW_ROUTES),
         "checked": _render_servers(api_addresses, "check", upstreams),
     }
     if s3_addresses := {node.name: node.s3 for node in upstreams.nodes if node.s3}:
-        config += _S3 % _render_parts("s3", s3_addresses, upstreams)
+        config += _S3 % _render_shared_sections("s3", s3_addresses, upstreams)
     return config
 
 
-def _render_parts(backend: str, addresses: dict[str, str], upstreams: Upstreams) -> dict[str, str]:
+def _render_shared_sections(
+    backend: str, addresses: dict[str, str], upstreams: Upstreams
+) -> dict[str, str]:
     """Return the parts that the REST and S3 ports have in common."""
     values = {
         **DURATIONS,

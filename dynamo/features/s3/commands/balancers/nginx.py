@@ -15,14 +15,16 @@ def render_config(upstreams: Upstreams) -> str:
     rules += [f'    "~{pattern}" $dynamo_by_size;' for pattern in REPEATABLE_ROUTES]
     config = _HEAD + _REST % {
         "rules": "\n".join(rules),
-        **_render_parts("dynamo", [node.api for node in upstreams.nodes], upstreams),
+        **_render_shared_sections("dynamo", [node.api for node in upstreams.nodes], upstreams),
     }
     if addresses := [node.s3 for node in upstreams.nodes if node.s3]:
-        config += _S3 % _render_parts("dynamo_s3", addresses, upstreams)
+        config += _S3 % _render_shared_sections("dynamo_s3", addresses, upstreams)
     return config
 
 
-def _render_parts(name: str, addresses: list[str], upstreams: Upstreams) -> dict[str, str]:
+def _render_shared_sections(
+    name: str, addresses: list[str], upstreams: Upstreams
+) -> dict[str, str]:
     """Return the parts that the REST and S3 ports have in common."""
     tls_name = upstreams.tls_name
     backups = addresses if len(addresses) >= TRIES_MAX else 2 * addresses
