@@ -13,7 +13,7 @@ from dynamo.client.attempts import RetryState
 from dynamo.client.balanced_nodes import BalancedNodeList, file_name
 from dynamo.client.login import Login
 from dynamo.client.network_errors import ErrorAdvice, NetworkError
-from dynamo.client.node_client import READ_TIMEOUT_S, NodeClient, TimeFunctions, read_all
+from dynamo.client.node_client import READ_TIMEOUT_S, NodeClient, Timing, read_all
 
 READY_TIMEOUT_S = 0.75
 """The timeout of the readiness check for a new or failed address, if another one is available."""
@@ -31,7 +31,7 @@ class BalancedClient(NodeClient):
     def __init__(
         self,
         nodes: BalancedNodeList,
-        timing: TimeFunctions,
+        timing: Timing,
         login: Login,
         *,
         timeout_s: float | None,

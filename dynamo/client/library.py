@@ -23,7 +23,7 @@ from dynamo.client.node_client import (
     BLOCK_BYTES,
     NodeAnswer,
     NodeClient,
-    TimeFunctions,
+    Timing,
     quote_segment,
 )
 from dynamo.client.node_list import node_url
@@ -86,7 +86,7 @@ class Client:
         ca: str | os.PathLike[str] = "",
         timeout: float | None = None,
         partition_aware: bool = False,
-        timing: TimeFunctions = REAL_TIME,
+        timing: Timing = REAL_TIME,
     ) -> None:
         """`nodes` are the addresses of nodes or load balancers. Files are spread over them.
 

@@ -52,7 +52,7 @@ ResponseReader = Callable[["StreamedResponse"], T]
 BodyFactory = Callable[[], Iterable[bytes]]
 
 
-class TimeFunctions(NamedTuple):
+class Timing(NamedTuple):
     """The client's time functions, which tests replace."""
 
     now: Callable[[], float]
@@ -90,7 +90,7 @@ class NodeClient:
     def __init__(
         self,
         nodes: NodeList,
-        timing: TimeFunctions,
+        timing: Timing,
         login: Login = NO_LOGIN,
         *,
         keep_errors: bool = False,

@@ -19,7 +19,7 @@ from dynamo.client.balanced_nodes import BalancedNodeList
 from dynamo.client.failure import Failure
 from dynamo.client.login import Login
 from dynamo.client.network_errors import ErrorAdvice, NetworkError
-from dynamo.client.node_client import PROBE_TIMEOUT_S, TimeFunctions, read_all
+from dynamo.client.node_client import PROBE_TIMEOUT_S, Timing, read_all
 from dynamo.client.node_list import is_loopback, node_url
 from dynamo.kernel.ring.ring import partition_of
 
@@ -65,7 +65,7 @@ class PartitionAwareClient(BalancedClient):
     def __init__(
         self,
         nodes: BalancedNodeList,
-        timing: TimeFunctions,
+        timing: Timing,
         login: Login,
         *,
         timeout_s: float | None,

@@ -16,17 +16,17 @@ from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.known_members import MemberCache, member_cache_file
 from dynamo.client.login import Login, effective_login
 from dynamo.client.network_errors import COMMAND_ADVICE, MEMBER_ADVICE, ErrorAdvice
-from dynamo.client.node_client import READ_TIMEOUT_S, NodeAnswer, NodeClient, TimeFunctions
+from dynamo.client.node_client import READ_TIMEOUT_S, NodeAnswer, NodeClient, Timing
 from dynamo.client.node_list import NodeList, node_url
 
 DEFAULT_NODE = "127.0.0.1:8001"
-REAL_TIME = TimeFunctions(time.monotonic, time.sleep, time.time)
+REAL_TIME = Timing(time.monotonic, time.sleep, time.time)
 
 
 class Session:
     """The global options and connection state of one CLI invocation."""
 
-    def __init__(self, timing: TimeFunctions | None = None) -> None:
+    def __init__(self, timing: Timing | None = None) -> None:
         self.node = os.environ.get("DYNAMO_NODE") or ""
         """The node address given by the user, or "" for the default."""
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from dynamo.client.node_client import TimeFunctions
+from dynamo.client.node_client import Timing
 from dynamo.text.phrases import escape_control_chars
 
 BAR_AFTER_S = 1.0
@@ -81,9 +81,7 @@ def _draw_table(
 class ProgressBar:
     """A progress bar on stderr, which appears after a second. Without a terminal there is none."""
 
-    def __init__(
-        self, timing: TimeFunctions, *, in_bytes: bool = False, hidden: bool = False
-    ) -> None:
+    def __init__(self, timing: Timing, *, in_bytes: bool = False, hidden: bool = False) -> None:
         self.total: int | None = None
         """The value of `done` at the end, None while it is not known."""
         self.done = 0

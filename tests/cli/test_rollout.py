@@ -17,7 +17,7 @@ from dynamo.cli.rollout import steps
 from dynamo.cli.rollout.kubernetes import StatefulSet
 from dynamo.cli.rollout.steps import Rollout
 from dynamo.client.failure import Failure
-from dynamo.client.node_client import NodeAnswer, TimeFunctions
+from dynamo.client.node_client import NodeAnswer, Timing
 
 pytestmark = pytest.mark.long
 
@@ -52,7 +52,7 @@ class Kubernetes:
         monkeypatch.setattr(steps, "check_cluster", self._look)
         connect: Any = lambda: self  # noqa: E731
         session_of: Any = str
-        timing = TimeFunctions(lambda: self.now, self._sleep, lambda: self.now)
+        timing = Timing(lambda: self.now, self._sleep, lambda: self.now)
         self.rollout = Rollout(StatefulSet("store", "ns", connect, str), session_of, timing)
 
     def stop(self, name: str, seconds: float) -> None:

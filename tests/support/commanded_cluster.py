@@ -14,7 +14,7 @@ from urllib3 import HTTPResponse
 
 from dynamo.cli.root import root
 from dynamo.client.network_errors import NetworkError
-from dynamo.client.node_client import TimeFunctions
+from dynamo.client.node_client import Timing
 from dynamo.client.session import Session
 from dynamo.client.transport import ConnectionPools, StreamedResponse
 from dynamo.sim.clients.http_client import Response, request_bytes
@@ -35,7 +35,7 @@ class CommandedCluster(Cluster):
     def dynamo(self, line: str, at: str = "") -> Result:
         """Run a command line without its first word. `at` is the default node."""
         host = self.world.hosts[at or self._find_active_node()]
-        session = Session(TimeFunctions(lambda: self.time, self.run, host.wall_clock))
+        session = Session(Timing(lambda: self.time, self.run, host.wall_clock))
         session.node = f"{host.machine.ip}:{API_PORT}"
         with (
             patch.object(ConnectionPools, "send", self._send),

@@ -22,7 +22,7 @@ from blake3 import blake3
 from click.testing import CliRunner, Result
 
 from dynamo.cli.root import root
-from dynamo.client.node_client import TimeFunctions, quote_segment
+from dynamo.client.node_client import Timing, quote_segment
 from dynamo.client.session import Session
 from tests.support.cluster import API_PORT
 from tests.support.s3 import S3Cluster
@@ -243,10 +243,8 @@ class FakeTime:
         self.slept: list[float] = []
 
     @property
-    def timing(self) -> TimeFunctions:
-        return TimeFunctions(
-            lambda: sum(self.slept), self.slept.append, lambda: NOW + sum(self.slept)
-        )
+    def timing(self) -> Timing:
+        return Timing(lambda: sum(self.slept), self.slept.append, lambda: NOW + sum(self.slept))
 
 
 def run_command(*args: str, url: str = "", time: FakeTime | None = None, **options: Any) -> Result:

@@ -10,7 +10,7 @@ import click
 from dynamo.cli.health import Json, check_cluster, is_in_ring
 from dynamo.cli.rollout.kubernetes import Pod, StatefulSet
 from dynamo.client.failure import EXIT_DENIED, EXIT_TEMPFAIL, Failure
-from dynamo.client.node_client import TimeFunctions
+from dynamo.client.node_client import Timing
 from dynamo.client.session import Session
 from dynamo.text.phrases import render_duration, render_names
 
@@ -71,7 +71,7 @@ class Rollout:
         self,
         stateful_set: StatefulSet,
         open_session: Callable[[str], Session],
-        timing: TimeFunctions,
+        timing: Timing,
     ) -> None:
         self._stateful_set = stateful_set
         self._open_session = open_session

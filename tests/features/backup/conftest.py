@@ -15,7 +15,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from dynamo.cli.root import root
-from dynamo.client.node_client import NodeClient, TimeFunctions
+from dynamo.client.node_client import NodeClient, Timing
 from dynamo.client.node_list import NodeList
 from dynamo.client.session import Session
 from dynamo.features.backup.rules import cipher
@@ -46,7 +46,7 @@ class Operator(Session):
         def wall() -> float:
             return s3.cluster.wall_ms() / 1000 + self.ahead_s
 
-        super().__init__(TimeFunctions(wall, lambda seconds: None, wall))
+        super().__init__(Timing(wall, lambda seconds: None, wall))
 
     def client(self, read_timeout_s: float = 0.0) -> NodeClient:
         return _Line(self)

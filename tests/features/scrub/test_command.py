@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from dynamo.client.node_client import TimeFunctions
+from dynamo.client.node_client import Timing
 from dynamo.client.node_list import NodeList
 from dynamo.features.scrub import service
 from dynamo.kernel.storage.disk.engine import TABLES
@@ -26,7 +26,7 @@ class Store(ServedCluster):
 
     def __init__(self):
         super().__init__(3)
-        self.timing = TimeFunctions(lambda: self.time, self.sleep, lambda: self.time)
+        self.timing = Timing(lambda: self.time, self.sleep, lambda: self.time)
         for name in self.world.names:
             bodies = self.world.node(name).coordinator.bodies
             bodies.inline_max, bodies.chunk_bytes = CHUNK - 1, CHUNK

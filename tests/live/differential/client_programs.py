@@ -13,7 +13,7 @@ from io import BytesIO
 from multiprocessing import get_context
 
 from dynamo.client import Client, Failure
-from dynamo.client.node_client import TimeFunctions
+from dynamo.client.node_client import Timing
 
 NODES = sys.argv[1:]
 WORKERS = 3
@@ -59,7 +59,7 @@ def handle_errors(client):
 
 def fail_promptly_or_fail_over(client):
     pauses = []
-    timing = TimeFunctions(time.monotonic, pauses.append, time.time)
+    timing = Timing(time.monotonic, pauses.append, time.time)
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{closed.getsockname()[1]}"
