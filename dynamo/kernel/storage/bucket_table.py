@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator
+from functools import partial
 
 import attrs
 import msgspec
@@ -107,7 +108,10 @@ class BucketTable:
 
     _entry_watchers: list[Callable[[Bucket], object]] = attrs.field(factory=list)
     _superseded: dict[str, Bucket] = attrs.field(factory=dict)
-    """Tombstones that a commit is replacing. Its row is readable before it takes effect."""
+    """States that a pending merge may replace. Its row is readable before it takes effect."""
+
+    _last_merges: dict[str, BucketMergeJob] = attrs.field(factory=dict)
+    """For each name in `_superseded`, the last such merge."""
 
     _loader: TableLoader = attrs.Factory(
         lambda self: TableLoader(
@@ -303,12 +307,12 @@ class BucketTable:
         small states and votes on retained buckets.
         """
         incoming = [bucket for bucket in incoming if bucket.generation <= GENERATIONS_MAX]
-        for bucket in incoming:
-            if bucket.name not in self.states and index.must_stay_resident(bucket):
-                self._superseded[bucket.name] = self.get_committed(bucket.name)
         merge_job = BucketMergeJob(
             incoming, self.states, self.sizes, self.previous_copies, self.default_copies
         )
+        for bucket in filter(index.must_stay_resident, incoming):
+            self._superseded[bucket.name] = self.get_committed(bucket.name)
+            self._last_merges[bucket.name] = merge_job
 
         def job(txn: Transaction) -> MergeOutcome:
             return merge_job.run(txn, is_indexed=self.is_indexed)
@@ -318,9 +322,9 @@ class BucketTable:
             for bucket in incoming
         ):
             frees_space(job)
-        return self.committer.submit(job, self._apply_merge)
+        return self.committer.submit(job, partial(self._apply_merge, merge_job))
 
-    def _apply_merge(self, outcome: MergeOutcome) -> list[Bucket]:
+    def _apply_merge(self, merge_job: BucketMergeJob, outcome: MergeOutcome) -> list[Bucket]:
         """Let a committed merge take effect."""
         self._loader.digest_sum = (self._loader.digest_sum + outcome.digest_change) & MASK
         for bucket_id, name in outcome.purged_names.items():
@@ -329,7 +333,10 @@ class BucketTable:
             self.retained.pop(bucket_id, None)
         merged_states = {state.name: state for state in outcome.states}
         for state in merged_states.values():
-            self._superseded.pop(state.name, None)
+            if self._last_merges.get(state.name) is merge_job:
+                del self._last_merges[state.name], self._superseded[state.name]
+            elif state.name in self._superseded:
+                self._superseded[state.name] = state
             self.damaged_names.discard(state.name)
             self.cache_state(state, outcome.orphaned_names)
             for watcher in self.watchers:

@@ -8,14 +8,15 @@ from unittest.mock import patch
 
 import msgspec
 import pytest
-from twisted.internet.defer import fail
+from twisted.internet.defer import Deferred, fail
 
 from dynamo.errors import NoSuchBucket, Overloaded, StorageFault
 from dynamo.features.access.rules.access_table import AccessTable
-from dynamo.features.access.rules.entries import Right
+from dynamo.features.access.rules.entries import Right, key_entry_name
 from dynamo.kernel.model import retention
 from dynamo.kernel.model.bucket import Bucket, BucketProperties, BucketVote
 from dynamo.kernel.storage.buckets import index
+from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.row_codec import BUCKET, FORMAT, RowSeal
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.sim.world.memory_engine import MemoryEngine
@@ -221,3 +222,32 @@ def test_a_rescan_that_the_disk_refuses_is_repeated_and_peers_are_asked() -> Non
     assert not digests
     table.get("ci-000000")
     assert digests == [aged_table(tombstones[1:]).digest()]
+
+
+@pytest.mark.parametrize("was_live", [False, True])
+def test_a_creation_is_invisible_until_its_watchers_know_it(was_live) -> None:
+    """Its row is readable earlier, while the preceding intent or deletion takes effect."""
+    table = open_table(MemoryEngine())
+    commits = []
+
+    def run_later(commit):
+        commits.append(Deferred())
+        result = commit()
+        return commits[-1].addCallback(lambda _: result)
+
+    key = Bucket(key_entry_name("key"))
+    if was_live:
+        (key,) = now(table.merge([key.create(1, 1, BucketProperties(entry=b"old"))]))
+    tombstone = key.delete(2) if was_live else key.with_intent(2)
+    created = tombstone.create(3, 1, BucketProperties(entry=b"new"))
+    table.committer = GroupCommitter(table.engine, run_later)
+    table.merge([tombstone])
+    table.merge([created])
+    commits[0].callback(None)
+    assert table.read(table.engine.view(), key.name).exists
+    assert table.get(key.name) == tombstone
+    commits[1].callback(None)
+    assert table.get(key.name).properties.entry == b"new"
+    table.merge([created.delete(4)])
+    commits[2].callback(None)
+    assert not table.get(key.name).exists
