@@ -72,6 +72,8 @@ def format_headlines(prices: Prices, names: Sequence[str]) -> str:
     peers = [name for name in names if name in OTHERS]
     rows = []
     for load, by_store in prices.items():
+        if load.endswith(", 1 client"):
+            continue  # That measures latency, which a single delayed packet can dominate.
         elapsed_ms = {name: median(price.wall for price in by_store[name]) for name in names}
         ratios = (elapsed_ms[name] / elapsed_ms["ours"] for name in peers)
         rows.append([load, *(f"{ratio:.{2 if ratio < 1 else 1}f}" for ratio in ratios)])
