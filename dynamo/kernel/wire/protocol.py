@@ -101,7 +101,10 @@ LOGOUTS = RELEASE_0_7  # Ending all sessions of a person.
 ISSUER_OPTIONS = RELEASE_0_7  # An issuer's internal URL and limit for sessions.
 POLICY_GRAMMAR_0_7 = RELEASE_0_7  # Policies that 0.6.0 cannot parse.
 
-SPEAKS = (FIRST_RELEASE, RELEASE_0_7)
+# Release 0.8.0.
+RELEASE_0_8 = 9
+
+SPEAKS = (FIRST_RELEASE, RELEASE_0_8)
 """The oldest and newest protocol version that this release supports."""
 
 _VERSION_PATTERN = re.compile(rb"v(\d{1,9});")
