@@ -29,6 +29,7 @@ RELEASED = {
     "format 7": "cc52bb12eb398c6c",
     "protocol 6": "2f695324b45aecf1",
     "protocol 7": "66cfee505a71904f",
+    "protocol 8": "9441ce52fceb7f3b",
 }
 """The hash of each part of the table that a release has. Only a new name for a class or a field may
 change one."""
