@@ -53,7 +53,7 @@ REBUILD_PREFIX = "rebuild_"
 
 _CAUSE_RANKS = {
     **dict.fromkeys(OUTAGE_CODES, -1),
-    **dict.fromkeys(("node_away", "disk_away"), 0),
+    **dict.fromkeys(("node_away", "disk_away", "directory_outdated"), 0),
     **dict.fromkeys(SLOW_STATES, 1),
 }
 """The sort rank of failing requests, and of root causes, which precede their other effects."""

@@ -287,7 +287,9 @@ class LocalMember(ClusterView, Protocol):
     def record_origin(self, origin: MessageOrigin) -> None:
         """Record the commit number and layout version in the header of a peer's message."""
 
-    def refusal_reason(self, origin: MessageOrigin | None, *, has_records: bool) -> str:
+    def refusal_reason(
+        self, origin: MessageOrigin | None, *, has_records: bool, reaches_outdated: bool
+    ) -> str:
         """Return why a batch comes from another cluster, or one side is outdated, or ""."""
 
     def speaks_tls(self, name: str) -> bool:

@@ -172,7 +172,7 @@ class FeatureServices:
         obstacles = ObstacleFinder(kernel, preparation, self.access.keys.table)
         kernel.replica.local.handlers[ObstaclesRead] = obstacles.handle_read
         self.settings = SettingsDriftChecker(kernel, preparation, self.access)
-        self.aside = _add_set_aside_service(kernel)
+        self.aside = _add_set_aside_service(kernel, self.erasure_coding)
         self.rebuild = AutomaticRebuild(kernel, self.erasure_coding.forecasts, self.audit)
 
     @property
@@ -294,8 +294,8 @@ def _add_scrub(kernel: Kernel, erasure_coding: ErasureCodingService) -> None:
     kernel.replica.local.handlers[ScrubSlice] = partial(handle_slice, kernel, erasure_coding)
 
 
-def _add_set_aside_service(kernel: Kernel) -> AsideService:
-    service = AsideService(kernel)
+def _add_set_aside_service(kernel: Kernel, coding: ErasureCodingService) -> AsideService:
+    service = AsideService(kernel, coding.freeing.set_aside)
     kernel.replica.local.handlers.update(service.handlers())
     return service
 

@@ -255,7 +255,9 @@ def test_no_availability_is_claimed_that_was_not_checked_or_that_a_remedy_denies
     down = tuple(PeerSnapshot(name=name, downtime_s=5.0) for name in ("n2", "n3"))
     problem, _ = found(members=5, alive=3, peers=down)
     assert problem.says == "n2 is down. Requests still succeed."
-    assert "may have no replica" in problem.do[1].text
+    assert "A recent write may have no replica" in problem.do[1].text
+    problem, _ = found(members=5, alive=3, peers=down, copies_least=2)
+    assert "Some files may have no replica" in problem.do[1].text
     for doubt in ({"availability": ClusterAvailability()}, {"has_failing_disks": True}):
         assert found(peers=down[:1], **doubt)[0].says == "n2 is down."
 

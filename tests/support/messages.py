@@ -50,7 +50,7 @@ class Loner:
 
     def record_origin(self, origin: object) -> None: ...
 
-    def refusal_reason(self, origin: object, *, has_records: bool) -> str:
+    def refusal_reason(self, origin: object, *, has_records: bool, reaches_outdated: bool) -> str:
         return ""
 
     def silence_grace_s(self) -> float:

@@ -77,7 +77,7 @@ def back_up_and_restore(send: Send) -> None:
 
 
 def export_set_aside(send: Send, site: Site) -> None:
-    """Let the first node set files aside, and export and discard them."""
+    """Let the first node set files aside, and export, restore and discard them."""
     node = site.cluster.up[0]
     for number in range(8):  # It owns some of them.
         upload = Upload(body=Body(CONTENT))
@@ -88,6 +88,7 @@ def export_set_aside(send: Send, site: Site) -> None:
     page = json.loads(send("GET", "/v1/aside", b""))
     file_id = next(file["id"] for file in page["files"] if file["bucket"] == "saved")
     assert send("GET", "/v1/aside/files/{file_id}", b"", file_id=file_id) == CONTENT
+    send("POST", "/v1/aside/restore", json.dumps({"ids": [file_id]}).encode())
     send("POST", "/v1/aside/discard", json.dumps({"stamp": page["stamp"]}).encode())
 
 

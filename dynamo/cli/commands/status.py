@@ -42,6 +42,8 @@ from dynamo.text.phrases import (
 ROWS_MAX = 20
 """The maximum number of healthy nodes or disks listed without --all."""
 
+_ALWAYS_SHOWN_CODES = ("setting_differs", "directory_outdated", "files_set_aside", REBUILD_PREFIX)
+
 COLUMNS = ("NODE", "ZONE", "STATE", "DISK", "REPLICAS", "HINTS", "VERSION")
 LATENCY_COLUMNS = {"PING": "round_trip", "SYNC": "sync", "P99": "p99"}
 
@@ -98,10 +100,7 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     for line in capacity_lines(capacity_response.json()) if capacity_response.status == 200 else ():
         print_text(line)
     for problem in messages:
-        if (
-            problem["code"].startswith(("setting_differs", REBUILD_PREFIX))
-            and problem is not worst_problem
-        ):
+        if problem["code"].startswith(_ALWAYS_SHOWN_CODES) and problem is not worst_problem:
             print_text(problem["says"])
     if worst_problem is not None:
         _print_remedies(session, worst_problem)
@@ -113,13 +112,18 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
 
 
 def _find_degraded_states(members: list[Any], problems: list[Any]) -> dict[str, str]:
-    """Return the state to show for each node that is slow or has a disk problem."""
+    """Return the state to show for each node that is slow, outdated or has a disk problem."""
     slow_states = {p["about"]: SLOW_STATES[p["code"]] for p in problems if p["code"] in SLOW_STATES}
     single_disk_nodes = {member["name"] for member in members if not member.get("disks")}
     disk_problems = (
         p for p in problems if p["code"] in DISK_STATES and p["about"] in single_disk_nodes
     )
-    return slow_states | {p["about"]: DISK_STATES[p["code"]] for p in disk_problems}
+    outdated_states = {
+        p["about"]: "outdated" for p in problems if p["code"] == "directory_outdated"
+    }
+    return (
+        slow_states | outdated_states | {p["about"]: DISK_STATES[p["code"]] for p in disk_problems}
+    )
 
 
 def _print_headline(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from typing import Annotated
 
 import attrs
 import msgspec
@@ -16,18 +17,22 @@ from dynamo.errors import (
     PeerFault,
 )
 from dynamo.features.aside.messages import AsideDiscard, AsideList, AsidePage, AsideRead
+from dynamo.features.aside.restore import (
+    AsideOutcome,
+    AsideRestorer,
+    describe_missing_content,
+    locate_content,
+)
 from dynamo.features.aside.service import unexportable_reason
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
-from dynamo.kernel.coordinator.requests import ReadResult
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.replica.read_dependencies import may_be_up
 from dynamo.kernel.wire.message import PeerRequest, Reply
-from dynamo.kernel.wire.protocol import UNKNOWN
+from dynamo.kernel.wire.protocol import ASIDE_RECORDS, ASIDE_RESTORES, UNKNOWN
 from dynamo.rest.json_body import read_json
 from dynamo.rest.object_response import Binary, stream_body
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
@@ -68,11 +73,29 @@ class _DiscardedJson(msgspec.Struct):
     """False if the request must be repeated."""
 
 
+class _AsideRestoreJson(msgspec.Struct, forbid_unknown_fields=True):
+    ids: Annotated[list[str], msgspec.Meta(max_length=32)]
+    """The `id` of each listed file to restore."""
+
+    member: str = ""
+    """By default the one that answers."""
+
+
+class _AsideRestoredJson(msgspec.Struct):
+    """The state of each file, in the order of the request."""
+
+    outcomes: list[AsideOutcome]
+
+
 @attrs.define(eq=False)
 class AsideApi:
     kernel: Kernel
+    _restorer: AsideRestorer = attrs.field(init=False)
 
     app = ApiRoutes()
+
+    def __attrs_post_init__(self) -> None:
+        self._restorer = AsideRestorer(self.kernel.coordinator, self.kernel.env.reactor)
 
     @app.route("/v1/aside", methods=["GET"])
     @describe(
@@ -102,8 +125,8 @@ class AsideApi:
         """Download a set-aside file, verified and decrypted."""
         query = read_query(request, _CONTENT_PARAMETERS)
         coordinator = self.kernel.coordinator
-        local_name = self.kernel.cluster.view.name
-        member = query.get("member") or local_name
+        view = self.kernel.cluster.view
+        member = query.get("member") or view.name
         file = (await self._call_member(member, AsideRead(_parse_id(file_id)))).file
         if file is None:
             raise BadRequest(*_NO_FILE)
@@ -112,26 +135,34 @@ class AsideApi:
         size = file.version.size
         if not size:
             return HttpResponse(200, [*_HEADERS], b"")
-        coordinator.replicas.require_joined()
-        source = ReadResult(
-            # Chunks are found by their digests. Only fragments need a bucket that still exists.
-            bucket=self.kernel.storage.buckets.by_id.get(file.bucket_id) or Bucket(""),
-            key=file.key.decode(),
-            coordinator=local_name,
-            replicas=(member,),
-            record=EMPTY,
-            clocks={},
-        )
+        if not (view.admission.is_outdated and view.ring.members):
+            coordinator.replicas.require_joined()
+        bucket = self.kernel.storage.buckets.by_id.get(file.bucket_id) or Bucket("")
+        source = locate_content(coordinator, bucket, member, file)
         headers = [*_HEADERS, (b"Content-Length", b"%d" % size)]
         pieces = coordinator.stream(source, file.version, 0, size)
         try:
             await stream_body(request, 200, headers, pieces, size)
         except MissingChunks:
-            reason = "A part of it is corrupt or missing on all reachable nodes."
-            if file.version.coded:
-                reason = "It was erasure-coded, and too few of its fragments are left."
+            reason = describe_missing_content(file.version)
             raise OperationRefused("not_exportable", reason) from None
         return None
+
+    @app.route("/v1/aside/restore", methods=["POST"])
+    @describe(
+        "Cluster",
+        body=_AsideRestoreJson,
+        responses={200: _AsideRestoredJson},
+        errors=_MEMBER_ERRORS,
+    )
+    async def restore_set_aside(self, request: Request) -> HttpResponse:
+        """Put set-aside files back into their buckets, unless that would replace newer content."""
+        read_query(request, NO_PARAMETERS)
+        body = await read_json(request, _AsideRestoreJson)
+        file_ids = list(map(_parse_id, body.ids))
+        self.kernel.coordinator.replicas.require_joined()
+        member = self._require_member(body.member, ASIDE_RESTORES)
+        return json_response(_AsideRestoredJson(await self._restorer.restore(member, file_ids)))
 
     @app.route("/v1/aside/discard", methods=["POST"])
     @describe(
@@ -149,19 +180,28 @@ class AsideApi:
             raise OperationRefused(*_CHANGED)
         return json_response(_DiscardedJson(reply.is_done))
 
-    async def _call_member(self, member: str | None, op: PeerRequest[Reply]) -> Reply:
+    def _require_member(self, member: str | None, min_protocol: int) -> str:
+        """Return the name of a member that can be asked, even if it is evicted or outdated."""
         view = self.kernel.cluster.view
         name = member or view.name
-        if name != view.name:
-            if not (view.layout.has_member(name) or may_be_up(view, name)):
+        if name == view.name:
+            return name
+        peer = view.peers.by_name.get(name)
+        if not (may_be_up(view, name) or (peer is not None and peer.is_outdated)):
+            if not view.layout.may_hold_data(name):
                 raise NoSuchMember(name)
-            if not may_be_up(view, name):
-                raise OperationRefused("not_alive", f"{name} is down. Start it, and try again.")
-            if UNKNOWN < view.protocol.version_of(name) < op.since:
+            raise OperationRefused("not_alive", f"{name} is down. Start it, and try again.")
+        if UNKNOWN < (protocol := view.protocol.version_of(name)) < min_protocol:
+            reason = f"{name} runs release 0.7.0. Upgrade it, and try again."
+            if protocol < ASIDE_RECORDS:
                 reason = f"{name} runs a release before 0.7.0, which sets no files aside."
-                raise OperationRefused("members_too_old", reason)
+            raise OperationRefused("members_too_old", reason)
+        return name
+
+    async def _call_member(self, member: str | None, op: PeerRequest[Reply]) -> Reply:
+        name = self._require_member(member, op.since)
         try:
-            return await view.replica(name).call(op)
+            return await self.kernel.cluster.view.replica(name).call(op)
         except PeerFault as error:
             raise NotReady(str(error)) from None
 

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import json
 import os
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
+from itertools import groupby, islice
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlencode
 
@@ -20,6 +23,7 @@ from dynamo.client.node_client import BLOCK_BYTES, NodeAnswer, NodeClient, read_
 from dynamo.client.paging import paginate
 from dynamo.client.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.client.terminal import ProgressBar
+from dynamo.kernel.hosts import host_of
 from dynamo.runtime.paths import exists, has_entries
 from dynamo.text.phrases import escape_control_chars, format_count, render_names, render_size
 from dynamo.text.timestamps import timestamp
@@ -30,6 +34,8 @@ if TYPE_CHECKING:
 Json = dict[str, Any]
 
 INDEX = "index.jsonl"
+RESTORE_BATCH = 32
+RESTORE_POLL_S = 0.5
 
 _node_argument = click.argument("name", metavar="NODE", shell_complete=complete_member)
 _prefix_option = click.option(
@@ -39,10 +45,10 @@ _prefix_option = click.option(
 
 @click.group()
 def command() -> None:
-    """List, export or discard the files that a node has set aside.
+    """List, restore, export or discard the files that a node has set aside.
 
-    After an eviction or a rollback of its data directory, a node sets aside the files that no other
-    node knows. Most were deleted in the meantime, but one may be the last copy of a write.
+    After an eviction or a rollback of its data directory, a node sets files aside if it cannot tell
+    whether they were deleted. Each may be the last copy of a write.
     """
 
 
@@ -66,6 +72,40 @@ def list_set_aside(session: Session, name: str, prefix: str) -> None:
             click.echo(escape_control_chars(f"{line}  {file['fault']}".rstrip()))
     click.echo(f"Listed {format_count(count, 'set-aside file')}.", err=True)
     node.require_complete()
+
+
+@command.command()
+@_node_argument
+@_prefix_option
+@with_cluster
+def restore(session: Session, name: str, prefix: str) -> None:
+    """Put the set-aside files of a node back into their buckets.
+
+    They keep their version ids, times, metadata, locks and encryption. A file is skipped, and stays
+    set aside, if its name was written or deleted later. You can repeat the command at any time.
+
+    The exit status is 0 only if all files were restored or skipped.
+    """
+    node = _SetAsideFileLister(session, name)
+    counts = Counter(restored=0, superseded=0, failed=0)
+    with ProgressBar(session.timing) as bar:
+        for member, files in groupby(node.list_files(prefix), itemgetter("member")):
+            with node.record_outage(member, release="0.8.0"):
+                for state in _restore_files(session, node.client, member, files):
+                    counts[state] += 1
+                    bar.show(f"Restored {format_count(counts['restored'], 'file')}.")
+    for member, page in node.fetch_first_pages().items():
+        if not page["files"]:  # Only the chunks of restored files are left.
+            node.discard(member, page["stamp"])
+    if session.as_json:
+        click.echo(json.dumps(counts))
+    click.echo(f"Restored {format_count(counts['restored'], 'file')}.", err=True)
+    if counts["superseded"]:
+        skipped = format_count(counts["superseded"], "skipped file stays", "skipped files stay")
+        click.echo(f"{skipped} set aside.", err=True)
+    node.require_complete()
+    if counts["failed"]:
+        raise Failure(f"{format_count(counts['failed'], 'file')} could not be restored.")
 
 
 @command.command()
@@ -117,20 +157,15 @@ def export(session: Session, name: str, folder: str, prefix: str) -> None:
 def discard(session: Session, name: str, yes: bool) -> None:
     """Permanently delete all set-aside files of a node."""
     node = _SetAsideFileLister(session, name)
-    pages = {}
-    for member in node.members:
-        with node.record_outage(member):
-            if (page := node.fetch_page(member, {}).json())["stamp"] is not None:
-                pages[member] = page
+    pages = node.fetch_first_pages()
     count = format_count(sum(page["count"] for page in pages.values()), "set-aside file")
     if pages:
         total = render_size(sum(page["size"] for page in pages.values()))
         warning = f"This deletes {count} ({total}) of {escape_control_chars(name)} for good."
-        confirm(f"{warning} No other node has a copy. Continue?", yes)
+        advice = "They may be the last copies, which `dynamo aside restore` puts back."
+        confirm(f"{warning} {advice} Continue?", yes)
     for member, page in pages.items():
-        body = {"member": member, "stamp": page["stamp"]}
-        while not node.client.request("POST", "/v1/aside/discard", body=body).json()["done"]:
-            pass
+        node.discard(member, page["stamp"])
     click.echo(f"Discarded {count}.", err=True)
     node.require_complete()
 
@@ -140,7 +175,8 @@ class _SetAsideFileLister:
 
     def __init__(self, session: Session, name: str) -> None:
         self.client = session.client()
-        nodes = self.client.fetch_cluster().json()["members"]
+        cluster = self.client.fetch_cluster().json()
+        nodes = cluster["members"]
         self.members = [
             process["name"]
             for node in nodes
@@ -148,7 +184,12 @@ class _SetAsideFileLister:
             if name in (node["name"], process["name"])
             and (process["liveness"] in ("alive", "suspect") or process.get("partitions"))
         ]
-        self._outages: list[str] = []
+        self.members += [
+            member
+            for member in cluster.get("evicted", ())
+            if name in (member, host_of(member)) and member not in self.members
+        ]
+        self._outages: dict[str, str] = {}
         if not self.members:
             member_names = render_names([node["name"] for node in nodes])
             raise Failure(
@@ -158,6 +199,20 @@ class _SetAsideFileLister:
 
     def fetch_page(self, member: str, position: dict[str, str]) -> NodeAnswer:
         return self.client.request("GET", "/v1/aside", {"member": member, **position})
+
+    def fetch_first_pages(self) -> dict[str, Json]:
+        """Return the first page of each member that has anything set aside."""
+        pages = {}
+        for member in self.members:
+            with self.record_outage(member):
+                if (page := self.fetch_page(member, {}).json())["stamp"] is not None:
+                    pages[member] = page
+        return pages
+
+    def discard(self, member: str, stamp: str) -> None:
+        body = {"member": member, "stamp": stamp}
+        while not self.client.request("POST", "/v1/aside/discard", body=body).json()["done"]:
+            pass
 
     def list_files(self, prefix: str) -> Iterator[Json]:
         for member in self.members:
@@ -169,21 +224,23 @@ class _SetAsideFileLister:
                             yield {"member": member, **file}
 
     @contextmanager
-    def record_outage(self, member: str) -> Iterator[None]:
+    def record_outage(self, member: str, release: str = "0.7.0") -> Iterator[None]:
         try:
             yield
         except Failure as failure:
             if failure.code == "no_such_route":
-                raise Failure("This node runs a release before 0.7.0. Use another one.") from None
+                raise Failure(
+                    f"This node runs a release before {release}. Use another one."
+                ) from None
             if failure.code not in ("not_alive", "not_ready"):
                 raise
-            self._outages.append(
+            self._outages[member] = (
                 f"{escape_control_chars(member)} could not be asked: {failure.message}"
             )
 
     def require_complete(self) -> None:
         if self._outages:
-            raise Failure("\n".join(self._outages))
+            raise Failure("\n".join(self._outages.values()))
 
 
 def _format_label(file: Json) -> str:
@@ -191,6 +248,32 @@ def _format_label(file: Json) -> str:
     if file["version_id"]:
         return f"{name} (version {file['version_id']})"
     return f"{name} (multipart upload or metadata)" if file["is_internal"] else name
+
+
+def _restore_files(
+    session: Session, client: NodeClient, member: str, files: Iterator[Json]
+) -> Iterator[str]:
+    """Restore files of one member, name those that stay set aside, and yield each final state."""
+    running_files: list[Json] = []
+    while batch := [*running_files, *islice(files, RESTORE_BATCH - len(running_files))]:
+        body = {"member": member, "ids": [file["id"] for file in batch]}
+        outcomes = client.request("POST", "/v1/aside/restore", body=body).json()["outcomes"]
+        running_files = []
+        for file, outcome in zip(batch, outcomes, strict=True):
+            state = outcome["state"]
+            label = _format_label(file)
+            messages = {
+                "superseded": f"Skipped: {label}. It was written or deleted later.",
+                "failed": f"Not restored: {label}. {outcome['reason']}",
+            }
+            if state in messages:
+                click.echo(escape_control_chars(messages[state]), err=True)
+            if state == "running":
+                running_files.append(file)
+            elif state != "gone":
+                yield state
+        if len(running_files) == len(batch):
+            session.timing.sleep(RESTORE_POLL_S)
 
 
 def _export_file(client: NodeClient, target: DownloadDirectory, file: Json) -> None:

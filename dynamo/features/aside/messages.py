@@ -1,4 +1,4 @@
-"""The requests to list, read and discard a member's set-aside files."""
+"""The requests to list, read, resolve and discard a member's set-aside files."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import msgspec
 
 from dynamo.kernel.storage.records.set_aside import SetAsideFile
 from dynamo.kernel.wire.message import PeerReply, PeerRequest, RequestLane
-from dynamo.kernel.wire.protocol import ASIDE_RECORDS
+from dynamo.kernel.wire.protocol import ASIDE_RECORDS, ASIDE_RESTORES
 
 ASIDES = RequestLane(2)
 
@@ -54,6 +54,7 @@ class AsideList(PeerRequest[AsideListReply], frozen=True, tag=211):
 
     lane = ASIDES
     since = ASIDE_RECORDS
+    reaches_outdated = True
 
     start: bytes
 
@@ -67,6 +68,7 @@ class AsideRead(PeerRequest[AsideReadReply], frozen=True, tag=212):
 
     lane = ASIDES
     since = ASIDE_RECORDS
+    reaches_outdated = True
 
     id: bytes
 
@@ -81,8 +83,33 @@ class AsideDiscard(PeerRequest[AsideDiscardReply], frozen=True, tag=213):
 
     lane = ASIDES
     since = ASIDE_RECORDS
+    reaches_outdated = True
 
     stamp: str
 
 
-MESSAGES = (AsideList, AsideListReply, AsideRead, AsideReadReply, AsideDiscard, AsideDiscardReply)
+class AsideResolveReply(PeerReply, frozen=True, tag=246):
+    pass
+
+
+class AsideResolve(PeerRequest[AsideResolveReply], frozen=True, tag=246):
+    """Ask to delete a file that was restored, or else to mark it as superseded."""
+
+    lane = ASIDES
+    since = ASIDE_RESTORES
+    reaches_outdated = True
+
+    id: bytes
+    is_restored: bool
+
+
+MESSAGES = (
+    AsideList,
+    AsideListReply,
+    AsideRead,
+    AsideReadReply,
+    AsideDiscard,
+    AsideDiscardReply,
+    AsideResolve,
+    AsideResolveReply,
+)

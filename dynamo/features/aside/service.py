@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.features.aside import messages
 from dynamo.features.encryption.service import key_kind
+from dynamo.features.erasure_coding.set_aside_fragments import SetAsideFragmentTracker
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import format_process, host_of
 from dynamo.kernel.model.formats.metadata import visible_meta
@@ -19,7 +20,7 @@ from dynamo.kernel.replica.local import Handler
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import set_aside
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
-from dynamo.kernel.storage.records.set_aside import SetAsideFile
+from dynamo.kernel.storage.records.set_aside import CodedContent, SetAsideFile
 from dynamo.kernel.wire.message import AnyRequest
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.text.phrases import format_count, format_size
@@ -34,6 +35,7 @@ DISCARD_S = 1.0
 @attrs.frozen
 class AsideService:
     kernel: Kernel
+    fragments: SetAsideFragmentTracker
 
     def handlers(self) -> dict[type[AnyRequest], Handler]:
         call = self.kernel.storage.records.preloader.call
@@ -41,6 +43,7 @@ class AsideService:
             messages.AsideList: lambda op: call(partial(self._list_page, op.start)),
             messages.AsideRead: lambda op: call(partial(self._read_file, op.id)),
             messages.AsideDiscard: lambda op: Deferred.fromCoroutine(self._discard(op.stamp)),
+            messages.AsideResolve: lambda op: Deferred.fromCoroutine(self._resolve(op)),
         }
 
     def problems(self) -> Iterator[Problem]:
@@ -50,25 +53,14 @@ class AsideService:
         totals = set_aside.read_totals(view)
         name = self.kernel.cluster.view.name
         host = host_of(name)
-        yield Problem(
-            "files_set_aside",
-            "note",
-            host,
+        summary = (
             f"{host if name == host else format_process(name)} has set aside "
-            f"{format_count(totals.files, 'file')} ({format_size(totals.size)}) that no other "
-            "node knows.",
-            "It was evicted, or its data directory was rolled back. Most such files were deleted "
-            "since then, but one may be the last copy of a write. They are neither served nor "
-            "replicated, so export them before you remove the node or a disk.",
-            (
-                Remedy("List them.", f"dynamo aside list {host}"),
-                Remedy(
-                    "Save them, and upload those that you need.",
-                    f"dynamo aside export {host} set-aside-{host}",
-                ),
-                Remedy("Then free their space.", f"dynamo aside discard {host}"),
-            ),
+            f"{format_count(totals.files, 'file')} ({format_size(totals.size)})"
         )
+        if 0 < totals.files == totals.superseded or not set_aside.has_files(view):
+            yield _superseded_problem(host, summary)
+        else:
+            yield _undecided_problem(host, summary)
 
     def _list_page(self, start: bytes) -> messages.AsideListReply:
         view = self.kernel.storage.records.engine.view()
@@ -91,19 +83,65 @@ class AsideService:
         found_id, file = next(files, (b"", None))
         return messages.AsideReadReply(file if found_id == file_id else None)
 
+    async def _resolve(self, op: messages.AsideResolve) -> messages.AsideResolveReply:
+        submit = partial(self.kernel.storage.records.submit, frees_space=True)
+        if op.is_restored:
+            self.fragments.release(await submit(partial(set_aside.remove_file, file_id=op.id)))
+        else:
+            await submit(lambda txn, _: set_aside.mark_superseded(txn, op.id))
+        return messages.AsideResolveReply()
+
     async def _discard(self, stamp: str) -> messages.AsideDiscardReply:
+        contents: list[CodedContent] = []
+
         def discard_batch(txn: Transaction, effects: CommitEffects) -> messages.AsideDiscardReply:
             if set_aside.has_rows(txn) and set_aside.read_totals(txn).stamp != stamp:
                 return messages.AsideDiscardReply(is_done=False, has_changed=True)
-            set_aside.discard_rows(txn, effects)
+            contents[:] = set_aside.discard_rows(txn, effects)
             return messages.AsideDiscardReply(is_done=not set_aside.has_rows(txn))
 
         clock = self.kernel.env.reactor
         deadline = clock.seconds() + DISCARD_S
         while True:
             reply = await self.kernel.storage.records.submit(discard_batch, frees_space=True)
+            self.fragments.release(contents)
             if reply.is_done or reply.has_changed or clock.seconds() >= deadline:
                 return reply
+
+
+def _undecided_problem(host: str, summary: str) -> Problem:
+    return Problem(
+        "files_set_aside",
+        "warn",
+        host,
+        f"{summary} that clients cannot read, and that may exist nowhere else.",
+        "It was evicted, or its data directory was rolled back, and nothing proves that these "
+        "files were deleted. They are not replicated, so decide before you remove the node or a "
+        f"disk. Only if you know that none is needed, `dynamo aside discard {host}` destroys them.",
+        (
+            Remedy("List them.", f"dynamo aside list {host}"),
+            Remedy(
+                "Put them back, or some with --prefix. This replaces no newer content, but deleted "
+                "files may return.",
+                f"dynamo aside restore {host}",
+            ),
+            Remedy("Or save them for inspection.", f"dynamo aside export {host} set-aside-{host}"),
+        ),
+    )
+
+
+def _superseded_problem(host: str, summary: str) -> Problem:
+    return Problem(
+        "files_set_aside",
+        "note",
+        host,
+        f"{summary} that a restore has skipped.",
+        "Their names were written or deleted later. They still take disk space.",
+        (
+            Remedy("Save the older content.", f"dynamo aside export {host} set-aside-{host}"),
+            Remedy("If you do not need it, free its space.", f"dynamo aside discard {host}"),
+        ),
+    )
 
 
 def unexportable_reason(file: SetAsideFile) -> str:

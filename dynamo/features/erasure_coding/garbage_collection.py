@@ -7,6 +7,8 @@ reports. This continues during ring changes, which may need the space.
 
 A deleted bucket's fragments stay until no member has any of its records, because a file may still
 move to a new bucket of the same name (`dynamo.kernel.repair.isolated_files`).
+
+The fragments of a set-aside file stay until it is restored or discarded, even in a deleted bucket.
 """
 
 from __future__ import annotations
@@ -33,13 +35,20 @@ from dynamo.features.erasure_coding.plans import CodePlanRegistry
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.rules.scheme import large_versions
 from dynamo.features.erasure_coding.scanner import IDLE_POLL_S, QUEUE_MAX
+from dynamo.features.erasure_coding.set_aside_fragments import SetAsideFragmentTracker
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.model.formats.fragments import content_id
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.repair.purge_rounds import PurgeRounds
 from dynamo.kernel.replica.tombstone_responder import TombstonePurgeResponder
 from dynamo.kernel.storage.disk.engine import Transaction, View
-from dynamo.kernel.storage.records import fragment_rows, proposal_rows, record_rows, row_keys
+from dynamo.kernel.storage.records import (
+    fragment_rows,
+    proposal_rows,
+    record_rows,
+    row_keys,
+    set_aside,
+)
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.wire.control_messages import TombstoneCheckReply
 from dynamo.kernel.wire.protocol import FULL_CLUSTERS
@@ -49,6 +58,17 @@ BATCH = 128
 """Candidates per purge round."""
 
 POLL_S = 2.0
+
+SWEEP_INTERVAL_S = 30.0
+"""The pause between passes over a deleted bucket whose remaining fragments are set aside."""
+
+
+@attrs.define
+class _BucketSweep:
+    """The progress in freeing the fragments of a deleted bucket."""
+
+    start: bytes = b""
+    due_at: float = 0.0
 
 
 @attrs.define(eq=False, slots=False)
@@ -72,14 +92,16 @@ class FragmentCollector(Task):
     """Files whose fragments may be garbage, because no local version references them. The value is
     a sequence number, which reveals whether a file was added again during a purge round."""
 
+    set_aside: SetAsideFragmentTracker = attrs.field(init=False)
     freed_count: int = attrs.field(default=0, init=False)
     _failure: str = attrs.field(default="", init=False)
     _sequence: int = attrs.field(default=0, init=False)
-    _drained_buckets: set[bytes] = attrs.field(factory=set, init=False)
+    _drained_buckets: dict[bytes, _BucketSweep] = attrs.field(factory=dict, init=False)
     """Deleted buckets of which no member has a record."""
 
     def __attrs_post_init__(self) -> None:
         self.idle_s = POLL_S  # Poll until the first step has seen the buckets.
+        self.set_aside = SetAsideFragmentTracker(self.plans, self.rounds, self.superseded)
         self.plans.watchers.append(self._resume_polling)
 
     def _resume_polling(self) -> None:
@@ -97,7 +119,7 @@ class FragmentCollector(Task):
         records = self.plans.records
         deleted_buckets = filter(
             records.buckets.purged.includes,
-            self.plans.watched_buckets.keys() - self._drained_buckets,
+            self.plans.watched_buckets.keys() - self._drained_buckets.keys(),
         )
         if any(
             any(fragment_rows.scan_row_keys(records.engine.view(), bucket_id))
@@ -149,13 +171,14 @@ class FragmentCollector(Task):
 
     async def step(self) -> bool:
         self.idle_s = POLL_S if self.plans.watched_buckets else IDLE_POLL_S
+        has_reported = await self.set_aside.report_released()
         try:
             has_freed = await self._purge_deleted_buckets() or await self._run_purge_round()
         except DynamoError as error:
             self._failure = str(error)
             return False
         self._failure = ""
-        return has_freed
+        return has_freed or has_reported
 
     def _is_purge_leader(self, bucket_id: bytes, key: bytes) -> bool:
         plan = self.plans.plan_for(bucket_id)
@@ -197,6 +220,9 @@ class FragmentCollector(Task):
         batch = await self._find_unreferenced(
             [content for content in sequences if self._is_purge_leader(*content[:2])]
         )
+        if not set(members).issuperset(self.plans.view.layout.list_fully_evicted()):
+            # An eviction may last. Its end changes the layout, so holders report the others again.
+            batch = await self.set_aside.select_superseded(batch)
         settled_contents = [content for content in sequences if content not in batch]
         if self._skips_member(members):
             batch = [content for content in batch if content in self.superseded]
@@ -208,6 +234,10 @@ class FragmentCollector(Task):
             freed_contents = [batch[index] for index, *votes in outcomes if all(votes)]
             settled_contents = settled_contents + freed_contents
             self.freed_count = self.freed_count + len(freed_contents)
+        agreed_indexes = purge_result.agreed if purge_result else ()
+        refused_contents = [c for index, c in enumerate(batch) if index not in agreed_indexes]
+        # Their members report them again after the restore or discard.
+        settled_contents += await self.set_aside.find_needed(refused_contents)
         for content in settled_contents:
             if self.candidates[content] == sequences[content]:
                 del self.candidates[content]
@@ -236,7 +266,10 @@ class FragmentCollector(Task):
         are_untouched = [
             records.watches.is_untouched(op.sender, op.number, c[:2]) for c in op.contents
         ]
-        if not self.plans.view.layout.removed:  # Otherwise a repeated round needs the proof again.
+        layout = self.plans.view.layout
+        if not (
+            layout.removed or layout.evicted
+        ):  # Otherwise a repeated round needs the proof again.
             for content in op.contents:
                 self.superseded.pop(content, None)
 
@@ -246,8 +279,8 @@ class FragmentCollector(Task):
             for content, is_untouched in zip(op.contents, are_untouched, strict=True):
                 are_purged.append(is_untouched and chunk_count <= BATCH_CHUNKS_MAX)
                 if are_purged[-1]:
-                    chunk_count += _delete_fragment_batch(
-                        fragment_rows.row_key_prefix(*content), txn, effects
+                    chunk_count += fragment_rows.delete_fragments(
+                        find_fragment_rows(txn, content), txn, effects
                     )
             return TombstoneCheckReply(tuple(are_purged))
 
@@ -274,12 +307,11 @@ class FragmentCollector(Task):
         ]:
             if not any(fragment_rows.scan_row_keys(records.engine.view(), bucket_id)):
                 plans.forget(bucket_id)
-                self._drained_buckets.discard(bucket_id)
-            elif bucket_id in self._drained_buckets:
-                await records.submit(partial(_delete_fragment_batch, bucket_id), frees_space=True)
-                return True
-            else:
+                self._drained_buckets.pop(bucket_id, None)
+            elif bucket_id not in self._drained_buckets:
                 pending_buckets.append(bucket_id)
+            elif await self._sweep_bucket(bucket_id, self._drained_buckets[bucket_id]):
+                return True
         if not pending_buckets or plans.down_members(members := plans.all_members()):
             return False
         op = BucketsFreed(tuple(pending_buckets[:BATCH]))
@@ -287,13 +319,43 @@ class FragmentCollector(Task):
         replies = await gather_results(plans.view.replica(name).call(op) for name in members)
         member_votes = [reply.yes for reply in replies]
         drained_buckets = {
-            bucket_id
+            bucket_id: _BucketSweep()
             for bucket_id, *votes in zip(op.bucket_ids, *member_votes, strict=False)
             if all(votes)
         }
         if plans.view.layout == layout:
             self._drained_buckets |= drained_buckets
         return bool(drained_buckets)
+
+    async def _sweep_bucket(self, bucket_id: bytes, sweep: _BucketSweep) -> bool:
+        """Free a page of a deleted bucket's fragments. Return False if that has to wait."""
+        records = self.plans.records
+        now = self.rounds.clock.seconds()
+        if now < sweep.due_at or self.plans.down_members(self.rounds.participants()):
+            return False
+        page = await records.preloader.call(
+            lambda: _read_contents(records.engine.view(), bucket_id, sweep.start)
+        )
+        needed_contents = await self.set_aside.find_needed([*filter(None, page.values())])
+        if rows := [row for row, content in page.items() if content not in needed_contents]:
+            await records.submit(partial(fragment_rows.delete_fragments, rows), frees_space=True)
+        sweep.start = max(page) + b"\0" if page else b""
+        sweep.due_at = now if page else now + SWEEP_INTERVAL_S
+        return True
+
+
+def _read_contents(view: View, bucket_id: bytes, start: bytes) -> dict[bytes, Content | None]:
+    """Return a page of a bucket's fragment rows, each with its content unless it is corrupt."""
+    page: dict[bytes, Content | None] = {}
+    chunk_count = 0
+    for row in list(islice(fragment_rows.scan_row_keys(view, bucket_id, start), 2 * BATCH)):
+        page[row] = None
+        if fragment := fragment_rows.read_intact_row(view, row):
+            page[row] = (bucket_id, fragment.key, fragment_rows.parse_row_key(row)[0])
+            chunk_count += len(fragment.own_chunks)
+        if chunk_count > BATCH_CHUNKS_MAX:
+            break
+    return page
 
 
 def _has_version(view: View, table: str, content: Content) -> bool:
@@ -303,6 +365,8 @@ def _has_version(view: View, table: str, content: Content) -> bool:
 
 def _is_unneeded(view: View, content: Content) -> bool:
     """Return True if nothing on this disk is, or may become, a version with this content."""
+    if set_aside.needs_fragments(view, *content):
+        return False
     record_id = content[:2]
     return not proposal_rows.has_proposal(view, *record_id) and not any(
         record_rows.read_stored(view, table, *record_id).is_corrupt
@@ -313,15 +377,3 @@ def _is_unneeded(view: View, content: Content) -> bool:
 
 def _is_empty(view: View, bucket_id: bytes) -> bool:
     return not any(any(row_keys.walk_keys(view, table, bucket_id)) for table in record_rows.TABLES)
-
-
-def _delete_fragment_batch(prefix: bytes, txn: Transaction, effects: CommitEffects) -> int:
-    """Delete a batch of fragments under a row prefix, and return their number of chunks."""
-    chunk_count = 0
-    content_prefix = None
-    for row in list(islice(fragment_rows.scan_row_keys(txn, prefix), 2 * BATCH)):
-        if chunk_count > BATCH_CHUNKS_MAX and row[:-2] != content_prefix:
-            break
-        chunk_count = chunk_count + fragment_rows.delete_fragment(txn, effects, row)
-        content_prefix = row[:-2]
-    return chunk_count

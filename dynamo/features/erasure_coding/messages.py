@@ -11,7 +11,7 @@ from dynamo.kernel.model.formats.fragments import Cut
 from dynamo.kernel.storage.disk.chunks import DIGEST_BYTES
 from dynamo.kernel.wire.control_messages import TOMBSTONES, TombstoneCheckReply
 from dynamo.kernel.wire.message import PeerReply, PeerRequest, RequestLane
-from dynamo.kernel.wire.protocol import CODED_FILES, FULL_CLUSTERS
+from dynamo.kernel.wire.protocol import ASIDE_FRAGMENTS, CODED_FILES, FULL_CLUSTERS
 
 BUILDS = RequestLane(4)
 """The request queue for builds, which occupy the peer for about a second."""
@@ -185,6 +185,23 @@ class BucketsFreed(PeerRequest[YesReply], frozen=True, tag=105):
     bucket_ids: tuple[bytes, ...]
 
 
+class FragmentsSetAsideReply(PeerReply, frozen=True, tag=245):
+    needed: tuple[bool, ...]
+    """For each content, whether a set-aside file of the peer needs its fragments."""
+
+    superseded: tuple[bool, ...]
+    """For each content, whether the peer remembers a commit that has superseded its version."""
+
+
+class FragmentsSetAside(PeerRequest[FragmentsSetAsideReply], frozen=True, tag=245):
+    """Ask which contents without a version were set aside, and which were superseded."""
+
+    lane = CHORES
+    since = ASIDE_FRAGMENTS
+
+    contents: tuple[Content, ...]
+
+
 class CodingReply(PeerReply, frozen=True, tag=106):
     buckets: tuple[BucketCoding, ...]
     lacks_fragments: bool
@@ -330,6 +347,7 @@ MESSAGES = (
     FragmentCheck,
     FragmentPurge,
     BucketsFreed,
+    FragmentsSetAside,
     ReadCoding,
     ListFragments,
     ComputeChunk,
@@ -341,4 +359,5 @@ MESSAGES = (
     CodingReply,
     FragmentsReply,
     ComputedReply,
+    FragmentsSetAsideReply,
 )

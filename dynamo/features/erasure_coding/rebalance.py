@@ -58,6 +58,8 @@ REMINDERS_MAX = 10_000
 MASS_LOSS_CHUNKS = 16
 """After this many lost chunks, the next scan checks that each fragment's chunk files exist."""
 
+_DELETED_BUCKET_REASON = "That of a deleted bucket stays while any node has its files set aside."
+
 
 @attrs.frozen
 class _LocalFragment:
@@ -159,7 +161,7 @@ class FragmentRebalance(ScanningTask):
         for bucket_id in fragment_rows.list_bucket_ids(self.plans.records.engine.view()):
             plan = self.plans.plan_for(bucket_id)
             if plan is None or not self.is_finished(plan):
-                reason = self.wait_reason(bucket_id)
+                reason = self.wait_reason(bucket_id) if plan else _DELETED_BUCKET_REASON
                 return f"This node must first hand over its erasure-coded data. {reason}".strip()
         return ""
 
@@ -302,7 +304,9 @@ class FragmentRebalance(ScanningTask):
                 _unreadable_verdict(plan, file.key) if verdict.outcome == "lost" else verdict
             )
         if freed_rows:
-            await plans.records.submit(partial(_delete_rows, freed_rows), frees_space=True)
+            await plans.records.submit(
+                partial(fragment_rows.delete_fragments, freed_rows), frees_space=True
+            )
         return verdicts
 
     async def _recover_corrupt_rows(self, plan: CodePlan, rows: list[bytes]) -> str:
@@ -423,13 +427,8 @@ def _unreadable_verdict(plan: CodePlan, key: bytes) -> Verdict:
     return Verdict(
         "failed",
         f"Too few fragments are left of {name!r} in bucket {plan.bucket.name!r}. Restore the file "
-        "from a backup, or delete it.",
+        "from a backup, or delete it. If it is set aside, use `dynamo aside discard`.",
     )
-
-
-def _delete_rows(rows: list[bytes], txn: Transaction, effects: CommitEffects) -> None:
-    for row in rows:
-        fragment_rows.delete_fragment(txn, effects, row)
 
 
 def _repair_rows(

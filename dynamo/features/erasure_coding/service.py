@@ -112,6 +112,7 @@ class ErasureCodingService:
             messages.FragmentCheck: self.freeing.handle_check,
             messages.FragmentPurge: self.freeing.handle_purge,
             messages.BucketsFreed: self.freeing.handle_buckets_freed,
+            messages.FragmentsSetAside: self.freeing.set_aside.handle_query,
             messages.ReadCoding: lambda op: Deferred.fromCoroutine(self.status.report_progress(op)),
             messages.ListFragments: lookup.list_fragments,
         }

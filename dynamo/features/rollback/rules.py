@@ -54,7 +54,8 @@ SET_ASIDE = RollbackObstacle(
     "set_aside_files",
     "0.7.0",
     "A node has set-aside files.",
-    "Save them with `dynamo aside export NODE FOLDER`, and run `dynamo aside discard NODE`.",
+    "Run `dynamo aside restore NODE`. Save what remains with `dynamo aside export NODE FOLDER`, "
+    "and run `dynamo aside discard NODE`.",
 )
 EVICTED = RollbackObstacle(
     "evicted_members",

@@ -98,6 +98,8 @@ class ReadResult(msgspec.Struct, frozen=True, kw_only=True):
     """The causal context of each replica that responded."""
     version_id: str = ""
     """The id of the version read from a versioned bucket, otherwise ""."""
+    bucket_id: bytes = b""
+    """The id under which fragments are stored, if `bucket` may stand in for a purged one."""
 
 
 class ListEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):

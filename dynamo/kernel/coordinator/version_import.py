@@ -28,11 +28,13 @@ class VersionImport:
     _bucket: Bucket
     _record_key: bytes
     _options: RequestOptions
-    _write_id: bytes = attrs.field(init=False)
+    _write_id: bytes = b""
+    """The id of the write. By default it is random."""
+
     _uncommitted: list[ReceivedBody] = attrs.field(init=False, factory=list)
 
     def __enter__(self) -> VersionImport:
-        self._write_id = self._coordinator.replicas.write_id(None)
+        self._write_id = self._write_id or self._coordinator.replicas.write_id(None)
         return self
 
     def __exit__(self, *_: object) -> None:

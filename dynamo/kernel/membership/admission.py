@@ -105,7 +105,9 @@ class PeerAdmission:
         for watcher in self.watchers:
             watcher()
 
-    def refusal_reason(self, peer_standing: Standing | None, *, has_records: bool) -> str:
+    def refusal_reason(
+        self, peer_standing: Standing | None, *, has_records: bool, reaches_outdated: bool
+    ) -> str:
         """Return why this node rejects a batch of requests, or ""."""
         local_standing = self._identity.standing.current
         name = self._identity.config.node.name
@@ -113,7 +115,7 @@ class PeerAdmission:
             return f"{name} belongs to another cluster."
         if self.is_displaced:
             return f"Another node has the name {name}."
-        if local_standing.is_outdated:
+        if local_standing.is_outdated and not reaches_outdated:
             return OUTDATED.format(name=name)
         if has_records and peer_standing is not None and peer_standing.is_behind(local_standing):
             return OUTDATED.format(name="the sender")

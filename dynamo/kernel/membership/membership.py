@@ -419,9 +419,13 @@ class Membership:
             if standing is not None and standing.is_outdated and peer.health.receives_requests:
                 self.handshakes.ensure_handshake(peer)
 
-    def refusal_reason(self, origin: MessageOrigin | None, *, has_records: bool) -> str:
+    def refusal_reason(
+        self, origin: MessageOrigin | None, *, has_records: bool, reaches_outdated: bool
+    ) -> str:
         standing = None if origin is None else origin.standing
-        return self.admission.refusal_reason(standing, has_records=has_records)
+        return self.admission.refusal_reason(
+            standing, has_records=has_records, reaches_outdated=reaches_outdated
+        )
 
     def speaks_tls(self, name: str) -> bool:
         peer = self.peers.by_name.get(name)

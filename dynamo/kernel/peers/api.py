@@ -197,7 +197,10 @@ class PeerApi:
         if origin is not None and self._local_member.protocol.is_refused(origin.name):
             return f"{origin.name} runs a release that would damage newer data. Upgrade it."
         has_records = any(op_type.is_fenced for op_type in op_types)
-        if reason := self._local_member.refusal_reason(origin, has_records=has_records):
+        reaches_outdated = all(op_type.reaches_outdated for op_type in op_types)
+        if reason := self._local_member.refusal_reason(
+            origin, has_records=has_records, reaches_outdated=reaches_outdated
+        ):
             return reason
         if has_records and not self._fences.admit(origin):
             return "The request is stale: its sender has already abandoned it."

@@ -75,6 +75,10 @@ class PeerRequest(PeerMessage, Generic[_Reply_co], frozen=True):
     """True if a delayed delivery could resurrect a deleted file. Such a request is rejected once
     its sender has abandoned it (`dynamo.kernel.replica.fences`)."""
 
+    reaches_outdated: ClassVar[bool] = False
+    """True if an outdated node answers too, because the request concerns no record in service.
+    It needs a lane that only such requests use."""
+
     is_idempotent: ClassVar[bool] = True
     """False if the request must not be retried after a lost connection. It needs its own lane."""
 

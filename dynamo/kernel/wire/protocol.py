@@ -103,6 +103,8 @@ POLICY_GRAMMAR_0_7 = RELEASE_0_7  # Policies that 0.6.0 cannot parse.
 
 # Release 0.8.0.
 RELEASE_0_8 = 9
+ASIDE_FRAGMENTS = RELEASE_0_8  # Set-aside files keep their fragments.
+ASIDE_RESTORES = RELEASE_0_8  # Restoring set-aside files.
 
 SPEAKS = (FIRST_RELEASE, RELEASE_0_8)
 """The oldest and newest protocol version that this release supports."""

@@ -365,6 +365,8 @@ def membership_snapshot(view: Membership, defaults: Defaults) -> HealthSnapshot:
     hosts = members_by_host(member.name for member in view.ring.members)
     reach = assess_reachability(view, defaults)
     down_hosts = tuple(host for host, names in hosts.items() if reach.down.issuperset(names))
+    peers = view.peers.by_name
+    outdated_members = (name for name in reach.down if name in peers and peers[name].is_outdated)
     return HealthSnapshot(
         name=host_name,
         role=view.layout.role(host_name),
@@ -373,6 +375,7 @@ def membership_snapshot(view: Membership, defaults: Defaults) -> HealthSnapshot:
         members=len(hosts),
         alive=reach.hosts_up,
         silent=down_hosts,
+        outdated=tuple(members_by_host(sorted(outdated_members))),
         silent_processes=tuple(
             sorted(name for name in reach.down if host_of(name) not in down_hosts)
         ),

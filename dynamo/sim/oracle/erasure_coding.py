@@ -10,6 +10,7 @@ from dynamo.kernel.model.formats.fragments import content_id
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 from dynamo.kernel.storage.disk.chunks import digest_of
+from dynamo.kernel.storage.records import row_keys, set_aside
 from dynamo.sim.oracle.fragments import (
     FragmentPlace,
     RowContent,
@@ -62,7 +63,8 @@ class ErasureCodingChecker(FinalCheckerBase):
                     f"{describe_fragment_places(places)}"
                 )
         for content, places in fragment_checks.places.items():
-            if surplus_places := places - allowed_places.get(content, set()):
+            surplus_places = places - allowed_places.get(content, set())
+            if surplus_places and not self._is_set_aside(content):
                 label = self.registry.describe_row(content[0])
                 yield f"fragments of {label} are left: {describe_fragment_places(surplus_places)}"
         yield from self._describe_damage()
@@ -76,6 +78,13 @@ class ErasureCodingChecker(FinalCheckerBase):
             self.record_violation("I25", f"At rest, {problem}")
         else:
             self.record_pass("I25", sum(map(len, self.registry.fragment_checks.places.values())))
+
+    def _is_set_aside(self, content: RowContent) -> bool:
+        return any(
+            content == (row_keys.row_key(file.bucket_id, file.key), content_id(file.version.chunks))
+            for node in self.world.running()
+            for _, file in set_aside.walk_files(self.world.hosts[node].drive.view())
+        )
 
     def _large_versions(self) -> Iterator[tuple[str, bytes, CodePlan, bytes, Version]]:
         for node, mirror in self.registry.mirrors.items():

@@ -162,6 +162,7 @@ ROWS: dict[str, frozenset[str]] = {
     "GET /v1/rollback": NOBODY_ELSE,
     "GET /v1/aside": NOBODY_ELSE,
     "GET /v1/aside/files/<file_id>": NOBODY_ELSE,
+    "POST /v1/aside/restore": NOBODY_ELSE,
     "POST /v1/aside/discard": NOBODY_ELSE,
     "PUT /v1/rebuild/pause": NOBODY_ELSE,
     "GET /v1/scrub": NOBODY_ELSE,

@@ -4,61 +4,17 @@ from __future__ import annotations
 
 import json
 from functools import partial
-from io import BytesIO
-from pathlib import Path
 
 import pytest
-from urllib3 import HTTPResponse
 
-from dynamo.client.transport import ConnectionPools, StreamedResponse
 from dynamo.features.aside import service
 from dynamo.kernel.storage.records import set_aside
 from dynamo.kernel.storage.records.record_rows import mark_erasure_coded
-from tests.cli.conftest import _own_environment  # noqa: F401
+from tests.features.aside.conftest import ENCRYPTED, LARGE
 from tests.support.cluster import API_PORT, body_of
-from tests.support.s3 import BUCKET, MIB, S3Cluster, customer_key
-from tests.support.scripted_node import run_command
+from tests.support.s3 import BUCKET, MIB, customer_key
 from tests.support.set_aside import set_all_aside
 from tests.support.sites import VERSIONING
-
-ENCRYPTED = {"x-amz-server-side-encryption": "AES256"}
-LARGE = body_of(MIB + 1000)
-
-
-class Store(S3Cluster):
-    def api(self, method, path, body=b""):
-        answer = self.ask(method, path, body, port=API_PORT)
-        return answer.status, json.loads(answer.body or "null")
-
-    def dynamo(self, *arguments):
-        return run_command(*arguments, url="http://127.0.0.1:8001")
-
-    def export(self, folder: Path, *options):
-        """Return the result, and the index with the content of each file."""
-        result = self.dynamo("aside", "export", "n2", str(folder), *options)
-        index = [json.loads(line) for line in (folder / "index.jsonl").read_text().splitlines()]
-        for file in index:
-            file["content"] = (folder / file["path"]).read_bytes() if "path" in file else None
-        return result, index
-
-
-@pytest.fixture
-def store(monkeypatch) -> Store:
-    store = Store()
-    store.make_bucket()
-
-    def send(pools, node, method, target, headers, body, *_):
-        fields = {name: value for name, value in headers.items() if name != "Content-Length"}
-        answer = store.ask(method, target, b"".join(body or ()), fields, port=API_PORT)
-        raw = HTTPResponse(
-            BytesIO(answer.body), answer.headers, answer.status, preload_content=False
-        )
-        return StreamedResponse(node, raw)
-
-    monkeypatch.setattr(ConnectionPools, "send", send)
-    monkeypatch.setattr("os.sync", lambda: None)
-    monkeypatch.setattr(service, "PAGE_FILES", 3)
-    return store
 
 
 def test_every_kind_of_file_is_exported_after_its_bucket_is_purged(store, tmp_path) -> None:
@@ -140,14 +96,15 @@ def test_an_erasure_coded_file_without_fragments_is_named(store, tmp_path, is_pu
     assert "coded. It was erasure-coded" in result.stderr
 
 
-def test_the_notice_stays_until_the_files_are_discarded(store, monkeypatch) -> None:
+def test_the_warning_stays_until_the_files_are_discarded(store, monkeypatch) -> None:
     monkeypatch.setattr(set_aside, "DISCARD_BATCH_ROWS", 1)
     monkeypatch.setattr(service, "DISCARD_S", 0)
     store.put("large", LARGE)
     set_all_aside(store.cluster, "n2")
     node = store.cluster.nodes["n2"]
     ((problem, _),) = (p for p in node.self_check.problems() if p[0].code == "files_set_aside")
-    assert (problem.severity, problem.stops) == ("note", False)
+    assert (problem.severity, problem.stops) == ("warn", False)
+    assert [remedy.command.split()[2] for remedy in problem.do] == ["list", "restore", "export"]
     assert problem.says.startswith("n2 has set aside 1 file (1.0 MB)")
     assert store.api("GET", "/v1/rollback")[1]["oldest_release"] == "0.7.0"
     assert f"{BUCKET}/large" in store.dynamo("aside", "list", "n2").stdout
@@ -173,6 +130,8 @@ def test_bad_requests_are_refused(store, tmp_path) -> None:
     assert store.api("GET", "/v1/aside?member=n2")[1]["count"] == 2
     paths = {"?cursor=x": 400, "?member=n9": 404, "/files/x": 400, "/files/00?member=n2": 404}
     assert {path: store.api("GET", f"/v1/aside{path}")[0] for path in paths} == paths
+    for ids in (["x"], ["00"] * 33, "00"):
+        assert store.api("POST", "/v1/aside/restore", json.dumps({"ids": ids}).encode())[0] == 400
     assert store.dynamo("aside", "list", "n9").exit_code == 3
 
     store.cluster.nodes["n2"].kill()

@@ -9,9 +9,12 @@ const RANKS = ["away", "silent", "partial", "slow", "full", "restoring", "joinin
 /** Count a node's processes that are not alive. A single-process node lists none. */
 const missingProcesses = ({processes = []}) => processes.filter(process => process.liveness !== "alive").length;
 
-const SLOW = {node_slow: "slow", processors_starved: "overloaded", disk_slow: "slow disk", disk_hangs: "disk hung"};
+const SLOW = {
+  node_slow: "slow", processors_starved: "overloaded", disk_slow: "slow disk", disk_hangs: "disk hung",
+  directory_outdated: "outdated",
+};
 
-/** Return how a member is slow, or undefined if it is not. */
+/** Return how a member is slow or outdated, or undefined if it is neither. */
 const slownessOf = ({name}) => SLOW[cluster.problems.find(found => found.about === name && found.code in SLOW)?.code];
 
 /** Return how many disks of a node cannot be used. */

@@ -316,7 +316,7 @@ def _record_id(read_result: ReadResult) -> RecordId:
         if read_result.version_id
         else read_result.key
     )
-    return read_result.bucket.bucket_id, key.encode()
+    return read_result.bucket_id or read_result.bucket.bucket_id, key.encode()
 
 
 async def _stream_inline(body: bytes) -> AsyncGenerator[bytes, None]:

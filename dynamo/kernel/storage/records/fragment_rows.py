@@ -77,3 +77,8 @@ def delete_fragment(txn: Transaction, effects: CommitEffects, row: bytes) -> int
         return 0
     update_references(txn, effects, fragment.as_record(), EMPTY)
     return len(fragment.own_chunks)
+
+
+def delete_fragments(rows: list[bytes], txn: Transaction, effects: CommitEffects) -> int:
+    """Delete fragments in a job, and return their number of chunks."""
+    return sum(delete_fragment(txn, effects, row) for row in rows)

@@ -1,14 +1,16 @@
-"""Table `aside`: the versions that only a rolled-back node had. They stay until they are discarded.
+"""Table `aside`: the versions that only a rolled-back node had. Only an operator removes them.
 
 The first byte of a row key gives its kind:
 
     c DIGEST              a chunk that a version needs
     f BUCKET KEY HASH     a version with its inline body (`SetAsideFile`)
     n BUCKET              the name of a bucket, which may be deleted later
+    s BUCKET KEY HASH     marks a version that a restore has found to be superseded
     t                     the totals
 
 The chunks stay in place, but have no reference in `refs`. So they are neither counted, scrubbed nor
-repaired, and their loss is no damage to the cluster. `unused_chunks` spares them.
+repaired, and their loss is no damage to the cluster. `unused_chunks` spares them. Files may share
+chunks, so their rows stay until the last file is gone.
 """
 
 from __future__ import annotations
@@ -21,6 +23,7 @@ from itertools import islice
 import msgspec
 
 from dynamo.errors import Corrupt
+from dynamo.kernel.model.formats.fragments import content_id
 from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.record import Record, Version, make_draft
 from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
@@ -38,9 +41,17 @@ KEY_BYTES = 200
 DISCARD_BATCH_ROWS = 1000
 """Rows that one job deletes."""
 
+SEARCH_ROWS_MAX = 1000
+"""Rows that are searched for one key. Long keys with a common beginning share a range."""
+
+CodedContent = tuple[bytes, bytes, bytes]
+"""The bucket id, key and content id under which the fragments of a file are stored."""
+
+_HASH_BYTES = 16
 _CHUNK = b"c"
 _FILE = b"f"
 _NAME = b"n"
+_SUPERSEDED = b"s"
 _TOTALS = b"t"
 
 
@@ -61,6 +72,9 @@ class SetAsideTotals(msgspec.Struct, frozen=True, array_like=True):
     size: int = 0
     stamp: str = ""
     """Changes whenever a file is added."""
+
+    superseded: int = 0
+    """How many of the files are marked as superseded."""
 
 
 FILE_ROW = RowCodec(SetAsideFile, ASIDE)
@@ -104,7 +118,7 @@ def set_aside(
 
 
 def _add_file(txn: Transaction, file: SetAsideFile) -> None:
-    digest = blake2b(msgspec.msgpack.encode(file), digest_size=16).digest()
+    digest = blake2b(msgspec.msgpack.encode(file), digest_size=_HASH_BYTES).digest()
     row = _FILE + file.bucket_id + file.key[:KEY_BYTES] + b"\0" + digest
     is_new = txn.get(ASIDE, row) is None
     txn.put(ASIDE, row, FILE_ROW.encode(row, file))
@@ -120,10 +134,17 @@ def _put_derived_rows(txn: Transaction, row: bytes, file: SetAsideFile, is_new: 
     if is_new:
         old_totals = read_totals(txn)
         new_totals = SetAsideTotals(
-            old_totals.files + 1, old_totals.size + file.version.size, row[-8:].hex()
+            old_totals.files + 1,
+            old_totals.size + file.version.size,
+            row[-8:].hex(),
+            old_totals.superseded + (txn.get(ASIDE, _SUPERSEDED + row[1:]) is not None),
         )
-        txn.put(ASIDE, _TOTALS, _TOTALS_ROW.encode(_TOTALS, new_totals))
+        _put_totals(txn, new_totals)
     update_downgrade_barrier(txn)
+
+
+def _put_totals(txn: Transaction, totals: SetAsideTotals) -> None:
+    txn.put(ASIDE, _TOTALS, _TOTALS_ROW.encode(_TOTALS, totals))
 
 
 def _put_text(txn: Transaction, row: bytes, text: str) -> None:
@@ -157,13 +178,51 @@ def restore_row(txn: Transaction, row: bytes, data: bytes) -> None:
         _put_derived_rows(txn, row, file, is_new=True)
 
 
-def discard_rows(txn: Transaction, effects: CommitEffects) -> None:
-    """Delete some rows. Those of chunks go first, so files are reported until the end."""
+def discard_rows(txn: Transaction, effects: CommitEffects) -> list[CodedContent]:
+    """Delete some rows, and return the contents whose fragments they have kept.
+
+    The rows of chunks go first, so files are reported until the end.
+    """
+    contents = []
     for row in list(islice(txn.keys(ASIDE, b""), DISCARD_BATCH_ROWS)):
-        txn.delete(ASIDE, row)
         if row.startswith(_CHUNK):
             effects.unused_chunks.append(row.removeprefix(_CHUNK))
+        elif row.startswith(_FILE):
+            contents += _list_coded_content(FILE_ROW.decode_intact(row, txn.get(ASIDE, row)))
+        txn.delete(ASIDE, row)
     update_downgrade_barrier(txn)
+    return contents
+
+
+def remove_file(txn: Transaction, effects: CommitEffects, file_id: bytes) -> list[CodedContent]:
+    """Delete a file that was restored, and return the content whose fragments it has kept."""
+    row = _FILE + file_id
+    file = FILE_ROW.decode_intact(row, txn.get(ASIDE, row))
+    if file is None:
+        return []
+    was_superseded = txn.get(ASIDE, _SUPERSEDED + file_id) is not None
+    txn.delete(ASIDE, row)
+    txn.delete(ASIDE, _SUPERSEDED + file_id)
+    old_totals = read_totals(txn)
+    new_totals = SetAsideTotals(
+        max(old_totals.files - 1, 0),
+        max(old_totals.size - file.version.size, 0),
+        old_totals.stamp,
+        max(old_totals.superseded - was_superseded, 0),
+    )
+    _put_totals(txn, new_totals)
+    if not has_files(txn):
+        discard_rows(txn, effects)
+    return _list_coded_content(file)
+
+
+def mark_superseded(txn: Transaction, file_id: bytes) -> None:
+    """Record that a file was not restored, because its name was written or deleted later."""
+    row = _SUPERSEDED + file_id
+    if txn.get(ASIDE, _FILE + file_id) is not None and txn.get(ASIDE, row) is None:
+        _put_text(txn, row, "")
+        totals = read_totals(txn)
+        _put_totals(txn, msgspec.structs.replace(totals, superseded=totals.superseded + 1))
 
 
 # Reads.
@@ -172,6 +231,29 @@ def discard_rows(txn: Transaction, effects: CommitEffects) -> None:
 def has_rows(view: View) -> bool:
     """Return True if anything is set aside."""
     return next(view.keys(ASIDE, b""), None) is not None
+
+
+def has_files(view: View) -> bool:
+    return next(view.keys(ASIDE, _FILE), b"").startswith(_FILE)
+
+
+def needs_fragments(view: View, bucket_id: bytes, key: bytes, content: bytes) -> bool:
+    """Return True if a set-aside file is, or may be, erasure-coded with this content id."""
+    prefix = _FILE + bucket_id + key[:KEY_BYTES] + b"\0"
+    for count, (row, data) in enumerate(view.scan(ASIDE, prefix, prefix_upper_bound(prefix))):
+        if count >= SEARCH_ROWS_MAX:
+            return True
+        if len(row) == len(prefix) + _HASH_BYTES:
+            file = FILE_ROW.decode_intact(row, data)
+            if file is None or (bucket_id, key, content) in _list_coded_content(file):
+                return True
+    return False
+
+
+def _list_coded_content(file: SetAsideFile | None) -> list[CodedContent]:
+    if file is None or not file.version.coded:
+        return []
+    return [(file.bucket_id, file.key, content_id(file.version.chunks))]
 
 
 def has_chunk(view: View, digest: bytes) -> bool:

@@ -10,7 +10,7 @@ from shlex import join, quote
 
 from msgspec.structs import replace
 
-from dynamo.kernel.hosts import members_by_host
+from dynamo.kernel.hosts import host_of, members_by_host
 from dynamo.kernel.quorum.counting import majority
 from dynamo.ops.problems.rules.bucket_rules import (
     OUTAGE_CODES,
@@ -50,6 +50,15 @@ CLOCK_SKEW_MAX_S = 1.0
 
 EXPIRY_WARNING_S = 14 * 86400.0
 """How long before a certificate's expiry the warning starts."""
+
+_ABSENCE_CODES = (
+    "partitions_unreadable",
+    "fragments_missing",
+    "redundancy_degraded",
+    "redundancy_unknown",
+    "freeing_waits",
+)
+"""The problems of features that take every member that does not serve for down."""
 
 _RANKS = {"bad": 0, "warn": 1, "note": 2}
 _FIX_CONFIGURATION = Remedy(
@@ -99,7 +108,9 @@ def find_problems(
         problem.code in ("quorum_lost", "partitions_unreadable") for problem in problems
     )
     problems += (
-        p for p in feature_problems if not (is_reported and p.code == "partitions_unreadable")
+        _blame_outdated_nodes(p, snapshot)
+        for p in feature_problems
+        if not (is_reported and p.code == "partitions_unreadable")
     )
     return sorted(
         (_add_node_to_commands(problem, snapshot) for problem in problems), key=urgency_key
@@ -119,12 +130,13 @@ def _add_node_to_commands(problem: Problem, snapshot: HealthSnapshot) -> Problem
     return replace(problem, do=tuple(remedies))
 
 
-def urgency_key(problem: Problem) -> tuple[int, bool, bool, bool]:
-    """Return a sort key: by severity, then failing requests, then slow nodes before symptoms."""
+def urgency_key(problem: Problem) -> tuple[int, bool, bool, bool, bool]:
+    """Return a sort key: by severity, then failing requests, then causes before symptoms."""
     code = problem.code
     return (
         _RANKS[problem.severity],
         code not in OUTAGE_CODES,
+        code != "directory_outdated",
         code not in SLOWNESS_CODES,
         not problem.stops,
     )
@@ -191,7 +203,12 @@ def _not_joined_problem(snapshot: HealthSnapshot) -> Problem:
 
 def _quorum_lost_problem(snapshot: HealthSnapshot) -> Problem:
     down_names = format_names(snapshot.silent)
-    summary = f"{format_count(snapshot.alive, 'node is', 'nodes are')} up. Down: {down_names}."
+    up_count = format_count(snapshot.alive, "node is", "nodes are")
+    summary = f"{up_count} up. Down: {down_names}."
+    if snapshot.outdated:
+        summary = f"{up_count} serving. Up, but outdated: {format_names(snapshot.outdated)}."
+        if down_hosts := set(snapshot.silent).difference(snapshot.outdated):
+            summary += f" Down: {format_names(down_hosts)}."
     if any(peer.tcp_blocked for peer in snapshot.peers):
         summary = (
             f"{snapshot.alive} can be reached from {snapshot.name}. "
@@ -248,7 +265,7 @@ def _outage_remedies(snapshot: HealthSnapshot) -> tuple[Remedy, ...]:
     down_hosts = [
         name
         for name in snapshot.silent
-        if name not in blocked_addresses and name not in snapshot.slow
+        if name not in blocked_addresses and name not in (*snapshot.slow, *snapshot.outdated)
     ]
     start_remedy = Remedy(
         f"Start {format_names(down_hosts)}, or repair the network between the nodes."
@@ -257,14 +274,12 @@ def _outage_remedies(snapshot: HealthSnapshot) -> tuple[Remedy, ...]:
     firewall_remedy = Remedy(
         f"Configure the firewalls to allow TCP from {snapshot.name} to {ports}."
     )
-    degraded_hosts = members_by_host(
-        name for name in snapshot.silent_processes if name not in snapshot.disks
-    )
-    disk_hosts = members_by_host(
-        name for name in snapshot.silent_processes if name in snapshot.disks
-    )
+    processes = [p for p in snapshot.silent_processes if host_of(p) not in snapshot.outdated]
+    degraded_hosts = members_by_host(name for name in processes if name not in snapshot.disks)
+    disk_hosts = members_by_host(name for name in processes if name in snapshot.disks)
     mount_remedy = Remedy(f"Mount or repair the missing disks of {format_names(disk_hosts)}.")
     candidates = (
+        (_outdated_remedy(snapshot), snapshot.outdated),
         (slowness_remedy(snapshot), snapshot.slow),
         (start_remedy, down_hosts),
         (firewall_remedy, blocked_addresses),
@@ -272,6 +287,22 @@ def _outage_remedies(snapshot: HealthSnapshot) -> tuple[Remedy, ...]:
         (mount_remedy, disk_hosts),
     )
     return tuple(remedy for remedy, nodes in candidates if nodes)
+
+
+def _outdated_remedy(snapshot: HealthSnapshot) -> Remedy:
+    return Remedy(
+        f"Let {format_names(snapshot.outdated)} recover. The warning about the outdated data "
+        "directory says whether that needs a decision. A restart does not help."
+    )
+
+
+def _blame_outdated_nodes(problem: Problem, snapshot: HealthSnapshot) -> Problem:
+    """Replace a feature's advice to start or remove nodes, if all that it misses are up."""
+    missing_hosts = {*snapshot.silent, *map(host_of, snapshot.silent_processes)}
+    if problem.code in _ABSENCE_CODES and missing_hosts and missing_hosts == {*snapshot.outdated}:
+        message = problem.says.replace("Down or unreachable:", "Up, but outdated:")
+        return replace(problem, says=message, do=(_outdated_remedy(snapshot),))
+    return problem
 
 
 def _describe_file_fraction(count: int, partitions: Partitions) -> str:
@@ -328,16 +359,30 @@ def _node_down_problem(snapshot: HealthSnapshot, peer: PeerSnapshot) -> Problem:
 
 
 def _may_lose_files(snapshot: HealthSnapshot) -> bool:
-    """Return True if some files may have no replica on the members that are up."""
+    """Return True if some files or recent writes may be only on the members that are down."""
     down_count = sum(peer.downtime_s > 0 for peer in snapshot.peers)
     # Two members may be the only ones that have acknowledged a write.
-    incomplete_count = snapshot.is_recovering + sum(
-        peer.downtime_s > 0 or peer.refilling > 0 for peer in snapshot.peers
-    )
     return (
-        incomplete_count > 1
+        _count_incomplete(snapshot) > 1
         or 0 < snapshot.copies_least <= down_count
         or snapshot.has_unavailable_data
+    )
+
+
+def _describe_risk(snapshot: HealthSnapshot) -> str:
+    """Return a sentence on what is lost with the members that are down, or ""."""
+    if not _may_lose_files(snapshot):
+        return ""
+    copies = snapshot.copies_least or snapshot.copies
+    if snapshot.has_unavailable_data or _count_incomplete(snapshot) >= copies:
+        return "Some files may have no replica on the nodes that are up, and would be lost. "
+    return "A recent write may have no replica yet on the nodes that are up, and would be lost. "
+
+
+def _count_incomplete(snapshot: HealthSnapshot) -> int:
+    """Return the number of nodes that are down, or are recovering lost data."""
+    return snapshot.is_recovering + sum(
+        peer.downtime_s > 0 or peer.refilling > 0 for peer in snapshot.peers
     )
 
 
@@ -375,9 +420,7 @@ def _permanent_loss_remedy(snapshot: HealthSnapshot, name: str) -> Remedy:
     """
     down_peers = [peer for peer in snapshot.peers if peer.downtime_s]
     hosts = sorted({name, *(peer.name for peer in down_peers if not peer.is_removed)})
-    risk = ""
-    if _may_lose_files(snapshot):
-        risk = "Some files may have no replica on the nodes that are up, and would be lost. "
+    risk = _describe_risk(snapshot)
     condition = f"{risk}If {name} and its disk are permanently lost"
     if shortfall := _count_hosts_to_restore(snapshot, hosts):
         advice = f"{condition}, replace it with an empty node. This command prints the steps."

@@ -241,6 +241,9 @@ class HealthSnapshot:
     silent_processes: tuple[str, ...] = ()
     """The unhealthy processes of partially healthy nodes, including this node."""
 
+    outdated: tuple[str, ...] = ()
+    """The other nodes that are up, but have a process with an outdated data directory."""
+
     unused_processes: str = ""
     """Why some of this node's processes are not in the ring, or ""."""
 

@@ -63,7 +63,7 @@ def slowness_remedy(snapshot: HealthSnapshot) -> Remedy:
 
 
 def _speed_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
-    is_hindered = not snapshot.joined or any(
+    is_hindered = not (snapshot.joined or snapshot.directory_fault) or any(
         _has_timeouts(snapshot, peer) for peer in snapshot.peers if not peer.downtime_s
     )
     yield from _self_reported_problems(snapshot.name, snapshot.speed, is_hindered)

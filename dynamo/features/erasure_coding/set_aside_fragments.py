@@ -1,0 +1,96 @@
+"""Tells garbage collection which fragments the members' set-aside files need."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Sequence
+from contextlib import suppress
+from itertools import compress, islice
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from dynamo.bounds import BoundedMap
+from dynamo.errors import DynamoError
+from dynamo.features.erasure_coding.messages import (
+    Content,
+    FragmentsSetAside,
+    FragmentsSetAsideReply,
+    NameFragments,
+)
+from dynamo.features.erasure_coding.plans import CodePlanRegistry
+from dynamo.features.erasure_coding.scanner import QUEUE_MAX
+from dynamo.features.erasure_coding.work_queue import BATCH
+from dynamo.kernel.repair.purge_rounds import PurgeRounds
+from dynamo.kernel.storage.records import set_aside
+from dynamo.kernel.wire.protocol import ASIDE_FRAGMENTS, UNKNOWN
+
+
+@attrs.define(eq=False)
+class SetAsideFragmentTracker:
+    """Finds the contents that are set aside, and reports those that no longer are."""
+
+    plans: CodePlanRegistry
+    rounds: PurgeRounds
+    superseded: Container[Content]
+    _released: BoundedMap[Content, None] = attrs.field(factory=lambda: BoundedMap(QUEUE_MAX))
+    """Contents to report to their purge leaders. The holders' next scan finds forgotten ones."""
+
+    async def find_needed(self, contents: Sequence[Content]) -> set[Content]:
+        """Return the contents that any member has set aside. Raises the members' errors."""
+        replies = await self._query_members(contents)
+        return {content for reply in replies for content in compress(contents, reply.needed)}
+
+    async def select_superseded(self, contents: Sequence[Content]) -> list[Content]:
+        """Return the contents that any member has seen deleted or overwritten.
+
+        Any other may be set aside on a member that cannot be asked.
+        """
+        unknown = [content for content in contents if content not in self.superseded]
+        replies = await self._query_members(unknown)
+        doubtful = set(unknown).difference(*(compress(unknown, r.superseded) for r in replies))
+        return [content for content in contents if content not in doubtful]
+
+    async def _query_members(self, contents: Sequence[Content]) -> list[FragmentsSetAsideReply]:
+        if not contents:
+            return []
+        version_of = self.plans.view.protocol.version_of
+        names = [
+            name
+            for name in self.rounds.participants()
+            if not UNKNOWN < version_of(name) < ASIDE_FRAGMENTS
+        ]
+        return await self.rounds.collect_replies(names, FragmentsSetAside(tuple(contents)))
+
+    def handle_query(self, op: FragmentsSetAside) -> Deferred[FragmentsSetAsideReply]:
+        records = self.plans.records
+        are_superseded = tuple([content in self.superseded for content in op.contents])
+
+        def read() -> FragmentsSetAsideReply:
+            view = records.engine.view()
+            are_needed = [set_aside.needs_fragments(view, *content) for content in op.contents]
+            return FragmentsSetAsideReply(tuple(are_needed), are_superseded)
+
+        return records.preloader.call(read)
+
+    def release(self, contents: Iterable[Content]) -> None:
+        """Queue the contents of files that were discarded or restored for garbage collection."""
+        self._released.update(dict.fromkeys(contents))
+
+    async def report_released(self) -> bool:
+        """Report a batch of released contents to their purge leaders. Return True on progress."""
+        plans = self.plans
+        contents_by_leader: dict[str, list[Content]] = {}
+        for content in list(islice(self._released, BATCH)):
+            del self._released[content]
+            if plan := plans.plan_for(content[0]):
+                leader = plans.purge_leader(plan, content[1])
+                contents_by_leader.setdefault(leader, []).append(content)
+        has_reported = False
+        for leader, contents in contents_by_leader.items():
+            if plans.view.is_healthy(leader):
+                with suppress(DynamoError):
+                    await plans.view.replica(leader).call(NameFragments(tuple(contents)))
+                    has_reported = True
+                    continue
+            self.release(contents)
+        return has_reported
