@@ -48,8 +48,8 @@ REDUNDANCY_CODES = ("redundancy_degraded", "redundancy_unknown")
 _CLUSTER_WIDE_CODES = (*REDUNDANCY_CODES, "fragments_missing", "files_lost", *OUTAGE_CODES[1:])
 """Cluster-wide problems, which are taken only from the first node queried."""
 
-REBUILD_PREFIX = "rebuild_"
-"""Begins the codes of the automatic rebuild's problems, which every node reports."""
+MAINTENANCE_PREFIXES = ("rebuild_", "snapshot_")
+"""Begin the codes of automatic rebuilds and of the hold for snapshots, which every node reports."""
 
 _CAUSE_RANKS = {
     **dict.fromkeys(OUTAGE_CODES, -1),
@@ -129,8 +129,8 @@ def diagnose(session: Session, client: NodeClient, cluster: Json) -> Diagnosis:
 
 def _problem_dedup_key(problem: Json) -> object:
     """Return what two nodes' reports of the same problem share. Countdowns differ slightly."""
-    is_rebuild = problem["code"].startswith(REBUILD_PREFIX)
-    return (problem["code"], problem["about"]) if is_rebuild else problem["says"]
+    is_shared = problem["code"].startswith(MAINTENANCE_PREFIXES)
+    return (problem["code"], problem["about"]) if is_shared else problem["says"]
 
 
 def _infer_problems(client: NodeClient, cluster: Json) -> Iterator[Json]:

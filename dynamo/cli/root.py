@@ -14,7 +14,7 @@ from dynamo.client.session import Session
 SECTIONS = {
     "Monitoring": ("status", "doctor", "watch", "trace", "audit", "where"),
     "Files": ("ls", "cat", "cp", "rm", "versions", "restore", "link", "bucket", "connect"),
-    "Backup and replication": ("backup", "mirror", "remote", "aside"),
+    "Backup and replication": ("backup", "snapshot", "mirror", "remote", "aside"),
     "Events": ("webhook",),
     "Access": ("login", "key", "issuer", "token", "secret"),
     "Nodes": ("init", "start", "invite", "expand", "unit", "demo"),
@@ -40,6 +40,7 @@ MODULES = {
     "restore": "dynamo.features.restore.command",
     "scrub": "dynamo.features.scrub.command",
     "secret": "dynamo.features.secret_rotation.command",
+    "snapshot": "dynamo.features.snapshots.command",
     "token": "dynamo.features.access.commands.token",
     "trace": "dynamo.features.trace.command",
     "versions": "dynamo.features.versioning.command",

@@ -39,6 +39,7 @@ _ADMIN_SEGMENTS = (
     "scrub",
     "aside",
     "rebuild",
+    "snapshot",
     "deliveries",
     "audit",
     "trace",

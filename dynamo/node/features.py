@@ -72,6 +72,8 @@ from dynamo.features.secret_rotation.member import MemberSecrets
 from dynamo.features.secret_rotation.service import SecretRotator
 from dynamo.features.shared_settings.api import SharedSettingsApi
 from dynamo.features.shared_settings.service import SettingsDriftChecker
+from dynamo.features.snapshots.api import SnapshotHoldApi
+from dynamo.features.snapshots.service import SnapshotHoldService
 from dynamo.features.tags.api import FileTagsApi
 from dynamo.features.trace.api import TraceApi
 from dynamo.features.trace.messages import TraceRead
@@ -193,6 +195,7 @@ class FeatureServices:
             self.secret,
             self.settings,
             self.rebuild,
+            SnapshotHoldService(self._kernel),
         )
 
     def start(self) -> None:
@@ -255,6 +258,7 @@ class FeatureServices:
         yield ScrubApi(self._kernel).app
         yield AsideApi(self._kernel).app
         yield RebuildApi(coordinator).app
+        yield SnapshotHoldApi(SnapshotHoldService(self._kernel)).app
         yield RollbackApi(self._kernel).app
         yield SharedSettingsApi(self.settings.exchange).app
         yield DisksApi(self.disks, self.salvage).app

@@ -12,7 +12,7 @@ from dynamo.cli.capacity import capacity_lines
 from dynamo.cli.deleted_buckets import fetch_deleted, print_deleted
 from dynamo.cli.health import (
     DISK_STATES,
-    REBUILD_PREFIX,
+    MAINTENANCE_PREFIXES,
     REDUNDANCY_CODES,
     SLOW_STATES,
     describe_ring_change,
@@ -42,7 +42,7 @@ from dynamo.text.phrases import (
 ROWS_MAX = 20
 """The maximum number of healthy nodes or disks listed without --all."""
 
-_ALWAYS_SHOWN_CODES = ("setting_differs", "directory_outdated", "files_set_aside", REBUILD_PREFIX)
+_ALWAYS_SHOWN_CODES = ("setting_differs", "directory_outdated", "files_set_aside", *MAINTENANCE_PREFIXES)
 
 COLUMNS = ("NODE", "ZONE", "STATE", "DISK", "REPLICAS", "HINTS", "VERSION")
 LATENCY_COLUMNS = {"PING": "round_trip", "SYNC": "sync", "P99": "p99"}

@@ -124,7 +124,9 @@ class EncodingTask(ScanningTask):
         return verdicts | await self._encode_versions(plan, due_versions)
 
     def _find_blocker(self, plan: CodePlan, key: bytes) -> Verdict | None:
-        """Return why a key cannot be encoded now (a holder is down or joining), or None."""
+        """Return why a key cannot be encoded now (a hold, or an absent holder), or None."""
+        if hold_verdict := self.check_hold():
+            return hold_verdict
         holders = plan.holders(key)
         if down_holders := self.plans.down_members(holders):
             return blocked_verdict(down_holders)
@@ -145,6 +147,8 @@ class EncodingTask(ScanningTask):
                 confirmed_ids.setdefault(key, []).append(version.id)
         if not self.plans.are_current(plan.bucket_id, plan.terms):
             return {}  # The placement change triggers a scan, which finds them again.
+        if hold_verdict := self.check_hold():
+            return dict.fromkeys(verdicts, hold_verdict)
         if confirmed_ids:
             self._is_freeing = True
             job = partial(_mark_versions_coded, plan.bucket_id, confirmed_ids)

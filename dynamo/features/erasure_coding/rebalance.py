@@ -280,6 +280,8 @@ class FragmentRebalance(ScanningTask):
         self, plan: CodePlan, surplus: dict[bytes, Fragment]
     ) -> dict[bytes, Verdict]:
         """Have the planned holders build their fragments, then delete the `surplus` rows."""
+        if hold_verdict := self.check_hold():
+            return dict.fromkeys(surplus, hold_verdict)
         plans = self.plans
         verdicts = {}
         files = {}
@@ -296,6 +298,8 @@ class FragmentRebalance(ScanningTask):
         file_verdicts = await convert_files(self.client, plan, list(files.values()))
         if not plans.are_current(plan.bucket_id, plan.terms):
             return {}  # Under the new parameters, this member may have confirmed these rows.
+        if hold_verdict := self.check_hold():  # It may have begun meanwhile.
+            return dict.fromkeys(surplus, hold_verdict)
         freed_rows = []
         for (row, file), verdict in zip(files.items(), file_verdicts, strict=True):
             if verdict.outcome == "kept" and plans.are_members(plan.holders(file.key)):

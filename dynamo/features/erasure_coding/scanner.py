@@ -22,6 +22,7 @@ from dynamo.features.erasure_coding.rules.placement import CodePlan, Terms
 from dynamo.features.erasure_coding.rules.scheme import large_versions
 from dynamo.features.erasure_coding.store_epochs import StoreEpochTracker
 from dynamo.features.erasure_coding.work_queue import WorkItem, WorkQueue
+from dynamo.kernel.background.snapshot_hold import HOLD_REASON, SnapshotHold
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.model.record import Version
 from dynamo.kernel.storage.disk.engine import View
@@ -107,6 +108,7 @@ class ScanningTask(Task):
     plans: CodePlanRegistry
     clock: IReactorTime
     epochs: StoreEpochTracker
+    hold: SnapshotHold
     done: int = attrs.field(default=0, init=False)
     queue: WorkQueue = attrs.field(factory=WorkQueue, init=False)
     scans: dict[bytes, BucketScan] = attrs.field(factory=dict, init=False)
@@ -115,6 +117,7 @@ class ScanningTask(Task):
 
     _active_scans: dict[bytes, BucketScan] = attrs.field(factory=dict, init=False)
     _in_progress: dict[bytes, list[bytes]] = attrs.field(factory=dict, init=False)
+    _awaits_hold: bool = attrs.field(default=False, init=False)
     _has_retried: bool = attrs.field(default=False, init=False)
     _placement_key: object = attrs.field(default=None, init=False)
     _members: object = attrs.field(default=None, init=False)
@@ -205,6 +208,7 @@ class ScanningTask(Task):
             return False
         await self._check_members()
         self._check_placement()
+        self._resume_after_hold()
         now = self.clock.seconds()
         next_item = self.queue.peek_due(now)
         # Retries alternate with scanning, so that failing items cannot starve it.
@@ -275,6 +279,19 @@ class ScanningTask(Task):
 
     def granted_share(self) -> float:
         return self.client.share
+
+    def check_hold(self) -> Verdict | None:
+        """During a hold for snapshots, return the verdict that defers an item until its end."""
+        if not self.hold.is_active():
+            return None
+        self._awaits_hold = True
+        return Verdict("away", HOLD_REASON)
+
+    def _resume_after_hold(self) -> None:
+        if self._awaits_hold and not self.hold.is_active():
+            self._awaits_hold = False
+            for scan in self.scans.values():
+                self._resume_deferred(scan)
 
     def _check_placement(self) -> None:
         """Start a scan of each bucket whose placement parameters have changed."""

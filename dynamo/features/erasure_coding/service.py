@@ -58,10 +58,11 @@ class ErasureCodingService:
         meter = UsageMeter(plans, clock)
         capacity = ConversionSpaceChecker(plans, self.builder, kernel.coordinator.bodies)
         epochs = StoreEpochTracker(kernel.redundancy.locator)
-        self.coding = EncodingTask(plans, clock, epochs, kernel.cluster.agreed_clock)
-        self.rebuilding = FragmentRepairTask(plans, clock, epochs)
+        hold = background.snapshot_hold
+        self.coding = EncodingTask(plans, clock, epochs, hold, kernel.cluster.agreed_clock)
+        self.rebuilding = FragmentRepairTask(plans, clock, epochs, hold)
         self.rebalance = FragmentRebalance(
-            plans, clock, epochs, self.builder, meter, kernel.redundancy
+            plans, clock, epochs, hold, self.builder, meter, kernel.redundancy
         )
         self.freeing = FragmentCollector(
             plans,
@@ -80,8 +81,7 @@ class ErasureCodingService:
         self.forecasts = CodeForecaster(self.status, kernel.env.in_thread, kernel.redundancy)
         self._inventory = background.inventory
 
-        chunk_lookup = ChunkLookup(plans.view, records, self.rebalance)
-        replica.local.handlers.update(self._handlers(chunk_lookup))
+        replica.local.handlers.update(self._handlers())
         records.hooks.append(self)
         downloads.recent = RecentChunkCache(clock, kernel.coordinator.bodies.budget)
         downloads.is_in_place = self.rebalance.is_finished
@@ -96,7 +96,8 @@ class ErasureCodingService:
         self.checkpoint.restore()
         kernel.shutdown_hooks.append(self.checkpoint.save)
 
-    def _handlers(self, lookup: ChunkLookup) -> dict[type[AnyRequest], Handler]:
+    def _handlers(self) -> dict[type[AnyRequest], Handler]:
+        lookup = ChunkLookup(self.plans.view, self.plans.records, self.rebalance)
         compute = self.builder.stripes.compute_for_peer
         return {
             messages.BuildInTurn: lambda op: Deferred.fromCoroutine(self.holder.build_in_turn(op)),

@@ -11,6 +11,7 @@ from dynamo.kernel.assembly.replica import ReplicaParts
 from dynamo.kernel.assembly.storage import StorageParts
 from dynamo.kernel.background.moved_state import PartitionState, StateCopyTracker
 from dynamo.kernel.background.runner import Runner
+from dynamo.kernel.background.snapshot_hold import SnapshotHold
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.quorum_options import Defaults
@@ -65,11 +66,11 @@ class BackgroundTasks:
         self._moved_state: list[PartitionState] = []
         self.admission = replica.admission
         self.runner = Runner(env.reactor, replica.admission, self)
+        self.snapshot_hold = hold = SnapshotHold(storage.buckets, cluster.agreed_clock.wall_ms)
         view = cluster.view
         records = storage.records
         node_state = storage.node_state
         clock = env.reactor
-        report_event = env.journal.publish
         rng = env.fork_rng()
         repair = settings.repair
         context = RepairContext(view, records, replica.tree_responder)
@@ -79,7 +80,7 @@ class BackgroundTasks:
         # Replica convergence and tombstone garbage collection.
         isolated_files = IsolatedFiles(view, records, cluster.agreed_clock, bucket_changes)
         self.hinted_handoff = HintedHandoff(
-            view, records, isolated_files, node_state, clock, report_event
+            view, records, isolated_files, node_state, clock, env.journal.publish, hold
         )
         new_owners = replica.read_dependencies.new_owners
         self.anti_entropy = AntiEntropy(
@@ -88,7 +89,7 @@ class BackgroundTasks:
         self.index_maintenance = IndexMaintenance(records, poll_s)
         expiry = RetainedBucketPurger(bucket_changes, records, storage.disk.health)
         self.bucket_cleanup = PurgedBucketCleaner(records, isolated_files, expiry)
-        self.purge_rounds = PurgeRounds(view, clock, Random(rng.randbytes(16)))
+        self.purge_rounds = PurgeRounds(view, clock, Random(rng.randbytes(16)), hold)
         self.tombstone_collector = TombstoneCollector(
             view, records, self.purge_rounds, cluster.agreed_clock, self._tombstone_keepers
         )
@@ -124,9 +125,10 @@ class BackgroundTasks:
             view.layouts,
             replica.read_dependencies,
             isolated_files,
+            self.snapshot_hold,
         )
         replica.local.handlers[PullAgain] = self.transfer.handle_pull_again
-        self.cleanup = Cleanup(context, node_state, clock)
+        self.cleanup = Cleanup(context, node_state, clock, self.snapshot_hold)
 
     def add(
         self,

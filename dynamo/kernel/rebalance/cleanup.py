@@ -28,6 +28,7 @@ from dynamo.errors import (
     PeerRefused,
     StorageFault,
 )
+from dynamo.kernel.background.snapshot_hold import HOLD_REASON, SnapshotHold
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.merkle import LEAVES_MAX
 from dynamo.kernel.model.record import Record, RecordId
@@ -92,6 +93,7 @@ class Cleanup(Task):
     context: RepairContext
     node_state: NodeState
     clock: IReactorTime
+    hold: SnapshotHold
     dropped: int = 0
     """Records deleted by this process."""
 
@@ -130,6 +132,9 @@ class Cleanup(Task):
         if not self.context.check_trees_current():
             return False
         if not self._pending_partitions and not self._find_unowned():
+            return False
+        if self.hold.is_active():
+            self._set_wait_reason(HOLD_REASON)
             return False
         unowned = self._pending_partitions[0]
         self._sent_bytes = 0
@@ -434,6 +439,8 @@ class Cleanup(Task):
             return 0
         if self.context.view.layout != self._layout:
             raise CleanupStopped("The ring is changing.")
+        if self.hold.is_active():
+            raise NotReady(HOLD_REASON)
         count = await purge.purge_unowned(
             self.context.records, self.node_state.actor, confirmed_keys
         )

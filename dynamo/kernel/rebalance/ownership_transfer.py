@@ -17,6 +17,7 @@ from typing import Protocol
 
 import attrs
 
+from dynamo.kernel.background.snapshot_hold import HOLD_REASON, SnapshotHold
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.membership.layout.service import LayoutService
@@ -78,6 +79,7 @@ class OwnershipTransfer(Task):
 
     read_dependencies: ReadDependencies
     isolated: IsolatedFiles
+    hold: SnapshotHold
     drained_data: list[DrainParticipant] = attrs.field(factory=list)
 
     _layout: Layout = NONE
@@ -371,6 +373,8 @@ class OwnershipTransfer(Task):
         if not pending_ring.has_member(self.puller.context.view.name):
             for reason in filter(None, (source.stay_reason() for source in self.drained_data)):
                 return reason
+        if self.hold.is_active():
+            return HOLD_REASON  # After the switch, a leaving member would take its data away.
         return self.hint_transfer.wait_reason(pending_ring) or self._undrained_reason()
 
     def _log_progress(self) -> None:

@@ -18,6 +18,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.bounds import BoundedMap
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, NotReady, PeerRefused
+from dynamo.kernel.background.snapshot_hold import SnapshotHold
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.events import Notify, hints_delivered
 from dynamo.kernel.interfaces import ClusterView, Replica
@@ -33,7 +34,10 @@ from dynamo.kernel.replica.transfer import (
     other_members,
     send_missing_chunks,
 )
+from dynamo.kernel.storage.records.hints import hint_row
+from dynamo.kernel.storage.records.record_rows import HELD
 from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.storage.records.row_keys import row_key
 from dynamo.kernel.storage.row_codec import Hint
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire import peer_messages
@@ -56,6 +60,9 @@ STUCK_MAX = 10_000
 
 MISSING_GRACE_S = 30.0
 """Seconds for which a hint's chunks must be missing before that is reported."""
+
+RETAINED_MAX = 100_000
+"""Maximum delivered hints tracked per member during a hold. Any others are resent in each round."""
 
 PARTIAL_MAX = 1000
 """Maximum number of partly sent files whose progress is tracked."""
@@ -81,6 +88,7 @@ class HintedHandoff(Task):
     node_state: NodeState
     clock: IReactorTime
     notify: Notify
+    hold: SnapshotHold
     delivered: int = 0
     delivered_at: dict[str, float] = attrs.field(factory=dict)
     """By target, the time when it last received a hint."""
@@ -97,6 +105,9 @@ class HintedHandoff(Task):
     _stuck_rows: dict[str, dict[bytes, Context | None]] = attrs.field(factory=dict)
     """Undeliverable hint rows by target. A rejected record's context is kept, so that the record is
     resent only after it changes."""
+
+    _retained_rows: dict[str, dict[bytes, int]] = attrs.field(factory=dict)
+    """The sequence number of each delivered hint that a hold for snapshots keeps, by target."""
 
     _missing_since: dict[bytes, float] = attrs.field(factory=dict)
     """The time since which each hint's chunks have been missing, by row."""
@@ -118,6 +129,7 @@ class HintedHandoff(Task):
     def member_appeared(self, target: str) -> None:
         """Retry rejected hints, which a restarted member may now accept."""
         self._stuck_rows.pop(target, None)
+        self._retained_rows.pop(target, None)
         self._missing_since.clear()
         self._confirmed_chunks.clear()
         self._sent_chunks.clear()  # A restarted member may have deleted unreferenced chunks.
@@ -142,6 +154,8 @@ class HintedHandoff(Task):
         # A removed node must not deliver: its records could resurrect files with purged tombstones.
         if self._is_removed(self.view.name):
             return False
+        if self._retained_rows and not self.hold.is_active():
+            self._retained_rows.clear()
         targets = filter(self._can_deliver_to, sorted(self.records.hints.counts))
         return any(await gather_results(map(self._deliver_in_flight, targets)))
 
@@ -175,7 +189,7 @@ class HintedHandoff(Task):
                 record = self.records.read(hint.bucket_id, hint.key)
             except Corrupt:
                 continue  # When the record is repaired, a later round delivers it.
-            if stuck_rows.get(row) == record.context:
+            if stuck_rows.get(row) == record.context or self._is_retained(target, row, hint):
                 continue
             merge = self._make_merge(hint, record)
             calls.append(Deferred.fromCoroutine(self._send_record(target, merge, row)))
@@ -193,13 +207,30 @@ class HintedHandoff(Task):
                 self._missing_since.pop(row, None)
             elif result.check(PeerRefused, MissingChunks, ChunkUnavailable, Corrupt):
                 self._record_undeliverable(target, row, hint, result.value)
-        if delivered_hints:
-            await self.records.drop_hints(target, self.node_state.actor, delivered_hints)
-            self.delivered += len(delivered_hints)
-            self._report_delivered(target, len(delivered_hints), started_at, is_removed)
+        if finished_hints := self._retain_fallbacks(target, delivered_hints):
+            await self.records.drop_hints(target, self.node_state.actor, finished_hints)
+            self.delivered += len(finished_hints)
+            self._report_delivered(target, len(finished_hints), started_at, is_removed)
         # If every hint of a full batch was skipped, there may be others after them.
         is_skipped = not calls and len(batch) == BATCH and not has_wrapped
         return bool(delivered_hints) or is_partial or is_skipped
+
+    def _is_retained(self, target: str, row: bytes, hint: Hint) -> bool:
+        return self._retained_rows.get(target, {}).get(row) == hint.sequence
+
+    def _retain_fallbacks(self, target: str, delivered_hints: list[Hint]) -> list[Hint]:
+        """Return the hints to drop. A hold for snapshots keeps those with a fallback replica."""
+        if not delivered_hints or not self.hold.is_active():
+            return delivered_hints
+        view = self.records.engine.view()
+        retained_rows = self._retained_rows.setdefault(target, {})
+        finished_hints = []
+        for hint in delivered_hints:
+            if view.get(HELD, row_key(hint.bucket_id, hint.key)) is None:
+                finished_hints.append(hint)
+            elif len(retained_rows) < RETAINED_MAX:
+                retained_rows[hint_row(target, hint.bucket_id, hint.key)] = hint.sequence
+        return finished_hints
 
     def _report_delivered(
         self, target: str, count: int, started_at: float, is_removed: bool

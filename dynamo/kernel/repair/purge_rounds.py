@@ -15,6 +15,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from dynamo.errors import NotReady
+from dynamo.kernel.background.snapshot_hold import HOLD_CLAUSE, SnapshotHold
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.replica.fan_out import query_members
@@ -64,6 +65,7 @@ class PurgeRounds:
     view: ClusterView
     clock: IReactorTime
     rng: Random
+    hold: SnapshotHold
     _lock: Lock = attrs.field(factory=Lock)
     """Serializes rounds, because members watch only the keys of each leader's latest round."""
 
@@ -84,6 +86,8 @@ class PurgeRounds:
 
     def wait_reason(self, names: Sequence[str], *, needs_steady_ring: bool = True) -> str:
         """Return why a round among these members cannot succeed now, as a clause, or ""."""
+        if self.hold.is_active():
+            return HOLD_CLAUSE
         if needs_steady_ring and self.view.layout.stage != "steady":
             return "the ring is changing"
         down_members = [name for name in names if not self.view.is_healthy(name)]

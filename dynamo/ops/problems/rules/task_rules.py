@@ -26,7 +26,7 @@ _CAUSES = frozenset(
 _DAMAGE = ("copies_damaged", "files_lost", "fragments_missing")
 _CAUSES_BY_TASK = {
     "antientropy": ("disk_refills", *_DAMAGE),
-    "clearing": ("disk_refills", *_DAMAGE),
+    "clearing": ("disk_refills", "snapshot_hold", *_DAMAGE),
     "coding": ("coding_waits", *_DAMAGE),
     "fragments": ("conversion_waits", *_DAMAGE),
     "freeing": ("freeing_waits",),
