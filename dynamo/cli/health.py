@@ -315,9 +315,7 @@ def list_restart_blockers(cluster: Json, drained_processes: Container[str] = ())
         )
         for member in members
     }
-    hints = sum(hint_counts.values())
     hint_holders = [name for name, count in hint_counts.items() if count]
-    change = cluster.get("change")
     reasons = []
     if down_nodes:
         reasons.append(
@@ -329,26 +327,35 @@ def list_restart_blockers(cluster: Json, drained_processes: Container[str] = ())
             f"The process{'' if is_single else 'es'} {render_names(down_processes)} "
             f"{'is' if is_single else 'are'} down."
         )
+    evicted = cluster.get("evicted", ())
     evicted_disks = set()
     for node, disk in list_disks(member for member in members if member["name"] not in down_nodes):
-        if disk["state"] == "away" and disk["name"] in cluster.get("evicted", ()):
+        if disk["state"] == "away" and disk["name"] in evicted:
             evicted_disks.add(disk["name"])
         elif state_text := _DISK_STATES.get(disk["state"]):
+            state_text = "is evicted" if disk["name"] in evicted else state_text
             reasons.append(f"The disk {disk['folder'] or disk['name']} of {node} {state_text}.")
     if recovering_nodes:
         verb = "is" if len(recovering_nodes) == 1 else "are"
         reasons.append(f"{render_names(recovering_nodes)} {verb} still recovering lost data.")
-    if hints:
+    if hints := sum(hint_counts.values()):
         verb = "holds" if len(hint_holders) == 1 else "hold"
         reasons.append(
             f"{render_names(hint_holders)} {verb} {format_count(hints, 'hint')} for other nodes."
         )
     joining = [p["name"] for m in members for p in processes_of(m) if _is_joining(p)]
-    if change:
+    if change := cluster.get("change"):
         reasons.append(describe_ring_change(change))
     elif joining := [name for name in joining if name not in evicted_disks]:
-        reasons.append(describe_ring_change({"joining": joining}))  # The change is about to begin.
+        reasons.append(_describe_joiners(joining, evicted))
     return reasons
+
+
+def _describe_joiners(names: list[str], evicted: Container[str]) -> str:
+    """Describe the members that are up and outside the ring, while it is not changing."""
+    if waiting := [name for name in names if name in evicted]:
+        return f"The cluster has not readmitted {render_names(waiting)}. `dynamo status` says why."
+    return describe_ring_change({"joining": names})  # The change is about to begin.
 
 
 def describe_ring_change(change: Json) -> str:

@@ -35,8 +35,8 @@ FORGOTTEN = Edit(
 SPEAKING = (
     Edit(
         "dynamo.kernel.repair.hinted_handoff:HintedHandoff.step",
-        "if self._is_removed(self.view.name):",
-        "if False:",
+        "if self._is_removed(self.view.name) and",
+        "if False and",
     ),
     Edit(
         "dynamo.kernel.background.runner:Runner._may_run",

@@ -83,9 +83,9 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
         print_text(diagnosis.tolerance)
     now = parsedate_to_datetime(response.headers["Date"]).timestamp()
     downtimes = {name: now - since for name, since in down_since(problems).items()}
-    degraded_states = _find_degraded_states(members, problems)
+    degraded_states = _find_evicted_states(cluster) | _find_degraded_states(members, problems)
     _print_nodes(members, downtimes, degraded_states, everybody or processes, processes)
-    _print_disks(members, everybody)
+    _print_disks(members, cluster.get("evicted", ()), everybody)
     if cluster.get("change"):
         print_text(describe_ring_change(cluster["change"]))
     delivery_response = client.request("GET", "/v1/deliveries", accept=(404,))
@@ -124,6 +124,12 @@ def _find_degraded_states(members: list[Any], problems: list[Any]) -> dict[str, 
     return (
         slow_states | outdated_states | {p["about"]: DISK_STATES[p["code"]] for p in disk_problems}
     )
+
+
+def _find_evicted_states(cluster: Mapping[str, Any]) -> dict[str, str]:
+    """Return the state to show for each evicted node that is up."""
+    joiners = (member["name"] for member in cluster["members"] if state_label(member) == "joining")
+    return {name: "evicted" for name in joiners if name in cluster.get("evicted", ())}
 
 
 def _print_headline(
@@ -189,13 +195,15 @@ def _print_nodes(
         )
 
 
-def _print_disks(members: Sequence[Mapping[str, Any]], show_all: bool) -> None:
+def _print_disks(
+    members: Sequence[Mapping[str, Any]], evicted: Sequence[str], show_all: bool
+) -> None:
     """Print the disk table. If there are many disks, healthy ones are omitted."""
     disks = list_disks(members)
     visible_disks = [
         disk for disk in disks if show_all or len(disks) <= ROWS_MAX or disk[1]["state"] != "well"
     ]
-    print_disks(visible_disks)
+    print_disks(visible_disks, evicted)
     if hidden_count := len(disks) - len(visible_disks):
         print_text(
             f"{format_count(hidden_count, 'disk is', 'disks are')} healthy (--all lists all disks)"

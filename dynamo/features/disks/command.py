@@ -57,7 +57,7 @@ def list_all(session: Session) -> None:
         session.print_response(response)
         return
     members = response.json()["members"]
-    print_disks(list_disks(members))
+    print_disks(list_disks(members), response.json().get("evicted", ()))
     if diskless_nodes := [member["name"] for member in members if not member.get("disks")]:
         print_text(
             f"No disks are listed for {render_names(diskless_nodes)}. "

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from typing import Any
 
 from dynamo.client.terminal import print_table
@@ -20,13 +20,14 @@ def list_disks(members: Iterable[Json]) -> list[tuple[str, Json]]:
     return [(member["name"], disk) for member in members for disk in member.get("disks", ())]
 
 
-def print_disks(disks: Iterable[tuple[str, Json]]) -> None:
-    if rows := [_format_row(node, disk) for node, disk in disks]:
+def print_disks(disks: Iterable[tuple[str, Json]], evicted: Container[str] = ()) -> None:
+    if rows := [_format_row(node, disk, disk["name"] in evicted) for node, disk in disks]:
         print_table(COLUMNS, rows, right="SIZE FREE USED REPLICAS")
 
 
-def _format_row(node: str, disk: Json) -> tuple[str, ...]:
+def _format_row(node: str, disk: Json, is_evicted: bool) -> tuple[str, ...]:
     state = _STATE_LABELS.get(disk["state"]) or str(disk["state"])
+    state = "evicted" if is_evicted and state == "joining" else state
     free_bytes = disk["free"]
     if disk["fault"]:
         fault = disk["fault"].partition(":")[0].partition(",")[0]

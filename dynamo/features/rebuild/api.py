@@ -7,7 +7,8 @@ from typing import Annotated
 import attrs
 import msgspec
 
-from dynamo.features.rebuild.entries import store_pause
+from dynamo.features.rebuild.entries import store_pause, store_withdrawals
+from dynamo.features.rebuild.rules.withdrawal import WithdrawalHistory
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
@@ -46,4 +47,6 @@ class RebuildApi:
         seconds = (await read_json(request, _PauseRequest)).seconds
         until_ms = self.coordinator.wall_ms() + 1000 * seconds if seconds else 0
         await store_pause(self.coordinator, until_ms)
+        if not seconds:
+            await store_withdrawals(self.coordinator, WithdrawalHistory())
         return json_response(_RebuildPause(timestamp(until_ms) if seconds else None))

@@ -33,7 +33,10 @@ def pause(session: Session, duration: int) -> None:
 @command.command()
 @with_cluster
 def resume(session: Session) -> None:
-    """End the pause. Whatever has been down for long enough is evicted at once."""
+    """End the pause. Whatever has been down for long enough is evicted at once.
+
+    A node or disk whose return has failed also tries again at once.
+    """
     session.report_result(_set_pause(session, 0), "Automatic rebuilds are not paused any more.")
 
 

@@ -1,4 +1,4 @@
-"""The pause and the recent evictions, which are system entries in every node's bucket table."""
+"""The pause and the recent evictions and withdrawals, which are system entries on every node."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Iterable
 import msgspec
 
 from dynamo.features.rebuild.rules.downtime import EvictionHistory
+from dynamo.features.rebuild.rules.withdrawal import WithdrawalHistory
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.entries import ADMIN
@@ -14,6 +15,7 @@ from dynamo.kernel.model.formats.entries import ADMIN
 # The prefix excludes them from backups.
 PAUSE = ADMIN + "/rebuild-pause"
 HISTORY = ADMIN + "/evictions"
+WITHDRAWALS = ADMIN + "/withdrawals"
 
 
 class StoredPause(msgspec.Struct, frozen=True):
@@ -44,6 +46,18 @@ async def store_evictions(coordinator: Coordinator, units: Iterable[str]) -> Non
     await _store_entry(
         coordinator, HISTORY, read_eviction_history(coordinator).add(units, coordinator.wall_ms())
     )
+
+
+def read_withdrawals(coordinator: Coordinator) -> WithdrawalHistory:
+    entry = coordinator.buckets.table.get(WITHDRAWALS)
+    if not entry.exists:
+        return WithdrawalHistory()
+    return msgspec.json.decode(entry.properties.entry, type=WithdrawalHistory)
+
+
+async def store_withdrawals(coordinator: Coordinator, history: WithdrawalHistory) -> None:
+    if history != read_withdrawals(coordinator):
+        await _store_entry(coordinator, WITHDRAWALS, history)
 
 
 async def _store_entry(coordinator: Coordinator, name: str, content: msgspec.Struct) -> None:

@@ -1,4 +1,4 @@
-"""Gathers the facts on which `rules.decision` decides."""
+"""Gathers the facts on which `rules.decision` and `rules.fit` decide."""
 
 from __future__ import annotations
 
@@ -9,10 +9,12 @@ from itertools import filterfalse
 import attrs
 
 from dynamo.features.disks.rules import plan
+from dynamo.features.disks.rules.changes import DiskUsage
 from dynamo.features.erasure_coding.forecasts import CodeForecaster
 from dynamo.features.erasure_coding.rules.forecast import CodedFilesForecast
 from dynamo.features.rebuild.messages import EvictionPoll
 from dynamo.features.rebuild.rules.decision import EvictionPollResult, Outage, compute_headroom
+from dynamo.features.rebuild.rules.fit import ReturnForecast, ReturningSpace
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.gossip.swim.member import Liveness
 from dynamo.kernel.hosts import is_first, matches_member_or_host
@@ -24,6 +26,7 @@ from dynamo.kernel.ring.layout.host_disks import list_faulty_members
 from dynamo.kernel.ring.layout.layout import without_members
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.wire.protocol import EVICTIONS
+from dynamo.ops.capacity.store import usable_bytes
 from dynamo.runtime.outcomes import gather_results
 
 VOTE_TIMEOUT_S = 3.0
@@ -41,7 +44,8 @@ def observe_outage(view: Membership) -> Outage:
     if not identity.node_state.has_all_data:
         recovering_members.add(view.name)
     # A primary process stays in the ring as long as it runs, also with a failing data directory.
-    faulty_disks = filterfalse(is_first, list_faulty_members(disks))
+    faulty_disks = set(filterfalse(is_first, list_faulty_members(disks)))
+    running_evicted = filter(view.layouts.progress.is_running, view.layout.list_fully_evicted())
     is_mixed = not view.protocol.all_support(EVICTIONS)
     return Outage(
         layout=view.layout,
@@ -49,6 +53,7 @@ def observe_outage(view: Membership) -> Outage:
         copy_counts=identity.buckets.copy_counts(view.ring.copies),
         down=frozenset(names).difference(running_peers, [view.name]).union(faulty_disks),
         recovering=frozenset(recovering_members),
+        waiting=frozenset(running_evicted) - faulty_disks,
         older=frozenset(view.protocol.members_before(EVICTIONS) if is_mixed else ()),
     )
 
@@ -105,18 +110,34 @@ class EvictionPoller:
         return frozenset(record.name for record, outcome in pairs if outcome != "refused")
 
 
-def _forecast_usage(
-    outage: Outage,
-    units: Collection[str],
-    members: Sequence[MemberStatus],
-    coded_files: CodedFilesForecast,
-) -> float | None:
-    """Return the share of its capacity that the cluster would use without `units`. This is slow."""
-    old_ring = outage.ring
-    new_ring = Ring(
-        without_members(outage.layout.next_members, *units), old_ring.partitions, old_ring.copies
+async def forecast_return(
+    view: Membership, forecasts: CodeForecaster, outage: Outage, names: Collection[str]
+) -> ReturnForecast:
+    """Gather what decides whether these evicted members fit. Raise `DynamoError`."""
+    coded_files = await forecasts.forecast() or CodedFilesForecast()
+    members = [member for member in view.members() if member.name not in outage.down]
+    _, plain_bytes = await forecasts.in_thread(partial(_measure_data, outage, members, coded_files))
+    spaces = {
+        m.name: ReturningSpace(
+            m.disk.id or m.name, usable_bytes(m.disk), min(m.bytes, m.disk.size - m.disk.free)
+        )
+        for m in members
+        if m.name in names and m.disk is not None
+    }
+    return ReturnForecast(
+        layout=outage.layout,
+        ring=outage.ring,
+        replicated_bytes=plain_bytes,
+        coded_files=coded_files,
+        spaces=spaces,
     )
-    fragment_bytes = coded_files.load(old_ring)
+
+
+def _measure_data(
+    outage: Outage, members: Sequence[MemberStatus], coded_files: CodedFilesForecast
+) -> tuple[dict[str, DiskUsage], int]:
+    """Return what each member stores, and the logical size of all replicated files."""
+    fragment_bytes = coded_files.load(outage.ring)
     disk_uses = {
         m.name: plan.estimate_usage(
             m.name, m.disk, m.bytes - coded_files.coded_bytes(m.name), fragment_bytes[m.name]
@@ -129,7 +150,21 @@ def _forecast_usage(
         for name, use in disk_uses.items()
         if name not in outage.recovering
     }
-    plain_bytes = plan.estimate_logical_bytes(old_ring, replicated_bytes)
+    return disk_uses, plan.estimate_logical_bytes(outage.ring, replicated_bytes)
+
+
+def _forecast_usage(
+    outage: Outage,
+    units: Collection[str],
+    members: Sequence[MemberStatus],
+    coded_files: CodedFilesForecast,
+) -> float | None:
+    """Return the share of its capacity that the cluster would use without `units`. This is slow."""
+    old_ring = outage.ring
+    new_ring = Ring(
+        without_members(outage.layout.next_members, *units), old_ring.partitions, old_ring.copies
+    )
+    disk_uses, plain_bytes = _measure_data(outage, members, coded_files)
     for member in members:
         if member.disk is not None:
             free_bytes = member.disk.free - compute_headroom(member.disk.size)

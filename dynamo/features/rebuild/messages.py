@@ -1,9 +1,9 @@
-"""The peer request by which the hosts vote on an eviction."""
+"""The peer requests by which the hosts vote on an eviction, and explain a delayed return."""
 
 from __future__ import annotations
 
 from dynamo.kernel.wire.message import VOTES, PeerReply, PeerRequest
-from dynamo.kernel.wire.protocol import EVICTIONS
+from dynamo.kernel.wire.protocol import EVICTIONS, WITHDRAWN_READMISSIONS
 
 
 class EvictionPollReply(PeerReply, frozen=True, tag=230):
@@ -21,4 +21,15 @@ class EvictionPoll(PeerRequest[EvictionPollReply], frozen=True, tag=230):
     """Why the sender's last attempt did not evict them, or ""."""
 
 
-MESSAGES = (EvictionPoll, EvictionPollReply)
+class ReadmissionReply(PeerReply, frozen=True, tag=255):
+    reason: str
+
+
+class ReadmissionRead(PeerRequest[ReadmissionReply], frozen=True, tag=255):
+    """Ask a host why its evicted members do not rejoin."""
+
+    lane = VOTES
+    since = WITHDRAWN_READMISSIONS
+
+
+MESSAGES = (EvictionPoll, EvictionPollReply, ReadmissionRead, ReadmissionReply)

@@ -17,9 +17,11 @@ from dynamo.features.erasure_coding.forecasts import CodeForecaster
 from dynamo.features.rebuild.entries import read_eviction_history, read_pause_end, store_evictions
 from dynamo.features.rebuild.inquiry import EvictionPoller, observe_outage
 from dynamo.features.rebuild.messages import EvictionPoll, EvictionPollReply
+from dynamo.features.rebuild.readmission import ReadmissionService
 from dynamo.features.rebuild.rules import reports
 from dynamo.features.rebuild.rules.decision import Outage, wait_reason
-from dynamo.features.rebuild.rules.downtime import DowntimeTracker, PauseTimer
+from dynamo.features.rebuild.rules.downtime import STAGGER_S, DowntimeTracker, PauseTimer
+from dynamo.features.rebuild.rules.reports import AUTHOR
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of, is_first
 from dynamo.kernel.interfaces import Liveness
@@ -28,15 +30,11 @@ from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.runtime.repeater import Repeater
 
 TICK_S = 1.0
-STAGGER_S = 3.0
-"""Delay per rank by which the hosts stagger their first attempts."""
-
 RETRY_MAX_S = 30.0
 FOLLOW_S = 3 * RETRY_MAX_S
 """How long a host leaves the attempts to an earlier one, after that one's last poll."""
 
 PROPOSE_TIMEOUT_S = 5.0
-AUTHOR = "rebuild"
 
 
 class AutomaticRebuild:
@@ -48,6 +46,7 @@ class AutomaticRebuild:
         self._clock = kernel.env.reactor
         self._audit = audit
         self._collector = EvictionPoller(kernel, forecasts)
+        self._readmission = ReadmissionService(kernel, forecasts, audit)
         after_s = kernel.settings.repair.rebuild_after
         self._is_enabled = after_s is not None
         self._downtimes = DowntimeTracker(after_s or inf)
@@ -64,18 +63,22 @@ class AutomaticRebuild:
 
     def start(self) -> None:
         self._view.watch_ring(self._announce_layout_changes)
+        self._readmission.start()
         if self._is_enabled and is_first(self._view.name):
             self._view.watch_members(self._on_liveness_changed)
             self._timer.wake(TICK_S)
 
     def stop(self) -> None:
         self._timer.stop()
+        self._readmission.stop()
 
     def problems(self) -> Iterator[Problem]:
         view = self._view
         if not view.joined:
             return
-        if hosts := list(filter(is_first, view.layout.list_fully_evicted())):
+        yield from self._readmission.problems()
+        evicted_hosts = filter(is_first, view.layout.list_fully_evicted())
+        if hosts := [host for host in evicted_hosts if not view.layouts.progress.is_running(host)]:
             yield reports.describe_evicted(hosts)
         if pause_s := self._read_pause_s():
             yield reports.describe_pause(pause_s)
@@ -102,7 +105,7 @@ class AutomaticRebuild:
         self._downtimes.observe(timed_units, self._clock.seconds())
         self._downtimes.history = read_eviction_history(self._kernel.coordinator)
         units = self._list_due_units()
-        if not units or wait_reason(outage, units):
+        if not units or view.layout.is_evicted(view.name) or wait_reason(outage, units):
             self._wait_reason = ""
             self._attempts = 0
         elif self._is_leading():

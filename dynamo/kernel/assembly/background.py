@@ -89,7 +89,7 @@ class BackgroundTasks:
         self.index_maintenance = IndexMaintenance(records, poll_s)
         expiry = RetainedBucketPurger(bucket_changes, records, storage.disk.health)
         self.bucket_cleanup = PurgedBucketCleaner(records, isolated_files, expiry)
-        self.purge_rounds = PurgeRounds(view, clock, Random(rng.randbytes(16)), hold)
+        self.purge_rounds = PurgeRounds(view, clock, Random(rng.randbytes(16)), hold, view.peers)
         self.tombstone_collector = TombstoneCollector(
             view, records, self.purge_rounds, cluster.agreed_clock, self._tombstone_keepers
         )

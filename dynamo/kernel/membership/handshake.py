@@ -241,6 +241,7 @@ class Handshakes:
         if peer.is_running:
             peer.stopped_without_hints = False
         peer.protocol_range = hello.versions
+        peer.reported_blocker = hello.moved.blocker
         peer.problem = self._check_compatibility(peer, hello)
         peer.outdated_reason = "" if peer.problem else hello.outdated
         peer.testimony = hello.testimony

@@ -67,6 +67,8 @@ class PeerState:
     """`PeerTable.revision` at this member's last update."""
     hello_times: tuple[float, float] = (0.0, 0.0)
     """Monotonic send and receive times of the last `hello`."""
+    reported_blocker: str = ""
+    """The blocker in the last `hello` response, even if the handshake then failed."""
     outdated_reason: str = ""
     """The last `NodeInfo.outdated`."""
     testimony: Testimony = attrs.field(factory=Testimony)
@@ -370,7 +372,7 @@ class PeerTable:
         """Return the first member of each live host that wants to join, and whether it can now.
 
         A member that was removed is not returned, because it publishes its new role together with
-        the layout that removed it.
+        the layout that removed it. An evicted one proposes its own return.
         """
         return {
             RingMember(member.name, member.zone, member.weight): peer.can_join(layout)
@@ -379,7 +381,7 @@ class PeerTable:
             and (member := peer.member).role is Role.JOINING
             and is_first(member.name)
             and not peer.problem
-            and not layout.has_member(member.name)
+            and not layout.may_hold_data(member.name)
         }
 
     def bump_revision(self, peer: PeerState) -> None:

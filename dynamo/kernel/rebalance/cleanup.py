@@ -4,6 +4,9 @@ Such records remain after a ring change, a lower replication factor, or a write 
 its bucket. The node compares fingerprints with every owner and sends what is missing. A record is
 deleted only if every owner has it and has verified its chunks, and it has not changed since.
 
+An evicted member that cannot rejoin owns nothing, and hands over all its records. They would
+otherwise go stale, and keep the tombstones of their keys from being purged.
+
 While a ring is pending, only partitions owned in neither ring are cleaned up, because the change
 may need their space. Nothing is deleted while the old ring drains. A new layout aborts the work.
 Each step counts as in flight, so its deletions commit before this node acknowledges that layout.
@@ -62,6 +65,9 @@ VERIFIED_PER_S = 128
 RETRY_S = 5.0
 """Seconds until records that could not be deleted are tried again."""
 
+REJOIN_S = 10.0
+"""Seconds for which an evicted member keeps its records, to reuse them if it rejoins at once."""
+
 log = make_logger()
 
 
@@ -110,6 +116,7 @@ class Cleanup(Task):
     _commits: int = -1
     """The commit count at the last search. Only a commit can create new work."""
 
+    _layout_since: float = 0.0
     _not_before: float = 0.0
     _sent_bytes: int = 0
     """Bytes that this step has sent to owners."""
@@ -175,12 +182,16 @@ class Cleanup(Task):
         layout = self.context.view.layout
         if layout != self._layout:
             self._layout = layout
+            self._layout_since = self.clock.seconds()
             self._commits = -1
             self._not_before = 0.0
             self._pending_partitions.clear()
             self._owned_partitions.clear()
             self._set_wait_reason("")
-        is_allowed = layout.stage != "going" and layout.has_member(view.name)
+        is_waiting = (
+            layout.is_evicted(view.name) and self.clock.seconds() >= self._layout_since + REJOIN_S
+        )
+        is_allowed = layout.stage != "going" and (layout.has_member(view.name) or is_waiting)
         return is_allowed and self.context.records.merkle_index.is_complete
 
     def _required_owners(self, partition: int, copies: int) -> tuple[str, ...]:

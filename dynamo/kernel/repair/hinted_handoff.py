@@ -152,7 +152,8 @@ class HintedHandoff(Task):
     async def step(self) -> bool:
         """Deliver one batch to each member that is up. Return True if any hint was delivered."""
         # A removed node must not deliver: its records could resurrect files with purged tombstones.
-        if self._is_removed(self.view.name):
+        # An evicted one may, since it either takes part in a purge or becomes outdated by it.
+        if self._is_removed(self.view.name) and not self.view.layout.is_evicted(self.view.name):
             return False
         if self._retained_rows and not self.hold.is_active():
             self._retained_rows.clear()

@@ -14,10 +14,12 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
-from dynamo.errors import NotReady
+from dynamo.errors import NotReady, StorageFault
 from dynamo.kernel.background.snapshot_hold import HOLD_CLAUSE, SnapshotHold
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.membership.peer_health import PeerHealth
+from dynamo.kernel.membership.peer_table import PeerTable
 from dynamo.kernel.replica.fan_out import query_members
 from dynamo.kernel.replica.read_dependencies import is_abandoned
 from dynamo.kernel.replica.tombstone_responder import ring_id
@@ -66,13 +68,17 @@ class PurgeRounds:
     clock: IReactorTime
     rng: Random
     hold: SnapshotHold
+    peers: PeerTable
+    _unwritable: set[str] = attrs.field(factory=set)
+    """The evicted members that have failed a round with a disk error, and still report one."""
+
     _lock: Lock = attrs.field(factory=Lock)
     """Serializes rounds, because members watch only the keys of each leader's latest round."""
 
     def participants(self) -> list[str]:
         """Return the participants: ring members and joining nodes, unless removed and down.
 
-        An evicted disk that fails takes no part. If it recovers, it finds that it is outdated.
+        An evicted member that cannot take part is skipped. It then finds that it is outdated.
         """
         view = self.view
         rings = filter(None, (view.ring, view.second_ring))
@@ -82,7 +88,20 @@ class PurgeRounds:
             view.layout.is_evicted, list_faulty_members({m.name: m.disks for m in live_members})
         )
         names |= {m.name for m in live_members if m.role == "joining"}.difference(evicted_names)
+        names -= self._list_blocked_evicted()
         return sorted(name for name in names if not is_abandoned(view, name))
+
+    def _list_blocked_evicted(self) -> set[str]:
+        """Return the evicted members that would fail each round. A full one uses its reserve."""
+        peers = list(
+            filter(None, map(self.peers.by_name.get, self.view.layout.list_fully_evicted()))
+        )
+        self._unwritable &= {peer.member.name for peer in peers if peer.reported_blocker}
+        return self._unwritable | {
+            peer.member.name
+            for peer in peers
+            if peer.health is PeerHealth.UNREACHABLE or (peer.is_outdated and peer.reported_blocker)
+        }
 
     def wait_reason(self, names: Sequence[str], *, needs_steady_ring: bool = True) -> str:
         """Return why a round among these members cannot succeed now, as a clause, or ""."""
@@ -183,6 +202,7 @@ class PurgeRounds:
     async def collect_replies(self, names: Sequence[str], op: PeerRequest[Reply]) -> list[Reply]:
         """Return every member's reply in order, or raise the error of the first that has none."""
         replies, errors = await query_members(self.view, self.clock, names, op, REPLY_TIMEOUT_S)
+        self._unwritable.update(name for name in errors if isinstance(errors[name], StorageFault))
         for name in names:
             if name not in replies:
                 raise errors.get(name) or NotReady(f"{name} did not respond.")

@@ -105,6 +105,7 @@ POLICY_GRAMMAR_0_7 = RELEASE_0_7  # Policies that 0.6.0 cannot parse.
 RELEASE_0_8 = 9
 ASIDE_FRAGMENTS = RELEASE_0_8  # Set-aside files keep their fragments.
 ASIDE_RESTORES = RELEASE_0_8  # Restoring set-aside files.
+WITHDRAWN_READMISSIONS = RELEASE_0_8  # Layouts name the members that rejoin (`Layout.returning`).
 SNAPSHOT_HOLDS = RELEASE_0_8  # Members free no moved data during a hold for snapshots.
 
 SPEAKS = (FIRST_RELEASE, RELEASE_0_8)

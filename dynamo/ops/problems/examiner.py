@@ -110,7 +110,6 @@ class HealthSnapshotter:
             process=config.node.process + 1 if config.node.processes > 1 else 0,
             unused_processes=self._view.process_shortfall_reason(),
             disks=self._listed_disks(),
-            rebuilt=frozenset(self._view.layout.list_fully_evicted()),
             process_capacities=self._process_capacities(),
             api=str(self._config.advertise.api),
             has_tls="clients" in self.certificates,
@@ -370,6 +369,7 @@ def membership_snapshot(view: Membership, defaults: Defaults) -> HealthSnapshot:
     return HealthSnapshot(
         name=host_name,
         role=view.layout.role(host_name),
+        rebuilt=frozenset(view.layout.list_fully_evicted()),
         copies=reach.replicas,
         needed=reach.hosts_needed,
         members=len(hosts),

@@ -21,7 +21,7 @@ from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.text.phrases import format_count, format_names
 
 EVICTED_MAX = Fraction(1, 3)
-"""The share of the cluster that may be evicted at any time."""
+"""The share of the cluster that may be evicted and down at any time."""
 
 USAGE_MAX = 0.9
 """The share of the space available to the store that a rebuild may fill, on any disk."""
@@ -42,6 +42,9 @@ class Outage:
 
     recovering: frozenset[str] = frozenset()
     """The members that are up, but lack data."""
+
+    waiting: frozenset[str] = frozenset()
+    """The evicted members that are up, but have not rejoined."""
 
     older: frozenset[str] = frozenset()
     """The members whose release knows no evictions."""
@@ -117,10 +120,12 @@ def _check_outage(outage: Outage, units: Collection[str]) -> Iterator[str]:
     if layout.stage == "going":
         yield "The last ring change must finish first."
     if (host_count := count_hosts(survivors)) < min(copies, count_hosts(layout.next_members)):
-        yield (
-            f"Only {format_count(host_count, 'node')} would remain for {copies} replicas. "
-            "Add a node."
+        waiting_hosts = list(filter(is_first, outage.waiting))
+        remedy = (
+            f"{format_names(waiting_hosts)} must rejoin first" if waiting_hosts else "Add a node"
         )
+        remaining_nodes = format_count(host_count, "node")
+        yield f"Only {remaining_nodes} would remain for {copies} replicas. {remedy}."
     if 1 in outage.copy_counts:
         yield "Some buckets have only one replica, which would be lost."
     if zone := _find_lost_zone(outage, units):
@@ -130,7 +135,7 @@ def _check_outage(outage: Outage, units: Collection[str]) -> Iterator[str]:
             layout.next_members, factor
         ):
             yield "More replicas would share a zone. Add a node to the zone that has lost one."
-    if _evicted_host_fraction(layout, units) > EVICTED_MAX:
+    if _evicted_host_fraction(outage, units) > EVICTED_MAX:
         yield (
             "More than a third of the cluster would be evicted. Start the nodes and disks that are "
             "down, or remove those that are permanently lost."
@@ -169,6 +174,7 @@ def _find_lost_zone(outage: Outage, units: Collection[str]) -> str:
     """Return the zone of one of `units` if it has several hosts, and none is up."""
     layout = outage.layout
     absent_units = {*outage.list_down_units(), *(member.name for member in layout.evicted)}
+    absent_units -= outage.waiting
     zones = {m.name: m.zone for m in (*layout.evicted, *layout.next_members) if is_first(m.name)}
     for zone in sorted({zones[host_of(unit)] for unit in units}):
         hosts = [host for host in zones if zones[host] == zone]
@@ -188,10 +194,12 @@ def _max_replicas_per_zone(members: Iterable[RingMember], copies: int) -> int:
     )
 
 
-def _evicted_host_fraction(layout: Layout, units: Collection[str]) -> Fraction:
-    """Return the share of the hosts that would be evicted. A disk counts as part of its host."""
+def _evicted_host_fraction(outage: Outage, units: Collection[str]) -> Fraction:
+    """Return the share of the hosts that would be evicted and down. A disk is part of its host."""
+    layout = outage.layout
     members = {member.name: member for member in (*layout.evicted, *layout.next_members)}
     survivors = {member.name for member in without_members(layout.next_members, *units)}
+    survivors |= outage.waiting
     hosts = members_by_host(members)
     evicted_hosts = Fraction()
     for names in hosts.values():

@@ -7,6 +7,9 @@ from collections.abc import Iterable
 import attrs
 import msgspec
 
+STAGGER_S = 3.0
+"""Delay per rank by which the hosts stagger their first attempts."""
+
 STEP_MAX_S = 15.0
 """The most that one observation adds, so that a paused or suspended machine counts little."""
 

@@ -11,6 +11,8 @@ from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.text.phrases import format_names, format_seconds
 
 ABOUT = "rebuild"
+AUTHOR = "rebuild"
+"""The name under which automatic changes appear in the audit log."""
 
 
 def describe_countdown(units: Collection[str], seconds: float) -> Problem:
@@ -59,13 +61,31 @@ def describe_evicted(hosts: Collection[str]) -> Problem:
         ABOUT,
         f"The cluster has evicted {format_names(hosts)} after an outage.",
         "The other nodes have copied the remaining replicas. An evicted node rejoins when it is up "
-        "again, and keeps what only it has, such as a write with w=1.",
+        "again and its share fits. It brings back what only it has, such as a write with w=1.",
         (
             Remedy(
                 "If the loss is permanent, make the removal final. That gives up such writes.",
                 f"dynamo ring remove {join(sorted(hosts))}",
             ),
         ),
+    )
+
+
+def describe_waiting(host: str, units: Collection[str], reason: str) -> Problem:
+    return Problem(
+        "rebuild_return_waits",
+        "note",
+        host,
+        f"The cluster has not readmitted {format_units(units)} yet. {reason}".strip(),
+        "It is up, stays evicted, and rejoins by itself when it can. Meanwhile it hands over its "
+        "files, except set-aside ones, which take space until they are restored or discarded.",
+    )
+
+
+def describe_withdrawal(cause: str, wait_s: float) -> str:
+    return (
+        f"Its last return was withdrawn, because {cause}. It tries again in "
+        f"{format_seconds(wait_s)}, or after `dynamo rebuild resume`."
     )
 
 

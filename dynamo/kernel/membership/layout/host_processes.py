@@ -21,13 +21,25 @@ from dynamo.kernel.hosts import host_of, is_first, member_name, process_index_of
 from dynamo.kernel.membership.peer_table import PeerTable
 from dynamo.kernel.membership.protocol_versions import ProtocolVersionTracker
 from dynamo.kernel.ring.layout.host_disks import HostDisk, HostDiskList, members_with_disks
-from dynamo.kernel.ring.layout.layout import NONE, Layout, members_on_host
+from dynamo.kernel.ring.layout.layout import NONE, Layout, members_on_host, without_members
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.kernel.wire.protocol import BALANCED_FRAGMENTS, DISK_SIZES, MULTI_PROCESS_HOSTS
 from dynamo.text.phrases import format_names
 
 GATHER_S = 15.0
 """How long a ring change waits for another process of a host before it starts without it."""
+
+
+@attrs.frozen
+class ReadmissionApproval:
+    """Which of a host's ready members may be in the ring, if some of them are evicted."""
+
+    layout: Layout
+    ready_members: tuple[RingMember, ...]
+    approved_members: tuple[RingMember, ...]
+
+    def is_for(self, layout: Layout, ready_members: tuple[RingMember, ...]) -> bool:
+        return (self.layout, self.ready_members) == (layout, ready_members)
 
 
 @attrs.define(eq=False)
@@ -43,6 +55,9 @@ class HostMembers:
     peers: PeerTable
     protocol: ProtocolVersionTracker
     clock: IReactorTime
+
+    approval: ReadmissionApproval | None = None
+    """Set by `dynamo.features.rebuild.readmission`. No evicted member rejoins without it."""
 
     _ready_since: tuple[int, float] | None = None
     """The number of ready members, and when that number last changed."""
@@ -93,6 +108,18 @@ class HostMembers:
         if self._check_gathering_done(len(ready_members), count):
             return ready_members
         return tuple(member for member in ready_members if _is_member(layout, member.name))
+
+    def approved_members(self, layout: Layout) -> tuple[RingMember, ...]:
+        """Return `own_members` without the evicted ones that may not rejoin yet."""
+        members = self.own_members(layout)
+        if not (evicted_names := [m.name for m in members if layout.is_evicted(m.name)]):
+            return members
+        approval = self.approval
+        if approval and approval.approved_members and approval.is_for(layout, members):
+            return approval.approved_members
+        other_members = without_members(members, *evicted_names)
+        has_disk = any(member.size for member in other_members)
+        return other_members if has_disk else members_on_host(layout.next_members, self.me.name)
 
     def founders(self) -> Sequence[RingMember]:
         """Return the initial members of a new cluster, or () if this node must not bootstrap one

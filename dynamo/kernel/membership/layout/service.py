@@ -4,7 +4,7 @@ A host's primary member proposes a layout on its own initiative:
 
 - to bootstrap a cluster;
 - to join the ring, or to apply a new zone, weight, process count or set of disks;
-- to rejoin after an eviction;
+- to rejoin after an eviction, once that is approved;
 - to advance a ring change once all members are ready. Live hosts take turns by name.
 
 `dynamo.kernel.ring.layout.layout` describes the stages of a change.
@@ -17,6 +17,7 @@ from functools import partial
 from random import Random
 from typing import Any, Protocol
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import deferLater
@@ -51,6 +52,7 @@ from dynamo.kernel.wire.control_messages import (
     make_acceptor_reply,
 )
 from dynamo.kernel.wire.message import AnyRequest, PeerReply
+from dynamo.kernel.wire.protocol import WITHDRAWN_READMISSIONS
 from dynamo.log import make_logger
 from dynamo.runtime.worker_threads import Executor
 
@@ -128,6 +130,9 @@ class LayoutService:
 
     _storing_since: float | None = None
     """When this node began trying to persist a newer layout, or None."""
+
+    failure_reason = ""
+    """Why this node's last proposal under the present layout failed, or ""."""
 
     started_alone = False
     """True if this process allocated an actor id with no peer to tell it of a lost disk."""
@@ -440,6 +445,7 @@ class LayoutService:
 
     def _apply(self, layout: Layout) -> None:
         self.layout = layout
+        self.failure_reason = ""
         self.was_evicted |= layout.is_evicted(self.me.name)
         self.ring = self.rings.get(layout.members)
         self.second_ring = self.rings.get(layout.second_members) if layout.second_members else None
@@ -501,8 +507,9 @@ class LayoutService:
         has_actor = self._layout_store.node_state.actor != ""
         role = Role.ACTIVE if has_actor and layout.in_ring(self.me.name) else Role.JOINING
         may_be_added = is_first(self.me.name) and not self._host.processes.has_disks(layout)
+        may_be_added = may_be_added and not layout.is_evicted(self.me.name)
         if layout.version and not (may_be_added or layout.has_member(self.me.name)):
-            role = Role.ACTIVE  # Otherwise another joiner would add it as a host with one process.
+            role = Role.ACTIVE  # Otherwise another joiner would add it, unchecked or incomplete.
         # A removed member says that it leaves. Otherwise others would add it again.
         role = Role.LEAVING if self._layout_store.has_left else role
         self._host.update_description(
@@ -526,7 +533,7 @@ class LayoutService:
         may_stay = self._is_replacement or layout.is_evicted(me.name)
         is_leaving = layout.in_ring(me.name) and not current_members and not may_stay
         desired_members = (
-            current_members if is_leaving else self._host.processes.own_members(layout)
+            current_members if is_leaving else self._host.processes.approved_members(layout)
         )
         if layout.stage != "going" and set(desired_members) != set(current_members):
             may_propose = self._check_join_turn(layout) and (
@@ -570,12 +577,15 @@ class LayoutService:
     def _with_own_host(self, base: Layout, version: int) -> Layout | None:
         """Return a layout that applies this host's configuration and adds all joining hosts."""
         processes = self._host.processes
-        if base.version != version or not (own_members := processes.own_members(base)):
+        if base.version != version or not (own_members := processes.approved_members(base)):
             return None
         members = base.next_members
         for host_members in (own_members, *processes.joiners(base)):
             members = replace_host_members(members, *host_members)
-        return base.change(members, lost=processes.lost_members())
+        layout = base.change(members, lost=processes.lost_members())
+        if layout is None or self._host.protocol.all_support(WITHDRAWN_READMISSIONS):
+            return layout
+        return replace(layout, returning=())  # Older acceptors would store another value.
 
     def _without_lost_disks(self, base: Layout, version: int) -> Layout | None:
         """Return a layout that stops waiting for disks that failed while they were being
@@ -624,6 +634,7 @@ class LayoutService:
         try:
             await change
         except DynamoError as error:
+            self.failure_reason = str(error)
             log.info("This node could not change the ring yet, and tries again: {why}", why=error)
         finally:
             self._busy = False

@@ -70,6 +70,9 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
     """Members that were removed, or are being removed, without an operator. They may rejoin with
     their data."""
 
+    returning: tuple[str, ...] = ()
+    """Members of the pending ring that were evicted. Their join is withdrawn if it fails."""
+
     @property
     def stage(self) -> Stage:
         if not self.second_members:
@@ -305,6 +308,8 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         is_pending: bool = False,
         removed: tuple[str, ...] = (),
     ) -> Layout:
+        returning = {*self.returning, *(member.name for member in self.evicted)}
+        joiners = (m.name for m in second_members if is_pending and not self.in_ring(m.name))
         return msgspec.structs.replace(
             self,
             version=self.version + 1,
@@ -313,6 +318,7 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
             coming=is_pending,
             removed=removed,
             evicted=self._still_evicted(second_members if is_pending else members),
+            returning=tuple(n for n in joiners if not returning.isdisjoint((n, host_of(n)))),
         )
 
     def _still_evicted(self, next_members: Iterable[RingMember]) -> tuple[RingMember, ...]:

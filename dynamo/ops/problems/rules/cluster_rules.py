@@ -159,6 +159,8 @@ def serving_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
         message = (
             f"{snapshot.name} is {snapshot.role}. It {activity}, and serves clients meanwhile."
         )
+        if snapshot.name in snapshot.rebuilt:
+            message = f"{snapshot.name} is evicted, and owns no partitions until it has rejoined."
         if snapshot.role == "joining" and snapshot.unreached_by:
             message = (
                 f"{snapshot.name} cannot join until the other members can reach its cluster port."
