@@ -175,10 +175,10 @@ def leave(cluster: Cluster, node: Node, figures: Figures) -> None:
     """Stop a node with SIGTERM, and measure until all others know that it has left."""
     assert node.process is not None
     at = time.time()
-    node.process._popen.send_signal(signal.SIGTERM)
+    node.process.send(signal.SIGTERM)
     others = [other for other in cluster.up if other is not node]
     figures.add("leave, seen by all", cluster.wait(others, ("left",), node.name, at)[-1])
-    node.process._popen.wait()
+    node.process.wait_for_exit()
     node.process = None
 
 

@@ -10,23 +10,19 @@ import http.client
 import json
 import os
 import platform
-import random
 import re
 import shutil
 import signal
-import socket
 import ssl
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-ROOT = Path(__file__).resolve().parents[2]
-TWISTD = [sys.executable, "-c", "from twisted.scripts.twistd import run; run()"]
+from tests.support.launcher import ROOT, TWISTD, LaunchedProcess, free_ports, node_arguments
+
 TICK = os.sysconf("SC_CLK_TCK")
-PORTS = range(20000, 32000)
 START_S = 180.0
 STOP_S = 15.0
 PROCESSES = int(os.environ.get("BENCH_PROCESSES") or 1)
@@ -39,20 +35,10 @@ TRUSTING = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 """TLS for clients that accept any certificate. Their servers were started here."""
 TRUSTING.check_hostname, TRUSTING.verify_mode = False, ssl.CERT_NONE
 
-_given: set[int] = set()
-
 
 def free_port() -> int:
     """Return a port that is free. It is never returned again, and the kernel gives it to nobody."""
-    for port in random.sample(sorted(set(PORTS) - _given), 1000):
-        with socket.socket() as probe:
-            try:
-                probe.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-            _given.add(port)
-            return port
-    raise SystemExit("There is no free port on 127.0.0.1.")
+    return free_ports(1)[0]
 
 
 def ask(
@@ -99,7 +85,7 @@ def wait_until(what: str, holds: Callable[[], bool], seconds: float, step_s: flo
     return time.monotonic() - began
 
 
-class Process:
+class Process(LaunchedProcess):
     """A running process that is measured and that serves HTTP on `port`.
 
     `folder` gets its data and its log. It runs the code in the folder `tree`. `enter` is called in
@@ -116,30 +102,20 @@ class Process:
         enter: Callable[[], object] | None = None,
         variables: Mapping[str, str] = {},
     ) -> None:
-        self.name, self.port = name, port
-        self._tree, self._enter, self._variables = tree, enter, variables
+        super().__init__(name, folder, tree)
+        self.port = port
+        self._command = command
+        self._enter = enter
+        self._variables = variables
         self.headers: dict[str, str] = {}
         """Headers of the requests that `ask` sends by default."""
         self.tls = False
         """True if it serves HTTPS."""
-        self.log = folder / f"{name}.log"
-        self._command, self._folder = command, folder
         self.start()
 
     def start(self) -> None:
         """Start the process, with the data that it has had."""
-        with open(self.log, "ab") as out:
-            self._popen = subprocess.Popen(
-                self._command,
-                cwd=self._folder,
-                env={**os.environ, "PYTHONPATH": str(self._tree), **self._variables},
-                stdin=subprocess.DEVNULL,
-                stdout=out,
-                stderr=out,
-                preexec_fn=self._enter,
-                start_new_session=True,
-            )
-        self.pid = self._popen.pid
+        self.execute(self._command, self._variables, self._enter)
 
     def ask(
         self,
@@ -168,10 +144,10 @@ class Process:
             status, body = self.ask("GET", path)
             if status in statuses and found in body:
                 return
-            if self._popen.poll() is not None:
+            if not self.running:
                 break
             time.sleep(0.1)
-        tail = self.log.read_text("utf-8", "replace")[-2000:]
+        tail = self.log_text()[-2000:]
         raise SystemExit(f"{self.name} did not start:\n{tail}")
 
     def family(self) -> list[int]:
@@ -211,11 +187,6 @@ class Process:
         found = re.findall(r"^(VmHWM|VmRSS|RssAnon|RssFile):\s+(\d+) kB", text, re.M)
         return {name: sum(int(n) for k, n in found if k == name) * 1024 for name, _ in found}
 
-    def kill(self) -> None:
-        """Kill the process with SIGKILL. Its data stays."""
-        self._popen.kill()
-        self._popen.wait()
-
     def restart(self) -> None:
         """Start the process again with the same data, and wait until it is ready."""
         self.start()
@@ -223,12 +194,11 @@ class Process:
 
     def stop(self) -> None:
         """Stop the process with SIGTERM, or with SIGKILL if that takes too long."""
-        self._popen.terminate()
+        self.send(signal.SIGTERM)
         try:
-            self._popen.wait(STOP_S)
+            self.wait_for_exit(STOP_S)
         except subprocess.TimeoutExpired:
-            self._popen.kill()
-            self._popen.wait()
+            self.kill()
 
 
 def start_nodes(
@@ -342,7 +312,7 @@ def launch(
         f"cluster: {{name: bench, seeds: [{told}]}}\n"
         f"{more}"
     )
-    command = [*twistd, "-n", "--pidfile=", "dynamo", "--conf", str(conf)]
+    command = [*twistd, *node_arguments(conf)]
     return Process(name, command, api, folder, **of_process)
 
 
@@ -376,7 +346,7 @@ def wait_for_ring(nodes: Sequence[Process]) -> None:
 
 def list_down_reports(nodes: Sequence[Process]) -> list[str]:
     """Return a node's name for each time that one of `nodes` has logged it as down."""
-    logs = "".join(node.log.read_text("utf-8", "replace") for node in nodes)
+    logs = "".join(node.log_text() for node in nodes)
     return re.findall(r"(\w+) is down: it does not respond", logs)
 
 

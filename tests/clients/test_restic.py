@@ -12,7 +12,7 @@ import pytest
 import pytest_twisted
 
 from tests.clients.s3_server import S3Server, run, start_server, wait_for
-from tests.support.processes import until
+from tests.support.processes import POLL_S, until
 
 pytestmark = [pytest.mark.live, pytest.mark.slow]
 
@@ -82,7 +82,7 @@ async def replace_meanwhile(server: S3Server, victim: str, backup: subprocess.Po
         stored = server.s3.list_objects_v2(Bucket="backup", Prefix="data/")
         return stored["KeyCount"] >= PACKS_BEFORE
 
-    await until(look, "restic stores packs", BACKUP_S)
+    await until(look, "restic stores packs", BACKUP_S, pause=POLL_S)
     node = server.cluster[victim]
     node.kill()
     assert backup.poll() is None, "the backup had ended before the node failed"

@@ -15,7 +15,7 @@ import pytest_twisted
 
 from dynamo.kernel.storage.disk.disk import PREALLOCATED_BYTES
 from tests.support.prerequisites import require
-from tests.support.processes import ASK_S, START_S, Cluster, gather, until
+from tests.support.processes import ASK_S, POLL_S, START_S, Cluster, gather, until
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -180,7 +180,7 @@ async def test_a_node_with_a_wrong_secret_cannot_join(tmp_path: Path) -> None:
 
         await until(runs, "n3 runs")
         with pytest.raises(AssertionError, match=f"not within {NEVER_S:g} s"):
-            await until(let_in, "n3 is let in", NEVER_S)
+            await until(let_in, "n3 is let in", NEVER_S, pause=POLL_S)
         refused = await cluster.ask("n3", "GET", "/v1/buckets/b/objects/k")
         assert (refused.status, refused.code) == (503, "not_ready")
         assert cluster.tracebacks() == ""

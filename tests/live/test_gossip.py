@@ -14,7 +14,16 @@ import pytest
 import pytest_twisted
 from twisted.internet.defer import Deferred, gatherResults
 
-from tests.support.processes import NO_TIMEOUT, Cluster, NoAnswer, Process, gather, reactor, until
+from tests.support.processes import (
+    NO_TIMEOUT,
+    POLL_S,
+    Cluster,
+    NoAnswer,
+    Process,
+    gather,
+    reactor,
+    until,
+)
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -102,7 +111,7 @@ class Load:
         async def look() -> bool:
             return self.requests >= goal or bool(self.faults)
 
-        await until(look, f"{requests} more requests answered")
+        await until(look, f"{requests} more requests answered", pause=POLL_S)
 
     async def stop(self) -> None:
         """Let the requests that have begun end, and begin no more."""

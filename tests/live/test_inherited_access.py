@@ -11,7 +11,7 @@ import pytest_twisted
 import yaml
 
 from dynamo.kernel.wire.protocol import RELEASE_0_6
-from tests.support.processes import TWISTD, Cluster, NoAnswer, until
+from tests.support.processes import POLL_S, TWISTD, Cluster, NoAnswer, until
 from tests.support.releases import Release, each_release
 
 pytestmark = pytest.mark.live
@@ -46,7 +46,7 @@ async def check_replacement(cluster: Cluster, processes: int) -> None:
         node.conf.write_text(yaml.safe_dump({k: v for k, v in values.items() if k not in SETTINGS}))
         node.command = TWISTD
         node.start()
-        await until(is_denied, "n2 requires keys")
+        await until(is_denied, "n2 requires keys", pause=POLL_S)
         await cluster.ready("n2")
         assert (await cluster.ask("n2", "GET", FILE)).body == b"private"
         assert "Add `access: keys` to its configuration." in node.log_text()

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import pytest_twisted
 
-from tests.support.processes import ASK_S, ROOT, Answer, Cluster, until
+from tests.support.processes import ASK_S, POLL_S, ROOT, Answer, Cluster, until
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -53,7 +53,7 @@ async def test_node_serves_and_drains_clients_during_its_shutdown_delay(
         await cluster.ask("n1", "PUT", "/v1/buckets/b")
         assert not is_told_to_close()
         cluster["n1"].send(signal.SIGTERM)
-        told = await until(find_not_ready, "the node is not ready")
+        told = await until(find_not_ready, "the node is not ready", pause=POLL_S)
         assert told.json()["problem"] == "stopping"
         for number in range(8):
             path = f"/v1/buckets/b/objects/{number}"

@@ -11,7 +11,7 @@ import attrs
 from twisted.internet.task import deferLater
 
 from tests.support.balancers import BalancedCluster
-from tests.support.processes import Answer, NoAnswer, form, gather, reactor, until
+from tests.support.processes import POLL_S, Answer, NoAnswer, form, gather, reactor, until
 
 BUCKET = "load"
 SHARED_FILES = 8
@@ -66,7 +66,7 @@ class Load:
         async def is_reached() -> bool:
             return len(self.exchanges) >= goal
 
-        await until(is_reached, f"{more} more requests", seconds)
+        await until(is_reached, f"{more} more requests", seconds, pause=POLL_S)
 
     async def _run_client(self) -> None:
         while not self._is_over:

@@ -7,22 +7,12 @@ killed at the end. If the test run itself is killed, the kernel kills them.
 
 from __future__ import annotations
 
-import fcntl
 import json
-import os
-import random
 import re
-import signal
-import socket
-import subprocess
-import sys
-import tempfile
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import ExitStack
-from functools import cache, partial
-from itertools import product
+from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO, TypeVar
+from typing import Any, TypeVar
 from urllib.parse import quote
 
 import attrs
@@ -44,17 +34,12 @@ from twisted.web.client import (
 from twisted.web.iweb import IPolicyForHTTPS
 from zope.interface import implementer
 
-from dynamo.config.member_settings import PORT_STEP
-from tests.support import fork_server
-from tests.support.fork_server import ForkedNode, die_with_parent
+from tests.support.launcher import ROOT, LaunchedProcess, free_ports, node_arguments
+from tests.support.launcher import TWISTD as TWISTD
 
 reactor: Any = global_reactor
 T = TypeVar("T")
 
-ROOT = Path(__file__).parents[2]
-TWISTD = [sys.executable, "-c", "from twisted.scripts.twistd import run; run()"]
-PORTS = range(20000, 32000)
-"""These are below the kernel's ephemeral ports, so a node finds its port free after a restart."""
 START_S = 120.0
 ASK_S = 60.0
 """Both deadlines only detect a hang. They are far above what a busy machine needs."""
@@ -63,15 +48,14 @@ NO_TIMEOUT = {"limits": {"request_timeout": 2 * ASK_S}}
 PROCESSES_MAX = 4
 """Cluster ports that are reserved for a node with several processes or disks."""
 POLL_S = 0.05
+POLL_MAX_S = 0.5
+POLL_GROWTH = 1.5
 TAIL_CHARS = 2500
 OLD_RELEASE_DEFECT = re.compile(
     r"Traceback \(most recent call last\):\n(?: .*\n)*?"
     rf' +File "(?!{re.escape(str(ROOT))}/dynamo/).*\n +del self._scanning\[bucket_id\]\n.*KeyError'
 )
 """Releases up to 0.5.0 can run two steps of one task at once, whatever their peers do."""
-
-_given: set[int] = set()
-"""Ports that `free_ports` has returned. Their node may not have opened them yet."""
 
 
 class GaveUp(AssertionError):
@@ -100,51 +84,18 @@ class Answer:
         return str(told.get("code") or told.get("error"))
 
 
-@cache
-def _claims() -> BinaryIO:
-    """Open the file in which each test process locks one byte for each of its ports.
-
-    The kernel removes the locks when the process ends.
-    """
-    return open(Path(tempfile.gettempdir()) / f"dynamo-test-ports-{os.getuid()}", "wb")
-
-
-def free_ports(count: int, processes: int = 1) -> list[int]:
-    """Return ports that are free for TCP and UDP.
-
-    No port is returned twice, not even by two test processes that run at the same time. The
-    ports that further `processes` of a node derive from each one are reserved too.
-    """
-    found: list[int] = []
-    claims, candidates = _claims(), random.sample(PORTS, len(PORTS))
-    while len(found) < count:
-        port = candidates.pop()
-        group = [port + index * PORT_STEP for index in range(processes)]
-        if _given.intersection(group):
-            continue
-        with ExitStack() as stack:
-            try:
-                for each, kind in product(group, (socket.SOCK_STREAM, socket.SOCK_DGRAM)):
-                    fcntl.lockf(claims, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, each)
-                    probe = stack.enter_context(socket.socket(socket.AF_INET, kind))
-                    probe.bind(("127.0.0.1", each))
-            except OSError:
-                continue
-        found.append(port)
-        _given.update(group)
-    return found
-
-
 async def until(
     look: Callable[[], Awaitable[T | None]],
     what: str,
     seconds: float = START_S,
-    pause: float = POLL_S,
+    pause: float | None = None,
 ) -> T:
     """Call `look` again and again until its result is true, and return that.
 
-    Raises `GaveUp` after `seconds`. `what` names the expected event in the error text.
+    Raises `GaveUp` after `seconds`. `what` names the expected event in the error text. Polling
+    costs the nodes CPU time, so the pauses grow. Give a fixed `pause` to catch a short-lived state.
     """
+    backoff_s = POLL_S
     deadline = reactor.seconds() + seconds
     seen: Any = None
     while reactor.seconds() < deadline:
@@ -155,7 +106,8 @@ async def until(
         else:
             if seen:
                 return seen
-        await deferLater(reactor, pause)
+        await deferLater(reactor, backoff_s if pause is None else pause)
+        backoff_s = min(backoff_s * POLL_GROWTH, POLL_MAX_S)
     raise GaveUp(f"{what}: not within {seconds:g} s; last seen: {seen!r}")
 
 
@@ -217,13 +169,12 @@ class Client:
         return self._pool.closeCachedConnections()
 
 
-class Process:
+class Process(LaunchedProcess):
     """The process of one node. `settings` replace single values of its configuration."""
 
     def __init__(self, name: str, folder: Path, settings: Mapping[str, Any]) -> None:
-        self.name = name
+        super().__init__(name, folder)
         self.data_dir = Path(settings.get("node", {}).get("data_dir", folder / name))
-        self.log = folder / f"{name}.log"
         has_processes = {"processes", "disks"} & set(settings.get("node", {}))
         (self.api,) = free_ports(1)
         (self.cluster,) = free_ports(1, PROCESSES_MAX if has_processes else 1)
@@ -232,10 +183,7 @@ class Process:
         self.conf = folder / f"{name}.yaml"
         self.command: Sequence[str] = ()
         """The command that starts the process, such as `TWISTD`. Without one the node is forked."""
-        self.code = ROOT
-        """The folder with the code that the process runs."""
         self._settings = settings
-        self._popen: subprocess.Popen[bytes] | ForkedNode | None = None
 
     def configure(self, seeds: Sequence[int]) -> None:
         """Write the node's configuration file. `seeds` are cluster ports."""
@@ -253,44 +201,11 @@ class Process:
 
     def start(self) -> None:
         """Start the process. Its log is appended to the old one."""
-        assert self._popen is None or self._popen.poll() is not None, f"{self.name} is running"
-        arguments = ["-n", "--pidfile=", "dynamo", "--conf", str(self.conf)]
-        environment = {**os.environ, "PYTHONPATH": str(self.code)}
-        if not self.command:
-            server = fork_server.prepare(self.code)
-            self._popen = server.start(arguments, self.conf.parent, self.log, environment)
-            return
-        with open(self.log, "ab") as out:
-            self._popen = subprocess.Popen(
-                [*self.command, *arguments],
-                cwd=self.conf.parent,
-                env=environment,
-                stdin=subprocess.DEVNULL,
-                stdout=out,
-                stderr=out,
-                preexec_fn=die_with_parent,
-                start_new_session=True,
-            )
-
-    @property
-    def pid(self) -> int:
-        assert self._popen is not None, f"{self.name} was never started"
-        return self._popen.pid
-
-    @property
-    def running(self) -> bool:
-        return self._popen is not None and self._popen.poll() is None
-
-    def send(self, number: signal.Signals) -> None:
-        """Send a signal to the process."""
-        assert self._popen is not None
-        self._popen.send_signal(number)
-
-    def kill(self) -> None:
-        """Kill the process and wait for its end. Do nothing if it does not run."""
-        if self._popen is not None:
-            self._popen.kill()
-            self._popen.wait(timeout=START_S)
+        assert not self.running, f"{self.name} is running"
+        if self.command:
+            self.execute([*self.command, *node_arguments(self.conf)])
+        else:
+            self.fork_twistd(node_arguments(self.conf))
 
     async def ended(self, seconds: float = START_S) -> int:
         """Wait until the process ends by itself, and return its exit status.
@@ -299,15 +214,10 @@ class Process:
         """
 
         async def look() -> tuple[int] | None:
-            assert self._popen is not None
-            status = self._popen.poll()
+            status = self.poll()
             return None if status is None else (status,)
 
-        return (await until(look, f"{self.name} ends", seconds))[0]
-
-    def log_text(self) -> str:
-        """Return all that the process has printed since its first start."""
-        return self.log.read_text("utf-8", "replace") if self.log.exists() else ""
+        return (await until(look, f"{self.name} ends", seconds, POLL_S))[0]
 
 
 class Cluster:

@@ -31,6 +31,7 @@ class RunningClients(ABC):
         self.requests = 0
 
     def start(self) -> None:
+        self._stopping = False
         clients = [Deferred.fromCoroutine(self._client(number)) for number in range(self._count)]
         self._running = gatherResults(clients)
 
@@ -41,7 +42,7 @@ class RunningClients(ABC):
         async def look() -> bool:
             return self.requests >= goal or bool(self.faults)
 
-        await until(look, f"{requests} more requests answered")
+        await until(look, f"{requests} more requests answered", pause=PAUSE_S)
 
     async def stop(self) -> None:
         """Let the requests that have begun end, and begin no more."""
