@@ -22,8 +22,12 @@ pytest_plugins = [
     "tests.support.timeouts",
 ]
 
-LONGEST_FILES = ("tests/live/test_upgrade", "tests/mutants/", "tests/rest/test_openapi.py")
-"""The simulator's seeds take as long, but they use all cores."""
+LONGEST_FILES = (
+    "tests/live/test_upgrade",
+    "tests/mutants/",
+    "tests/rest/test_openapi.py",
+    "tests/sim/test_seeds.py",
+)
 
 # No result depends on the speed of the machine, or on the profile that hypothesis picks in CI.
 _PATIENT = settings(

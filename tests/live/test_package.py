@@ -121,7 +121,7 @@ async def test_a_node_of_the_installed_package_serves_the_console(
         await cluster.close()
 
 
-@each_release()
+@each_release(in_ci=[FIRST])
 def test_the_package_replaces_that_of_an_earlier_release(
     tmp_path: Path, wheel: Path, release: Release
 ) -> None:

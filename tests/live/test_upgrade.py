@@ -16,10 +16,10 @@ from typing import Any
 import pytest
 import pytest_twisted
 
-from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
+from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES, RETAINED_BUCKETS
 from tests.support.checked_load import CheckedLoad
 from tests.support.processes import ROOT, Answer, Cluster, Process, free_ports, until
-from tests.support.releases import FIRST, SECOND, Release, each_release
+from tests.support.releases import FIRST, RECENT, SECOND, Release, each_release
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -130,10 +130,13 @@ class Upgrade:
             await self.ask(200, node, "PUT", path, self.files[path], condition)
             await self.ask(412, node, "PUT", path, b"too late", condition)
 
-    async def use_contexts(self) -> None:
-        """Replace each file for which a token was kept. No sibling may remain."""
+    async def use_contexts(self, label: str = "") -> None:
+        """Replace each file of `label`, or any, with its kept token. No sibling may remain."""
         names = list(self.cluster.nodes)
-        for number, (path, context) in enumerate(self.contexts.items()):
+        paths = [path for path in self.contexts if f"/objects/{label}" in path]
+        assert paths
+        for number, path in enumerate(paths):
+            context = self.contexts.pop(path)
             body = self.files[path] = b"with the token " + context.encode()
             node = names[number % len(names)]
             await self.ask(200, node, "PUT", path, body, {"X-Dynamo-Context": context})
@@ -189,6 +192,11 @@ class Upgrade:
         await self.leave(name)
         rmtree(self.cluster[name].data_dir)
         await self.start(self.cluster[name], code)
+
+    async def pause_and_check(self) -> None:
+        await self.load.stop()
+        await self.check()
+        self.load.start()
 
     async def check(self) -> None:
         """Check that every node returns and lists all files, and no deleted one."""
@@ -266,17 +274,53 @@ async def upgrade_all(
 
 @each_release()
 @pytest_twisted.ensureDeferred
-async def test_clients_do_not_notice_an_upgrade(tmp_path: Path, release: Release) -> None:
+async def test_files_tokens_and_responses_survive_an_upgrade_of_all_nodes_at_once(
+    tmp_path: Path, release: Release
+) -> None:
+    async with running(tmp_path, release.code) as upgrade:
+        cluster = upgrade.cluster
+        before = await upgrade.describe_answers("n1")
+        await upgrade.use_conditions(release)
+        await upgrade.load.stop()
+        for node in cluster.nodes.values():
+            node.send(signal.SIGTERM)
+        for node in cluster.nodes.values():
+            assert await node.ended() in (0, -signal.SIGTERM)
+            node.code = ROOT
+        await cluster.start()
+        await cluster.no_hints()
+        await upgrade.check()
+        await upgrade.use_contexts()
+        await upgrade.use_conditions(release)
+        assert before - await upgrade.describe_answers("n1") == set()
+
+
+@each_release(in_ci=RECENT)
+@pytest_twisted.ensureDeferred
+async def test_clients_notice_neither_an_upgrade_nor_a_downgrade(
+    tmp_path: Path, release: Release
+) -> None:
+    """The downgrade also keeps the files that have one replica."""
     async with running(tmp_path, release.code) as upgrade:
         await upgrade_all(upgrade, release, partial(upgrade.restart, code=ROOT))
+        await upgrade.pause_and_check()
+        if release.protocol < RETAINED_BUCKETS:
+            await upgrade.ask(204, "n1", "POST", "/v1/deleted-buckets/asked/purge")
+        await upgrade.store("new")
+        for name in NAMES:
+            await upgrade.go_back(name, release, release.code)
 
 
-@each_release()
+@each_release(in_ci=[FIRST, *RECENT])
 @pytest_twisted.ensureDeferred
 async def test_clients_and_s3_uploads_do_not_notice_an_upgrade_with_a_secret(
     tmp_path: Path, release: Release
 ) -> None:
-    """Each multipart upload begins before a node's upgrade, and ends after it."""
+    """Each multipart upload begins before a node's upgrade, and ends after it.
+
+    Before its own upgrade, the last old member restarts, and another member is downgraded. Members
+    of the first release are the only ones that talk without TLS.
+    """
     has_s3 = release != FIRST
     ports = dict(zip(NAMES, free_ports(len(NAMES)), strict=True))
     own = {name: {"listen": {"s3": f"127.0.0.1:{port}"}} for name, port in ports.items()}
@@ -304,15 +348,23 @@ async def test_clients_and_s3_uploads_do_not_notice_an_upgrade_with_a_secret(
                 for version, kept in versions.items():
                     assert (await s3(node, "GET", f"/k?versionId={version}")).body == kept
 
+        async def upgrade_node(name: str) -> None:
+            if name == NAMES[-1]:
+                await upgrade.restart(name, release.code)
+                await upgrade.go_back("n1", release, release.code)
+                await upgrade.use_contexts("downgraded")
+                await upgrade.pause_and_check()
+                await upgrade.restart("n1", ROOT)
+            await (upgrade_during_upload(name) if has_s3 else upgrade.restart(name, ROOT))
+
         if has_s3:
             await s3("n1", "PUT", "")
             await s3("n2", "PUT", "?versioning", VERSIONING)
-            await upgrade_all(upgrade, release, upgrade_during_upload)
-        else:
-            await upgrade_all(upgrade, release, partial(upgrade.restart, code=ROOT))
+        await upgrade.store("downgraded")
+        await upgrade_all(upgrade, release, upgrade_node)
 
 
-@each_release()
+@each_release(in_ci=RECENT)
 @pytest_twisted.ensureDeferred
 async def test_the_ring_changes_while_releases_are_mixed(tmp_path: Path, release: Release) -> None:
     old = release.code
@@ -355,34 +407,7 @@ async def test_a_dead_member_is_removed_beside_the_first_release(
         await cluster.close()
 
 
-@each_release()
-@pytest_twisted.ensureDeferred
-async def test_last_old_member_restarts_and_another_is_downgraded(
-    tmp_path: Path, release: Release
-) -> None:
-    """With a secret, members of the first release are the only ones that talk without TLS."""
-    old = release.code
-    async with running(tmp_path, old, SECRET) as upgrade:
-        for name in NAMES[:3]:
-            await upgrade.restart(name, ROOT)
-        await upgrade.restart("n4", old)
-        await upgrade.go_back("n1", release, old)
-        await upgrade.use_contexts()
-
-
-@each_release()
-@pytest_twisted.ensureDeferred
-async def test_downgrade_keeps_files_with_one_replica(tmp_path: Path, release: Release) -> None:
-    old = release.code
-    async with running(tmp_path, old) as upgrade:
-        for name in NAMES:
-            await upgrade.restart(name, ROOT)
-        await upgrade.store("new")
-        for name in NAMES:
-            await upgrade.go_back(name, release, old)
-
-
-@each_release(before=CONDITIONAL_WRITES)
+@each_release(before=CONDITIONAL_WRITES, in_ci=RECENT)
 @pytest_twisted.ensureDeferred
 async def test_conditional_writes_wait_for_the_full_upgrade_and_bar_downgrade(
     tmp_path: Path, release: Release

@@ -19,7 +19,7 @@ from twisted.web.server import Site
 from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
 from tests.support.processes import ROOT, Answer, Cluster, Process, free_ports, reactor, until
 from tests.support.receiver import notification, rule
-from tests.support.releases import Release, each_release
+from tests.support.releases import RECENT, RELEASES, Release, each_release, release_cases
 
 pytestmark = [pytest.mark.live, pytest.mark.needs("linux")]
 
@@ -167,8 +167,14 @@ async def running(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("has_versions", [True, False])
-@each_release(since=HOSTS_AND_FEEDS)
+@pytest.mark.parametrize(
+    ("release", "has_versions"),
+    [
+        pytest.param(*case.values, has_versions, id=f"{case.id}-{has_versions}", marks=case.marks)
+        for has_versions, in_ci in ((True, RELEASES), (False, RECENT))
+        for case in release_cases(since=HOSTS_AND_FEEDS, in_ci=in_ci)
+    ],
+)
 @pytest_twisted.ensureDeferred
 async def test_feeds_deliveries_and_conditions_continue_where_they_were(
     tmp_path: Path, release: Release, has_versions: bool
@@ -221,7 +227,7 @@ async def test_feeds_deliveries_and_conditions_continue_where_they_were(
 
 
 @pytest.mark.long
-@each_release(since=HOSTS_AND_FEEDS)
+@each_release(since=HOSTS_AND_FEEDS, in_ci=RECENT)
 @pytest_twisted.ensureDeferred
 async def test_downgrade_keeps_feeds_deliveries_and_conditions(
     tmp_path: Path, release: Release

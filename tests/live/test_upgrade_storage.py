@@ -89,11 +89,13 @@ async def restart(cluster: Cluster, name: str, code: Path) -> None:
     await wait_for_disks(cluster)
 
 
-async def backup(code: Path, subcommand: str, folder: Path, url: str, **variables: str) -> None:
+async def backup(
+    code: Path, subcommand: str, folder: Path, url: str, *options: str, **variables: str
+) -> None:
     await deferToThread(
         run_python,
         code,
-        *("-m", "dynamo.cli", "backup", subcommand, str(folder)),
+        *("-m", "dynamo.cli", "backup", subcommand, str(folder), *options),
         DYNAMO_NODE=url,
         DYNAMO_BACKUP_PASSPHRASE="seven words nobody else has ever said",
         XDG_CONFIG_HOME=str(folder.parent),

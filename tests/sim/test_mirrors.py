@@ -8,6 +8,7 @@ from dynamo.sim.mirrors.scenario import MirrorScenario
 from dynamo.sim.mirrors.sites import MirrorViolation
 from tests.mutants.of_mirrors import MUTANTS
 from tests.mutants.patch import applied
+from tests.support.random_seeds import limit_seeds
 
 pytestmark = pytest.mark.long
 
@@ -19,9 +20,7 @@ FINDING = {
 """For each mutant a seed that finds it, and words of the complaint."""
 
 
-@pytest.mark.parametrize(
-    "seed", [1, 2, 4, 19, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(20, 50))]
-)
+@pytest.mark.parametrize("seed", limit_seeds([1, 2, 4, 19, *range(20, 50)], in_ci=8))
 def test_no_content_is_lost_under_faults(seed):
     days = MirrorScenario(seed)
     days.play()

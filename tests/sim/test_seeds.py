@@ -6,26 +6,37 @@ import os
 import re
 import subprocess
 import sys
+from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 
 import pytest
 
 from dynamo.sim import run as running
+from dynamo.sim.report import SeedBatchReport
+from tests.support.random_seeds import limit_seeds, repetition
 
 ROOT = Path(__file__).parents[2]
 FEW = (9, 22, 56)
 """Seeds with few nodes that differ in what happens to the cluster and in how it repairs itself."""
 
+SAMPLE = (*FEW, 1, 5, 6, 7, 14, 29, 36, 40, 46, 51, 60, 62)
+"""Seeds that together have every kind of fault, scenario and operation, and test every invariant.
+
+A fault is skipped if it would be unsafe at its time. If a change of timing removes the last one of
+a kind, add a seed for which `python -m dynamo.sim --seed N` lists it.
+"""
+
 ALL = 70
-"""The number of seeds that have every kind of fault, in two simulated hours."""
+"""The number of seeds that fill two simulated hours."""
+
+run_seed_once = cache(running.run_seed)
 
 
-@pytest.mark.parametrize(
-    "seed", [FEW[0], *(pytest.param(s, marks=pytest.mark.long) for s in FEW[1:])]
-)
+@pytest.mark.parametrize("seed", SAMPLE)
 @pytest.mark.long
 def test_a_seed_violates_no_invariant(seed: int) -> None:
-    outcome = running.run_seed(seed)
+    outcome = run_seed_once(seed)
     assert [violation.message for violation in outcome.tally.violations] == []
     assert outcome.operations["put 200"] > 0
 
@@ -52,16 +63,23 @@ def test_a_run_with_codes_violates_no_invariant(seed: int) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [*range(1, 7), 700441, 700451])
+@pytest.mark.parametrize("seed", limit_seeds([700441, 700451, *range(1, 7)], in_ci=4))
 def test_a_run_that_is_full_of_retries_violates_no_invariant(seed: int) -> None:
     outcome = running.run_seed_with_retries(seed)
     assert [violation.message for violation in outcome.tally.violations] == []
     assert all(outcome.tally.exercised[name] for name in ("I19", "I22", "I23", "I24"))
 
 
-# This comes last, because it uses all cores, also those of workers that have finished.
-@pytest.mark.long
-def test_many_seeds_have_every_kind_of_fault_and_violate_no_invariant() -> None:
+def report_sample() -> str:
+    report = SeedBatchReport()
+    for seed in SAMPLE:
+        report.add(run_seed_once(seed))
+    text = "\n".join(report.format_lines(0))
+    assert not report.has_failures, text
+    return text
+
+
+def report_two_hours() -> str:
     done = subprocess.run(
         [sys.executable, "-m", "dynamo.sim", "--seeds", str(ALL)],
         cwd=ROOT,
@@ -71,9 +89,17 @@ def test_many_seeds_have_every_kind_of_fault_and_violate_no_invariant() -> None:
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
-    never = r"^(I\d+) exercised=0 |^fault (\w+) injected=0$"
-    assert re.findall(never, done.stdout, re.MULTILINE) == []
     hours = re.search(r"([0-9.]+) simulated hours \(([0-9.]+) of nodes\)", done.stdout)
     assert hours is not None
     assert float(hours[1]) >= 2.0
     assert float(hours[2]) >= 2.0 * 4.5
+    return done.stdout
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("report", [report_sample, repetition(report_two_hours)])
+def test_many_seeds_have_every_kind_of_fault_and_violate_no_invariant(
+    report: Callable[[], str],
+) -> None:
+    never = r"^(I\d+) exercised=0 |^fault (\w+) injected=0$"
+    assert re.findall(never, report(), re.MULTILINE) == []

@@ -3,11 +3,10 @@
 import pytest
 
 from dynamo.sim.undelete.scenario import UndeleteScenario
+from tests.support.random_seeds import limit_seeds
 
-LONG = [pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 11)]
 
-
-@pytest.mark.parametrize("seed", [1, *LONG])
+@pytest.mark.parametrize("seed", limit_seeds(range(1, 11), in_ci=4))
 @pytest.mark.long
 def test_an_undeleted_bucket_reads_as_before(seed: int) -> None:
     scenario = UndeleteScenario(seed)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import sys
 from collections.abc import Sequence
 from typing import Any
 
@@ -18,13 +19,23 @@ def draw_new_seed() -> None:
     os.environ.setdefault(NEW_SEED, str(random.randrange(10**6, 10**9)))
 
 
-def make_seeds(seeds: Sequence[Any], few: int) -> list[Any]:
-    """Return seeds for `pytest.mark.parametrize`.
+def repetition(*values: Any, id: str | None = None) -> Any:
+    """Return a case for `pytest.mark.parametrize` that only `make test-release` runs."""
+    return pytest.param(*values, id=id, marks=[pytest.mark.long, pytest.mark.repetition])
 
-    Only the first few run in `make test`. `make test-long` runs the others, and `make explore`
-    adds a new one.
+
+def limit_seeds(seeds: Sequence[Any], in_ci: int) -> list[Any]:
+    """Return seeds for `pytest.mark.parametrize`. Those after the first `in_ci` are repetitions."""
+    return [*seeds[:in_ci], *map(repetition, seeds[in_ci:])]
+
+
+def make_seeds(seeds: Sequence[Any], few: int, in_ci: int = sys.maxsize) -> list[Any]:
+    """Return seeds as `limit_seeds` does, of which only the first few run in `make test`.
+
+    `make explore` adds a new one.
     """
     new = [type(seeds[0])(os.environ[NEW_SEED])] if NEW_SEED in os.environ else []
-    late = [pytest.param(seed, marks=pytest.mark.long) for seed in seeds[few:]]
+    late = [pytest.param(seed, marks=pytest.mark.long) for seed in seeds[few:in_ci]]
+    late += map(repetition, seeds[in_ci:])
     late += [pytest.param(seed, marks=pytest.mark.new_seed) for seed in new]
     return [*seeds[:few], *late]

@@ -9,9 +9,11 @@ import subprocess
 import sys
 import tarfile
 import warnings
+from collections.abc import Container
 from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Any
 
 import attrs
 import pytest
@@ -23,9 +25,11 @@ from dynamo.kernel.wire.protocol import (
     HOSTS_AND_FEEDS,
     REDUNDANCY_REPORTS,
     RELEASE_0_6,
+    RELEASE_0_7,
     RESERVED_DOTS,
 )
 from tests.support.processes import ROOT, START_S
+from tests.support.random_seeds import repetition
 
 GIT = ("git", "-C", str(ROOT))
 LEFT_OUT = (":!bench", ":!docs", ":!tests")
@@ -95,17 +99,36 @@ RELEASES = (
     Release("0.4.0", "fc8be0e1d5db838a9e6d0c987904f04a1cc96c59", DEDUPLICATED_RETRIES),
     Release("0.5.0", "5fe0d2e975dd560ce244b05a210c11cac59fec72", REDUNDANCY_REPORTS),
     Release("0.6.0", "f9d35ef0d30a4d20a9cb2a54a8c71fad9a0cad77", RELEASE_0_6),
+    Release("0.7.0", "0b0cd64efabaebcea7a19f181730ba69695eb058", RELEASE_0_7),
 )
+BY_NAME = {release.name: release for release in RELEASES}
+RECENT = RELEASES[-2:]
 
 
-def each_release(since: int = FIRST.protocol, before: int = sys.maxsize) -> pytest.MarkDecorator:
-    """Run a test with each `release` whose protocol is in this range, in the second tier."""
-    chosen = [
+def release_cases(
+    since: int = FIRST.protocol, before: int = sys.maxsize, in_ci: Container[Release] = RELEASES
+) -> list[Any]:
+    """Return a case of the second tier for each release whose protocol is in this range.
+
+    CI runs the newest and those `in_ci`. The others are repetitions.
+    """
+    releases = [each for each in RELEASES if since <= each.protocol < before]
+    return [
         pytest.param(each, id=each.name, marks=pytest.mark.long)
-        for each in RELEASES
-        if since <= each.protocol < before
+        if each in in_ci or each == releases[-1]
+        else repetition(each, id=each.name)
+        for each in releases
     ]
-    return pytest.mark.parametrize("release", chosen)
+
+
+def each_release(
+    since: int = FIRST.protocol, before: int = sys.maxsize, in_ci: Container[Release] = RELEASES
+) -> pytest.MarkDecorator:
+    """Run a test with each `release` of `release_cases`.
+
+    Tests of a release's data or clients keep the default of `in_ci`. Others pass `RECENT`.
+    """
+    return pytest.mark.parametrize("release", release_cases(since, before, in_ci))
 
 
 def run_python(code: Path, *arguments: str, **environment: str) -> str:

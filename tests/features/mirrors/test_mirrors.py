@@ -15,6 +15,7 @@ from dynamo.features.mirrors import replicator
 from dynamo.features.mirrors.rules.offers import Offer, Offers, Reply
 from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucketClient
 from tests.support.cluster import body_of
+from tests.support.random_seeds import limit_seeds
 from tests.support.s3 import ADMIN, MIB, WITH_KEYS, customer_key
 from tests.support.sites import Site, make_sites, settle
 
@@ -310,9 +311,7 @@ CIRCLES = {
 }
 
 
-@pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 42))]
-)
+@pytest.mark.parametrize("seed", limit_seeds(range(42), in_ci=6))
 @pytest.mark.long
 def test_active_active_clusters_converge_and_go_idle(seed):
     rng, links = Random(seed), list(CIRCLES.values())[seed % 3]

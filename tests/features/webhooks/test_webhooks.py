@@ -15,6 +15,7 @@ from dynamo.http import browser_guard
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.sim.clients.http_client import HttpClient
 from tests.support.cluster import API_PORT, S3_PORT
+from tests.support.random_seeds import limit_seeds
 from tests.support.receiver import URL, Receiver, notification, rule
 from tests.support.s3 import BUCKET, S3Cluster
 
@@ -312,9 +313,7 @@ def test_a_webhook_that_only_one_node_knows_is_served_or_named() -> None:
     )
 
 
-@pytest.mark.parametrize(
-    "seed", [1, *(pytest.param(n, marks=pytest.mark.long) for n in range(2, 9))]
-)
+@pytest.mark.parametrize("seed", limit_seeds(range(1, 9), in_ci=3))
 @pytest.mark.long
 def test_a_failing_receiver_ends_with_the_state_of_the_store_while_senders_die(seed: int) -> None:
     store, rng, tries, files = Hooked(3), Random(seed), count(), {}

@@ -18,6 +18,7 @@ from dynamo.kernel.wire.peer_messages import Scan
 from tests.kernel.coordinator.test_listing import oracle, page, whole
 from tests.kernel.rebalance.test_ownership_transfer import count
 from tests.support.cluster import TestCluster
+from tests.support.random_seeds import limit_seeds
 from tests.support.versioned_bucket import VersionedBucket
 
 LONG = "l" * 470
@@ -108,9 +109,7 @@ class Story:
         return versions, folders
 
 
-@pytest.mark.parametrize(
-    "seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 40))]
-)
+@pytest.mark.parametrize("seed", limit_seeds(range(40), in_ci=10))
 @pytest.mark.long
 def test_listings_are_those_of_a_model_while_replicas_disagree(
     seed: int, monkeypatch: pytest.MonkeyPatch

@@ -27,6 +27,7 @@ from dynamo.kernel.storage.state.node_state import NodeState
 from tests.support.damage import BUCKET, damage_at_random, fill_store, overwrite, page_with
 from tests.support.disk import build_records
 from tests.support.memory_chunks import MemoryChunks
+from tests.support.random_seeds import repetition
 
 History = dict[bytes, list[Record]]
 EPOCH = 123_456_789
@@ -107,10 +108,11 @@ def test_after_any_damage_each_file_is_right_or_reported(
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("seeds", [range(24, 200), repetition(range(200, 1000))], ids=str)
 def test_damaged_files_are_correct_or_reported_for_many_seeds(
-    tmp_path: Path, sample: tuple[Path, History]
+    seeds: range, tmp_path: Path, sample: tuple[Path, History]
 ) -> None:
-    for seed in range(24, 1000):
+    for seed in seeds:
         (folder := tmp_path / str(seed)).mkdir()
         check_seed(seed, Path(shutil.copy(sample[0], folder)), sample[1])
         shutil.rmtree(folder)

@@ -19,11 +19,11 @@ from tests.live.differential.requests import run_requests
 from tests.live.differential.settings import run_settings
 from tests.live.test_upgrade_storage import running
 from tests.support.processes import ASK_S, ROOT, Cluster, gather
-from tests.support.releases import RELEASES, run_python
+from tests.support.releases import RECENT, run_python
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
-COMPARED = [release.name for release in RELEASES[-2:]]
+COMPARED = [release.name for release in RECENT]
 CANDIDATE = "candidate"
 EXCEPTIONS = tomllib.loads(Path(__file__).with_name("exceptions.toml").read_text())
 
@@ -31,9 +31,9 @@ EXCEPTIONS = tomllib.loads(Path(__file__).with_name("exceptions.toml").read_text
 @pytest.fixture(scope="module")
 def builds():
     """Return the folder with the code of each build."""
-    found = {release.name: release.code for release in RELEASES[-2:]} | {CANDIDATE: ROOT}
+    found = {release.name: release.code for release in RECENT} | {CANDIDATE: ROOT}
     if commit := os.environ.get("CANDIDATE"):
-        found[CANDIDATE] = attrs.evolve(RELEASES[-1], name=CANDIDATE, commit=commit).code
+        found[CANDIDATE] = attrs.evolve(RECENT[-1], name=CANDIDATE, commit=commit).code
     return found
 
 
