@@ -12,9 +12,17 @@ STAMP := $(VENV)/.installed
 DOCS_STAMP := $(VENV)/.installed-docs
 MUTATIONS_STAMP := $(VENV)/.installed-mutations
 LIVE := tests/live tests/browser
+UPGRADES := $(wildcard tests/live/test_upgrade*.py) tests/live/differential \
+	$(patsubst %,tests/live/test_%.py,backward_compatibility mixed_releases package)
+UPGRADE_WORKERS ?= auto
+IGNORED :=
+RESULTS := build/ci
+BASE := HEAD
 # `make CONSTRAINTS=/dev/null` installs the newest versions that setup.py allows.
 CONSTRAINTS ?= constraints.txt
-INSTALL := -m pip install --quiet --disable-pip-version-check --config-settings editable_mode=compat
+# $(call install,ENVIRONMENT) installs with pip, or with the faster uv after `make UV=uv`.
+install = $(if $(UV),"$(UV)" pip install --python $(1)/bin/python,$(1)/bin/python -m pip install \
+	--disable-pip-version-check --no-compile) --quiet --config-settings editable_mode=compat
 # `make SCRATCH=/dev/shm/tests` keeps the files of the tests in that existing folder.
 PYTEST = -m pytest --durations=10 $(CENSUS:%=--census=%) $(SCRATCH:%=--basetemp=%/$@)
 # One worker runs a whole file, in order. Tests that share a cluster thus always find the same state.
@@ -23,7 +31,10 @@ BY_FILE := -n auto --dist loadfile --no-loadscope-reorder
 # it, because they must run nodes as users do.
 JEMALLOC := $(wildcard /usr/lib/$(shell uname -m)-linux-gnu/libjemalloc.so.2)
 ALLOCATOR := $(if $(JEMALLOC),LD_PRELOAD=$(JEMALLOC) PYTHONMALLOC=malloc MALLOC_CONF=thp:always)
+# The nodes of all live tests together write many gigabytes.
+LIVE_OPTIONS := $(BY_FILE) --maxprocesses 8 $(if $(SCRATCH),-o tmp_path_retention_policy=failed)
 TIER := not long
+MARKERS = ($(TIER)) and not repetition
 NAME = list
 SEEDS ?= 200
 START ?= 1
@@ -32,17 +43,18 @@ unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run test test-clients test-long test-newest explore check lint types unit offline live lowest pictures quick sim mutants mutations bench soak clean constraints fuzz package docs
+.PHONY: test-changed test-release test-repetitions test-upgrades install-newest census costs imports style
 .DEFAULT_GOAL := help
 
 help: ## this list
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-13s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
 
 # Python must keep the compiled code, or each start takes seconds longer.
 run: $(NODE_STAMP) ## start three nodes on this machine, as an interactive demo
 	@PYTHONDONTWRITEBYTECODE= $(BIN)/python -m dynamo.demo
 
 # Sets of strings iterate in the same order in each run, so all tests use the same examples.
-offline live quick test-clients test-newest: export PYTHONHASHSEED := 0
+offline live quick test-changed test-clients test-newest test-upgrades: export PYTHONHASHSEED := 0
 
 # The live tests leave much of the processor idle, and all else runs in those gaps. It is `nice`,
 # so that the nodes get the processor first.
@@ -55,7 +67,13 @@ check: lint types ## linters and types
 lint: $(STAMP)
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
+	@$(MAKE) --no-print-directory --jobs=2 imports style
+
+imports: $(STAMP)
 	$(BIN)/lint-imports --no-cache
+
+style: $(STAMP)
+	$(BIN)/python -m tests.support.style
 
 # Several workers would need half as much processor time again.
 types: $(STAMP)
@@ -64,18 +82,45 @@ types: $(STAMP)
 unit: offline live
 
 offline: $(STAMP)
-	$(ALLOCATOR) nice $(BIN)/python $(PYTEST) $(BY_FILE) -m "$(TIER)" \
+	$(ALLOCATOR) nice $(BIN)/python $(PYTEST) $(BY_FILE) -m "$(MARKERS)" \
 		$(LIVE:%=--ignore=%) --ignore=tests/clients
 
 live: $(STAMP)
-	$(BIN)/python $(PYTEST) $(BY_FILE) --maxprocesses 8 -m "$(TIER)" $(LIVE)
+	$(BIN)/python $(PYTEST) $(LIVE_OPTIONS) -m "$(MARKERS)" $(LIVE) $(IGNORED:%=--ignore=%)
 
 test-long: $(STAMP) ## the second tier: upgrades, browser, simulator seeds (ARGS="-k upgrade")
 ifdef ARGS
-	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -m long $(ARGS)
+	PYTHONHASHSEED=0 $(BIN)/python $(PYTEST) -m "long and not repetition" $(ARGS)
 else
 	@$(MAKE) --no-print-directory --jobs=2 TIER=long offline live
 endif
+
+test-upgrades: $(STAMP)
+	$(BIN)/python $(PYTEST) $(LIVE_OPTIONS) -n $(UPGRADE_WORKERS) -m "long and not repetition" \
+		$(UPGRADES)
+
+test-changed: $(STAMP) ## both tiers for the packages that differ from a commit (BASE=main)
+	@set -e; tests=$$($(BIN)/python -m tests.support.changed "$(BASE)"); \
+	if [ -z "$$tests" ]; then echo "No package differs from $(BASE)."; exit; fi; \
+	echo "Testing $$tests"; \
+	$(BIN)/python $(PYTEST) $(LIVE_OPTIONS) -m "not repetition" $$tests $(ARGS)
+
+test-repetitions: $(STAMP)
+	@$(MAKE) --no-print-directory --jobs=2 MARKERS=repetition offline live
+
+test-release: $(STAMP) ## every test, with all earlier releases and all seeds: before a release
+	@rm -rf build/release; status=0; \
+	for target in test test-long test-clients test-repetitions; do \
+		$(MAKE) --no-print-directory $$target CENSUS=build/release/$$target.jsonl || status=1; \
+	done; \
+	$(MAKE) --no-print-directory census RESULTS=build/release && exit $$status
+
+# Only the clients' environment can collect the whole suite.
+census: $(CLIENTS)/.installed
+	PYTHONHASHSEED=0 $(CLIENTS)/bin/python -m tests.support.census $(RESULTS)
+
+costs: $(STAMP) ## the time that the tests of the last .ci/run took, by stage and file
+	@$(BIN)/python -m tests.support.census --costs $(RESULTS)
 
 explore: $(STAMP) ## property tests and seeded tests, with new examples and a new seed
 	$(BIN)/python -m pytest $(BY_FILE) -m "hypothesis or new_seed" --hypothesis-profile=all $(ARGS)
@@ -106,12 +151,13 @@ lowest: $(STAMP) ## all tests with the lowest version of every dependency that s
 		--requirement $(LOWEST)/requirements.txt
 	$(LOWEST)/bin/python -m pytest $(ARGS)
 
-# These tests are repetitions, so the census does not count them.
-test-newest: ## the storage, configuration and start-up tests on Python 3.14 (NEWEST_PYTHON=PATH)
+install-newest:
 	@command -v "$(NEWEST_PYTHON)" >/dev/null \
 		|| { echo "make: $(NEWEST_PYTHON) was not found; install it, or set NEWEST_PYTHON" >&2; exit 1; }
 	@$(MAKE) --no-print-directory VENV=$(NEWEST) PYTHON="$(NEWEST_PYTHON)" $(NEWEST)/.installed
-	$(NEWEST)/bin/python -m pytest $(BY_FILE) -m "not long" tests/live/test_tap.py \
+
+test-newest: install-newest ## the storage, configuration and start-up tests on Python 3.14 (NEWEST_PYTHON=PATH)
+	$(NEWEST)/bin/python $(PYTEST) $(BY_FILE) -m "not long" tests/live/test_tap.py \
 		tests/kernel/storage tests/config tests/process tests/runtime \
 		tests/features/disks/test_start.py tests/features/multicore/test_host_components.py \
 		tests/features/deliveries/test_http_client.py
@@ -182,21 +228,21 @@ $(NODE_STAMP): setup.py constraints.txt
 	echo "Installing into $(VENV) with $$($$python --version); this takes a minute..."; \
 	start=$$(date +%s); \
 	"$$python" -m venv --clear $(VENV); \
-	$(BIN)/python $(INSTALL) --no-compile --constraint $(CONSTRAINTS) --editable .; \
+	$(call install,$(VENV)) --constraint $(CONSTRAINTS) --editable .; \
 	touch $@; \
 	echo "Installed in $$(( $$(date +%s) - start )) s."
 
 $(STAMP): $(NODE_STAMP)
 	@echo "Installing the development tools into $(VENV)..."
-	@$(BIN)/python $(INSTALL) --no-compile --constraint $(CONSTRAINTS) --editable '.[dev]'
+	@$(call install,$(VENV)) --constraint $(CONSTRAINTS) --editable '.[dev]'
 	@touch $@
 
 $(MUTATIONS_STAMP): $(STAMP)
-	@$(BIN)/python $(INSTALL) --no-compile --constraint $(CONSTRAINTS) --editable '.[mutations]'
+	@$(call install,$(VENV)) --constraint $(CONSTRAINTS) --editable '.[mutations]'
 	@touch $@
 
 $(DOCS_STAMP): $(NODE_STAMP)
-	@$(BIN)/python $(INSTALL) --no-compile --constraint $(CONSTRAINTS) --editable '.[docs]'
+	@$(call install,$(VENV)) --constraint $(CONSTRAINTS) --editable '.[docs]'
 	@touch $@
 
 # The clients need their own versions of the AWS libraries, and awscli an older docutils.
@@ -207,7 +253,7 @@ $(CLIENTS)/.installed: $(STAMP) tests/clients/requirements.txt tests/clients/pac
 	echo "Installing S3 clients into $(CLIENTS); this takes a few minutes..."; \
 	$(BIN)/python -m venv --clear $(CLIENTS); \
 	sed -E '/^(boto3|botocore|s3transfer|python-dateutil|docutils)==/d' $(CONSTRAINTS) > $(CLIENTS)/constraints.txt; \
-	$(CLIENTS)/bin/python $(INSTALL) --no-compile --constraint $(CLIENTS)/constraints.txt --editable '.[dev]' \
+	$(call install,$(CLIENTS)) --constraint $(CLIENTS)/constraints.txt --editable '.[dev]' \
 		--requirement tests/clients/requirements.txt; \
 	if command -v npm >/dev/null; then \
 		cp tests/clients/package.json $(CLIENTS); \

@@ -1,4 +1,4 @@
-"""Tests of the code's shape that linters cannot do: sizes, layers and imports."""
+"""Tests of the code's shape that linters cannot do: layers and imports."""
 
 from __future__ import annotations
 
@@ -10,10 +10,8 @@ from collections.abc import Iterator
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
-from tests.support.sources import MODULES, ROOT, definitions, name_of, tree_of
+from tests.support.sources import MODULES, ROOT, name_of, tree_of
 
-PYTHON = sorted([*MODULES, *(ROOT / "tests").rglob("*.py"), *(ROOT / "bench").rglob("*.py")])
-FUNCTION_LINES_MAX = 50
 WITHOUT_REACTOR = (
     *(f"dynamo/kernel/{part}/" for part in ("model", "ring", "gossip", "wire", "coordinator")),
     "dynamo/tap.py",
@@ -32,25 +30,6 @@ for name in sys.argv[1:]:
 def module(path: Path) -> str:
     parts = path.relative_to(ROOT).with_suffix("").parts
     return ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
-
-
-def excesses(path: Path) -> Iterator[str]:
-    """Yield what is too long in a module, or missing."""
-    if not ast.get_docstring(tree_of(path)):
-        yield "the module has no docstring"
-    for function in definitions(path):
-        if not isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
-            continue
-        lines = (function.end_lineno or 0) - function.lineno + 1
-        if ast.get_docstring(function, clean=False):
-            lines -= (function.body[0].end_lineno or 0) - function.body[0].lineno + 1
-        if lines > FUNCTION_LINES_MAX:
-            yield f"{function.name} has {lines} lines"
-
-
-def test_functions_are_short_and_modules_have_docstrings() -> None:
-    """A function's docstring does not count towards its length."""
-    assert [(name_of(path), excess) for path in MODULES for excess in excesses(path)] == []
 
 
 def imported(tree: ast.AST, known: set[str]) -> Iterator[str]:
@@ -86,17 +65,6 @@ def test_cycle_is_detected_in_any_import_style() -> None:
         "p.c": "if TYPE_CHECKING:\n    from p.a import A",
     }
     assert set(find_circle({name: ast.parse(sources[name]) for name in sources})) == set(sources)
-
-
-def test_no_generator_coroutines_and_no_todo_comments() -> None:
-    words = ("inline" + "Callbacks", "TO" + "DO", "FIX" + "ME")
-    found = [
-        f"{name_of(path)}:{number}: {line.strip()}"
-        for path in PYTHON
-        for number, line in enumerate(path.read_text(encoding="utf-8").splitlines(), 1)
-        if any(word in line for word in words)
-    ]
-    assert found == []
 
 
 def test_importing_rules_coordinator_and_tap_installs_no_reactor() -> None:

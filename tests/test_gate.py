@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.census import summarize
+from tests.support.census import Result, read_results, summarize
+from tests.support.changed import select_tests
 from tests.support.sources import ROOT
 
 pytestmark = pytest.mark.long
@@ -23,6 +24,16 @@ def test_call(): deadlock()
 def test_teardown(resource): assert False
 def test_exit(): threading.Thread(target=deadlock).start()
 """
+BUSY_CHILD = """
+import pytest, subprocess, sys
+WORK = "import time\\nwhile time.process_time() < 0.5: pass\\nprint(flush=True); input()"
+@pytest.fixture(scope="module")
+def child():
+    with subprocess.Popen([sys.executable, "-c", WORK], stdin=-1, stdout=-1) as process:
+        yield process
+def test_first(child): assert child.stdout.readline() == b"wrong"
+def test_second(child): print("the second test")
+"""
 NEEDS_A_TOOL = """
 import pytest
 def test_plain(): pass
@@ -35,7 +46,11 @@ def run_pytest(
     folder: Path, source: str, ci: str = "", *more: str
 ) -> subprocess.CompletedProcess[str]:
     (folder / "test_probe.py").write_text(source)
-    options = [f"--config-file={ROOT / 'pyproject.toml'}", f"--rootdir={folder}", "--census=census"]
+    options = [
+        f"--config-file={ROOT / 'pyproject.toml'}",
+        f"--rootdir={folder}",
+        "--census=a.jsonl",
+    ]
     plugins = ["-p", "tests.support.census", "-p", "tests.support.prerequisites"]
     return subprocess.run(
         [
@@ -80,12 +95,12 @@ def test_census_finds_tests_that_no_tier_ran(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     run_pytest(tmp_path, NEEDS_A_TOOL)
-    lines = (tmp_path / "census").read_text().splitlines()
+    results = read_results(tmp_path)
     files, tests = {"test_probe.py"}, {"test_probe.py::test_plain", "test_probe.py::test_tool"}
-    assert summarize(files, tests, lines) == 0
+    assert summarize(files, tests, results) == 0
     assert "2 tests exist, 1 ran, 1 were skipped." in capsys.readouterr().out
-    assert summarize(files, tests | {"test_probe.py::test_forgotten"}, lines) == 1
-    assert summarize(files | {"test_empty.py"}, tests, lines) == 1
+    assert summarize(files, tests | {"test_probe.py::test_forgotten"}, results) == 1
+    assert summarize(files | {"test_empty.py"}, tests, results) == 1
 
 
 @pytest.mark.parametrize("test", ["test_call", "test_teardown", "test_exit"])
@@ -94,3 +109,31 @@ def test_a_deadlock_ends_with_its_stack(tmp_path, test):
     done = run_pytest(tmp_path, DEADLOCKS, "", *options)
     assert done.returncode == 1
     assert "in deadlock" in done.stderr
+
+
+def test_a_repetition_may_be_left_out_only_if_its_function_ran() -> None:
+    results = [Result("a.py::test_a[1]", "offline")]
+    for repetition, status in (("a.py::test_a[2]", 0), ("a.py::test_b[2]", 1)):
+        assert summarize({"a.py"}, {results[0].test, repetition}, results, {repetition}) == status
+
+
+@pytest.mark.needs("linux")
+def test_census_counts_running_children_and_prints_a_failure_at_once(tmp_path: Path) -> None:
+    output = run_pytest(tmp_path, BUSY_CHILD, "", "-s").stdout
+    assert output.index("FAILED test_probe.py::test_first") < output.index("the second test")
+    first, second = read_results(tmp_path)
+    assert (first.outcome, second.outcome) == ("failed", "passed")
+    assert min(first.cpu_s, first.wall_s) > 0.4
+
+
+@pytest.mark.parametrize(
+    ("files", "tests"),
+    [
+        (["dynamo/features/rebuild/rules/decision.py"], ["tests/features/rebuild"]),
+        (["dynamo/sim/run.py", "tests/sim/test_seeds.py"], ["tests/sim"]),
+        (["tests/live/test_cli.py", "tests/live/test_deleted.py"], ["tests/live/test_cli.py"]),
+        (["tests/support/cluster.py", "README.md"], ["tests"]),
+    ],
+)
+def test_changed_files_select_the_tests_of_their_packages(files, tests) -> None:
+    assert select_tests(files) == tests

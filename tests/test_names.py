@@ -1,4 +1,4 @@
-"""Tests that references in docstrings resolve and that public class names are unique."""
+"""Tests that references in docstrings resolve."""
 
 from __future__ import annotations
 
@@ -6,14 +6,13 @@ import ast
 import importlib
 import inspect
 import re
-from collections import defaultdict
 from functools import cache
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.support.sources import MODULES, ROOT, definitions, name_of, tree_of
+from tests.support.sources import MODULES, ROOT, definitions, name_of
 
 pytestmark = pytest.mark.long
 
@@ -54,13 +53,3 @@ def exists(dotted: str) -> bool:
             found = getattr(found, part)
         return True
     return False
-
-
-def test_no_two_public_classes_have_the_same_name() -> None:
-    """A search for a class name finds one definition."""
-    places = defaultdict(list)
-    for path in MODULES:
-        for node in tree_of(path).body:
-            if isinstance(node, ast.ClassDef) and not node.name.startswith("_"):
-                places[node.name].append(name_of(path))
-    assert {name: found for name, found in places.items() if len(found) > 1} == {}

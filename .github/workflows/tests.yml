@@ -11,29 +11,53 @@ on:
 permissions:
   contents: read
 
+# Weekly and manual runs add the repetitions of `make test-release`, and the newest dependencies.
 jobs:
-  pinned:
-    name: Pinned dependencies
-    if: github.event_name != 'schedule'
+  stage:
+    name: ${{ matrix.stage }}, ${{ matrix.dependencies }} dependencies
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    steps: &steps
-      - uses: actions/checkout@v4
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: [test, offline, live, upgrades, clients, newest, docs, repetitions]
+        dependencies: [pinned, newest]
+        exclude:
+          - stage: ${{ contains('push pull_request', github.event_name) && 'repetitions' || '' }}
+          - dependencies: ${{ contains('push pull_request', github.event_name) && 'newest' || '' }}
+    env:
+      CONSTRAINTS: ${{ matrix.dependencies == 'pinned' && 'constraints.txt' || '/dev/null' }}
+    steps:
+      - &checkout
+        uses: actions/checkout@v4
         with:
           fetch-depth: 0 # The upgrade tests run earlier releases.
-      - uses: actions/setup-python@v5
+      - &python
+        uses: actions/setup-python@v5
         with:
           python-version: "3.11"
       - uses: mamba-org/setup-micromamba@v2
       # Some tests mount file systems, which requires root.
-      - name: make test, make test-long and make test-clients
-        run: sudo env "PATH=$PATH" "CONSTRAINTS=${CONSTRAINTS:-constraints.txt}" .ci/run
+      - run: sudo env "PATH=$PATH" "CONSTRAINTS=$CONSTRAINTS" .ci/run ${{ matrix.stage }}
+      - if: ${{ !cancelled() }}
+        uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.dependencies }}-${{ matrix.stage }}
+          path: build/ci/${{ matrix.stage }}.*
+          overwrite: true
 
-  newest:
-    name: Newest dependencies
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+  census:
+    needs: stage
+    if: ${{ !cancelled() }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    env:
-      CONSTRAINTS: /dev/null
-    steps: *steps
+    timeout-minutes: 20
+    steps:
+      - *checkout
+      - *python
+      - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: pinned-*
+          merge-multiple: true
+          path: build/ci
+      - run: sudo env "PATH=$PATH" .ci/run census

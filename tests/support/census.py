@@ -1,116 +1,184 @@
-"""Checks that the tiers together have run every test.
+"""Records the outcome and cost of each test, and checks that no test was left out.
 
-As a pytest plugin, `--census=FILE` appends the outcome of each test to FILE. As a program,
-`python -m tests.support.census FILE` collects the whole suite and compares it with FILE. It also
-lists the test files that took the most time.
+As a pytest plugin, `--census=FOLDER/STAGE.jsonl` appends a line for each test, and prints failures
+at once. `python -m tests.support.census FOLDER` prints the costs by stage and file, and compares
+the records with the whole suite.
 """
 
 from __future__ import annotations
 
+import argparse
 import json
-import os
 import sys
-from collections import Counter
-from collections.abc import Generator, Iterable
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable, Generator, Sequence, Set
 from pathlib import Path
 
+import attrs
 import pytest
 
-SLOWEST_FILES = 20
+from tests.support.cpu_time import measure_cpu_s
+
+COSTLIEST_FILES = 25
+FAILURE_LINES = 40
+
+
+@attrs.define
+class Result:
+    """The costs include setup, teardown and child processes."""
+
+    test: str
+    stage: str
+    outcome: str = "passed"
+    skip_reason: str = ""
+    wall_s: float = 0.0
+    cpu_s: float = 0.0
+
+    @property
+    def file(self) -> str:
+        return self.test.partition("::")[0]
 
 
 class Stopwatch:
-    """Adds to each report the time since the previous one.
+    """Adds to each report the wall and CPU time since its test began."""
 
-    That is CPU time, including finished subprocesses, because tests at a low priority mostly wait
-    for the processor. For live tests it is elapsed time, because their nodes are not subprocesses.
-    """
-
-    def __init__(self) -> None:
-        self._previous = os.times()
+    def pytest_runtest_logstart(self) -> None:
+        self._start_wall_s = time.perf_counter()
+        self._start_cpu_s = measure_cpu_s()
 
     @pytest.hookimpl(wrapper=True)
-    def pytest_runtest_makereport(
-        self, item: pytest.Item
-    ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    def pytest_runtest_makereport(self) -> Generator[None, pytest.TestReport, pytest.TestReport]:
         report = yield
-        now = os.times()
-        *cpu_s, elapsed_s = (new - old for new, old in zip(now, self._previous, strict=True))
-        self._previous = now
-        report.cost_s = elapsed_s if item.get_closest_marker("live") else sum(cpu_s)
+        if report.when == "teardown":
+            report.wall_s = round(time.perf_counter() - self._start_wall_s, 3)
+            report.cpu_s = round(max(0.0, measure_cpu_s() - self._start_cpu_s), 3)
         return report
 
 
 class Recorder:
-    """Appends a line of JSON for each result: test id, outcome, reason for a skip, and seconds."""
+    """Appends each `Result` to a file, as a line of JSON."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, config: pytest.Config) -> None:
+        path.parent.mkdir(parents=True, exist_ok=True)
         self._path = path
-        self._costs_s = Counter[str]()
+        self._config = config
+        self._pending: dict[str, Result] = {}
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        self._costs_s[report.nodeid] += getattr(report, "cost_s", 0)
-        if report.when == "call" or not report.passed:
-            reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else ""
-            cost_s = round(self._costs_s.pop(report.nodeid), 2)
+        result = self._pending.setdefault(report.nodeid, Result(report.nodeid, self._path.stem))
+        if report.failed:
+            result.outcome = "failed"
+            self._print_failure(report)
+        elif report.skipped and result.outcome == "passed":
+            result.outcome = "skipped"
+            result.skip_reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else ""
+        # The last report is that of the teardown, or of a worker's crash.
+        if report.when not in ("setup", "call"):
+            result.wall_s = getattr(report, "wall_s", 0.0)
+            result.cpu_s = getattr(report, "cpu_s", 0.0)
             with self._path.open("a") as file:
-                file.write(json.dumps([report.nodeid, report.outcome, reason, cost_s]) + "\n")
+                file.write(json.dumps(attrs.asdict(self._pending.pop(report.nodeid))) + "\n")
+
+    def _print_failure(self, report: pytest.TestReport) -> None:
+        lines = report.longreprtext.splitlines()[-FAILURE_LINES:]
+        text = "\n    ".join([f"\nFAILED {report.nodeid}", *lines])
+        self._config.get_terminal_writer().write(f"{text}\n", flush=True)
 
 
 class Inventory:
-    """Keeps the ids of the collected tests."""
+    """Keeps the ids of the collected tests, and of those that `make test-release` selects."""
 
     def __init__(self) -> None:
         self.tests: set[str] = set()
+        self.repetitions: set[str] = set()
 
     def pytest_itemcollected(self, item: pytest.Item) -> None:
         self.tests.add(item.nodeid)
+        if item.get_closest_marker("repetition"):
+            self.repetitions.add(item.nodeid)
 
     def pytest_runtestloop(self) -> bool:
         return True  # Run nothing.
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--census", type=Path, help="append the outcome of each test to this file")
+    parser.addoption("--census", type=Path, help="append each test's outcome and cost to this file")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     if path := config.getoption("census"):
         config.pluginmanager.register(Stopwatch())
         if not hasattr(config, "workerinput"):  # Workers of xdist report to the main process.
-            config.pluginmanager.register(Recorder(path.absolute()))
+            config.pluginmanager.register(Recorder(path.absolute(), config))
 
 
-def summarize(files: set[str], tests: set[str], lines: Iterable[str]) -> int:
-    """Print the counts. Return 1 if a test failed or never ran, or if a test file has no test."""
-    results = [json.loads(line) for line in lines]
-    skipped = {test: reason for test, outcome, reason, _ in results if outcome == "skipped"}
-    ran = {test for test, outcome, *_ in results if outcome != "skipped"}
+def read_results(folder: Path) -> list[Result]:
+    lines = (line for path in folder.glob("*.jsonl") for line in path.read_text().splitlines())
+    return [Result(**json.loads(line)) for line in lines]
+
+
+def print_costs(results: Sequence[Result], heading: str, key: Callable[[Result], str]) -> None:
+    groups = defaultdict(list)
+    for result in results:
+        groups[key(result)].append(result)
+    rows = [
+        (sum(each.cpu_s for each in group), sum(each.wall_s for each in group), len(group), name)
+        for name, group in groups.items()
+    ]
+    print(f"\n  CPU s  wall s   tests  {heading}")
+    for cpu_s, wall_s, count, name in sorted(rows, reverse=True)[:COSTLIEST_FILES]:
+        print(f"{cpu_s:7.0f} {wall_s:7.0f} {count:7}  {name}")
+
+
+def summarize(
+    files: Set[str], tests: Set[str], results: Sequence[Result], repetitions: Set[str] = frozenset()
+) -> int:
+    """Print the counts. Return 1 if a test failed or never ran, or if a test file has no test.
+
+    One of the `repetitions` may be missing if its function ran with other parameters.
+    """
+    skipped = {each.test: each.skip_reason for each in results if each.outcome == "skipped"}
+    ran = {each.test for each in results if each.outcome != "skipped"}
+    functions = {test.partition("[")[0] for test in ran}
+    postponed = {test for test in repetitions - ran if test.partition("[")[0] in functions}
     faults = {
-        "Failed": {test for test, outcome, *_ in results if outcome == "failed"},
-        "Never ran": tests - ran - skipped.keys(),
+        "Failed": {each.test for each in results if each.outcome == "failed"},
+        "Never ran": tests - ran - skipped.keys() - postponed,
         "No test collected": files - {test.partition("::")[0] for test in tests},
     }
-    costs_s = Counter[str]()
-    for test, *_, cost_s in results:
-        costs_s[test.partition("::")[0]] += cost_s
-    for file, cost_s in costs_s.most_common(SLOWEST_FILES):
-        print(f"{cost_s:5.0f} s {file}")
     for fault, names in faults.items():
         for name in sorted(names):
             print(f"{fault}: {name}")
     for reason, count in Counter(skipped.values()).most_common():
         print(f"{count} x {reason}")
     print(f"{len(tests)} tests exist, {len(ran)} ran, {len(skipped)} were skipped.")
+    if postponed:
+        print(f"{len(postponed)} repetitions are left to `make test-release`.")
     return int(any(faults.values()))
 
 
-def main(path: Path) -> int:
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser.add_argument("folder", type=Path)
+    parser.add_argument("--costs", action="store_true", help="only print the costs")
+    options = parser.parse_args()
+    results = read_results(options.folder)
+    if not results:
+        parser.error(f"{options.folder} has no records. Run .ci/run first.")
+    print_costs(results, "stage", lambda result: result.stage)
+    print_costs(results, "file", lambda result: result.file)
+    if options.costs:
+        return 0
     inventory = Inventory()
     status = pytest.main(["-q", "tests"], plugins=[inventory])
     files = {str(file) for file in Path("tests").rglob("test_*.py")}
-    return status or summarize(files, inventory.tests, path.read_text().splitlines())
+    # Tests on the newest Python do not replace those on the oldest.
+    results = [each for each in results if each.stage != "newest"]
+    is_release_run = any(each.test in inventory.repetitions for each in results)
+    optional = set() if is_release_run else inventory.repetitions
+    return status or summarize(files, inventory.tests, results, optional)
 
 
 if __name__ == "__main__":
-    sys.exit(main(Path(sys.argv[1])))
+    sys.exit(main())

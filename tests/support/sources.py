@@ -9,6 +9,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 MODULES = sorted((ROOT / "dynamo").rglob("*.py"))
 """The modules of the node."""
+WAITS = ROOT / "docs/internals/kernel/waits.md"
 
 Definition = ast.Module | ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -41,3 +42,10 @@ def definitions(path: Path) -> tuple[Definition, ...]:
         for block in _BLOCKS:
             left += getattr(node, block, ())
     return tuple(found)
+
+
+def read_table(page: Path, heading: str) -> list[list[str]]:
+    """Return the cells of the table under a heading of a page, without the table's head."""
+    part = page.read_text().split(f"## {heading}\n")[1].split("\n## ")[0]
+    table = [line for line in part.splitlines() if line.startswith("| ")]
+    return [[cell.strip() for cell in line.strip("|").split(" | ")] for line in table[2:]]
