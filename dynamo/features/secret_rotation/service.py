@@ -101,6 +101,9 @@ class SecretRotator:
         for host in excluded_hosts:
             self._require_down(host)
         hosts = self._hosts()
+        # An evicted node that is down misses the rotation, so the result must name it.
+        evicted_hosts = set(hosts_of(self._view.layout.list_fully_evicted())).difference(hosts)
+        excluded_hosts = (*excluded_hosts, *sorted(evicted_hosts.difference(excluded_hosts)))
         await self._require_members_ready(previous, excluded_hosts)
         old_secret = self.local_secrets.current.secrets[0]
         next_secret = new_secret(self._sealing.random_bytes)
@@ -168,7 +171,7 @@ class SecretRotator:
         return {name: replies.get(name) for name in names}
 
     def _require_down(self, host: str) -> None:
-        if host not in self._hosts():
+        if host not in (*self._hosts(), *hosts_of(self._view.layout.list_fully_evicted())):
             raise _rotation_refused(f"There is no node {host!r}.")
         if self._view.is_healthy(host):
             raise _rotation_refused(f"{host} is up. Only a node that is down can be excluded.")

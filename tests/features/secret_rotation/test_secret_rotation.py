@@ -236,3 +236,16 @@ def test_each_authority_stays_valid_until_it_is_dropped(cluster: Rotating) -> No
     finish(cluster.world, cluster.part("n2").retire_former_ca())
     cluster.run(1)
     assert own.current.certificate_secrets(own.current.secrets) == (secrets[-1],)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("without", [(), ("n3",)])
+def test_an_evicted_node_is_excluded_and_named(cluster: Rotating, without: tuple[str, ...]) -> None:
+    view = cluster.world.node("n2").view
+    cluster.kill("n3")
+    finish(cluster.world, view.layouts.propose(lambda base: base.evict(["n3"]), 5))
+    assert cluster.world.run_until(lambda: view.layout.list_fully_evicted(), 1, 60)
+    cluster.begin(*without)
+    cluster.reach(DROP)
+    cluster.check_end("n1", "n2")
+    assert cluster.ask("/v1/secret", at="n2")["without"] == ["n3"]

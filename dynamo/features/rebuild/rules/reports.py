@@ -61,7 +61,8 @@ def describe_evicted(hosts: Collection[str]) -> Problem:
         ABOUT,
         f"The cluster has evicted {format_names(hosts)} after an outage.",
         "The other nodes have copied the remaining replicas. An evicted node rejoins when it is up "
-        "again and its share fits. It brings back what only it has, such as a write with w=1.",
+        "again and its share fits. It brings back what only it has, such as a write with w=1. "
+        "If the cluster secret was rotated meanwhile, it needs the new one first.",
         (
             Remedy(
                 "If the loss is permanent, make the removal final. That gives up such writes.",
