@@ -42,7 +42,12 @@ from dynamo.text.phrases import (
 ROWS_MAX = 20
 """The maximum number of healthy nodes or disks listed without --all."""
 
-_ALWAYS_SHOWN_CODES = ("setting_differs", "directory_outdated", "files_set_aside", *MAINTENANCE_PREFIXES)
+_ALWAYS_SHOWN_CODES = (
+    "setting_differs",
+    "directory_outdated",
+    "files_set_aside",
+    *MAINTENANCE_PREFIXES,
+)
 
 COLUMNS = ("NODE", "ZONE", "STATE", "DISK", "REPLICAS", "HINTS", "VERSION")
 LATENCY_COLUMNS = {"PING": "round_trip", "SYNC": "sync", "P99": "p99"}

@@ -112,6 +112,7 @@ class BackgroundTasks:
         cluster = self._cluster
         view = cluster.view
         node_state = self._storage.node_state
+        view.layouts.hold = self.snapshot_hold
         recovery_puller = PartitionPuller(
             context, cluster.refilling, clock, self._make_state_sources()
         )

@@ -3,6 +3,7 @@
 import pytest
 
 from dynamo.kernel.background.snapshot_hold import SnapshotHold
+from dynamo.kernel.membership.layout.progress import LayoutProgress
 from dynamo.kernel.membership.protocol_versions import ProtocolVersionTracker
 from dynamo.sim.clients.http_client import request_bytes
 from tests.support.operated_fleet import OperatedFleet, make_content, make_paths
@@ -10,6 +11,7 @@ from tests.support.operated_fleet import OperatedFleet, make_content, make_paths
 PATHS = make_paths("k", 12)
 MACHINES = (1, 2, 3, 4)
 APART_S = 10
+LEAVE = request_bytes(b"POST", b"/v1/cluster/leave", [], b"{}")
 
 
 class SnapshotFleet(OperatedFleet):
@@ -86,13 +88,27 @@ def test_a_drain_that_begins_between_snapshots_ends_after_the_restore():
     cluster.store(PATHS)
     cluster.hold()
     cluster.take(1, 2)
-    assert cluster.send(4, request_bytes(b"POST", b"/v1/cluster/leave", [], b"{}")).status == 202
+    assert cluster.send(4, LEAVE).status == 202
     cluster.run(APART_S)
     assert cluster.layout.stage == "coming"
     cluster.take(3, 4)
     cluster.restore_all()
     cluster.await_ring(["n1", "n2", "n3"])
     assert not cluster.list_unreadable(PATHS)
+
+
+@pytest.mark.long
+def test_a_node_that_has_already_drained_leaves_only_after_the_hold(monkeypatch):
+    cluster = SnapshotFleet()
+    with monkeypatch.context() as patch:
+        patch.setattr(LayoutProgress, "can_advance", lambda *_: False)
+        assert cluster.send(4, LEAVE).status == 202
+        cluster.wait_until(lambda: cluster.view(4).layouts.synced, "n4 did not drain")
+        cluster.hold()
+    cluster.run(APART_S)
+    assert cluster.layout.stage == "coming"
+    cluster.say("snapshot release", 0)
+    cluster.await_ring(["n1", "n2", "n3"])
 
 
 @pytest.mark.long

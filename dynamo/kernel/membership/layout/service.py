@@ -110,6 +110,12 @@ class LayoutHost(ClusterView, ProgressSource, Protocol):
         """
 
 
+class DepartureHold(Protocol):
+    """Implemented by `dynamo.kernel.background.snapshot_hold.SnapshotHold`."""
+
+    def is_active(self) -> bool: ...
+
+
 class LayoutService:
     """The layout that this node uses, its votes on the next one, and its own proposals.
 
@@ -130,6 +136,9 @@ class LayoutService:
 
     _storing_since: float | None = None
     """When this node began trying to persist a newer layout, or None."""
+
+    hold: DepartureHold | None = None
+    """Keeps leaving members in the ring, because the snapshot of a departed one cannot start."""
 
     failure_reason = ""
     """Why this node's last proposal under the present layout failed, or ""."""
@@ -558,6 +567,12 @@ class LayoutService:
                 layout
             ):
                 return lambda base: base.renew() if base.version == layout.version else None
+            return None
+        if (
+            self.hold
+            and self.hold.is_active()
+            and any(map(layout.is_decommissioning, layout.names()))
+        ):
             return None
         if not self.progress.can_advance(layout) or not self._check_stage_turn():
             return None
