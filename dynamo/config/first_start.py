@@ -3,6 +3,7 @@
 - A new node that bootstraps a cluster generates the cluster secret and an admin token.
 - A new node that joins needs the cluster's secret. A missing or weak secret is accepted only if the
   cluster is already running that way (`dynamo.config.seed_inquiry`).
+- A node that `dynamo init` has set up never generates a second secret after losing its disk.
 - An existing node starts as before, and logs security warnings.
 
 Loopback-only nodes skip all this, but a new one requires keys if its cluster does
@@ -13,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from pathlib import Path
+from shlex import quote
 
 import attrs
 import msgspec
@@ -24,12 +26,16 @@ from dynamo.config.schema import Config, ConfigError
 from dynamo.config.secret_folder import SecretFolder, new_secret
 from dynamo.config.secret_strength import entropy_bits, is_weak
 from dynamo.config.seed_inquiry import SeedProbeResult, probe_seeds
+from dynamo.config.yaml_text import read_text
 from dynamo.kernel.settings import Address
 from dynamo.kernel.wire.member_certificates import make_ca_certificate
-from dynamo.runtime.paths import exists
+from dynamo.runtime.paths import exists, is_file
 
 MEMBERS_CA_FILE = "members.pem"
 """The members' CA file under `secrets/`, written as soon as the node uses a secret."""
+
+GENERATED_HEADERS = ("# `dynamo init` has written this.", "# `dynamo expand` has written this.")
+"""How the commands that store a secret in the data directory mark their configuration files."""
 
 OPEN_ACCESS = "open_access"
 """The marker file under `secrets/` of a node that joined a cluster without access keys."""
@@ -58,7 +64,10 @@ class Preparation:
     """The admin token that all members should accept, or "" if this node does not set it."""
 
     spare_admin_token: str = attrs.field(default="", repr=False)
-    """The admin token to use if the cluster turns out to have none. It is not stored yet."""
+    """The admin token to use if the cluster turns out to have none.
+
+    It equals `shared_admin_token` if this start has generated that, and is otherwise not stored.
+    """
 
     folder: SecretFolder | None = None
     """The secrets directory that receives the first access key. None without a real disk."""
@@ -104,6 +113,7 @@ def prepare_secrets(
     config = with_effective_secret(config)
     if not config.listen.cluster.is_loopback and is_new:
         if config.cluster.secret is None and is_first:
+            _refuse_lost_directory(config, folder)
             folder.write("cluster", f"{new_secret(random_bytes)}\n")
             config = with_effective_secret(config)
         if not _is_secret_strong_or_off(config):
@@ -118,6 +128,7 @@ def prepare_secrets(
     if admin_token is None and config.cluster.admin_token is None:
         if is_first and needs_admin:
             admin_token = new_secret(random_bytes)
+            spare_token = admin_token
             folder.write("admin", f"{admin_token}\n")
         else:
             # The cluster may have no token yet, if its nodes started together or never needed one.
@@ -231,6 +242,23 @@ def _require_safe_secret(config: Config, seed_status: SeedProbeResult) -> None:
                 "reach this port and want no secret, write `secret: [null]` under cluster"
             )
     raise ConfigError("cluster.secret", f"{problem}. {advice}")
+
+
+def _refuse_lost_directory(config: Config, folder: SecretFolder) -> None:
+    """Raise `ConfigError` if the data directory lacks what `dynamo init` has stored in it."""
+    file = config.file
+    if file is None or not is_file(file) or exists(folder.path / "name"):
+        return
+    if any(line.startswith(GENERATED_HEADERS) for line in read_text(str(file)).splitlines()):
+        raise ConfigError(
+            "node.data_dir",
+            f"{folder.data_dir} has lost its data and the secret of the cluster, so this node "
+            "would create a second cluster. If its disk is not mounted, mount it. To rejoin with "
+            f"an empty disk, rename {file}, run `dynamo invite` on another node, and run its "
+            f"output here with `--name {quote(config.node.name)} --set "
+            f"{quote(f'node.data_dir={folder.data_dir}')}`. To start over with a new cluster, "
+            f"rename {file} and run `dynamo init`",
+        )
 
 
 def _refuse_lost_secret(config: Config, folder: SecretFolder) -> None:

@@ -284,6 +284,9 @@ class LocalMember(ClusterView, Protocol):
     def origin(self) -> MessageOrigin | None:
         """Return the sender header for the next outgoing message."""
 
+    def merge_blocker(self, origin: MessageOrigin | None) -> str:
+        """Return why the sender may only list buckets while its cluster merges, or ""."""
+
     def record_origin(self, origin: MessageOrigin) -> None:
         """Record the commit number and layout version in the header of a peer's message."""
 

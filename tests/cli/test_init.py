@@ -5,13 +5,14 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import shutil
 from pathlib import Path
 
 import pytest
 
 from dynamo.cli.setup import address, expand, start
-from dynamo.config import Address, load, seed_inquiry
-from dynamo.config.first_start import with_effective_secret
+from dynamo.config import Address, ConfigError, load, seed_inquiry
+from dynamo.config.first_start import prepare_secrets, with_effective_secret
 from dynamo.config.shared_settings import read_shared_settings
 from tests.support.scripted_node import run_command
 
@@ -354,3 +355,20 @@ def test_names_stay_as_typed_and_a_file_with_a_secret_is_private() -> None:
     assert init("--set", "node.zone=007", "--set", f"cluster.secret={SECRET}") == ""
     assert load("node.yaml", host_name="host").node.zone == "007"
     assert Path("node.yaml").stat().st_mode & 0o077 == 0
+
+
+@pytest.mark.parametrize("name_source", ["generated", "option", "variable"])
+def test_the_first_node_founds_no_second_cluster_on_a_new_disk(name_source, monkeypatch) -> None:
+    def prepare():
+        return prepare_secrets(load("node.yaml", host_name="host"), os.urandom)
+
+    if name_source == "variable":
+        monkeypatch.setenv("DYNAMO_CLUSTER_NAME", "mine")
+    assert init(*(["--cluster", "mine"] if name_source == "option" else [])) == ""
+    shutil.rmtree(prepare().config.node.data_dir)
+    for _ in range(2):
+        with pytest.raises(ConfigError, match=r"would create a second cluster.*To start over"):
+            prepare()
+    Path("node.yaml").rename("former.yaml")
+    assert init() == ""
+    assert prepare().starts_cluster

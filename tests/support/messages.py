@@ -48,6 +48,9 @@ class Loner:
 
     def origin(self) -> None: ...
 
+    def merge_blocker(self, origin: object) -> str:
+        return ""
+
     def record_origin(self, origin: object) -> None: ...
 
     def refusal_reason(self, origin: object, *, has_records: bool, reaches_outdated: bool) -> str:

@@ -208,7 +208,10 @@ def _write_config(conf: str, values: dict[str, Any]) -> Config:
         )
         if secret:
             _store_secret(config, secret)
-        if "name" in values.get("cluster", {}) and not exists(config.node.data_dir / "store"):
+        # Without a secret or a name, the first start would take the directory for a lost one.
+        has_secret = bool(secret or config.cluster.secret or config.listen.cluster.is_loopback)
+        needs_name = "name" in values.get("cluster", {}) or not has_secret
+        if needs_name and not exists(config.node.data_dir / "store"):
             SecretFolder(config.node.data_dir).write("name", f"{name}\n")
     except BaseException:
         path.unlink()

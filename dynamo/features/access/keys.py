@@ -30,7 +30,6 @@ from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.access.rules.entries import (
     ALL_BUCKETS,
     FIRST_KEY_ENTRY,
-    FORMER_ADMIN,
     NAME_BYTES_MAX,
     KeyAuthor,
     KeyPolicy,
@@ -45,7 +44,7 @@ from dynamo.features.encryption.sealing_keys import SealingKeyring
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.requests import Attempt, never_disconnects
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.kernel.model.formats.entries import ADMIN
+from dynamo.kernel.model.formats.entries import ADMIN, FORMER_ADMIN
 from dynamo.kernel.wire.protocol import (
     GLOBAL_GRANTS,
     IDENTITY_POLICIES,

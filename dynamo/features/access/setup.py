@@ -143,7 +143,13 @@ class AccessBootstrapTask:
         folder = self.preparation.folder
         is_replacement = self.keys.has_admin_token
         try:
-            await self.keys.set_admin_token(token)
+            if token == self.preparation.spare_admin_token:
+                # An empty node has generated it, so the token of an existing cluster stays.
+                await self.keys.make_admin_token(token)
+                if not self.keys.is_admin_token(token):
+                    raise FormerToken
+            else:
+                await self.keys.set_admin_token(token)
         except FormerToken:
             if self._token == token:
                 self._token = ""
@@ -235,9 +241,10 @@ def log_new_cluster(preparation: Preparation) -> None:
     config = preparation.config
     log.info(
         "This node starts empty and on its own, because {where} has no data and cluster.seeds "
-        "names no other node. If it replaces a member of a running cluster, it rejoins when the "
-        "others contact it, and recovers its files from them. Otherwise this is a new cluster. If "
-        "you expect your files here, stop the node and correct node.data_dir.",
+        "names no other node. If it replaces a member of a running cluster and was given that "
+        "cluster's secret, it rejoins when the others contact it, and recovers its files from "
+        "them. Otherwise this is a new cluster. If you expect your files here, stop the node and "
+        "correct node.data_dir.",
         where=str(config.node.data_dir),
     )
     if not config.listen.cluster.is_loopback:

@@ -52,6 +52,7 @@ STATE_BYTES_MAX = 8 * 2**20
 """Size limit for a full state exchange; enough for more than 10,000 members."""
 
 DropReason = Literal[
+    "held",
     "empty",
     "too_long",
     "version",

@@ -5,6 +5,8 @@
 - `handshake`: metadata sync with a member that has appeared or failed a request.
 - `readiness`: when this node serves requests.
 - `admission`: whether a peer is of this cluster, and whether either data directory is outdated.
+- `cluster_merge`: reconciles the bucket tables when two clusters merge.
+- `relocation`: holds a copied data directory whose seeds point away from its cluster.
 - `identity`: what this node reports about itself.
 - `protocol_versions`: version negotiation during rolling upgrades.
 - `layout`: consensus on the ring, and the stages of a ring change.

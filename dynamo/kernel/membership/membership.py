@@ -45,6 +45,7 @@ from dynamo.kernel.hosts import host_of, is_first
 from dynamo.kernel.interfaces import Liveness as LivenessWord
 from dynamo.kernel.interfaces import MemberStatus, Peer, Replica
 from dynamo.kernel.membership.admission import NO_TESTIMONY, PeerAdmission
+from dynamo.kernel.membership.cluster_merge import ClusterMerger
 from dynamo.kernel.membership.duplicate_node import check_for_clone
 from dynamo.kernel.membership.handshake import MIN_DELAY_S, Handshakes
 from dynamo.kernel.membership.identity import NodeIdentity
@@ -56,6 +57,7 @@ from dynamo.kernel.membership.member_notices import HostEventReporter, MemberEve
 from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.membership.peer_table import PeerState, PeerTable, member_status
 from dynamo.kernel.membership.readiness import ReadinessTracker
+from dynamo.kernel.membership.relocation import RelocationGuard
 from dynamo.kernel.membership.tcp_fallback import TcpFallback
 from dynamo.kernel.peers.remote import RemoteReplica
 from dynamo.kernel.peers.treq_client import PeerClient
@@ -182,6 +184,8 @@ class Membership:
         self.handshakes = Handshakes(
             local_info, peers, protocol, self._buckets, clock, timeout, self
         )
+        self.merger = ClusterMerger(identity)
+        self.relocation = RelocationGuard(identity, self._seeds, self)
         self.local_health = LocalHealth(local_info.name, peers, self.handshakes, clock, timeout)
         self.processes = HostMembers(
             ring_member, identity.config.node.processes, identity.disks, peers, protocol, clock
@@ -212,6 +216,10 @@ class Membership:
         """Start to gossip. The port must be open already. `local` is this node's own replica."""
         self._local = local
         self._mover = mover
+        self.relocation.start()
+        self._seeds.start()
+
+    def begin_gossip(self) -> None:
         for member in self._swim.remembered.possibly_restarted:
             self.handshakes.update_member(member, appeared=False)
             self.peers.assume_up_temporarily(member.name)
@@ -219,12 +227,12 @@ class Membership:
             self.handshakes.update_member(member.with_liveness(Liveness.ALIVE), appeared=True)
         self.gossip.join(self._seeds.addresses, is_complete=not self._seeds.unresolved)
         self.readiness.start()
-        self._seeds.start()
 
     def announce_stop(self) -> Deferred[None]:
         """Announce by gossip that this process stops. The result fires when that is done."""
         if self._stop_announced is None:
             self._stop_announced = Deferred()
+            self.relocation.stop()
             self.gossip.announce_stop()
             if self._swim.wake_at == float("inf") and not self._stop_announced.called:
                 self._stop_announced.callback(None)
@@ -233,6 +241,7 @@ class Membership:
     def stop(self) -> None:
         self._stopped = True
         self._seeds.stop()
+        self.relocation.stop()
         self.readiness.stop()
         self.handshakes.stop()
         self.gossip.stop()
@@ -256,7 +265,7 @@ class Membership:
         return self.readiness.joined
 
     def not_joined_reason(self) -> str:
-        reason = self.readiness.not_joined_reason()
+        reason = self.relocation.hold_reason or self.readiness.not_joined_reason()
         if reason and self.needs_seeds and (names := self._seeds.unresolved):
             reason += f" DNS has returned no address for {', '.join(names)}."
         return reason
@@ -415,6 +424,8 @@ class Membership:
             return
         if peer := self.peers.by_name.get(origin.name):
             self.identity.sightings.record_message(origin)
+            if self.merger.check_pending(origin):
+                self.handshakes.ensure_handshake(peer)
             self.layouts.fetch_if_newer(origin.name, origin.layout)
             if standing is not None and standing.is_outdated and peer.health.receives_requests:
                 self.handshakes.ensure_handshake(peer)
@@ -426,6 +437,9 @@ class Membership:
         return self.admission.refusal_reason(
             standing, has_records=has_records, reaches_outdated=reaches_outdated
         )
+
+    def merge_blocker(self, origin: MessageOrigin | None) -> str:
+        return self.relocation.hold_reason or self.merger.refusal_reason(origin)
 
     def speaks_tls(self, name: str) -> bool:
         peer = self.peers.by_name.get(name)
@@ -444,12 +458,15 @@ class Membership:
             self.identity.info(requester),
             buckets=self._buckets.digest(for_older_release=is_older),
             moved=transfer_report,
+            is_held=bool(self.relocation.hold_reason),
             flooded=self.gossip.is_flooded,
             testimony=self.admission.testimonies.get(requester, NO_TESTIMONY),
             outdated=self.readiness.outdated_reason(),
         )
 
     def handle_exchange(self, body: bytes) -> bytes:
+        if self.relocation.hold_reason:
+            raise BadDatagram("held")
         try:
             remote = decode_state(body, self.identity.config.cluster.name)
         except BadDatagram as error:
@@ -576,6 +593,8 @@ class Membership:
         return self.admission.admit(hello.name, hello.boot, hello.layout, hello.standing)
 
     async def learn_layout(self, replica: Replica, hello: NodeInfo) -> None:
+        if await self.merger.reconcile_with(replica, hello):
+            self.handshakes.repeat_all()
         if (hello.layout, hello.birth) > self.layout.order:
             await self.layouts.fetch(replica)
 

@@ -9,6 +9,8 @@ Timestamps alone are unreliable, so evidence of the partition is required too: a
 that the coordinator set because it could not reach a majority (`mark_isolated`). Only flagged
 versions recreate a bucket, because a hint can also come from a write that failed during the
 deletion.
+
+The files of an interim cluster move in the same way (`dynamo.kernel.model.reconciliation`).
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ from dynamo.kernel.model.documents import join_documents, make_documents, text_o
 from dynamo.kernel.model.formats.upload_names import parse_upload_key
 from dynamo.kernel.model.formats.versions import has_versions, is_delete_marker
 from dynamo.kernel.model.hybrid_clock import DRIFT_MS_MAX, wall_ms_of
+from dynamo.kernel.model.reconciliation import import_cutoff_ms
 from dynamo.kernel.model.record import EMPTY, IDEMPOTENT_ID_BYTES, Record, Version, join_contexts
 
 NOTE = "isolated"
@@ -71,7 +74,11 @@ def carry_to_next_generation(
     """
     if not successor.exists or not _is_file(key):
         return key, EMPTY
-    moved_versions = _versions_after_deletion(record, successor, now_ms, missed=missed)
+    if (cutoff_ms := import_cutoff_ms(successor, old_id)) is None:
+        moved_versions = _versions_after_deletion(record, successor, now_ms, missed=missed)
+    else:
+        moved_versions = [v for v in record.versions if wall_ms_of(v.stamp) > cutoff_ms]
+        missed = True
     if b"\0" in key and not has_versions(successor.properties):
         return key.partition(b"\0")[0], _collapse_versions(old_id, moved_versions)
     remaining_actors = {

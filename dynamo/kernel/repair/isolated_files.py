@@ -19,6 +19,7 @@ from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.reconciliation import import_cutoff_ms
 from dynamo.kernel.model.record import Record, RecordId
 from dynamo.kernel.replica.transfer import FetchChunk, TransferThrottle, deliver_to_owners
 from dynamo.kernel.storage.records import record_rows, row_keys
@@ -90,6 +91,8 @@ class IsolatedFiles:
             return
         if all(is_delete_marker(version) for version in new_record.siblings()):
             return  # The file was deleted there.
+        if import_cutoff_ms(bucket, bucket_id) is not None:
+            return  # The merge was logged once for all files.
         log.info(
             "{key} was stored in bucket {name} by a node that could not know that the bucket had "
             "been deleted. It is in the new bucket of that name now.",
@@ -107,6 +110,7 @@ class IsolatedFiles:
         if bucket_id in self.records.buckets.live:
             return None
         had_successor = self._current_bucket(bucket_id).exists
+        is_imported = import_cutoff_ms(self._current_bucket(bucket_id), bucket_id) is not None
         await self.records.preload_range(bucket_id, after, KEYS_AT_ONCE)
         view = self.records.engine.view()
         hints = self.records.hints
@@ -116,7 +120,7 @@ class IsolatedFiles:
         for count, (key, data) in enumerate(row_keys.walk_keys(view, RECORDS, bucket_id, start), 1):
             row = record_rows.decode_stored(RECORDS, row_keys.row_key(bucket_id, key), data)
             is_missed = hints.has_any() and bool(hints.targets_of(view, bucket_id, key))
-            is_missed = is_missed or self._is_late_delete(bucket_id, row.record)
+            is_missed = is_missed or is_imported or self._is_late_delete(bucket_id, row.record)
             if (is_missed and had_successor) or isolated_writes.has_isolated_write(row.record):
                 candidates.append((key, is_missed))
             if count == KEYS_AT_ONCE:

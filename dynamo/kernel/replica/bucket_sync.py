@@ -109,7 +109,7 @@ class BucketSync:
                 raise PeerProtocolError(
                     self._peer.name, "lists the same buckets and keys again and again"
                 )
-            await self._merge(reply.buckets)
+            await self.merge(reply.buckets)
             peer_states.update((state.name, state) for state in reply.buckets)
             if reply.done or not reply.buckets:
                 self._peer_states = peer_states
@@ -150,7 +150,7 @@ class BucketSync:
             return True
         while True:
             reply = await self._peer.call(request)
-            await self._merge(reply.buckets)
+            await self.merge(reply.buckets)
             if reply.following <= request.start:
                 break
             request = BucketDifference(prefix, request.digests, reply.following)
@@ -180,7 +180,8 @@ class BucketSync:
     def _prefix_shuffle_key(self, prefix: str) -> bytes:
         return blake2b(f"{self._peer.name}/{prefix}".encode(), digest_size=8).digest()
 
-    async def _merge(self, states: Sequence[Bucket]) -> None:
+    async def merge(self, states: Sequence[Bucket]) -> None:
+        """Let states take effect together, in memory if the disk fails."""
         updates = self._select_updates(states)
         unstored_states = self._table.uncommitted
         if any(unstored_states.get(state.name) != state for state in updates):

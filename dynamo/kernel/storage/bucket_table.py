@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator
 from functools import partial
+from typing import Protocol
 
 import attrs
 import msgspec
@@ -46,6 +47,13 @@ reserve fits ten thousand such states and still allows deletes.
 """
 
 log = make_logger()
+
+
+class IncomingStateFilter(Protocol):
+    """Protects states after two clusters have merged. `ClusterMerger` implements it."""
+
+    def adjust(self, local: Bucket, incoming: Bucket) -> Bucket:
+        """Return the state to merge into `local`: `incoming`, or one that outranks it."""
 
 
 @attrs.define
@@ -105,6 +113,8 @@ class BucketTable:
 
     bulk_merges: Lock = attrs.field(factory=Lock)
     """Held while a large page from a peer is merged, so that one commit gets only one of them."""
+
+    incoming_filter: IncomingStateFilter | None = None
 
     _entry_watchers: list[Callable[[Bucket], object]] = attrs.field(factory=list)
     _superseded: dict[str, Bucket] = attrs.field(factory=dict)
@@ -263,12 +273,17 @@ class BucketTable:
 
     def apply_uncommitted(self, states: Iterable[Bucket]) -> None:
         """Apply uncommitted bucket states to client requests, without freeing or moving data."""
-        for bucket in states:
+        for bucket in map(self._adjust, states):
             state = self.get(bucket.name).merge(bucket)
             if state != self.get_committed(bucket.name) and state.generation <= GENERATIONS_MAX:
                 self.uncommitted[bucket.name] = state
                 if state.is_system_entry:
                     self._notify_entry_watchers(state)
+
+    def _adjust(self, incoming: Bucket) -> Bucket:
+        if self.incoming_filter is None:
+            return incoming
+        return self.incoming_filter.adjust(self.get(incoming.name), incoming)
 
     def copies_of(self, bucket_id: bytes, default: int) -> int:
         """Return a bucket's replication factor, or `default` if it has none or is unknown."""
@@ -306,6 +321,7 @@ class BucketTable:
         States beyond `GENERATIONS_MAX` are invalid and ignored. A full disk only accepts deletions,
         small states and votes on retained buckets.
         """
+        incoming = map(self._adjust, incoming)
         incoming = [bucket for bucket in incoming if bucket.generation <= GENERATIONS_MAX]
         merge_job = BucketMergeJob(
             incoming, self.states, self.sizes, self.previous_copies, self.default_copies

@@ -10,7 +10,8 @@ from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.layout.paxos import AcceptorState, Ballot
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.message import VOTES, PeerReply, PeerRequest, RequestLane
-from dynamo.kernel.wire.protocol import TOMBSTONE_CANDIDATES
+from dynamo.kernel.wire.peer_messages import BucketsReply
+from dynamo.kernel.wire.protocol import RECONCILED_MERGES, TOMBSTONE_CANDIDATES
 
 TOMBSTONES = RequestLane(1)
 
@@ -161,7 +162,17 @@ class TombstoneCandidates(PeerRequest[TombstoneCandidatesReply], frozen=True, ta
     sender: str
 
 
+class ForeignBucketList(PeerRequest[BucketsReply], frozen=True, tag=250):
+    """Like `BucketList`, from a member of another lineage that will reconcile the states."""
+
+    lane = RequestLane(1)  # Its own, because the peer rejects batches with other requests.
+    since = RECONCILED_MERGES
+
+    after: str = ""
+
+
 MESSAGES = (
+    ForeignBucketList,
     LayoutRead,
     LayoutPrepare,
     LayoutAccept,

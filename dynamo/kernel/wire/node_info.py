@@ -143,6 +143,9 @@ class NodeInfo(msgspec.Struct, frozen=True):
     lost: tuple[str, int] | None = None
     """The same of a later state that peers have seen, if the directory was rolled back."""
 
+    is_held: bool = False
+    """True while a relocated directory waits (`dynamo.kernel.membership.relocation`)."""
+
     @property
     def versions(self) -> tuple[int, int]:
         """The protocol range, corrected for the two releases before 0.2.0: both advertise version

@@ -107,6 +107,7 @@ ASIDE_FRAGMENTS = RELEASE_0_8  # Set-aside files keep their fragments.
 ASIDE_RESTORES = RELEASE_0_8  # Restoring set-aside files.
 WITHDRAWN_READMISSIONS = RELEASE_0_8  # Layouts name the members that rejoin (`Layout.returning`).
 SNAPSHOT_HOLDS = RELEASE_0_8  # Members free no moved data during a hold for snapshots.
+RECONCILED_MERGES = RELEASE_0_8  # The request `ForeignBucketList`.
 
 SPEAKS = (FIRST_RELEASE, RELEASE_0_8)
 """The oldest and newest protocol version that this release supports."""

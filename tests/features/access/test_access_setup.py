@@ -178,3 +178,22 @@ def test_a_new_token_replaces_the_file_only_on_nodes_that_have_one(tmp_path: Pat
     cluster.pass_time(RECHECK_S + 1)
     found = [SecretFolder(tmp_path / name).read("admin") for name in ("n1", "n2")]
     assert found == ["the token after the rotation", None]
+
+
+def test_a_token_that_an_empty_node_generated_does_not_replace_the_clusters(tmp_path: Path) -> None:
+    cluster = S3Cluster(1, access="keys").cluster
+    setup = cluster.nodes["n1"].access_setup
+    setup.stop()
+    cluster.run(setup.keys.set_admin_token("the token of the operators"))
+    folder = SecretFolder(tmp_path)
+    token = "the token of an empty node"
+    folder.write("admin", token)
+    preparation = attrs.evolve(
+        setup.preparation, folder=folder, shared_admin_token=token, spare_admin_token=token
+    )
+    AccessBootstrapTask(
+        preparation, setup.keys, setup.view, setup.clock, requires_keys=True
+    ).start()
+    cluster.pass_time(2)
+    assert setup.keys.is_admin_token("the token of the operators")
+    assert folder.read("admin") is None

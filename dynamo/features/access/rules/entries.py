@@ -18,7 +18,7 @@ from typing import Literal, get_args
 import msgspec
 
 from dynamo.kernel.model.bucket import ENTRY_PREFIX
-from dynamo.kernel.model.formats.entries import ACCESS_KEY_PREFIX, ADMIN, PERMISSION_PREFIX
+from dynamo.kernel.model.formats.entries import ACCESS_KEY_PREFIX, PERMISSION_PREFIX
 
 RightName = Literal["read", "write", "owner"]
 """`read` allows getting and listing files; `write` allows storing and deleting them. `owner`
@@ -27,7 +27,6 @@ includes both, plus configuring and deleting the bucket."""
 RIGHTS: tuple[RightName, ...] = get_args(RightName)
 
 FIRST_KEY_ENTRY = ENTRY_PREFIX + "first"
-FORMER_ADMIN = ADMIN + "/former/"
 
 ALL_BUCKETS = b""
 """The bucket ID of a grant that applies to all current and future buckets."""

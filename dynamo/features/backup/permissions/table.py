@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from dynamo.errors import BadRequest, BucketExists, OperationRefused
 from dynamo.features.access.rules.entries import (
-    FORMER_ADMIN,
     NAME_BYTES_MAX,
     decode_key,
     key_entry_name,
@@ -47,7 +46,7 @@ from dynamo.kernel.coordinator.buckets.bucket_changes import (
 )
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.bucket_limits import check_configuration_size
-from dynamo.kernel.model.formats.entries import ADMIN, bucket_id_of_permission
+from dynamo.kernel.model.formats.entries import ADMIN, FORMER_ADMIN, bucket_id_of_permission
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.protocol import IDENTITY_POLICIES, ISSUERS
 

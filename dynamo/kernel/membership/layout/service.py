@@ -26,6 +26,7 @@ from dynamo.errors import DynamoError, NotReady
 from dynamo.kernel.gossip.swim.member import Role
 from dynamo.kernel.hosts import is_first
 from dynamo.kernel.interfaces import ClusterView, Replica
+from dynamo.kernel.membership.cluster_merge import ClusterMerger
 from dynamo.kernel.membership.layout.host_processes import HostMembers
 from dynamo.kernel.membership.layout.progress import FOLLOW_S, LayoutProgress, ProgressSource
 from dynamo.kernel.membership.layout.proposer import BACKOFF_S, Proposer
@@ -86,6 +87,7 @@ class LayoutHost(ClusterView, ProgressSource, Protocol):
 
     peers: PeerTable
     processes: HostMembers
+    merger: ClusterMerger
 
     def may_propose(self) -> bool:
         """Return True if this node has finished startup and may propose layouts."""
@@ -304,6 +306,7 @@ class LayoutService:
         me = self.me.name
         if layout.order <= old_layout.order or self._stopped:
             return
+        self._host.merger.require_reconciled(layout.lineage)
         is_same_lineage = layout.descends_from(old_layout)
         # A node without seeds may be found by its old cluster before it has bootstrapped its own.
         was_discovered = (

@@ -10,6 +10,9 @@ from dynamo.kernel.model.bucket import ENTRY_PREFIX
 ADMIN = ENTRY_PREFIX + "admin"
 """Name of the entry with the digest of the admin token."""
 
+FORMER_ADMIN = ADMIN + "/former/"
+"""Name prefix of the entries of retired admin tokens, followed by the digest in hex."""
+
 SECRET_CHANGE = ENTRY_PREFIX + "secret"
 """The entry that tracks the latest rotation of the cluster secret."""
 

@@ -1,0 +1,146 @@
+"""Reconciles the bucket table with that of each member that still has another lineage.
+
+Until then, this node rejects the member's requests and does not adopt its layout. So no plain merge
+can drop a state first. `dynamo.kernel.model.table_merge` has the rules.
+"""
+
+from __future__ import annotations
+
+import attrs
+from twisted.internet.task import deferLater
+
+from dynamo.bounds import BoundedMap
+from dynamo.errors import NotReady, PeerProtocolError
+from dynamo.kernel.gossip.swim.liveness_rules import MEMBERS_MAX
+from dynamo.kernel.interfaces import Replica
+from dynamo.kernel.membership.identity import NodeIdentity
+from dynamo.kernel.model.bucket import PAGE_BUCKETS_MAX, Bucket
+from dynamo.kernel.model.table_merge import ClusterTable, MergeRules, plan_table_merge
+from dynamo.kernel.replica.bucket_sync import BucketSync, handle_bucket_list
+from dynamo.kernel.wire.commit_watermarks import MessageOrigin
+from dynamo.kernel.wire.control_messages import ForeignBucketList
+from dynamo.kernel.wire.node_info import NodeInfo
+from dynamo.kernel.wire.peer_messages import BucketList
+from dynamo.kernel.wire.protocol import RETAINED_BUCKETS, UNKNOWN
+from dynamo.log import make_logger
+from dynamo.runtime.locks import Lock
+
+NAMES_LOGGED_MAX = 20
+
+log = make_logger()
+
+
+@attrs.define(eq=False)
+class ClusterMerger:
+    """This node's part in the merge of two clusters."""
+
+    _identity: NodeIdentity
+    _reconciled_peers: BoundedMap[str, int] = attrs.field(factory=lambda: BoundedMap(MEMBERS_MAX))
+    """The lineage that each member had when its table was reconciled."""
+
+    _lineages: BoundedMap[int, bool] = attrs.field(factory=lambda: BoundedMap(MEMBERS_MAX))
+    """For each other lineage that a member has reported, whether a table of it was reconciled."""
+
+    _rules: MergeRules = attrs.field(factory=lambda: MergeRules(0))
+    _lock: Lock = attrs.field(factory=Lock)
+
+    def check_pending(self, peer: MessageOrigin | NodeInfo) -> bool:
+        """Note a peer's lineage. Return True if its table has yet to be reconciled."""
+        if peer.standing is None:
+            return False
+        lineage = peer.standing.lineage
+        local_lineage = self._identity.layout_store.layout.lineage
+        if lineage in (0, local_lineage) or self._reconciled_peers.get(peer.name) == lineage:
+            return False
+        if lineage not in self._lineages:
+            self._lineages[lineage] = False
+        # An outdated peer lists nothing, and needs this node to recover.
+        return bool(local_lineage) and not peer.standing.is_outdated
+
+    def refusal_reason(self, origin: MessageOrigin | None) -> str:
+        """Return why this node rejects a peer's requests, or ""."""
+        if origin is None or not self.check_pending(origin):
+            return ""
+        return f"The buckets and keys of {origin.name} come from another cluster, and merge first."
+
+    def require_reconciled(self, lineage: int) -> None:
+        """Raise `NotReady` if this node must not adopt a layout of this lineage yet."""
+        local_lineage = self._identity.layout_store.layout.lineage
+        if local_lineage not in (0, lineage) and not self._lineages.get(lineage, True):
+            raise NotReady("The buckets and keys of the two clusters have not merged yet.")
+
+    def adjust(self, local: Bucket, incoming: Bucket) -> Bucket:
+        """See `IncomingStateFilter`."""
+        return self._rules.guard(local, incoming, self._now_ms())
+
+    async def reconcile_with(self, peer: Replica, hello: NodeInfo) -> bool:
+        """Reconcile a peer's table if that is pending, and return True. Raises `DynamoError`."""
+        if hello.standing is None or not self.check_pending(hello):
+            return False
+        lineage = hello.standing.lineage
+        is_current_release = hello.versions[1] >= ForeignBucketList.since
+        states = await _list_peer(peer, ForeignBucketList if is_current_release else BucketList)
+        async with self._lock:
+            if self.check_pending(hello) and self._can_renumber():
+                await self._merge_table(peer, hello, ClusterTable(lineage, states))
+        self._reconciled_peers[hello.name] = lineage
+        self._lineages[lineage] = True
+        return True
+
+    def _can_renumber(self) -> bool:
+        """Return False if a member would free a bucket that keeps its id in a new generation."""
+        protocol = self._identity.protocol
+        older_members = protocol.members_before(RETAINED_BUCKETS)
+        return all(protocol.version_of(name) == UNKNOWN for name in older_members)
+
+    async def _merge_table(self, peer: Replica, hello: NodeInfo, remote: ClusterTable) -> None:
+        identity = self._identity
+        local = ClusterTable(identity.layout_store.layout.lineage, await self._list_local())
+        plan = plan_table_merge(local, remote, self._now_ms())
+        self._rules = plan.rules
+        identity.buckets.incoming_filter = self
+        sync = BucketSync(identity.buckets, peer, identity.clock, False)
+        # A node that is still joining may not have received the table of its cluster yet.
+        if (local.states or identity.node_state.actor) and (remote.states or hello.actor):
+            await sync.merge([*plan.entries, *plan.reconciled])
+        states = list(remote.states.values())
+        for start in range(0, len(states), PAGE_BUCKETS_MAX):
+            await sync.merge(states[start : start + PAGE_BUCKETS_MAX])
+        if plan.reconciled:
+            names = [state.name for state in plan.reconciled if not state.is_system_entry]
+            log.warn(
+                "{peer} comes from a cluster that was bootstrapped separately, and the two merge. "
+                "Buckets and keys that exist in both keep the settings of the older cluster. "
+                "Repeat any change that you made to them in the younger one. Buckets: {names}.",
+                peer=hello.name,
+                names=", ".join(names[:NAMES_LOGGED_MAX]) or "none",
+            )
+
+    async def _list_local(self) -> dict[str, Bucket]:
+        table = self._identity.buckets
+        page = handle_bucket_list(table, "")
+        states = list(page.buckets)
+        while not page.done:
+            await deferLater(self._identity.clock, 0)  # type: ignore[arg-type]
+            page = handle_bucket_list(table, states[-1].name)
+            states += page.buckets
+        states += table.uncommitted.values()
+        return {state.name: state for state in states if state.generation}
+
+    def _now_ms(self) -> int:
+        return round(self._identity.wall_clock() * 1000)
+
+
+async def _list_peer(
+    peer: Replica, request_type: type[BucketList] | type[ForeignBucketList]
+) -> dict[str, Bucket]:
+    states: dict[str, Bucket] = {}
+    after = ""
+    while True:
+        reply = await peer.call(request_type(after))
+        states.update((state.name, state) for state in reply.buckets if state.generation)
+        if reply.done or not reply.buckets:
+            return states
+        if reply.buckets[-1].name <= after:
+            raise PeerProtocolError(peer.name, "lists the same buckets and keys again and again")
+        after = reply.buckets[-1].name

@@ -1,0 +1,155 @@
+"""Nothing that empty nodes create outranks the cluster that they meet later."""
+
+import json
+from random import Random
+
+import pytest
+
+from dynamo.sim.clients.http_client import request_bytes
+from dynamo.sim.identity.machines import MachineFleet
+
+ALL = (1, 2, 3)
+
+HISTORIES = {
+    "new": (),
+    "recreated": ("delete", "create"),
+    "replaced": ("purge", "create"),
+    "deleted": ("delete",),
+    "purged": ("purge",),
+}
+PAIRS = [(real, interim) for real in HISTORIES for interim in HISTORIES]
+GONE = ("deleted", "purged")
+
+
+def call(machines, machine, method, path, body=None):
+    content = b"" if body is None else json.dumps(body).encode()
+    response = machines.send(machine, request_bytes(method.encode(), path.encode(), [], content))
+    assert 200 <= response.status < 300, response.body
+    return json.loads(response.body or b"{}")
+
+
+def play(machines, machine, bucket, history, key, **properties):
+    """Give a bucket a history. Its last generation has the file `key`."""
+    steps = ("create", *HISTORIES[history])
+    for number, step in enumerate(steps, 1):
+        if step == "create":
+            machines.create_bucket(machine, bucket, **properties)
+            path = f"{bucket}/{key}" if number == len(steps) else f"{bucket}/{key}-deleted"
+            machines.put(machine, path, key.encode())
+        else:
+            query = "?purge=true" if step == "purge" else ""
+            call(machines, machine, "DELETE", f"/v1/buckets/{bucket}{query}")
+
+
+def start_interim(machines, interim=(2, 3), seeds=ALL):
+    machines.world.run_for(5)
+    machines.kill(*seeds)
+    for machine in interim:
+        machines.restore(machine, None)
+        machines.start(machine, seeds=seeds)
+    machines.await_health(interim)
+
+
+def merge(machines, members=ALL):
+    machines.start(1, seeds=members)
+    machines.await_health(members)
+    machines.world.run_for(15)
+    tables = [machines.view(machine).identity.buckets for machine in members]
+    assert len({table.digest() for table in tables}) == 1
+
+
+@pytest.mark.parametrize("founders", [(1,), pytest.param(ALL, marks=pytest.mark.long)])
+def test_buckets_keep_their_settings_and_the_files_of_both_clusters(founders):
+    """The layout of the interim cluster wins against one founder, and loses against three."""
+    machines = MachineFleet(1, 3)
+    machines.form_cluster(founders)
+    for real, interim in PAIRS:
+        play(machines, 1, f"{real}-{interim}", real, "real", max_bytes=10**6)
+    start_interim(machines)
+    for real, interim in PAIRS:
+        play(machines, 2, f"{real}-{interim}", interim, "interim")
+    merge(machines)
+    for real, interim in PAIRS:
+        bucket = f"{real}-{interim}"
+        expected = {"real": real not in GONE, "interim": interim not in GONE, "real-deleted": False}
+        served = {key: machines.get(3, f"{bucket}/{key}").status == 200 for key in expected}
+        assert served == expected, bucket
+        state = machines.view(3).identity.buckets.get(bucket)
+        assert state.exists == any(expected.values())
+        assert real in GONE or state.properties.max_bytes == 10**6
+    call(machines, 2, "POST", "/v1/deleted-buckets/deleted-purged/undelete")
+    assert machines.get(2, "deleted-purged/real-deleted").status == 200
+
+
+def test_versioned_and_encrypted_files_of_either_cluster_stay_readable():
+    settings = {"versioning": "on", "encryption": True}
+    body = b"interim" * 20_000
+    machines = MachineFleet(2, 3)
+    machines.form_cluster((1,))
+    machines.create_bucket(1, "docs", conflicts="latest")
+    call(machines, 1, "PUT", "/v1/buckets/docs/settings", settings)
+    before = call(machines, 1, "GET", "/v1/buckets/docs/settings")
+    machines.put(1, "docs/real", b"real")
+    play(machines, 1, "plain", "replaced", "real", conflicts="latest")
+    start_interim(machines)
+    for bucket in ("docs", "plain"):
+        machines.create_bucket(2, bucket, conflicts="latest")
+    call(machines, 2, "PUT", "/v1/buckets/plain/settings", settings)
+    for path in ("docs/interim", "plain/interim", "plain/unwanted"):
+        machines.put(2, path, body)
+    merge(machines)
+    assert call(machines, 3, "GET", "/v1/buckets/docs/settings") == before
+    machines.delete(1, "plain/unwanted")
+    call(machines, 1, "POST", "/v1/deleted-buckets/plain/purge")
+    machines.world.run_for(15)
+    assert machines.get(1, "plain/unwanted").status == 404
+    for bucket in ("docs", "plain"):
+        assert machines.get(3, f"{bucket}/real").body == b"real"
+        assert machines.get(1, f"{bucket}/interim").body == body
+
+
+@pytest.mark.long
+def test_a_member_that_returns_after_the_merge_undoes_no_later_change():
+    members = (1, 2, 3, 4, 5)
+    machines = MachineFleet(3, 5)
+    machines.form_cluster((1, 2))
+    for bucket in ("kept", "recreated"):
+        play(machines, 1, bucket, "new", "real", max_bytes=10**6)
+    start_interim(machines, (3, 4, 5), members)
+    for bucket in ("kept", "recreated"):
+        play(machines, 3, bucket, "new", "interim")
+    merge(machines, (1, 3, 4, 5))
+    machines.create_bucket(1, "kept", max_bytes=10**7)
+    call(machines, 1, "DELETE", "/v1/buckets/recreated")
+    machines.create_bucket(1, "recreated")
+    machines.start(2, seeds=members)
+    machines.await_health(members)
+    machines.world.run_for(10)
+    assert machines.view(2).identity.buckets.get("kept").properties.max_bytes == 10**7
+    for key in ("real", "interim"):
+        assert machines.get(2, f"kept/{key}").status == 200
+        assert machines.get(2, f"recreated/{key}").status == 404
+
+
+@pytest.mark.long
+def test_erasure_coded_interim_files_move_to_the_established_generation():
+    members = (1, 2, 3, 4)
+    body = Random(1).randbytes(300_000)
+    machines = MachineFleet(4, 4)
+    machines.form_cluster((1,))
+    play(machines, 1, "coded", "replaced", "real")
+    start_interim(machines, (2, 3, 4), members)
+    machines.create_bucket(2, "coded", n=2)
+    call(machines, 2, "PUT", "/v1/buckets/coded/code", {"code": "2+1", "after_s": 0})
+    machines.put(2, "coded/interim", body)
+    stores = [machines.view(machine).identity.records for machine in (2, 3, 4)]
+    file = (stores[0].buckets.get("coded").bucket_id, b"interim")
+    machines.wait_until(
+        lambda: all(version.coded for store in stores for version in store.read(*file).versions),
+        "The file was not encoded",
+    )
+    machines.world.run_for(30)
+    merge(machines, members)
+    call(machines, 1, "POST", "/v1/deleted-buckets/coded/purge")
+    machines.world.run_for(30)
+    assert machines.get(1, "coded/interim").body == body
