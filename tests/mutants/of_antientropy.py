@@ -143,7 +143,7 @@ MUTANTS = (
                 "    names = [n for n in self.rounds.participants() if self.view.is_healthy(n)]\n",
             ),
             Edit(
-                "dynamo.kernel.repair.purge_rounds:PurgeRounds.run",
+                "dynamo.kernel.repair.purge_rounds:PurgeRounds._require_all_participants",
                 "not set(names).issuperset(self.participants())",
                 "False",
             ),

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from dynamo.kernel.storage.directory.decisions import KEEP_RECORDS, RECLAIM_NAME, SET_ASIDE_RECORDS
-from dynamo.kernel.storage.records import set_aside
+from dynamo.kernel.storage.records import purge_journal, set_aside
 from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.identity.machines import MachineFleet
 from dynamo.sim.identity.scenario import NodeIdentityScenario
@@ -188,12 +188,12 @@ def roll_back(machines, *restored, paths=PATHS):
 
 
 @pytest.mark.parametrize("restored", [(3,), (2, 3)])
-def test_a_rolled_back_node_sets_deleted_files_aside_and_recovers(machines, restored):
+def test_a_rolled_back_node_frees_deleted_files_and_recovers(machines, restored):
     roll_back(machines, *restored)
     for machine in restored:
         machines.start(machine)
     machines.await_health(ALL)
-    assert count_set_aside(machines, 3) == len(PATHS)
+    assert count_set_aside(machines, 3) == 0
     machines.kill(1, 2)
     machines.world.run_for(10)
     statuses = {path: machines.get(3, path, r="1").status for path in (*PATHS, "b/stays", "b/new")}
@@ -253,7 +253,10 @@ def test_a_rollback_is_detected_after_starts_in_isolation(machines):
 
 
 @pytest.mark.parametrize("decision", [KEEP_RECORDS, SET_ASIDE_RECORDS])
-def test_a_node_with_only_copies_waits_for_the_operator(machines, decision):
+def test_a_node_with_only_copies_waits_if_no_journal_has_its_purges(
+    machines, decision, monkeypatch
+):
+    monkeypatch.setattr(purge_journal, "JOURNAL_BYTES_MAX", 0)
     paths = fill_single(machines)
     roll_back(machines, 3)
     machines.start(3)
@@ -271,6 +274,14 @@ def test_a_node_with_only_copies_waits_for_the_operator(machines, decision):
     assert (missing == 0) == (decision == KEEP_RECORDS)
     assert count_set_aside(machines, 3) == len(PATHS) + missing
     assert machines.world.hosts["n3"].data_folder.sizes() == {}
+
+
+def test_a_node_with_only_copies_needs_no_operator_if_its_deletes_were_purged(machines):
+    paths = fill_single(machines)
+    roll_back(machines, 3, paths=paths[:6])
+    machines.start(3)
+    machines.await_health(ALL)
+    assert served(machines, 1, paths) == paths[6:]
 
 
 def test_a_rollback_that_loses_the_only_tombstone_is_not_served(machines):

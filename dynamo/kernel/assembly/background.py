@@ -116,7 +116,9 @@ class BackgroundTasks:
         recovery_puller = PartitionPuller(
             context, cluster.refilling, clock, self._make_state_sources()
         )
-        self.disk_recovery = DiskRecovery(recovery_puller, node_state, poll_s)
+        self.disk_recovery = DiskRecovery(
+            recovery_puller, node_state, self._storage.standing, poll_s
+        )
         transfer_puller = PartitionPuller(
             context, PartitionPullTracker(view.name), clock, self._make_state_sources(), True
         )

@@ -6,6 +6,7 @@ from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.storage import StorageParts
 from dynamo.kernel.background.admission import AdmissionControl
+from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.replica.chunk_leases import ChunkLeaseHandler
 from dynamo.kernel.replica.local import LocalReplica
 from dynamo.kernel.replica.new_owners import RereplicationTracker
@@ -56,7 +57,11 @@ class ReplicaParts:
             hybrid=storage.hybrid,
         )
         self.tombstone_responder = TombstonePurgeResponder(
-            records, view, storage.node_state, storage.standing, cluster.agreed_clock.wall_ms
+            records,
+            view,
+            storage.node_state,
+            storage.standing,
+            StampClock(storage.hybrid, cluster.agreed_clock.wall_ms),
         )
         for responder in (self.tombstone_responder, view.layouts, self.tree_responder, leases):
             self.local.handlers.update(responder.handlers())

@@ -94,12 +94,16 @@ class PeerAdmission:
                 # A peer that has missed this purge too then learns of it, and confirms no record.
                 _log_save_failure(store.record_purge(peer_standing.purged))
 
-    def mark_outdated(self) -> None:
+    def mark_outdated(self, *, has_lost_tombstones: bool = False) -> None:
         """Stop serving until the records have been verified."""
+        is_known = self.is_outdated
         self.was_outdated = True
-        _log_save_failure(self._identity.standing.mark_outdated())
+        standing = self._identity.standing
+        _log_save_failure(standing.mark_outdated(has_lost_tombstones=has_lost_tombstones))
+        if is_known:
+            return
         log.warn(
-            OUTDATED + " This node compares its files with the other owners before it serves.",
+            OUTDATED + " This node applies the deletes that it has missed before it serves.",
             name=self._identity.config.node.name,
         )
         for watcher in self.watchers:

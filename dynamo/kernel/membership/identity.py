@@ -123,6 +123,7 @@ class NodeIdentity:
             self._message_count,
             acked_layout,
             self.standing.current,
+            self.records.has_sole_tombstones,
         )
 
     @property

@@ -22,7 +22,7 @@ from dynamo.kernel.membership.layout.service import LayoutService
 from dynamo.kernel.membership.local_health import LocalHealth
 from dynamo.kernel.membership.peer_table import PeerState
 from dynamo.kernel.membership.rollback_detection import RollbackDetector
-from dynamo.kernel.wire.protocol import NUMBERED_PURGES
+from dynamo.kernel.wire.protocol import NUMBERED_PURGES, UNKNOWN
 from dynamo.log import make_logger
 from dynamo.text.phrases import format_names
 
@@ -44,7 +44,7 @@ class ReadinessTracker:
     outdated_detail = ""
     """Why the recovery of an outdated data directory waits, or ""."""
 
-    _has_started = _stopped = _is_alone = False
+    _has_started = _stopped = _is_alone = _has_checked_deletes = False
 
     def __init__(
         self,
@@ -63,7 +63,13 @@ class ReadinessTracker:
         self._peers = local_health.peers
         self._name = local_health.name
         self._admission = admission
-        self._initial_standing = identity.standing.current
+        self._initial_generation = identity.standing.current.prepared
+        self._was_unnumbered = (
+            identity.node_state.has_unnumbered_purges and not self._initial_generation
+        ) or any(
+            UNKNOWN < identity.protocol.version_of(name) < NUMBERED_PURGES
+            for name in layouts.layout.names()
+        )
         self._was_recovering = identity.node_state.is_refilling
         self._actors = ActorAllocator(self._node_state, identity.config, identity.clock, rng)
         initial_origin = identity.origin(layouts.acked_version)
@@ -90,11 +96,22 @@ class ReadinessTracker:
         is_ready = self._has_started and not self.stop_reason and self._layouts.is_current
         return is_ready and self._layouts.layout.version > 0 and not self._admission.is_outdated
 
+    @property
+    def has_started(self) -> bool:
+        """True once the first handshakes and the check for a rollback have ended."""
+        return self._has_started and not self.rollback.is_renewing
+
+    @property
+    def may_lack_unnumbered_purges(self) -> bool:
+        """True if the directory was last current when purges may have had no generation."""
+        generation = self._identity.standing.current.prepared
+        return self._was_unnumbered and generation == self._initial_generation
+
     def outdated_reason(self) -> str:
         """Return what an outdated data directory means for this node, or ""."""
         if not self._admission.is_outdated:
             return ""
-        detail = self.outdated_detail or "It compares its files with the other owners."
+        detail = self.outdated_detail or "It applies the deletes that it has missed."
         return f"{OUTDATED.format(name=self._name)} {detail}"
 
     def not_joined_reason(self) -> str:
@@ -170,8 +187,8 @@ class ReadinessTracker:
                 renewal.addCallback(lambda _: self.update())
             if self.rollback.is_renewing:
                 return
-            if not self._admission.was_outdated and self._may_have_lost_deletes():
-                self._admission.mark_outdated()
+            if is_ready and self.rollback.is_reset:
+                self._check_lost_deletes()
             if is_ready and not had_started and self._lacks_rollback_witness():
                 self.rollback.renew_epoch_as_precaution()
             if is_ready:
@@ -196,23 +213,30 @@ class ReadinessTracker:
         peers = [peer for peer in self._peers.by_name.values() if peer.info is not None]
         if any(set(peer.testimony.boots) - {self._identity.boot} for peer in peers):
             return False
-        responders = {self._name, *(peer.member.name for peer in peers)}
+        # The volume of an empty member may still turn up, and so may an evicted member.
+        hellos = self._peers.hello_responses()
+        responders = {self._name, *(h.name for h in hellos if h.actor and h.refill is None)}
+        layout = self._layouts.layout
+        names = {*layout.names(), *layout.list_fully_evicted()}
         is_restart = bool(self._node_state.previous_boot)
-        return is_restart and not responders.issuperset(self._layouts.layout.names())
+        return is_restart and not responders.issuperset(names)
 
-    def _may_have_lost_deletes(self) -> bool:
-        """Return True if the directory may have lost deletes that no generation reveals.
+    def _check_lost_deletes(self) -> None:
+        """Mark a rolled-back directory as outdated if it lacks deletes that no generation reveals.
 
-        It has lost commits, or was replaced under a release whose purges have no generation. A
-        rebuilt store has lost commits too, but has no older records.
+        A rebuilt store has lost commits too, but has no older records.
         """
         identity = self._identity
-        if not self.rollback.is_reset or not identity.protocol.all_support(NUMBERED_PURGES):
-            return False
-        is_unnumbered = (
-            self._node_state.has_unnumbered_purges and not self._initial_standing.prepared
-        )
-        return (identity.lost is not None or is_unnumbered) and not self._was_recovering
+        if self._has_checked_deletes or self._was_recovering:
+            return
+        self._has_checked_deletes = True
+        if not identity.protocol.all_support(NUMBERED_PURGES):
+            return
+        has_lost_tombstones = 1 in identity.buckets.copy_counts(
+            identity.config.replication.n
+        ) and self.rollback.has_lost_sole_tombstones(self._peers.hello_responses())
+        if has_lost_tombstones or self.may_lack_unnumbered_purges:
+            self._admission.mark_outdated(has_lost_tombstones=has_lost_tombstones)
 
     def _start_without_seeds(self) -> None:
         self._is_alone = True

@@ -13,7 +13,7 @@ declared dead.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from random import Random
 
 import attrs
@@ -100,10 +100,28 @@ class RollbackDetector:
         log.warn(message, name=initial_origin.name, commit=initial_origin.commit)
         return Deferred.fromCoroutine(self._renew_until_stored(is_confirmed))
 
+    def has_lost_sole_tombstones(self, hellos: Sequence[NodeInfo]) -> bool:
+        """Return True if the rollback has undone deletes of which no other member has a record.
+
+        Only a peer that has been running since the lost state can report that. Otherwise it may
+        have been restored too, and its snapshot is just newer.
+        """
+        origin = self._initial_origin
+        lost_state = find_lost_state(
+            origin,
+            (
+                watermark
+                for hello in hellos
+                for watermark in earlier_process_watermarks(origin, hello.seen.get(origin.name, ()))
+                if watermark.boot in hello.testimony.boots
+            ),
+        )
+        return lost_state is not None and lost_state.has_sole_tombstones
+
     def renew_epoch_as_precaution(self) -> None:
         """Start a new actor epoch, because only members that are down could report a rollback.
 
-        If one does, the writes of this process can then be told from the restored records.
+        Their tombstones could otherwise cover the dots that this process issues again.
         """
         if not self.has_renewed_epoch:
             saving = self._identity.node_state.start_precautionary_epoch(random_epoch(self._rng))

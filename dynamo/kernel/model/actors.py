@@ -27,13 +27,6 @@ def random_epoch(rng: Random) -> int:
     return rng.randrange(*_BASE_RANGE) * _EPOCHS + 1
 
 
-def descends_from(actor: str, epoch: int) -> bool:
-    """Return True if the actor's epoch is `epoch`, from `random_epoch`, or follows from it."""
-    _, *numbers = actor.split("~")
-    is_numbered = len(numbers) in (2, 3) and numbers[1].isdecimal()
-    return is_numbered and int(numbers[1]) // _EPOCHS == epoch // _EPOCHS
-
-
 def node_of(actor: str) -> str:
     """Return the name of the node that owns this actor id."""
     return actor.partition("~")[0]

@@ -8,5 +8,6 @@ The first two use `partition_pull`, which runs a `pull_pass` per partition. A le
 runs a `drain`, which begins with a `bulk_verification`. Drain and cleanup verify and complete
 single replicas with `handover`.
 
-`outdated_recovery` is no task. It runs a `record_review` while the data directory is outdated.
+`outdated_recovery` is no task. While the data directory is outdated, it runs a `journal_replay`,
+and then a `record_review` with `witnesses` if the journal has a gap.
 """

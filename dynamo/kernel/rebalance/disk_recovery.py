@@ -19,7 +19,9 @@ from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.rebalance.partition_pull import DISK_FULL_MESSAGE, PartitionPuller
 from dynamo.kernel.replica.read_dependencies import is_abandoned, may_be_up
 from dynamo.kernel.storage.state.node_state import NodeState
+from dynamo.kernel.storage.state.standing_store import PurgeStandingStore
 from dynamo.log import make_logger
+from dynamo.runtime.outcomes import gather_results
 
 START_MESSAGE = "Recovering lost or missed data: comparing {left} partitions with other replicas"
 
@@ -45,6 +47,7 @@ class DiskRecovery(Task):
 
     puller: PartitionPuller
     node_state: NodeState
+    standing: PurgeStandingStore
 
     idle_s: float
     _plan_inputs: object = None
@@ -163,7 +166,7 @@ class DiskRecovery(Task):
         state = self.puller.state
         progress = state.progress(self.puller.clock.seconds())
         self._set_wait_reason("")
-        await self.node_state.end_refill()
+        await gather_results([self.standing.record_recovery(), self.node_state.end_refill()])
         self.restart()
         self.puller.restart_log()
         log.info(

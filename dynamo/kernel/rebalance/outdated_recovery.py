@@ -1,28 +1,33 @@
 """Brings a node with an outdated data directory back into service.
 
-The other members treat it as down while it reviews its records (`record_review`). It then recovers
-what it has missed, as an empty node does. If some records cannot be verified, it waits for their
-owners or for the operator, unless the whole cluster was restored.
+The other members treat it as down while it replays the missed purges (`journal_replay`),
+and asks witnesses about those that no journal has (`record_review`). It then recovers the writes
+that it has missed, as an empty node does.
 """
 
 from __future__ import annotations
 
+import math
 from pathlib import Path
 from random import Random
 
 import attrs
 
 from dynamo.bounds import backoff
-from dynamo.errors import DynamoError
+from dynamo.errors import DynamoError, NotReady
 from dynamo.kernel.membership.admission import OUTDATED
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.model.actors import random_epoch
+from dynamo.kernel.model.purge_evidence import JournalCoverage
+from dynamo.kernel.rebalance.journal_replay import JournalReplay
 from dynamo.kernel.rebalance.record_review import RecordReviewer, RecordVerdict
+from dynamo.kernel.rebalance.witnesses import WitnessPanel
 from dynamo.kernel.storage.directory.decisions import (
     KEEP_RECORDS,
     SET_ASIDE_RECORDS,
     DecisionMarkerFiles,
 )
+from dynamo.kernel.storage.records import purge
 from dynamo.log import make_logger
 from dynamo.runtime.repeater import Repeater
 from dynamo.text.phrases import format_count, format_names
@@ -34,10 +39,10 @@ REVIEW_INTERVAL_MAX_S = 600.0
 WAITING_MESSAGE = (
     "No other owner that is up can confirm {count} (buckets: {buckets}), so {name} waits. Start "
     "any node that is down. Otherwise decide on its machine: `touch {keep}` serves those files, "
-    "even if some were deleted, and `touch {aside}` sets them aside, so that you can export them."
+    "even if some were deleted, and `touch {aside}` sets them aside, for `dynamo aside`."
 )
 
-_DECISIONS = {KEEP_RECORDS: RecordVerdict.KEEP, SET_ASIDE_RECORDS: RecordVerdict.SET_ASIDE}
+_DECISIONS = {KEEP_RECORDS: RecordVerdict.UNVERIFIED, SET_ASIDE_RECORDS: RecordVerdict.SET_ASIDE}
 
 log = make_logger()
 
@@ -50,7 +55,9 @@ class OutdatedNodeRecovery:
     _decisions: DecisionMarkerFiles
     _rng: Random
     _timer: Repeater = attrs.field(init=False)
-    _review: RecordReviewer | None = None
+    _witnesses: WitnessPanel = attrs.field(init=False)
+    _work: JournalReplay | RecordReviewer | None = None
+    _freed_count: int = 0
     _attempts: int = 0
     _retry_at: float = 0.0
     _conditions: object = None
@@ -58,6 +65,7 @@ class OutdatedNodeRecovery:
 
     def __attrs_post_init__(self) -> None:
         self._timer = Repeater(self._view.identity.clock, self._step)
+        self._witnesses = WitnessPanel(self._view, dict(self._view.identity.node_state.actors))
 
     def start(self) -> None:
         self._view.admission.watchers.append(self._timer.wake)
@@ -66,16 +74,16 @@ class OutdatedNodeRecovery:
 
     def stop(self) -> None:
         self._timer.stop()
-        if self._review is not None:
-            self._review.is_stopped = True
+        if self._work is not None:
+            self._work.is_stopped = True
 
     async def _step(self) -> float | None:
         view = self._view
         if not view.admission.is_outdated or view.readiness.stop_reason:
             return None
-        if not view.gossip.swim.joined or not view.peers.all_running(
-            lambda peer: peer.handshake_attempted
-        ):
+        if not (
+            view.gossip.swim.joined and view.readiness.has_started
+        ) or not view.peers.all_running(lambda peer: peer.handshake_attempted):
             return POLL_S
         if view.layout.version < view.admission.purge_layout:
             return POLL_S  # That layout may have evicted this node.
@@ -95,75 +103,91 @@ class OutdatedNodeRecovery:
         elif clock.seconds() < self._retry_at:
             return
         self._conditions = conditions
+        self._attempts += 1
+        try:
+            await self._recover(fallbacks)
+        finally:
+            delay_s = backoff(self._attempts, POLL_S, REVIEW_INTERVAL_MAX_S)
+            self._retry_at = clock.seconds() + delay_s
+
+    async def _recover(self, fallbacks: dict[RecordVerdict, RecordVerdict]) -> None:
+        view = self._view
+        identity = view.identity
+        standing = identity.standing.current
+        coverage, gap_stamp = await self._replay_journal(is_patient=not fallbacks)
+        if gap_stamp:
+            await view.refresh()  # Witnesses are judged by their handshakes.
+        # A running peer has seen this node take part in a purge that no journal has.
+        has_lost_purges = bool(gap_stamp) and any(
+            peer.testimony.prepared > standing.prepared for peer in view.peers.by_name.values()
+        )
         review = RecordReviewer(
             view,
-            view.identity.records,
-            clock,
-            self._is_new_actor,
-            self._is_recovering,
+            identity.records,
+            identity.clock,
+            self._witnesses,
+            gap_stamp,
+            standing.has_lost_tombstones or has_lost_purges,
             fallbacks,
         )
-        self._review = review
-        purged_generation = view.identity.standing.current.purged
-        generation = view.admission.generation
+        self._work = review
         await review.run()
-        if view.identity.standing.current.purged != purged_generation:
-            return  # The owners that confirmed records may have missed this purge.
-        self._attempts += 1
-        self._retry_at = clock.seconds() + backoff(self._attempts, POLL_S, REVIEW_INTERVAL_MAX_S)
         if count := review.verdicts[RecordVerdict.WAIT] + review.verdicts[RecordVerdict.RETRY]:
             self._report_waiting(count, review)
-        else:
-            await self._finish(review, generation)
+            return
+        if gap_stamp:
+            await purge.store_gap(identity.records, coverage.after, coverage.gap_stamp)
+        await identity.layout_store.mark_vote_lost()
+        await identity.node_state.start_actor_epoch(random_epoch(self._rng), refill=True)
+        await self._decisions.clear(*_DECISIONS)
+        self._conditions = None
+        if identity.standing.current == standing:  # Otherwise it has learned of further deletes.
+            await self._resume_service(coverage.through)
+            self._log_outcome(review)
 
-    def _is_new_actor(self, actor: str) -> bool:
-        """Return False after an eviction, since purges have then followed this process's writes."""
+    async def _replay_journal(self, *, is_patient: bool) -> tuple[JournalCoverage, float]:
+        """Return the coverage of the replayed journal, and `RecordReviewer.gap_stamp`."""
         view = self._view
-        return not view.layouts.was_evicted and view.identity.node_state.is_new_actor(actor)
-
-    def _is_recovering(self, name: str) -> bool:
-        peer = self._view.peers.by_name.get(name)
-        return peer is not None and peer.info is not None and peer.info.refill is not None
+        identity = view.identity
+        standing = identity.standing.current
+        was_replaced = view.readiness.rollback.is_reset and identity.lost is None
+        was_absent = was_replaced or view.layouts.was_evicted
+        replay = JournalReplay(view, identity.records, identity.clock, standing, was_absent)
+        self._work = replay
+        generation = max(view.admission.generation, standing.purged)
+        coverage = await replay.run() or JournalCoverage(generation, generation)
+        self._freed_count += replay.freed_count
+        if not view.readiness.may_lack_unnumbered_purges:
+            if replay.covers(coverage):
+                return coverage, 0
+            if standing.purged <= standing.prepared:
+                return JournalCoverage(standing.prepared, standing.prepared), 0
+        if replay.silent_members and is_patient:
+            raise NotReady(f"{format_names(replay.silent_members)} did not send the purge journal.")
+        return coverage, coverage.gap_stamp or math.inf
 
     async def _choose_fallbacks(self) -> dict[RecordVerdict, RecordVerdict]:
         """Return what becomes of the records that cannot be verified."""
         if decision := await self._decisions.find(*_DECISIONS):
             return dict.fromkeys((RecordVerdict.WAIT, RecordVerdict.RETRY), _DECISIONS[decision])
-        return {RecordVerdict.WAIT: RecordVerdict.KEEP} if self._is_cluster_restored() else {}
+        return {}
 
-    def _is_cluster_restored(self) -> bool:
-        """Return True if all members are up, and all have started since this node's later state.
-
-        Their snapshots are then just newer than this one, and no better.
-        """
+    async def _resume_service(self, generation: int) -> None:
         view = self._view
-        if view.layouts.was_evicted:
-            return False
-        standing = view.identity.standing.current
-        for name in set(view.layout.names()) - {view.name}:
-            peer = view.peers.by_name.get(name)
-            if peer is None or not (view.is_healthy(name) or peer.is_outdated):
-                return False
-            if peer.testimony.has_later_state(view.identity.boot, standing):
-                return False
-        return True
-
-    async def _finish(self, review: RecordReviewer, generation: int) -> None:
-        identity = self._view.identity
-        await identity.layout_store.mark_vote_lost()
-        await identity.node_state.start_actor_epoch(random_epoch(self._rng), refill=True)
-        await self._decisions.clear(*_DECISIONS)
-        self._conditions = None
-        self._view.readiness.outdated_detail = ""
-        standing_saved = identity.standing.mark_current(generation)
-        self._view.handshakes.expect_hints_from_all()
+        view.readiness.outdated_detail = ""
+        standing_saved = view.identity.standing.mark_current(generation)
+        view.handshakes.expect_hints_from_all()
         await standing_saved
+
+    def _log_outcome(self, review: RecordReviewer) -> None:
         log.warn(
-            "This node has set aside {count} that no other owner has. It serves again, and copies "
-            "what it has missed from the other members.",
-            count=format_count(review.verdicts[RecordVerdict.SET_ASIDE], "record"),
+            "This node has freed {freed} that clients had deleted, and set aside {aside}. It "
+            "serves again, and copies what it has missed from the other members.",
+            freed=format_count(self._freed_count, "version"),
+            aside=format_count(review.verdicts[RecordVerdict.SET_ASIDE], "record"),
         )
-        if review.unverified_buckets and RecordVerdict.KEEP in review.fallbacks.values():
+        self._freed_count = 0
+        if review.verdicts[RecordVerdict.UNVERIFIED]:
             log.warn(
                 "Some files could not be verified, and are served (buckets: {buckets}). Files "
                 "that were deleted after this data directory was copied may be among them.",

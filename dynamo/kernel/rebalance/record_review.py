@@ -1,13 +1,12 @@
-"""One pass of an outdated node over its records, which sets aside those that only it has.
+"""One pass of an outdated node over its records, for deletes of which no journal has evidence.
 
-Such a record is either the last copy of a write, or a file that was deleted and purged. Nothing
-tells the two apart, so it is neither served nor erased.
+A record that a witness lacks was probably deleted and purged, but may be the last copy of a write.
+So it is set aside: neither served nor erased.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
 from enum import Enum, auto
 from functools import partial, reduce
 from itertools import islice
@@ -19,9 +18,11 @@ from dynamo.errors import NotReady
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.outdated_records import is_safe_to_keep
 from dynamo.kernel.model.record import EMPTY, Record
+from dynamo.kernel.rebalance.witnesses import WitnessPanel
 from dynamo.kernel.replica.fan_out import query_members
+from dynamo.kernel.replica.read_dependencies import may_be_up
 from dynamo.kernel.storage.disk.engine import Transaction
-from dynamo.kernel.storage.records import proposal_rows, record_rows, row_keys
+from dynamo.kernel.storage.records import hints, proposal_rows, record_rows, row_keys
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.set_aside import set_aside
@@ -36,26 +37,29 @@ class RecordVerdict(Enum):
     """What becomes of a record."""
 
     KEEP = auto()
+    UNVERIFIED = auto()
+    """No witness exists, so the record is kept although it may have been deleted."""
     SET_ASIDE = auto()
     WAIT = auto()
-    """No other owner with complete data is up, so the record cannot be verified."""
+    """Only a member that is down, or the operator, can tell whether the record was deleted."""
     RETRY = auto()
     """An owner that is up did not respond, or still expects writes from a third member."""
 
 
 @attrs.define(eq=False)
 class RecordReviewer:
-    """Compares each local record with those of the key's other owners."""
+    """Compares local records with those of their keys' other owners."""
 
     view: ClusterView
     records: RecordStore
     clock: IReactorTime
+    witnesses: WitnessPanel
 
-    is_new_actor: Callable[[str], bool]
-    """Tells whether this process has issued an actor's dots. No purge can have followed them."""
+    gap_stamp: float
+    """The timestamp up to which purges are unknown: 0 if all are known, infinite if none is."""
 
-    is_recovering: Callable[[str], bool]
-    """Tells whether a member has yet to recover lost data."""
+    has_lost_sole_deletes: bool
+    """True if this node has lost deletes in buckets with one replica, where no witness exists."""
 
     fallbacks: dict[RecordVerdict, RecordVerdict]
     """The verdicts that replace `WAIT` and `RETRY`, if any."""
@@ -68,12 +72,18 @@ class RecordReviewer:
     is_stopped: bool = False
 
     async def run(self) -> None:
-        """Review all records. Raises `DynamoError` if the store fails or the node stops."""
-        while await self.records.submit(proposal_rows.delete_batch, frees_space=True):
+        """Review doubtful records. Raises `DynamoError` if the store fails or the node stops."""
+        records = self.records
+        while self.gap_stamp and await records.submit(proposal_rows.delete_batch, frees_space=True):
             continue  # An old proposal could be applied again, now that its tombstone is purged.
         for table in record_rows.TABLES:
-            for bucket_id in sorted(self.records.buckets.by_id):
-                await self._review_bucket(table, bucket_id)
+            for bucket_id in sorted(records.buckets.by_id):
+                if self.gap_stamp or self._needs_operator(table, bucket_id):
+                    await self._review_bucket(table, bucket_id)
+
+    def _needs_operator(self, table: str, bucket_id: bytes) -> bool:
+        copies = self.records.merkle_index.copies_of(bucket_id)
+        return self.has_lost_sole_deletes and copies == 1 and table == record_rows.RECORDS
 
     async def _review_bucket(self, table: str, bucket_id: bytes) -> None:
         start = b""
@@ -83,7 +93,7 @@ class RecordReviewer:
             if self.is_stopped:
                 raise NotReady("This node is stopping.")
             verdicts = await gather_results(
-                self._review_record(bucket_id, *row) for row in rows.items()
+                self._review_record(table, bucket_id, *row) for row in rows.items()
             )
             self.verdicts.update(verdicts)
             by_key = dict(zip(rows, verdicts, strict=True))
@@ -103,24 +113,28 @@ class RecordReviewer:
             for key, data in rows
         }
 
-    async def _review_record(self, bucket_id: bytes, key: bytes, record: Record) -> RecordVerdict:
-        if all(
-            self.is_new_actor(version.actor) and not version.deleted for version in record.versions
-        ):
-            return RecordVerdict.KEEP
-        verdict = await self._compare_with_owners(bucket_id, key, record)
+    async def _review_record(
+        self, table: str, bucket_id: bytes, key: bytes, record: Record
+    ) -> RecordVerdict:
+        if self._needs_operator(table, bucket_id):
+            verdict = RecordVerdict.WAIT if record.siblings() else RecordVerdict.KEEP
+        elif not record.versions or any(v.stamp > self.gap_stamp for v in record.versions):
+            verdict = RecordVerdict.KEEP
+        else:
+            verdict = await self._compare_with_owners(table, bucket_id, key, record)
         bucket = self.records.buckets.by_id.get(bucket_id)
-        if verdict in (RecordVerdict.WAIT, RecordVerdict.RETRY) and bucket is not None:
+        if verdict not in (RecordVerdict.KEEP, RecordVerdict.SET_ASIDE) and bucket is not None:
             self.unverified_buckets.add(bucket.name)
         return self.fallbacks.get(verdict, verdict)
 
     async def _compare_with_owners(
-        self, bucket_id: bytes, key: bytes, record: Record
+        self, table: str, bucket_id: bytes, key: bytes, record: Record
     ) -> RecordVerdict:
         view = self.view
+        panel = self.witnesses
         copies = self.records.merkle_index.copies_of(bucket_id)
         owners = view.ring.owners(view.ring.partition(bucket_id, key), copies)
-        names = [name for name in owners if name != view.name and view.is_healthy(name)]
+        names = [name for name in owners if name != view.name and may_be_up(view, name)]
         read = Read(bucket_id, key, full=False, strict=True, is_background=True)
         replies, _ = await query_members(view, self.clock, names, read, REPLY_TIMEOUT_S)
         latest = self.records.buckets.may_be_last_write_wins(bucket_id)
@@ -128,12 +142,28 @@ class RecordReviewer:
         owners_record = reduce(merge, (reply.record for reply in replies.values()), EMPTY)
         if is_safe_to_keep(record, owners_record, latest=latest):
             return RecordVerdict.KEEP
-        if len(replies) < len(names):
+        if not all(name in replies or panel.is_recovering(name) for name in names):
             return RecordVerdict.RETRY
-        # An owner that is still recovering, possibly from this node, proves nothing.
-        if any(set(reply.awaiting) <= replies.keys() for reply in replies.values()):
-            return RecordVerdict.SET_ASIDE
-        return RecordVerdict.WAIT if all(map(self.is_recovering, replies)) else RecordVerdict.RETRY
+        if record.is_tombstone() and owners_record.newest_stamp() > record.newest_stamp():
+            return RecordVerdict.SET_ASIDE  # It has no content, and could delete the newer file.
+        lagging_names = await self._find_hint_targets(bucket_id, key)
+        if len(lagging_names) >= copies - (table == record_rows.RECORDS):
+            return RecordVerdict.UNVERIFIED  # No other owner had received it, as with w=1.
+        witnesses = [n for n in replies if n not in lagging_names and panel.is_witness(n)]
+        if not witnesses or panel.is_joint_recovery(owners):
+            return RecordVerdict.WAIT if panel.is_member_down() else RecordVerdict.UNVERIFIED
+        is_certain = any(set(replies[name].awaiting) <= replies.keys() for name in witnesses)
+        return RecordVerdict.SET_ASIDE if is_certain else RecordVerdict.RETRY
+
+    async def _find_hint_targets(self, bucket_id: bytes, key: bytes) -> list[str]:
+        """Return the members that had missed a write of the key when this directory last ran."""
+        rows = {name: hints.hint_row(name, bucket_id, key) for name in self.records.hints.counts}
+
+        def find() -> list[str]:
+            view = self.records.engine.view()
+            return [name for name, row in rows.items() if view.get(hints.HINTS, row)]
+
+        return await self.records.preloader.call(find) if rows else []
 
 
 def _set_aside_all(

@@ -6,7 +6,7 @@ no operation or message carries an older state. See `dynamo.kernel.replica.tombs
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from random import Random
 from typing import NamedTuple, TypeVar
 
@@ -20,6 +20,8 @@ from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.membership.peer_table import PeerTable
+from dynamo.kernel.model.purge_evidence import JournalRound, pack_entries
+from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.replica.fan_out import query_members
 from dynamo.kernel.replica.read_dependencies import is_abandoned
 from dynamo.kernel.replica.tombstone_responder import ring_id
@@ -131,8 +133,7 @@ class PurgeRounds:
         Return None if no candidate passes the check. Raises the members' errors.
         """
         async with self._lock:
-            if not set(names).issuperset(self.participants()):
-                raise NotReady("The list of members has changed.")
+            self._require_all_participants(names)
             local_name = self.view.name
             ring = ring_id(self.view)
             round_id = self.rng.randrange(ROUND_ID_LIMIT)
@@ -144,10 +145,13 @@ class PurgeRounds:
             if not approved_indexes:
                 return None
             generation = self._choose_generation(request, replies)
-            fences = await gather_results(
-                self._drain_member(name, ring, generation) for name in names
-            )
             keys = tuple([batch[index][:2] for index in approved_indexes])
+            keys_by_index = dict(zip(approved_indexes, keys, strict=True))
+            journal_round = _make_journal_round(generation, round_id, keys_by_index, replies)
+            drain = TombstoneDrain(ring, 0, generation, journal_round)
+            fences = await gather_results(self._drain_member(name, drain) for name in names)
+            # A member that has returned meanwhile may have read a journal without this round.
+            self._require_all_participants(names)
             fence = TombstoneFence(local_name, ring, round_id, keys, tuple(fences), generation)
             approved_indexes = _approved_indexes(
                 approved_indexes, await self._collect_votes(names, fence)
@@ -165,6 +169,10 @@ class PurgeRounds:
                 approved_indexes, votes + await self._collect_votes([local_name], purge_request)
             )
 
+    def _require_all_participants(self, names: Sequence[str]) -> None:
+        if not set(names).issuperset(self.participants()):
+            raise NotReady("The list of members has changed.")
+
     def _choose_generation(self, check: object, replies: Sequence[TombstoneCheckReply]) -> int:
         """Return a generation that no member has stored yet, or 0 if the round needs none.
 
@@ -174,13 +182,14 @@ class PurgeRounds:
             return 1 + max(reply.generation for reply in replies)
         return 0
 
-    async def _drain_member(self, name: str, ring: str, generation: int) -> MessageOrigin:
+    async def _drain_member(self, name: str, drain: TombstoneDrain) -> MessageOrigin:
         """Wait for a member's operations that began before the check, and return its fence.
 
         The first wait yields the fence. The second covers requests sent before the fence, so that
         only abandoned requests are rejected.
         """
-        reply = await self.view.replica(name).call(TombstoneDrain(ring, 0, generation))
+        ring = drain.ring
+        reply = await self.view.replica(name).call(drain)
         for _ in range(2):
             fence = reply.fence
             barrier = reply.mark
@@ -207,6 +216,22 @@ class PurgeRounds:
             if name not in replies:
                 raise errors.get(name) or NotReady(f"{name} did not respond.")
         return [replies[name] for name in names]
+
+
+def _make_journal_round(
+    generation: int,
+    round_id: int,
+    keys_by_index: Mapping[int, RecordId],
+    replies: Sequence[TombstoneCheckReply],
+) -> JournalRound | None:
+    """Combine the replies to a check. Return None if only older members have some tombstone."""
+    evidence = {index: record for reply in replies for index, record in reply.evidence.items()}
+    is_complete = evidence.keys() >= keys_by_index.keys() or all(reply.stamp for reply in replies)
+    if not (generation and is_complete):
+        return None
+    entries = [(*key, evidence[index]) for index, key in keys_by_index.items() if index in evidence]
+    stamp = max(reply.stamp for reply in replies)
+    return JournalRound(generation, round_id, stamp, pack_entries(entries))
 
 
 def _approved_indexes(indexes: Sequence[int], votes: list[tuple[bool, ...]]) -> list[int]:

@@ -4,8 +4,8 @@ A tombstone can be purged once no older version of its key exists on any disk or
 primary owner (`dynamo.kernel.repair.tombstone_collector`) runs four phases with all members:
 
 1. `TombstoneCheck`: confirm that nothing but this tombstone is stored, and start watching the key.
-2. `TombstoneDrain`: store the round's generation, confirm that the work in flight during the check
-   has finished, and return a fence, the number of this node's next request.
+2. `TombstoneDrain`: add the round to the journal, store its generation, confirm that the work in
+   flight during the check has finished, and return a fence, the number of this node's next request.
 3. `TombstoneFence`: reject merges from before the fences, and confirm that the key is untouched.
 4. `TombstonePurge`: delete the tombstone.
 
@@ -17,20 +17,23 @@ docs/internals/kernel/tombstones.md.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import Any
 
 import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest, NotReady
 from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.replica.fences import RequestFenceTable
-from dynamo.kernel.storage.records import purge
+from dynamo.kernel.storage.records import purge, purge_journal
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.storage.state.standing_store import PurgeStandingStore
 from dynamo.kernel.wire import control_messages
 from dynamo.kernel.wire.message import AnyRequest, PeerReply
+from dynamo.runtime.outcomes import gather_results
 
 TOMBSTONES_MAX = 1024
 """The limit on tombstones per request."""
@@ -49,8 +52,7 @@ class TombstonePurgeResponder:
     view: ClusterView
     node_state: NodeState
     standing: PurgeStandingStore
-    wall_ms: Callable[[], int]
-    """Return milliseconds since the epoch."""
+    clock: StampClock
 
     fences: RequestFenceTable = attrs.field(factory=RequestFenceTable)
     purged_count: int = 0
@@ -62,6 +64,7 @@ class TombstonePurgeResponder:
             control_messages.TombstoneDrain: self._prepare,
             control_messages.TombstoneFence: self._handle_fence,
             control_messages.TombstonePurge: self._handle_purge,
+            control_messages.JournalRead: self._read_journal,
         }
 
     def begin_purge_round(
@@ -78,14 +81,33 @@ class TombstonePurgeResponder:
         if self.view.layout.stage != "steady":
             raise NotReady("The ring is changing.")
         self.begin_purge_round(op.sender, op.ring, op.number, [(i, key) for i, key, _ in op.graves])
-        check = purge.check_purgeable(self.records, op.graves, self.wall_ms())
-        return check.addCallback(self._check_reply)
+        return Deferred.fromCoroutine(self._inspect_candidates(op.graves))
 
-    def _check_reply(self, verdicts: Sequence[bool]) -> PeerReply:
-        return control_messages.TombstoneCheckReply(tuple(verdicts), self.standing.current.prepared)
+    async def _inspect_candidates(
+        self, candidates: Sequence[control_messages.PurgeCandidate]
+    ) -> PeerReply:
+        jobs: list[Deferred[Any]] = [
+            purge.check_purgeable(self.records, candidates, self.clock.wall_ms()),
+            purge.collect_evidence(self.records, candidates),
+        ]
+        verdicts, evidence = await gather_results(jobs)
+        return control_messages.TombstoneCheckReply(
+            tuple(verdicts), self.standing.current.prepared, evidence, self.clock.tick()
+        )
 
     def _prepare(self, op: control_messages.TombstoneDrain) -> Deferred[PeerReply]:
-        return self.standing.prepare(op.generation).addCallback(lambda _: self._handle_drain(op))
+        commit = Deferred.fromCoroutine(self._store_round(op))
+        return commit.addCallback(lambda _: self._handle_drain(op))
+
+    async def _store_round(self, op: control_messages.TombstoneDrain) -> None:
+        if not op.generation:
+            return
+        journal_commit = (
+            purge.store_gap(self.records, op.generation, self.clock.tick())
+            if op.journal_round is None
+            else Deferred.fromCoroutine(purge.store_round(self.records, op.journal_round))
+        )
+        await gather_results([journal_commit, self.standing.prepare(op.generation)])
 
     def _handle_drain(self, op: control_messages.TombstoneDrain) -> PeerReply:
         self._require_same_ring(op.ring, 0)
@@ -113,6 +135,15 @@ class TombstonePurgeResponder:
         ]
         commit = purge.purge_tombstones(self.records, self.node_state.actor, tombstones)
         return commit.addCallback(self._on_purged)
+
+    def _read_journal(self, op: control_messages.JournalRead) -> Deferred[PeerReply]:
+        def read() -> PeerReply:
+            view = self.records.engine.view()
+            if op.start is None:
+                return control_messages.JournalReply(purge_journal.read_header(view).coverage)
+            return control_messages.JournalReply(*purge_journal.read_page(view, op.start))
+
+        return self.records.preloader.call(read)
 
     def _on_purged(self, count: int) -> PeerReply:
         self.purged_count += count

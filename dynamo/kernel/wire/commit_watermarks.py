@@ -48,6 +48,9 @@ class MessageOrigin(msgspec.Struct, frozen=True, array_like=True):
     standing: Standing | None = None
     """None in releases before 0.7.0."""
 
+    has_sole_tombstones: bool = True
+    """False if the member has no tombstone in a bucket with one replica. Unknown before 0.8.0."""
+
 
 @attrs.define
 class CommitWatermarkTracker:
@@ -66,7 +69,11 @@ class CommitWatermarkTracker:
             boots[origin.boot] = self.unsaved[origin.name] = origin
             if len(boots) > BOOTS_MAX:
                 del boots[next(iter(boots))]
-        elif origin.commit > watermark.commit:
+        elif origin.commit > watermark.commit or (
+            # A commit has its number shortly before its effects are known.
+            origin.has_sole_tombstones != watermark.has_sole_tombstones
+            and origin.number > watermark.number
+        ):
             boots[origin.boot] = self.unsaved[origin.name] = origin
 
     def watermarks_of(self, name: str) -> tuple[MessageOrigin, ...]:
@@ -109,7 +116,7 @@ def find_lost_state(
         and watermark.incarnation >= own_origin.incarnation
         and was_rolled_back(own_origin, [watermark])
     ]
-    return max(states, key=lambda state: state.commit, default=None)
+    return max(states, key=lambda state: (state.commit, state.number), default=None)
 
 
 def _is_later(watermark: MessageOrigin, own_origin: MessageOrigin) -> bool:

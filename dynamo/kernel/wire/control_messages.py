@@ -6,12 +6,16 @@ They are handled by `dynamo.kernel.membership.layout.service` and
 
 from __future__ import annotations
 
+import msgspec
+
+from dynamo.kernel.model.purge_evidence import JournalCoverage, JournalRound
+from dynamo.kernel.model.record import Record
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.layout.paxos import AcceptorState, Ballot
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.message import VOTES, PeerReply, PeerRequest, RequestLane
 from dynamo.kernel.wire.peer_messages import BucketsReply
-from dynamo.kernel.wire.protocol import RECONCILED_MERGES, TOMBSTONE_CANDIDATES
+from dynamo.kernel.wire.protocol import PURGE_JOURNALS, RECONCILED_MERGES, TOMBSTONE_CANDIDATES
 
 TOMBSTONES = RequestLane(1)
 
@@ -86,6 +90,12 @@ class TombstoneCheckReply(PeerReply, frozen=True, tag=30):
     generation: int = 0
     """In reply to `TombstoneCheck`, the peer's `Standing.prepared`."""
 
+    evidence: dict[int, Record] = msgspec.field(default_factory=dict)
+    """In reply to `TombstoneCheck`, the journal's form of the peer's records, by index."""
+
+    stamp: int = 0
+    """In reply to `TombstoneCheck`, the peer's hybrid clock. 0 in releases without a journal."""
+
 
 class TombstoneCheck(PeerRequest[TombstoneCheckReply], frozen=True, tag=30):
     """Check for each key that the peer stores either exactly this tombstone or no record.
@@ -123,6 +133,9 @@ class TombstoneDrain(PeerRequest[TombstoneDrainReply], frozen=True, tag=31):
     mark: int
     generation: int = 0
     """The purge generation that the peer must store before it replies, or 0."""
+
+    journal_round: JournalRound | None = None
+    """What the peer adds to its journal first. None leaves a gap at `generation`."""
 
 
 class TombstoneFence(PeerRequest[TombstoneCheckReply], frozen=True, tag=32):
@@ -171,6 +184,22 @@ class ForeignBucketList(PeerRequest[BucketsReply], frozen=True, tag=250):
     after: str = ""
 
 
+class JournalReply(PeerReply, frozen=True, tag=240):
+    coverage: JournalCoverage
+    rounds: list[JournalRound] = msgspec.field(default_factory=list)
+    next_start: bytes | None = None
+    """The position of the next page, or None at the end."""
+
+
+class JournalRead(PeerRequest[JournalReply], frozen=True, tag=240):
+    """Read a page of the peer's purge journal, or only its coverage if `start` is None."""
+
+    lane = TOMBSTONES
+    since = PURGE_JOURNALS
+
+    start: bytes | None = None
+
+
 MESSAGES = (
     ForeignBucketList,
     LayoutRead,
@@ -186,4 +215,6 @@ MESSAGES = (
     TombstoneDrainReply,
     TombstoneCandidates,
     TombstoneCandidatesReply,
+    JournalRead,
+    JournalReply,
 )

@@ -108,6 +108,7 @@ ASIDE_RESTORES = RELEASE_0_8  # Restoring set-aside files.
 WITHDRAWN_READMISSIONS = RELEASE_0_8  # Layouts name the members that rejoin (`Layout.returning`).
 SNAPSHOT_HOLDS = RELEASE_0_8  # Members free no moved data during a hold for snapshots.
 RECONCILED_MERGES = RELEASE_0_8  # The request `ForeignBucketList`.
+PURGE_JOURNALS = RELEASE_0_8  # Members keep a journal of purged tombstones.
 
 SPEAKS = (FIRST_RELEASE, RELEASE_0_8)
 """The oldest and newest protocol version that this release supports."""

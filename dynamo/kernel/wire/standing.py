@@ -28,6 +28,12 @@ class Standing(msgspec.Struct, frozen=True, array_like=True, gc=False):
     is_outdated: bool = False
     """True while the directory is known to be outdated, and has not recovered."""
 
+    intact_since: int = 0
+    """The first generation after the directory's last recovery, or 0 if it has needed none."""
+
+    has_lost_tombstones: bool = False
+    """True while it is outdated because it has lost tombstones that had no second replica."""
+
     def is_behind(self, other: Standing) -> bool:
         """Return True if `other` knows of a purge that this directory has missed."""
         return self.lineage == other.lineage and self.prepared < other.purged
@@ -49,9 +55,3 @@ class Testimony(msgspec.Struct, frozen=True, array_like=True):
         if not standing.is_outdated:
             boots.append(boot)
         return Testimony(max(self.prepared, standing.prepared), tuple(boots))
-
-    def has_later_state(self, boot: str, standing: Standing) -> bool:
-        """Return True if the witness already ran before this outdated process was restored."""
-        return self.prepared > standing.prepared or any(
-            known_boot != boot for known_boot in self.boots
-        )

@@ -426,9 +426,10 @@ class DiskRegistry:
                 )
 
     def _check_set_aside(self, node: str, row: bytes, old_record: Record, changes: Changes) -> None:
-        """Check that an outdated node keeps the files that it takes out of service."""
-        if any(not (v.deleted or is_delete_marker(v)) for v in old_record.versions) and (
-            ASIDE not in changes
+        """Check that an outdated node erases only versions that were deleted or replaced."""
+        versions = self._without_purged_versions(row, old_record).versions
+        if ASIDE not in changes and not all(
+            v.deleted or is_delete_marker(v) or self.losses.is_replaced(row, v) for v in versions
         ):
             self.record_violation(
                 "I7",

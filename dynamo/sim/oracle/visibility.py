@@ -92,6 +92,13 @@ class DataLossTracker:
             for lost_context in self.lost_contexts.get(row, ())
         )
 
+    def is_replaced(self, row: bytes, version: Version) -> bool:
+        """Return True if some drive has a record that supersedes this version."""
+        return any(
+            _has_replaced(mirror.merged_record(row), version.actor, version.counter)
+            for mirror in self.mirrors.values()
+        )
+
     def record_rollback(
         self, node: str, row: bytes, old_record: Record, new_record: Record, purged_context: Context
     ) -> None:

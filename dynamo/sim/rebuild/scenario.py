@@ -30,7 +30,7 @@ class RebuildScenario:
         self._files: dict[str, bytes] = {}
         self._deleted: list[str] = []
         self._isolated_writes: dict[str, bytes] = {}
-        """Writes with w=1 on a node that was cut off. Each must be served or set aside."""
+        """Writes with w=1 on a node that was cut off. Each must be served after its return."""
 
     def run(self) -> None:
         """Run the scenario. Raise `ScenarioFailure` on a violation."""
@@ -175,11 +175,7 @@ class RebuildScenario:
         cluster = self.cluster
         expected_bodies = {**self._files, **dict.fromkeys(self._deleted)}
         if not hosts:
-            set_aside = cluster.list_set_aside_keys()
-            writes = self._isolated_writes.items()
-            expected_bodies |= {
-                path: body for path, body in writes if path.split("/")[1].encode() not in set_aside
-            }
+            expected_bodies |= self._isolated_writes
         for path, body in expected_bodies.items():
             response = cluster.get(self._pick_machine(hosts or self._hosts), path, r="3")
             if response.status != 404 if body is None else response.body != body:

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
+from dynamo.kernel.storage.records import purge_journal
 from dynamo.kernel.storage.state.store_format import EVICTION_BARRIER
 from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.rebuild.cluster import REBUILD_AFTER_S, RebuildScenarioCluster
@@ -65,8 +66,12 @@ def test_random_outages_lose_and_resurrect_nothing(seed):
 
 
 @pytest.mark.long
-def test_a_node_that_was_cut_off_sets_aside_its_own_purged_and_unreplicated_writes():
-    """Its process has begun an actor epoch, whose writes a restored node would keep."""
+@pytest.mark.parametrize("has_journal", [True, False])
+def test_a_node_that_was_cut_off_serves_its_unreplicated_writes_but_no_purged_ones(
+    has_journal, monkeypatch
+):
+    if not has_journal:
+        monkeypatch.setattr(purge_journal, "JOURNAL_BYTES_MAX", 0)
     cluster = OperatedHealing()
     cluster.world.node("n4").node_state.start_precautionary_epoch(77)
     cluster.run(1)
@@ -75,14 +80,17 @@ def test_a_node_that_was_cut_off_sets_aside_its_own_purged_and_unreplicated_writ
         cluster.put(4, path, b"deleted later", w="3")
     links = cluster.cut_off(["n4"])
     cluster.run(10)
-    cluster.put(4, "b/alone", b"only on n4", w="1", quorum="sloppy")
+    alone = [f"b/alone{number}" for number in range(8)]
+    for path in alone:
+        cluster.put(4, path, b"only on n4", w="1", quorum="sloppy")
     cluster.await_eviction("n4")
     cluster.purge(own, "n4")
     cluster.reconnect(links)
     cluster.await_ring(cluster.world.names)
     assert cluster.served(4, [*own, *PATHS]) == PATHS
-    assert b"alone" in cluster.list_set_aside_keys()
-    assert "n4 has set aside" in cluster.say("doctor")
+    cluster.wait_until(lambda: cluster.served(1, alone) == alone, "The writes did not return")
+    assert bool(cluster.list_set_aside_keys()) != has_journal
+    assert ("n4 has set aside" in cluster.say("doctor")) != has_journal
     assert "Readmission n4" in cluster.say("audit --key rebuild")
 
 

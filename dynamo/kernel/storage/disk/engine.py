@@ -32,6 +32,7 @@ TABLES = (
     "trees",
     "aside",
     "bucket_index",
+    "purges",
 )
 """The tables of a store:
 
@@ -40,6 +41,7 @@ TABLES = (
 - `changes`: pending updates to `places`
 - `trees`: the leaves of the Merkle trees over `places`
 - `graves`: the index of tombstones
+- `purges`: the journal of purged tombstones
 - `held`: records held as a fallback for other nodes
 - `hints`: which nodes still need which records
 - `buckets`: bucket states

@@ -66,6 +66,16 @@ def close_proposal(
         update_references(txn, effects, proposal.record, EMPTY)
 
 
+def delete_if_older(
+    txn: Transaction, effects: CommitEffects, bucket_id: bytes, key: bytes, purge_stamp: int
+) -> None:
+    """Delete a file's proposal if it precedes a purge, which has found all proposals decided."""
+    row = row_key(bucket_id, key)
+    proposal = PROPOSAL.decode_intact(row, txn.get(PROPOSALS, row))
+    if proposal is not None and proposal.record.newest_stamp() <= purge_stamp:
+        close_proposal(txn, effects, bucket_id, key, proposal.ballot)
+
+
 def delete_batch(txn: Transaction, effects: CommitEffects) -> bool:
     """Delete up to `DELETE_BATCH_ROWS` proposals. Return False if there were none."""
     rows = list(islice(walk_proposals(txn), DELETE_BATCH_ROWS))

@@ -6,11 +6,14 @@ As jobs of the group commit, they see every change submitted before them.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 from twisted.internet.defer import Deferred
 
+from dynamo.errors import StorageFull
 from dynamo.kernel.merkle import fingerprint
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.purge_evidence import JournalRound, make_evidence
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import (
@@ -18,6 +21,7 @@ from dynamo.kernel.storage.records import (
     hints,
     key_index,
     proposal_rows,
+    purge_journal,
     record_rows,
     row_keys,
 )
@@ -49,6 +53,35 @@ def check_purgeable(
         ]
 
     return records.submit(job, frees_space=True)
+
+
+def collect_evidence(
+    records: RecordStore, candidates: Sequence[PurgeCandidate]
+) -> Deferred[dict[int, Record]]:
+    """Return the journal's form of the candidates that this node has, by their index."""
+
+    def job(txn: Transaction, effects: CommitEffects) -> dict[int, Record]:
+        evidence = {}
+        for index, (bucket_id, key, _) in enumerate(candidates):
+            record = record_rows.read_stored(txn, RECORDS, bucket_id, key).record
+            if record.is_purgeable():
+                evidence[index] = make_evidence(record)
+        return evidence
+
+    return records.submit(job, frees_space=True)
+
+
+async def store_round(records: RecordStore, journal_round: JournalRound) -> None:
+    """Add a round to the journal. A full disk records a gap, so that purges can still free it."""
+    try:
+        await records.submit(partial(purge_journal.append_round, journal_round), frees_space=False)
+    except StorageFull:
+        await store_gap(records, journal_round.generation, journal_round.stamp)
+
+
+def store_gap(records: RecordStore, generation: int, stamp: int | None) -> Deferred[None]:
+    """Record that the journal lacks rounds up to this generation and timestamp."""
+    return records.submit(partial(purge_journal.record_gap, generation, stamp), frees_space=True)
 
 
 def purge_tombstones(

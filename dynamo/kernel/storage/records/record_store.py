@@ -32,6 +32,7 @@ from dynamo.kernel.storage.records import (
     hints,
     record_jobs,
     row_keys,
+    tombstone_index,
     unused_chunks,
 )
 from dynamo.kernel.storage.records.chunk_pins import ChunkPinTracker
@@ -113,6 +114,9 @@ class RecordStore(RecordReader):
     sibling_counts: dict[RecordId, int] = attrs.field(factory=dict)
     """The sibling count of each owned record with many siblings that has changed since startup."""
 
+    has_sole_tombstones: bool = attrs.field(default=False, init=False)
+    """True if a bucket with one replica may have a tombstone here, which a rollback would lose."""
+
     flush_queue: ChunkFlushQueue = attrs.field(init=False)
     reference_jobs: BatchedReferenceCounter = attrs.field(init=False)
 
@@ -133,6 +137,7 @@ class RecordStore(RecordReader):
     def __attrs_post_init__(self) -> None:
         super().__attrs_post_init__()
         self.key_index = KeyIndex(self.engine.view())
+        self.has_sole_tombstones = self._has_tombstones()
         self.watermarks.load(self.engine.view())
         self._summary = CommitEffectAccumulator(self.key_index, self.watermarks, self.hooks)
         self.committer.last_job = self._summary.close
@@ -471,6 +476,10 @@ class RecordStore(RecordReader):
             self.sibling_counts.pop((bucket_id, key), None)
             if len(new.versions) > VERSIONS_MANY and len(self.sibling_counts) < SIBLING_COUNTS_MAX:
                 self.sibling_counts[bucket_id, key] = len(new.versions)
+            if new.is_tombstone() and self.merkle_index.copies_of(bucket_id) == 1:
+                self.has_sole_tombstones = True
+        if self.has_sole_tombstones and effects.record_changes:
+            self.has_sole_tombstones = self._has_tombstones()
         for table, bucket_id, key in effects.corrupt_rows:
             log.error(
                 "The record of {key} in table {table} is corrupt. This node does not serve the key "
@@ -489,6 +498,9 @@ class RecordStore(RecordReader):
         if freeable:
             self.free_chunks(freeable)
         return result
+
+    def _has_tombstones(self) -> bool:
+        return tombstone_index.count_tombstones(self.engine.view()) > 0
 
 
 def _load_write_base(

@@ -62,7 +62,7 @@ from dynamo.kernel.storage.row_codec import (
 )
 from dynamo.kernel.storage.salvage.inspection import read_catalog, read_valid_rows
 
-DERIVED_TABLES = ("refs", tombstone_index.TOMBSTONES, "feeds", "trees", "bucket_index")
+DERIVED_TABLES = ("refs", tombstone_index.TOMBSTONES, "feeds", "trees", "bucket_index", "purges")
 """Tables that are not copied. Change feed readers rescan their bucket when the log is new."""
 
 BATCH_ROWS = 4000

@@ -15,7 +15,6 @@ from twisted.internet.defer import Deferred, succeed
 from dynamo import __version__
 from dynamo.errors import Corrupt
 from dynamo.kernel.gossip.swim.member import MemberRecord
-from dynamo.kernel.model.actors import descends_from, node_of
 from dynamo.kernel.storage.buckets import index
 from dynamo.kernel.storage.disk.engine import Engine, Transaction, View
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
@@ -114,8 +113,6 @@ class NodeState:
 
     pending_refills: int = 0
     """The number of pending commits that will start data recovery."""
-
-    _started_epochs: list[int] = attrs.field(factory=list, init=False)
 
     @property
     def has_all_data(self) -> bool:
@@ -245,21 +242,14 @@ class NodeState:
 
         # Do not wait for the commit, because the records served until then may be outdated.
         self._advance_store_epoch(str(actor_epoch))
-        self._started_epochs.append(actor_epoch)
         if refill:
             self.begin_refill()
         return self.committer.submit(job)
 
     def start_precautionary_epoch(self, actor_epoch: int) -> Deferred[None]:
         """Start a previously unused actor epoch, although no loss of rows is known."""
-        self._started_epochs.append(actor_epoch)
         job = frees_space(lambda txn: actor_epochs.start_actor_epoch(txn, actor_epoch))
         return self.committer.submit(job)
-
-    def is_new_actor(self, actor: str) -> bool:
-        """Return True if the actor belongs to an epoch that this process has started."""
-        is_this_node = node_of(actor) == node_of(self.actor)
-        return is_this_node and any(descends_from(actor, epoch) for epoch in self._started_epochs)
 
     def renew_store_epoch(self, nonce: str) -> Deferred[None]:
         """Start a new store epoch. No other process may use the same `nonce`."""

@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 from twisted.internet.defer import Deferred, succeed
 
+from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.row_codec import STANDING
@@ -19,6 +20,12 @@ SUCCESSOR_ROW = b"successor"
 """The `meta` key for the address of the directory that has replaced this one."""
 
 
+def read_standing(view: View) -> Standing:
+    """Return the standing that is on disk."""
+    data = read_optional_fact(view, STANDING_ROW)
+    return STANDING.decode(data) if data else Standing()
+
+
 class PurgeStandingStore:
     """This node's `Standing`. A change takes effect at once; its Deferred fires when it is durable.
 
@@ -28,8 +35,7 @@ class PurgeStandingStore:
     def __init__(self, layout_store: LayoutStore) -> None:
         self._layout_store = layout_store
         view = layout_store.engine.view()
-        data = read_optional_fact(view, STANDING_ROW)
-        self._standing = STANDING.decode(data) if data else Standing()
+        self._standing = read_standing(view)
         self.successor = read_optional_fact(view, SUCCESSOR_ROW).decode()
         """The address of the node that has replaced this directory, or ""."""
 
@@ -39,7 +45,7 @@ class PurgeStandingStore:
         lineage = self._layout_store.layout.lineage
         if standing.lineage != lineage:
             # The purges of another cluster say nothing about the members of this one.
-            standing = Standing(lineage, standing.prepared, 0, standing.is_outdated)
+            standing = msgspec.structs.replace(standing, lineage=lineage, purged=0)
             self._standing = standing
         return standing
 
@@ -55,13 +61,18 @@ class PurgeStandingStore:
             return succeed(None)
         return self._save(purged=max(self.current.purged, generation))
 
-    def mark_outdated(self) -> Deferred[None]:
-        return self._save(is_outdated=True)
+    def record_recovery(self) -> Deferred[None]:
+        """Record that the directory may have lacked data until now."""
+        return self._save(intact_since=self.current.prepared + 1)
+
+    def mark_outdated(self, *, has_lost_tombstones: bool = False) -> Deferred[None]:
+        has_lost_tombstones |= self.current.has_lost_tombstones
+        return self._save(is_outdated=True, has_lost_tombstones=has_lost_tombstones)
 
     def mark_current(self, generation: int) -> Deferred[None]:
         """Record that the directory has no file left that a purge up to `generation` deleted."""
         prepared = max(self.current.prepared, self.current.purged, generation, 1)
-        return self._save(prepared=prepared, is_outdated=False)
+        return self._save(prepared=prepared, is_outdated=False, has_lost_tombstones=False)
 
     def save_successor(self, address: str) -> Deferred[None]:
         """Record that the node at `address` has replaced this directory. "" revokes that."""

@@ -1,0 +1,62 @@
+"""Decides whose lack of a record suggests that it was deleted, where no journal can prove that."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+import attrs
+
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.membership.membership import Membership
+from dynamo.kernel.replica.read_dependencies import may_be_up
+from dynamo.kernel.wire.node_info import NodeInfo
+
+
+@attrs.frozen
+class WitnessPanel:
+    """The history of the other members, as an outdated node learns it from their handshakes."""
+
+    _view: Membership
+
+    _former_actors: Mapping[str, str]
+    """The actor of each member when this directory was last in use. A new disk has another."""
+
+    def is_witness(self, name: str) -> bool:
+        """Return True if a member has lost no data since this directory's last purge."""
+        hello = self._hello_of(name)
+        if hello is None or hello.standing is None or self.is_recovering(name):
+            return False
+        if hello.actor != self._former_actors.get(name, hello.actor):
+            return False
+        if intact_since := hello.standing.intact_since:
+            return intact_since <= self._view.identity.standing.current.prepared
+        return hello.lost is None  # Release 0.7.0 knows only the rollback of its present process.
+
+    def is_recovering(self, name: str) -> bool:
+        """Return True if a member has yet to recover lost data."""
+        hello = self._hello_of(name)
+        return hello is not None and (hello.refill is not None or not hello.actor)
+
+    def is_joint_recovery(self, owners: Collection[str]) -> bool:
+        """Return True if another member may have had the second copy of a write, and cannot tell.
+
+        The remaining owners may then lag without knowing it.
+        """
+        view = self._view
+        if view.name in owners and any(map(self.is_recovering, owners)):
+            return True
+        return any(
+            peer.is_outdated and (name in owners or host_of(name) != host_of(view.name))
+            for name, peer in view.peers.by_name.items()
+            if view.layout.has_member(name)
+        )
+
+    def is_member_down(self) -> bool:
+        """Return True if a member is down, which may have a longer journal or be a witness."""
+        view = self._view
+        outdated_names = {name for name, peer in view.peers.by_name.items() if peer.is_outdated}
+        return not all(may_be_up(view, name) for name in set(view.layout.names()) - outdated_names)
+
+    def _hello_of(self, name: str) -> NodeInfo | None:
+        peer = self._view.peers.by_name.get(name)
+        return None if peer is None else peer.info

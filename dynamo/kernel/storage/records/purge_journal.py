@@ -1,0 +1,130 @@
+"""Table `purges`: the latest purge rounds of the whole cluster, for nodes that have missed them.
+
+    h                        the header: coverage and size
+    r GENERATION ROUND_ID    a `JournalRound`
+
+A round is stored before its generation. So if the directory's generation is ahead of the header,
+rounds are missing: the node has just joined, ran an older release, or has rebuilt its store.
+"""
+
+from __future__ import annotations
+
+import msgspec
+from msgspec.structs import replace
+
+from dynamo.kernel.model.purge_evidence import JournalCoverage, JournalRound
+from dynamo.kernel.storage.disk.engine import Transaction, View
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
+from dynamo.kernel.storage.row_codec import RowCodec
+from dynamo.kernel.storage.state.standing_store import read_standing
+
+PURGES = "purges"
+
+JOURNAL_BYTES_MAX = 64 * 1024 * 1024
+"""The limit on the keys and values of all rounds. The oldest rounds expire first."""
+
+PAGE_BYTES = 32 * 1024
+"""A page of rounds ends once it has this size."""
+
+_HEADER = b"h"
+_ROUND = b"r"
+
+
+class JournalHeader(msgspec.Struct, frozen=True, array_like=True):
+    coverage: JournalCoverage
+    size: int
+
+
+_HEADER_ROW = RowCodec(JournalHeader, PURGES)
+_ROUND_ROW = RowCodec(JournalRound, PURGES)
+
+
+def position_after(generation: int) -> bytes:
+    """Return the position of the first round with a higher generation."""
+    return (generation + 1).to_bytes(8)
+
+
+def read_header(view: View) -> JournalHeader:
+    header = _HEADER_ROW.decode_intact(_HEADER, view.get(PURGES, _HEADER))
+    if header is None:
+        size = sum(len(row) + len(data) for row, data in view.scan(PURGES, _ROUND))
+        header = JournalHeader(JournalCoverage(), size)
+    prepared = read_standing(view).prepared
+    if header.coverage.through < prepared:
+        return JournalHeader(JournalCoverage(prepared, prepared), header.size)
+    return header
+
+
+def read_page(view: View, start: bytes) -> tuple[JournalCoverage, list[JournalRound], bytes | None]:
+    """Return the coverage, the rounds from position `start` on, and the next page's position."""
+    coverage = read_header(view).coverage
+    rounds: list[JournalRound] = []
+    size = 0
+    for row, data in view.scan(PURGES, _ROUND + start):
+        if size >= PAGE_BYTES:
+            return coverage, rounds, row.removeprefix(_ROUND)
+        size += len(data)
+        if journal_round := _ROUND_ROW.decode_intact(row, data):
+            rounds.append(journal_round)
+        else:
+            coverage = _with_gap(coverage, coverage.through, None)
+    return coverage, rounds, None
+
+
+def append_round(journal_round: JournalRound, txn: Transaction, effects: CommitEffects) -> None:
+    """Store a round, and let the oldest ones expire."""
+    header = read_header(txn)
+    coverage = header.coverage
+    if coverage.gap_stamp is None and journal_round.generation > coverage.after:
+        coverage = replace(coverage, gap_stamp=journal_round.stamp)
+    coverage = replace(coverage, through=max(coverage.through, journal_round.generation))
+    size = header.size
+    row = _ROUND + journal_round.generation.to_bytes(8) + journal_round.round_id.to_bytes(8)
+    if txn.get(PURGES, row) is None:
+        data = _ROUND_ROW.encode(row, journal_round)
+        txn.put(PURGES, row, data)
+        size += len(row) + len(data)
+    header = JournalHeader(coverage, size)
+    while header.size > JOURNAL_BYTES_MAX and (oldest_row := next(txn.keys(PURGES, _ROUND), None)):
+        header = _delete_round(txn, header, oldest_row)
+    _write_header(txn, header)
+
+
+def record_gap(
+    generation: int, stamp: int | None, txn: Transaction, effects: CommitEffects
+) -> None:
+    """Record that a round of this generation is missing. `stamp` is the current time, if known."""
+    header = read_header(txn)
+    _write_header(txn, replace(header, coverage=_with_gap(header.coverage, generation, stamp)))
+
+
+def delete_corrupt_row(row: bytes, txn: Transaction, effects: CommitEffects) -> None:
+    """Give up a corrupt row. The other members have the same rounds."""
+    header = read_header(txn)
+    _write_header(txn, header if row == _HEADER else _delete_round(txn, header, row))
+
+
+def _delete_round(txn: Transaction, header: JournalHeader, row: bytes) -> JournalHeader:
+    data = txn.get(PURGES, row)
+    if data is None:
+        return header
+    txn.delete(PURGES, row)
+    coverage = header.coverage
+    journal_round = _ROUND_ROW.decode_intact(row, data)
+    if journal_round is None:  # Its key may be damaged too.
+        coverage = _with_gap(coverage, coverage.through, None)
+    elif journal_round.generation > coverage.after or coverage.gap_stamp is not None:
+        coverage = _with_gap(coverage, journal_round.generation, journal_round.stamp)
+    return JournalHeader(coverage, header.size - len(row) - len(data))
+
+
+def _with_gap(coverage: JournalCoverage, generation: int, stamp: int | None) -> JournalCoverage:
+    return JournalCoverage(
+        max(coverage.after, generation),
+        max(coverage.through, generation),
+        None if stamp is None else max(stamp, coverage.gap_stamp or 0),
+    )
+
+
+def _write_header(txn: Transaction, header: JournalHeader) -> None:
+    txn.put(PURGES, _HEADER, _HEADER_ROW.encode(_HEADER, header))
