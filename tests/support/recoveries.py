@@ -1,5 +1,6 @@
 """Enumerates the recoveries of three simulated nodes. Run all with `python -m` and this module."""
 
+import gc
 import sys
 from contextlib import suppress
 from itertools import permutations, product
@@ -84,6 +85,8 @@ class RecoveryRun:
             machines.start(machine)
             machines.await_health(ALL)
             self._write(machine)
+            self._purge()
+        if not snapshots:
             self._purge()
         machines.kill(*self._machines_in("lagging"))
         for machine in filter(machines.is_running, ALL):
@@ -173,6 +176,8 @@ class RecoveryRun:
 def main(start=0, step=1):
     recoveries = RECOVERIES[start::step]
     failure_count = 0
+    gc.freeze()
+    gc.set_threshold(100_000)
     for recovery in recoveries:
         try:
             faults = RecoveryRun(recovery).find_faults()

@@ -150,8 +150,7 @@ class OutdatedNodeRecovery:
         view = self._view
         identity = view.identity
         standing = identity.standing.current
-        was_replaced = view.readiness.rollback.is_reset and identity.lost is None
-        was_absent = was_replaced or view.layouts.was_evicted
+        was_absent = self._witnesses.was_absent
         replay = JournalReplay(view, identity.records, identity.clock, standing, was_absent)
         self._work = replay
         generation = max(view.admission.generation, standing.purged)

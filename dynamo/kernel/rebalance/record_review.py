@@ -16,6 +16,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import NotReady
 from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model.isolated_writes import has_isolated_write
 from dynamo.kernel.model.outdated_records import is_safe_to_keep
 from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.rebalance.witnesses import WitnessPanel
@@ -147,7 +148,10 @@ class RecordReviewer:
         if record.is_tombstone() and owners_record.newest_stamp() > record.newest_stamp():
             return RecordVerdict.SET_ASIDE  # It has no content, and could delete the newer file.
         lagging_names = await self._find_hint_targets(bucket_id, key)
-        if len(lagging_names) >= copies - (table == record_rows.RECORDS):
+        other_owner_count = copies - 1 if table == record_rows.RECORDS else copies
+        if len(lagging_names) >= other_owner_count or (
+            panel.was_absent and has_isolated_write(record)
+        ):
             return RecordVerdict.UNVERIFIED  # No other owner had received it, as with w=1.
         witnesses = [n for n in replies if n not in lagging_names and panel.is_witness(n)]
         if not witnesses or panel.is_joint_recovery(owners):

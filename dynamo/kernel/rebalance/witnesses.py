@@ -21,6 +21,13 @@ class WitnessPanel:
     _former_actors: Mapping[str, str]
     """The actor of each member when this directory was last in use. A new disk has another."""
 
+    @property
+    def was_absent(self) -> bool:
+        """True if the members have run without this directory, not with a later state of it."""
+        view = self._view
+        was_replaced = view.readiness.rollback.is_reset and view.identity.lost is None
+        return was_replaced or view.layouts.was_evicted
+
     def is_witness(self, name: str) -> bool:
         """Return True if a member has lost no data since this directory's last purge."""
         hello = self._hello_of(name)
@@ -45,10 +52,14 @@ class WitnessPanel:
         view = self._view
         if view.name in owners and any(map(self.is_recovering, owners)):
             return True
+        # A snapshot's later state has met the others again, and an eviction has repaired them.
+        # A volume that was missing has done neither, so a finished recovery counts too.
+        was_missing = view.identity.lost is None and not view.layouts.was_evicted
         return any(
-            peer.is_outdated and (name in owners or host_of(name) != host_of(view.name))
+            peer.is_outdated or (was_missing and peer.info and not self.is_witness(name))
             for name, peer in view.peers.by_name.items()
             if view.layout.has_member(name)
+            and (name in owners or host_of(name) != host_of(view.name))
         )
 
     def is_member_down(self) -> bool:

@@ -1,0 +1,210 @@
+"""A node that has missed purges revives no file, and no recovery hides an acknowledged one."""
+
+import pytest
+
+from dynamo.errors import NotReady
+from dynamo.kernel.rebalance import record_review
+from dynamo.kernel.repair import purge_rounds
+from dynamo.kernel.storage.records import purge_journal, set_aside
+from dynamo.kernel.wire.control_messages import JournalRead
+from dynamo.kernel.wire.peer_messages import Read
+from dynamo.sim.identity.machines import MachineFleet
+from tests.support.recoveries import RECOVERIES, RecoveryRun
+
+ALL = (1, 2, 3)
+
+
+@pytest.fixture(autouse=True)
+def small_pages(monkeypatch):
+    monkeypatch.setattr(record_review, "BATCH", 2)
+    monkeypatch.setattr(purge_journal, "PAGE_BYTES", 1)
+
+
+@pytest.fixture(params=["journal", "expired", "older peers"])
+def evidence(request, monkeypatch):
+    if request.param == "expired":
+        monkeypatch.setattr(purge_journal, "JOURNAL_BYTES_MAX", 0)
+    elif request.param == "older peers":
+        monkeypatch.setattr(purge_rounds, "_make_journal_round", lambda *_: None)
+        monkeypatch.setattr(JournalRead, "since", 99)
+    return request.param
+
+
+class RestoredFleet(MachineFleet):
+    """A cluster with the bucket b, like one that was made through S3."""
+
+    def __init__(self, size=3, **properties):
+        super().__init__(1, size)
+        self.members = tuple(range(1, size + 1))
+        self.form_cluster(self.members)
+        self.create_bucket(1, "b", conflicts="latest", quorum="strict", **properties)
+
+    def write(self, prefix, machine=1, count=6):
+        paths = [f"b/{prefix}{number}" for number in range(count)]
+        for path in paths:
+            self.put(machine, path, b"text")
+        self.world.run_for(1)
+        return paths
+
+    def purge(self, paths):
+        for path in paths:
+            self.delete(1, path)
+        self.await_tombstone_purge(self.members)
+
+    def copy_disk(self, machine):
+        snapshot = self.snapshot(machine)
+        self.start(machine)
+        self.world.run_for(3)
+        return snapshot
+
+    def roll_back_n3(self):
+        """Leave n3 stopped, with files whose tombstones are purged. Return their paths."""
+        paths = self.write("deleted")
+        snapshot = self.copy_disk(3)
+        self.purge(paths)
+        self.restore(3, snapshot)
+        return paths
+
+    def served(self, paths):
+        self.await_health(self.members)
+        return [path for path in paths if self.get(3, path).status != 404]
+
+    def count_set_aside(self):
+        hosts = self.world.hosts.values()
+        return sum(set_aside.read_totals(host.drive.view()).files for host in hosts)
+
+    def handlers(self, machine):
+        return self.world.node(f"n{machine}").kernel.replica.local.handlers
+
+
+def refuse(request):
+    raise NotReady("Not now.")
+
+
+def test_one_restored_node_revives_nothing_on_any_page(evidence):
+    fleet = RestoredFleet()
+    paths = fleet.write("a") + fleet.write("z")
+    deleted_paths = fleet.roll_back_n3()
+    fleet.start(3)
+    assert fleet.served(paths + deleted_paths) == paths
+    assert fleet.count_set_aside() == (0 if evidence == "journal" else len(deleted_paths))
+
+
+@pytest.mark.parametrize(
+    ("evidence", "request_type", "silent_machines"),
+    [("expired", Read, [2]), ("journal", JournalRead, [1, 2])],
+    indirect=["evidence"],
+)
+def test_nothing_is_set_aside_while_a_healthy_member_does_not_respond(
+    evidence, request_type, silent_machines
+):
+    fleet = RestoredFleet()
+    deleted_paths = fleet.roll_back_n3()
+    with pytest.MonkeyPatch.context() as patch:
+        for machine in silent_machines:
+            patch.setitem(fleet.handlers(machine), request_type, refuse)
+        fleet.start(3)
+        fleet.world.run_for(6)
+        assert (fleet.is_serving(3), fleet.count_set_aside()) == (False, 0)
+    assert fleet.served(deleted_paths) == []
+
+
+@pytest.mark.long
+def test_a_node_passes_on_the_journal_that_it_has_replayed():
+    fleet = RestoredFleet()
+    paths = fleet.write("deleted")
+    snapshots = {machine: fleet.copy_disk(machine) for machine in ALL}
+    fleet.purge(paths)
+    for machine, snapshot in snapshots.items():
+        fleet.restore(machine, snapshot)
+        fleet.start(machine)
+        assert (fleet.served(paths), fleet.count_set_aside()) == ([], 0)
+
+
+@pytest.mark.long
+def test_a_full_disk_and_a_new_one_leave_the_journal_to_another_member():
+    fleet = RestoredFleet(4)
+    paths = fleet.write("deleted")
+    snapshot = fleet.copy_disk(3)
+    fleet.world.hosts["n1"].drive.full = True
+    fleet.purge(paths)
+    fleet.world.hosts["n1"].drive.full = False
+    for machine, disk in ((2, None), (3, snapshot)):
+        fleet.restore(machine, disk)
+        fleet.start(machine)
+        assert (fleet.served(paths), fleet.count_set_aside()) == ([], 0)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("evidence", ["expired"], indirect=True)
+def test_one_witness_suffices_although_another_owner_was_rebuilt(evidence):
+    fleet = RestoredFleet()
+    paths = fleet.write("deleted")
+    snapshot = fleet.copy_disk(3)
+    fleet.purge(paths)
+    for machine, disk in ((2, None), (3, snapshot)):
+        fleet.restore(machine, disk)
+        fleet.start(machine)
+        assert fleet.served(paths) == []
+
+
+@pytest.mark.long
+def test_a_cluster_restore_keeps_the_files_that_a_node_had_missed():
+    fleet = RestoredFleet(4)
+    snapshots = {4: fleet.snapshot(4)}
+    paths = fleet.write("f", count=12)
+    for machine in ALL:
+        snapshots[machine] = fleet.copy_disk(machine)
+        fleet.write(f"busy{machine}-")
+    for machine, snapshot in snapshots.items():
+        fleet.restore(machine, snapshot)
+    for machine in (3, 2, 1, 4):
+        fleet.start(machine)
+        fleet.world.run_for(5)
+    assert (fleet.served(paths), fleet.count_set_aside()) == (paths, 0)
+
+
+@pytest.mark.long
+def test_a_late_node_hides_no_write_of_the_restored_cluster(evidence):
+    fleet = RestoredFleet()
+    fleet.write("again")
+    snapshots = {machine: fleet.copy_disk(machine) for machine in (1, 2)}
+    fleet.purge(fleet.write("again"))
+    fleet.kill(3)
+    for machine, snapshot in snapshots.items():
+        fleet.restore(machine, snapshot)
+    paths = []
+    for prefix in ("again", "new"):
+        for machine in snapshots:
+            fleet.kill(machine)
+            fleet.start(machine)
+            fleet.world.run_for(8)
+        paths += fleet.write(prefix)
+    fleet.start(3)
+    fleet.world.run_for(3)
+    assert (fleet.served(paths), fleet.count_set_aside()) == (paths, 0)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("size", "copies"), [(3, 2), (4, 3)])
+def test_owners_that_recovered_from_empty_peers_are_no_witnesses(evidence, size, copies):
+    fleet = RestoredFleet(size, n=copies)
+    paths = fleet.write("f", count=16)
+    fleet.world.run_for(3)
+    volumes = {machine: fleet.snapshot(machine) for machine in fleet.members[1:]}
+    for machine in volumes:
+        fleet.restore(machine, None)
+        fleet.start(machine)
+    assert fleet.served(paths) != paths
+    fleet.purge(fleet.write("scratch", count=1))
+    for machine, volume in volumes.items():
+        fleet.restore(machine, volume)
+        fleet.start(machine)
+        fleet.await_health(fleet.members)
+    assert (fleet.served(paths), fleet.count_set_aside()) == (paths, 0)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("recovery", RECOVERIES[::47], ids=str)
+def test_every_file_that_the_disks_can_supply_is_served(recovery):
+    assert RecoveryRun(recovery).find_faults() == []
