@@ -43,7 +43,7 @@ WARM_UP_S = 10.0
 def fill(nodes: Sequence[Process], folder: Path, files: int, size: int) -> None:
     """Write the files directly into the stores of three nodes, and restart those."""
     nodes[0].require("PUT", "/v1/buckets/bench")
-    require(nodes[0].port, "PUT", f"{OBJECTS}/first?w=3", b"first")
+    require(nodes[0].port, "PUT", f"{OBJECTS}/first?w=3", b"first", tls=nodes[0].tls)
     stop_all(nodes)
     fill_all([folder / node.name / "store" for node in nodes], "logs", 1, files - 1, size)
     for node in nodes:

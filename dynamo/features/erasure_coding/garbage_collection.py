@@ -101,7 +101,9 @@ class FragmentCollector(Task):
 
     def __attrs_post_init__(self) -> None:
         self.idle_s = POLL_S  # Poll until the first step has seen the buckets.
-        self.set_aside = SetAsideFragmentTracker(self.plans, self.rounds, self.superseded)
+        self.set_aside = SetAsideFragmentTracker(
+            self.plans, self.rounds, self.responder, self.superseded
+        )
         self.plans.watchers.append(self._resume_polling)
 
     def _resume_polling(self) -> None:
@@ -220,9 +222,7 @@ class FragmentCollector(Task):
         batch = await self._find_unreferenced(
             [content for content in sequences if self._is_purge_leader(*content[:2])]
         )
-        if not set(members).issuperset(self.plans.view.layout.list_fully_evicted()):
-            # An eviction may last. Its end changes the layout, so holders report the others again.
-            batch = await self.set_aside.select_superseded(batch)
+        batch = await self.set_aside.exclude_doubtful(batch)
         settled_contents = [content for content in sequences if content not in batch]
         if self._skips_member(members):
             batch = [content for content in batch if content in self.superseded]
@@ -267,9 +267,8 @@ class FragmentCollector(Task):
             records.watches.is_untouched(op.sender, op.number, c[:2]) for c in op.contents
         ]
         layout = self.plans.view.layout
-        if not (
-            layout.removed or layout.evicted
-        ):  # Otherwise a repeated round needs the proof again.
+        needs_proof_again = layout.removed or layout.evicted or self.responder.may_lack_records()
+        if not needs_proof_again:  # The round may be repeated.
             for content in op.contents:
                 self.superseded.pop(content, None)
 

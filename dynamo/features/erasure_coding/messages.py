@@ -192,6 +192,9 @@ class FragmentsSetAsideReply(PeerReply, frozen=True, tag=245):
     superseded: tuple[bool, ...]
     """For each content, whether the peer remembers a commit that has superseded its version."""
 
+    may_lack_records: bool = False
+    """True if the peer has lost data since the ring last changed."""
+
 
 class FragmentsSetAside(PeerRequest[FragmentsSetAsideReply], frozen=True, tag=245):
     """Ask which contents without a version were set aside, and which were superseded."""

@@ -1,4 +1,4 @@
-"""Tells garbage collection which fragments the members' set-aside files need."""
+"""Tells garbage collection which fragments set-aside files and absent disks may need."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ from dynamo.features.erasure_coding.plans import CodePlanRegistry
 from dynamo.features.erasure_coding.scanner import QUEUE_MAX
 from dynamo.features.erasure_coding.work_queue import BATCH
 from dynamo.kernel.repair.purge_rounds import PurgeRounds
+from dynamo.kernel.replica.tombstone_responder import TombstonePurgeResponder
 from dynamo.kernel.storage.records import set_aside
 from dynamo.kernel.wire.protocol import ASIDE_FRAGMENTS, UNKNOWN
 
@@ -31,6 +32,7 @@ class SetAsideFragmentTracker:
 
     plans: CodePlanRegistry
     rounds: PurgeRounds
+    responder: TombstonePurgeResponder
     superseded: Container[Content]
     _released: BoundedMap[Content, None] = attrs.field(factory=lambda: BoundedMap(QUEUE_MAX))
     """Contents to report to their purge leaders. The holders' next scan finds forgotten ones."""
@@ -38,37 +40,61 @@ class SetAsideFragmentTracker:
     async def find_needed(self, contents: Sequence[Content]) -> set[Content]:
         """Return the contents that any member has set aside. Raises the members' errors."""
         replies = await self._query_members(contents)
-        return {content for reply in replies for content in compress(contents, reply.needed)}
+        return {c for reply in replies.values() for c in compress(contents, reply.needed)}
 
-    async def select_superseded(self, contents: Sequence[Content]) -> list[Content]:
-        """Return the contents that any member has seen deleted or overwritten.
+    async def exclude_doubtful(self, contents: Sequence[Content]) -> list[Content]:
+        """Return the contents without those that a disk which cannot be asked may still need.
 
-        Any other may be set aside on a member that cannot be asked.
+        That is an evicted member's disk, or the missing volume of an owner. Only content that some
+        member has seen deleted or overwritten is then certainly garbage. Either doubt ends with a
+        ring change, after which the holders report their fragments again.
         """
+        layout = self.plans.view.layout
+        skips_evicted = not set(self.rounds.participants()).issuperset(layout.list_fully_evicted())
+        # A leaving member could not hand over the fragments of an unreadable file.
+        doubts_owners = self.responder.may_lack_records() and not any(
+            map(layout.is_decommissioning, layout.names())
+        )
+        if not (skips_evicted or doubts_owners):
+            return list(contents)
         unknown = [content for content in contents if content not in self.superseded]
         replies = await self._query_members(unknown)
-        doubtful = set(unknown).difference(*(compress(unknown, r.superseded) for r in replies))
+        superseded = {c for reply in replies.values() for c in compress(unknown, reply.superseded)}
+        recovered_names = {name for name, reply in replies.items() if reply.may_lack_records}
+        doubtful = {
+            content
+            for content in set(unknown) - superseded
+            if skips_evicted or recovered_names.issuperset(self._list_owners(content))
+        }
         return [content for content in contents if content not in doubtful]
 
-    async def _query_members(self, contents: Sequence[Content]) -> list[FragmentsSetAsideReply]:
+    def _list_owners(self, content: Content) -> tuple[str, ...]:
+        plan = self.plans.plan_for(content[0])
+        return self.plans.owners(plan, content[1]) if plan else ()
+
+    async def _query_members(
+        self, contents: Sequence[Content]
+    ) -> dict[str, FragmentsSetAsideReply]:
         if not contents:
-            return []
+            return {}
         version_of = self.plans.view.protocol.version_of
         names = [
             name
             for name in self.rounds.participants()
             if not UNKNOWN < version_of(name) < ASIDE_FRAGMENTS
         ]
-        return await self.rounds.collect_replies(names, FragmentsSetAside(tuple(contents)))
+        replies = await self.rounds.collect_replies(names, FragmentsSetAside(tuple(contents)))
+        return dict(zip(names, replies, strict=True))
 
     def handle_query(self, op: FragmentsSetAside) -> Deferred[FragmentsSetAsideReply]:
         records = self.plans.records
         are_superseded = tuple([content in self.superseded for content in op.contents])
+        may_lack_records = self.responder.may_lack_records()
 
         def read() -> FragmentsSetAsideReply:
             view = records.engine.view()
             are_needed = [set_aside.needs_fragments(view, *content) for content in op.contents]
-            return FragmentsSetAsideReply(tuple(are_needed), are_superseded)
+            return FragmentsSetAsideReply(tuple(are_needed), are_superseded, may_lack_records)
 
         return records.preloader.call(read)
 

@@ -202,7 +202,7 @@ class ReadinessTracker:
                 self._layouts.layout.has_member(self._name) and not self._identity.buckets.is_empty
             )
             if not self._actors.is_allocating:
-                self._layouts.started_alone = not self._peers.hello_responses()
+                self._layouts.started_without_ring = not self._layouts.layout.version
                 allocation = Deferred.fromCoroutine(
                     self._actors.allocate(self._peers.hello_responses(), refill=has_lost_disk)
                 )

@@ -13,6 +13,7 @@ from __future__ import annotations
 import itertools
 
 import attrs
+from twisted.internet.defer import Deferred
 
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.hosts import hosts_of
@@ -166,7 +167,9 @@ class DiskRecovery(Task):
         state = self.puller.state
         progress = state.progress(self.puller.clock.seconds())
         self._set_wait_reason("")
-        await gather_results([self.standing.record_recovery(), self.node_state.end_refill()])
+        ring = self.puller.context.view.ring
+        recovery_saved = Deferred.fromCoroutine(self.standing.record_recovery(ring.version))
+        await gather_results([recovery_saved, self.node_state.end_refill()])
         self.restart()
         self.puller.restart_log()
         log.info(

@@ -1,5 +1,7 @@
 """A node that has missed purges revives no file, and no recovery hides an acknowledged one."""
 
+from random import Random
+
 import pytest
 
 from dynamo.errors import NotReady
@@ -8,7 +10,10 @@ from dynamo.kernel.repair import purge_rounds
 from dynamo.kernel.storage.records import purge_journal, set_aside
 from dynamo.kernel.wire.control_messages import JournalRead
 from dynamo.kernel.wire.peer_messages import Read
+from dynamo.sim.clients import requests
+from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
 from dynamo.sim.identity.machines import MachineFleet
+from tests.support.random_seeds import repetition
 from tests.support.recoveries import RECOVERIES, RecoveryRun
 
 ALL = (1, 2, 3)
@@ -205,6 +210,33 @@ def test_owners_that_recovered_from_empty_peers_are_no_witnesses(evidence, size,
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("recovery", RECOVERIES[::47], ids=str)
+def test_fragments_stay_while_the_volumes_of_all_their_owners_are_missing():
+    fleet = RestoredFleet(4, n=2)
+    fleet.send(1, requests.put_erasure_code("b", {"code": "3+1", "after_s": "0"}))
+    files = {f"b/f{number}": Random(number).randbytes(3 * CHUNK_BYTES) for number in range(12)}
+    for path, body in files.items():
+        fleet.put(1, path, body)
+    fleet.world.run_for(20)
+    drive = fleet.world.hosts["n1"].drive
+    fragment_rows = list(drive.view().keys("fragments", b""))
+    assert len(fragment_rows) == len(files)
+    volumes = {machine: fleet.snapshot(machine) for machine in (2, 3, 4)}
+    for disks in (dict.fromkeys(volumes), volumes):
+        for machine, disk in disks.items():
+            fleet.restore(machine, disk)
+            fleet.start(machine)
+        fleet.await_health(fleet.members)
+        fleet.copy_disk(1)  # After a crash, a holder reports all its fragments.
+        fleet.world.run_for(20)
+        assert list(drive.view().keys("fragments", b"")) == fragment_rows
+    assert {path: fleet.get(1, path).body for path in files} == files
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "recovery",
+    [repetition(case) if index % 47 else case for index, case in enumerate(RECOVERIES)],
+    ids=str,
+)
 def test_every_file_that_the_disks_can_supply_is_served(recovery):
     assert RecoveryRun(recovery).find_faults() == []

@@ -145,8 +145,8 @@ class LayoutService:
     failure_reason = ""
     """Why this node's last proposal under the present layout failed, or ""."""
 
-    started_alone = False
-    """True if this process allocated an actor id with no peer to tell it of a lost disk."""
+    started_without_ring = False
+    """True if this process allocated an actor id with no layout to tell it of a lost disk."""
     was_evicted = False
     """True if this process has used a layout that evicts it, so that purges may have skipped it."""
     _is_replacement: bool = False
@@ -308,9 +308,9 @@ class LayoutService:
             return
         self._host.merger.require_reconciled(layout.lineage)
         is_same_lineage = layout.descends_from(old_layout)
-        # A node without seeds may be found by its old cluster before it has bootstrapped its own.
+        # A node that has met no peer, or only empty ones, may be found by its old cluster.
         was_discovered = (
-            self.started_alone
+            self.started_without_ring
             and not old_layout.version
             and layout.birth not in self._offered_lineages
         )

@@ -13,8 +13,12 @@ from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.row_codec import STANDING
 from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.wire.standing import Standing
+from dynamo.runtime.outcomes import gather_results
 
 STANDING_ROW = b"standing"
+
+RECOVERED_RING_ROW = b"recovered"
+"""The `meta` key for `PurgeStandingStore.recovered_ring`."""
 
 SUCCESSOR_ROW = b"successor"
 """The `meta` key for the address of the directory that has replaced this one."""
@@ -36,6 +40,8 @@ class PurgeStandingStore:
         self._layout_store = layout_store
         view = layout_store.engine.view()
         self._standing = read_standing(view)
+        self.recovered_ring = read_optional_fact(view, RECOVERED_RING_ROW).decode()
+        """The version of the ring in which this directory last recovered data, or ""."""
         self.successor = read_optional_fact(view, SUCCESSOR_ROW).decode()
         """The address of the node that has replaced this directory, or ""."""
 
@@ -61,9 +67,11 @@ class PurgeStandingStore:
             return succeed(None)
         return self._save(purged=max(self.current.purged, generation))
 
-    def record_recovery(self) -> Deferred[None]:
+    async def record_recovery(self, ring_version: str) -> None:
         """Record that the directory may have lacked data until now."""
-        return self._save(intact_since=self.current.prepared + 1)
+        self.recovered_ring = ring_version
+        ring_saved = self._write(RECOVERED_RING_ROW, ring_version.encode())
+        await gather_results([ring_saved, self._save(intact_since=self.current.prepared + 1)])
 
     def mark_outdated(self, *, has_lost_tombstones: bool = False) -> Deferred[None]:
         has_lost_tombstones |= self.current.has_lost_tombstones
