@@ -202,7 +202,10 @@ class ReadinessTracker:
                 self._layouts.layout.has_member(self._name) and not self._identity.buckets.is_empty
             )
             if not self._actors.is_allocating:
-                self._layouts.started_without_ring = not self._layouts.layout.version
+                # Only a primary process votes, and so can tell a new cluster from its old one.
+                self._layouts.started_without_ring = not self._layouts.layout.version and (
+                    is_first(self._name) or not self._peers.hello_responses()
+                )
                 allocation = Deferred.fromCoroutine(
                     self._actors.allocate(self._peers.hello_responses(), refill=has_lost_disk)
                 )
