@@ -93,9 +93,7 @@ MUTANTS = (
         tests.test_fragments_are_kept_for_an_in_flight_tag_update,
         Edit(
             ROUNDS,
-            "await gather_results(\n"
-            "            self._drain_member(name, ring, generation) for name in names\n"
-            "        )",
+            "await gather_results(self._drain_member(name, drain) for name in names)",
             "()",
         ),
         Edit(

@@ -42,7 +42,7 @@ from dynamo.text.phrases import (
 ROWS_MAX = 20
 """The maximum number of healthy nodes or disks listed without --all."""
 
-_ALWAYS_SHOWN_CODES = (
+_PROMINENT_CODES = (
     "setting_differs",
     "directory_outdated",
     "files_set_aside",
@@ -105,7 +105,7 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     for line in capacity_lines(capacity_response.json()) if capacity_response.status == 200 else ():
         print_text(line)
     for problem in messages:
-        if problem["code"].startswith(_ALWAYS_SHOWN_CODES) and problem is not worst_problem:
+        if problem["code"].startswith(_PROMINENT_CODES) and problem is not worst_problem:
             print_text(problem["says"])
     if worst_problem is not None:
         _print_remedies(session, worst_problem)

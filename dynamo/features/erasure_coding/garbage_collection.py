@@ -267,7 +267,7 @@ class FragmentCollector(Task):
             records.watches.is_untouched(op.sender, op.number, c[:2]) for c in op.contents
         ]
         layout = self.plans.view.layout
-        needs_proof_again = layout.removed or layout.evicted or self.responder.may_lack_records()
+        needs_proof_again = layout.removed or layout.evicted or self.responder.has_lost_data()
         if not needs_proof_again:  # The round may be repeated.
             for content in op.contents:
                 self.superseded.pop(content, None)

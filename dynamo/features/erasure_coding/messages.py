@@ -192,7 +192,7 @@ class FragmentsSetAsideReply(PeerReply, frozen=True, tag=245):
     superseded: tuple[bool, ...]
     """For each content, whether the peer remembers a commit that has superseded its version."""
 
-    may_lack_records: bool = False
+    has_lost_data: bool = False
     """True if the peer has lost data since the ring last changed."""
 
 

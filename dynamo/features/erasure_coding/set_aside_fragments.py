@@ -52,7 +52,7 @@ class SetAsideFragmentTracker:
         layout = self.plans.view.layout
         skips_evicted = not set(self.rounds.participants()).issuperset(layout.list_fully_evicted())
         # A leaving member could not hand over the fragments of an unreadable file.
-        doubts_owners = self.responder.may_lack_records() and not any(
+        doubts_owners = self.responder.has_lost_data() and not any(
             map(layout.is_decommissioning, layout.names())
         )
         if not (skips_evicted or doubts_owners):
@@ -60,7 +60,7 @@ class SetAsideFragmentTracker:
         unknown = [content for content in contents if content not in self.superseded]
         replies = await self._query_members(unknown)
         superseded = {c for reply in replies.values() for c in compress(unknown, reply.superseded)}
-        recovered_names = {name for name, reply in replies.items() if reply.may_lack_records}
+        recovered_names = {name for name, reply in replies.items() if reply.has_lost_data}
         doubtful = {
             content
             for content in set(unknown) - superseded
@@ -89,12 +89,12 @@ class SetAsideFragmentTracker:
     def handle_query(self, op: FragmentsSetAside) -> Deferred[FragmentsSetAsideReply]:
         records = self.plans.records
         are_superseded = tuple([content in self.superseded for content in op.contents])
-        may_lack_records = self.responder.may_lack_records()
+        has_lost_data = self.responder.has_lost_data()
 
         def read() -> FragmentsSetAsideReply:
             view = records.engine.view()
             are_needed = [set_aside.needs_fragments(view, *content) for content in op.contents]
-            return FragmentsSetAsideReply(tuple(are_needed), are_superseded, may_lack_records)
+            return FragmentsSetAsideReply(tuple(are_needed), are_superseded, has_lost_data)
 
         return records.preloader.call(read)
 

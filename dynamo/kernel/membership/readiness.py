@@ -102,7 +102,7 @@ class ReadinessTracker:
         return self._has_started and not self.rollback.is_renewing
 
     @property
-    def may_lack_unnumbered_purges(self) -> bool:
+    def predates_numbered_purges(self) -> bool:
         """True if the directory was last current when purges may have had no generation."""
         generation = self._identity.standing.current.prepared
         return self._was_unnumbered and generation == self._initial_generation
@@ -238,7 +238,7 @@ class ReadinessTracker:
         has_lost_tombstones = 1 in identity.buckets.copy_counts(
             identity.config.replication.n
         ) and self.rollback.has_lost_sole_tombstones(self._peers.hello_responses())
-        if has_lost_tombstones or self.may_lack_unnumbered_purges:
+        if has_lost_tombstones or self.predates_numbered_purges:
             self._admission.mark_outdated(has_lost_tombstones=has_lost_tombstones)
 
     def _start_without_seeds(self) -> None:

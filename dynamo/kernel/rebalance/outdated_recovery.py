@@ -156,7 +156,7 @@ class OutdatedNodeRecovery:
         generation = max(view.admission.generation, standing.purged)
         coverage = await replay.run() or JournalCoverage(generation, generation)
         self._freed_count += replay.freed_count
-        if not view.readiness.may_lack_unnumbered_purges:
+        if not view.readiness.predates_numbered_purges:
             if replay.covers(coverage):
                 return coverage, 0
             if standing.purged <= standing.prepared:

@@ -77,7 +77,7 @@ class TombstonePurgeResponder:
         self._require_same_ring(ring, len(keys))
         self.records.watches.watch(sender, round_number, keys)
 
-    def may_lack_records(self) -> bool:
+    def has_lost_data(self) -> bool:
         """Return True if this node has lost data in the present ring. Its sources may have too."""
         has_recovered = self.standing.recovered_ring == self.view.ring.version
         return has_recovered or not self.node_state.has_all_data
