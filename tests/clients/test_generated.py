@@ -125,6 +125,8 @@ def operate(client: GeneratedClient) -> None:
     client.call("get_file_states", body={"ids": []})
     client.call("record_backup", body={"time_ms": 1})
     client.call("pause_rebuilds", body={"seconds": 60})
+    client.call("hold_for_snapshots", body={"seconds": 60})
+    assert client.call("release_snapshot_hold").was_active
     client.call("get_console_file", "style.css")
     client.call("get_events", past=5)
     client.call("plan_change", join="new")

@@ -110,6 +110,11 @@ async def test_a_restored_copy_serves_its_only_copies_once_the_operator_decides(
         return all(b"\ndynamo_tombstones 0.0" in page for page in pages)
 
     await until(is_purged, "the tombstone is purged", 30.0)
+    # The restore will lose these tombstones, which have no second replica.
+    assert (await cluster.ask("n3", "POST", "/v1/background/tombstones/pause")).status == 200
+    for path in paths:
+        assert (await cluster.ask("n1", "PUT", f"{path}.tmp", b"")).status == 200
+        assert (await cluster.ask("n1", "DELETE", f"{path}.tmp")).status == 204
     node.kill()
     shutil.rmtree(node.data_dir)
     (tmp_path / "snapshot").rename(node.data_dir)
