@@ -18,8 +18,8 @@ class WitnessPanel:
 
     _view: Membership
 
-    _former_actors: Mapping[str, str]
-    """The actor of each member when this directory was last in use. A new disk has another."""
+    _former_directories: Mapping[str, int]
+    """The id of each member's data directory when this one was last in use."""
 
     @property
     def was_absent(self) -> bool:
@@ -33,7 +33,8 @@ class WitnessPanel:
         hello = self._hello_of(name)
         if hello is None or hello.standing is None or self.is_recovering(name):
             return False
-        if hello.actor != self._former_actors.get(name, hello.actor):
+        directory = self._view.peers.by_name[name].member.identity
+        if directory != self._former_directories.get(name, directory):
             return False
         if intact_since := hello.standing.intact_since:
             return intact_since <= self._view.identity.standing.current.prepared

@@ -14,7 +14,7 @@ from dynamo.sim.clients import requests
 from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
 from dynamo.sim.identity.machines import MachineFleet
 from tests.support.random_seeds import repetition
-from tests.support.recoveries import RECOVERIES, RecoveryRun
+from tests.support.recoveries import RECOVERIES, Recovery, RecoveryRun
 
 ALL = (1, 2, 3)
 
@@ -239,4 +239,10 @@ def test_fragments_stay_while_the_volumes_of_all_their_owners_are_missing():
     ids=str,
 )
 def test_every_file_that_the_disks_can_supply_is_served(recovery):
+    assert RecoveryRun(recovery).find_faults() == []
+
+
+@pytest.mark.long
+def test_a_new_disk_is_no_witness_although_its_actor_and_generations_repeat():
+    recovery = Recovery(("empty", "empty", "restored"), (2,), "expired", True, True)
     assert RecoveryRun(recovery).find_faults() == []
