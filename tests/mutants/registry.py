@@ -35,6 +35,7 @@ from tests.mutants import (
     of_operator,
     of_quorums,
     of_records,
+    of_recoveries,
     of_retries,
     of_rings,
     of_stalls,
@@ -47,6 +48,7 @@ from tests.mutants.stories import STORIES, goes_right
 
 _MODULES = (
     of_records,
+    of_recoveries,
     of_dots,
     of_stalls,
     of_quorums,
@@ -71,6 +73,7 @@ SITUATIONS = {
     **of_disks.SITUATIONS_OF,
     **of_erasure_coding.SITUATIONS_OF,
     **of_feeds.SITUATIONS_OF,
+    **of_recoveries.SITUATIONS_OF,
     **of_stalls.SITUATIONS_OF,
     **of_syncs.SITUATIONS_OF,
     **of_retries.SITUATIONS_OF,
