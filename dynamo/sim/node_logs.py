@@ -46,8 +46,14 @@ def _report_unraisable(unraisable: sys.UnraisableHookArgs) -> None:
 
 
 @contextmanager
-def watching_logs(world: World, tally: InvariantTally) -> Iterator[None]:
-    """Trace and check all log events while the context is active."""
+def watching_logs(
+    world: World, tally: InvariantTally, *, has_duplicates: bool = False
+) -> Iterator[None]:
+    """Trace and check all log events while the context is active.
+
+    With `has_duplicates`, a node may yield to another one of its name.
+    """
+    refusals = (*_REFUSALS, "This node serves no more requests.") if has_duplicates else _REFUSALS
 
     @provider(ILogObserver)
     def observe(event: LogEvent) -> None:
@@ -59,7 +65,7 @@ def watching_logs(world: World, tally: InvariantTally) -> Iterator[None]:
         message = _format_event(event)
         world.trace.add(source, f"log {level.name}: {message}")
         is_alarm = level is LogLevel.critical and not any(
-            refusal in message for refusal in _REFUSALS
+            refusal in message for refusal in refusals
         )
         if event.get("log_failure") is not None or is_alarm:
             tally.record_violation(INVARIANT, world.elapsed(), f"{source}: {message}")

@@ -34,6 +34,9 @@ class Outcome:
     settle_time_s: float
     """Time from the end of the last fault until convergence."""
 
+    overlaps: frozenset[tuple[str, str]] = frozenset()
+    """The pairs of steps and features that were in effect together, in a combined run."""
+
     digest: str = ""
     """The SHA-256 of the trace, or "" without a trace."""
 

@@ -5,11 +5,13 @@ from __future__ import annotations
 import sys
 from collections import Counter
 from collections.abc import Iterable
+from math import comb
 from typing import Any
 
+from dynamo.sim.combined import run as combined_run
+from dynamo.sim.combined.overlaps import Pair, list_missing_partners
+from dynamo.sim.combined.plan import OPTIONS
 from dynamo.sim.faults import faults
-from dynamo.sim.operator import plan as operator_plan
-from dynamo.sim.operator import run as operator_run
 from dynamo.sim.oracle.invariants import INVARIANTS
 from dynamo.sim.outcome import Outcome
 from dynamo.sim.seed_workers import SimulatorCrash
@@ -21,17 +23,18 @@ ENOUGH_SEEDS = 100
 PRINTED_VIOLATIONS_MAX = 5
 """Maximum number of violations printed per seed."""
 
-OPERATOR_FLAG = "--operator"
+REPLICATION_FLAGS = ("--replication", "--retries", "--codes")
+"""The presets that `dynamo.sim.oracle` checks. All others are combined runs."""
 
 REPLAY_COMMAND = "python -m dynamo.sim --seed {seed}{options} --trace"
 
 
 class SeedBatchReport:
-    """Aggregates the outcomes of many seeds. `flag` is the mode option, such as `--retries`."""
+    """Aggregates the outcomes of many seeds. `flag` is the preset, such as `--retries`."""
 
     def __init__(self, flag: str = "") -> None:
         self._flag = flag
-        self._fault_kinds = operator_plan.KINDS if flag == OPERATOR_FLAG else faults.KINDS
+        self._fault_kinds = faults.KINDS if flag in REPLICATION_FLAGS else combined_run.KINDS
         self.seeds = 0
         self.tally = InvariantTally()
         self.fault_counts: Counter[str] = Counter()
@@ -41,6 +44,7 @@ class SeedBatchReport:
         """Error messages of the seeds that crashed or hung."""
         self.excused: Counter[str] = Counter()
         """Number of exempted anomalies over all seeds, by reason."""
+        self._overlaps: set[Pair] = set()
         self._operations = 0
         self._virtual_s = 0.0
         self._node_seconds = 0.0
@@ -55,6 +59,7 @@ class SeedBatchReport:
         self.tally.violations += outcome.tally.violations
         self.fault_counts.update(outcome.faults)
         self.excused.update(outcome.excused)
+        self._overlaps |= outcome.overlaps
         self._operations += outcome.operations.total()
         self._virtual_s += outcome.seconds
         self._node_seconds += outcome.seconds * outcome.size
@@ -72,7 +77,7 @@ class SeedBatchReport:
         """True if an invariant or fault type was never exercised, despite enough seeds."""
         return (
             self.seeds >= ENOUGH_SEEDS
-            and self._flag in ("", OPERATOR_FLAG)
+            and self._flag in ("", "--replication")
             and bool(self.coverage_gaps())
         )
 
@@ -91,6 +96,8 @@ class SeedBatchReport:
         yield from _format_counts(self.tally, self._flag)
         for kind in self._fault_kinds:
             yield f"fault {kind} injected={self.fault_counts[kind]}"
+        if self.seeds >= ENOUGH_SEEDS and not self._flag:
+            yield from self._format_missing_overlaps()
         for reason, count in sorted(self.excused.items()):
             yield f"excused, {reason}: {count}"
         yield (
@@ -106,6 +113,13 @@ class SeedBatchReport:
         if self.has_coverage_gaps:
             for gap in self.coverage_gaps():
                 yield f"never tested: {gap}"
+
+    def _format_missing_overlaps(self) -> Iterable[str]:
+        names = [*combined_run.KINDS, *OPTIONS]
+        partners = list_missing_partners(names, self._overlaps)
+        for name, missing_names in partners.items():
+            yield f"never overlapped: {name} with {', '.join(missing_names)}"
+        yield f"{len(self._overlaps)} of {comb(len(names), 2)} pairs have overlapped"
 
 
 def format_failure(seed: int, violations: tuple[Violation, ...], flag: str = "") -> Iterable[str]:
@@ -145,9 +159,9 @@ def _format_counts(tally: InvariantTally, flag: str) -> Iterable[str]:
 
 
 def _invariant_names(flag: str) -> tuple[str, ...]:
-    if flag == OPERATOR_FLAG:
-        return operator_run.INVARIANTS
-    return tuple(name for name, invariant in INVARIANTS.items() if not invariant.needs_operator)
+    if flag not in REPLICATION_FLAGS:
+        return combined_run.INVARIANTS
+    return tuple(name for name, invariant in INVARIANTS.items() if not invariant.needs_combined_run)
 
 
 try:

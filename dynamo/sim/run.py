@@ -18,13 +18,13 @@ from dynamo.sim.clients import erasure_coding, feed_readers, retries, workload
 from dynamo.sim.clients.clients import WorkloadRunner
 from dynamo.sim.clients.observations import TracingObserver
 from dynamo.sim.clients.races import RacePlanBuilder
+from dynamo.sim.combined.run import CombinedRun, make_settings
+from dynamo.sim.combined.sizes import using_sizes
 from dynamo.sim.faults import faults, host_disks, hosts, pauses, scenarios
 from dynamo.sim.faults.faults import FAILURES, FaultInjector
 from dynamo.sim.faults.network import LINK_KINDS
 from dynamo.sim.faults.ring_changes import RING_HOSTS_MIN
 from dynamo.sim.node_logs import watching_logs
-from dynamo.sim.operator import plan as operator_plan
-from dynamo.sim.operator.run import SETTINGS, OperatorRun
 from dynamo.sim.oracle.oracle import Oracle
 from dynamo.sim.outcome import Outcome
 from dynamo.sim.world.history import History
@@ -356,8 +356,8 @@ def run(
     gc.collect()
     gc.disable()
     uses_s3 = any(operation.kind == "delete_version" for operation in plan.operations)
-    sections = SETTINGS if plan.operator_buckets else draw_settings(plan.seed)
-    runner_class = OperatorRun if plan.operator_buckets else _Run
+    sections = make_settings(plan) if plan.operator_buckets else draw_settings(plan.seed)
+    runner_class = CombinedRun if plan.operator_buckets else _Run
     try:
         world = World(
             plan.seed,
@@ -372,7 +372,8 @@ def run(
             chunk_bytes=plan.chunk_bytes,
         )
         tally = InvariantTally()
-        with watching_logs(world, tally):
+        has_duplicates = "identities" in plan.features
+        with watching_logs(world, tally, has_duplicates=has_duplicates), using_sizes(plan.sizes):
             outcome = runner_class(plan, world, tally).outcome()
             gc.collect()  # Unhandled errors are logged now.
         digest = world.trace.digest() if traced else ""
@@ -393,8 +394,8 @@ def run_erasure_coding_seed(seed: int) -> Outcome:
     return run(plan_with_erasure_coding(seed))
 
 
-def run_seed_with_operator(seed: int) -> Outcome:
-    return run(operator_plan.draw(seed))
+def run_drawn_plan(draw_plan: Callable[[int], Plan], seed: int) -> Outcome:
+    return run(draw_plan(seed))
 
 
 class _Run:

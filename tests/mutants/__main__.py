@@ -19,9 +19,8 @@ import dynamo.node
 import dynamo.sim.run
 from dynamo.sim.node_logs import silence_logs
 from tests.mutants.hunt import SOUND, Hunt, Kill, hunt_all
-from tests.mutants.of_operator import NEED_OPERATOR
 from tests.mutants.patch import applied
-from tests.mutants.registry import MUTANTS, SITUATIONS
+from tests.mutants.registry import MUTANTS, PRESETS, SITUATIONS
 from tests.mutants.seeds import KNOWN
 
 SEEDS = 60
@@ -54,10 +53,10 @@ def main(arguments: list[str] | None = None) -> int:
             kills.append(_told(_play(name)))
         else:
             known = KNOWN[name] if is_usual else ()
-            hunts.append(Hunt(name, tuple(dict.fromkeys((*known, *rest))), name in NEED_OPERATOR))
+            hunts.append(Hunt(name, tuple(dict.fromkeys((*known, *rest))), PRESETS.get(name)))
     kills += map(_told, hunt_all(hunts, **how))
-    used = sorted({(kill.seed, kill.name in NEED_OPERATOR) for kill in kills if kill.seed})
-    bad = _sound([Hunt(SOUND, (seed,), has_operator) for seed, has_operator in used], how)
+    used = dict.fromkeys((kill.seed, PRESETS.get(kill.name)) for kill in kills if kill.seed)
+    bad = _sound([Hunt(SOUND, (seed,), preset) for seed, preset in used], how)
     print(_table(kills))
     found = sum(kill.word == "caught" and kill.seed not in (bad - {0}) for kill in kills)
     print(f"{found} of {len(kills)} mutants were caught.")

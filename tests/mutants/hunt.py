@@ -29,8 +29,8 @@ class Hunt:
     name: str
     """The mutant's name, or `SOUND`."""
     seeds: tuple[int, ...]
-    has_operator: bool = False
-    """True for the seeds of `--operator`."""
+    preset: str | None = None
+    """The preset of a combined run, "" for all features, or None for `--replication`."""
 
 
 @attrs.frozen
@@ -54,7 +54,7 @@ class Kill:
 
 def hunt(what: Hunt) -> Kill:
     """Run the seeds one after the other in this process, until one violates an invariant."""
-    from dynamo.sim.operator import plan as operator_plan
+    from dynamo.sim.combined import plan as combined_plan
     from dynamo.sim.run import plan, run
 
     began = time.process_time()
@@ -66,7 +66,7 @@ def hunt(what: Hunt) -> Kill:
     with fault:
         for tried, seed in enumerate(what.seeds, 1):
             with suppress(Found), stopping_at_the_first() as violations:
-                drawn = operator_plan.draw(seed) if what.has_operator else plan(seed)
+                drawn = plan(seed) if what.preset is None else combined_plan.draw(seed, what.preset)
                 run(drawn if needs_readers else attrs.evolve(drawn, readers=()))
             if violations:
                 cpu = time.process_time() - began

@@ -51,5 +51,3 @@ MUTANTS = (
         ),
     ),
 )
-
-NEED_OPERATOR = frozenset(mutant.name for mutant in MUTANTS)

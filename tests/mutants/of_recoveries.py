@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from dynamo.sim.identity.machines import MachineFleet
-from dynamo.sim.rebuild.cluster import RebuildScenarioCluster
 from tests.kernel.rebalance import test_outdated_recovery as recovery_tests
 from tests.mutants.former_review import CLUSTER_RESTORE, EVICTION, LATE_NODE, LATE_VOLUMES
 from tests.mutants.patch import Edit, Mutant
 from tests.sim.test_cluster_merge import call, merge, start_interim
+from tests.support.machine_fleet import MachineFleet
+from tests.support.rebuild_fleet import RebuildScenarioCluster
 
 BOOTSTRAP = "bootstrap-hides-bucket"
 

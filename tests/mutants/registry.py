@@ -85,3 +85,9 @@ SITUATIONS = {
 MUTANTS: dict[str, Mutant] = {
     mutant.name: mutant for module in _MODULES for mutant in module.MUTANTS
 }
+
+PRESETS = {
+    **{mutant.name: "operator" for mutant in of_operator.MUTANTS},
+    **{mutant.name: "" for mutant in of_recoveries.MUTANTS},
+}
+"""The mutants that need combined runs, and their presets."""

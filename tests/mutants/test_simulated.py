@@ -24,8 +24,8 @@ def test_a_random_operator_finds_a_mutant() -> None:
     """If a change of timing spoils the known seed, another one finds the mutant."""
     name = "unreadable-counts-as-absent"
     seeds = (24, *range(1, 61))
-    (kill,) = hunt_all([Hunt(name, seeds, has_operator=True)], jobs=1, cpu_per_seed=60)
+    (kill,) = hunt_all([Hunt(name, seeds, "operator")], jobs=1, cpu_per_seed=60)
     assert kill.word == "caught", kill.text
     assert kill.invariant in MUTANTS[name].invariants, kill.text
-    (sound,) = hunt_all([Hunt(SOUND, (kill.seed,), has_operator=True)], jobs=1, cpu_per_seed=120)
+    (sound,) = hunt_all([Hunt(SOUND, (kill.seed,), "operator")], jobs=1, cpu_per_seed=120)
     assert sound.word == "survived", sound.text

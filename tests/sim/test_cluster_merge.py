@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.identity.machines import MachineFleet
+from tests.support.machine_fleet import MachineFleet
 
 ALL = (1, 2, 3)
 

@@ -15,9 +15,8 @@ from typing import Any
 import attrs
 import pytest
 
-from dynamo.sim import __main__ as command
+from dynamo.sim import command, seed_workers
 from dynamo.sim import run as running
-from dynamo.sim import seed_workers
 from dynamo.sim.faults.faults import KINDS
 from dynamo.sim.oracle.invariants import INVARIANTS
 from dynamo.sim.outcome import Outcome
@@ -48,7 +47,9 @@ def simulate(*arguments: str, **environment: str) -> subprocess.CompletedProcess
 
 def test_a_seed_gives_the_same_trace_in_every_process_and_after_other_seeds() -> None:
     told = [
-        simulate("--seed", str(SEED), "--trace", PYTHONHASHSEED=salt).stdout.splitlines()
+        simulate(
+            "--replication", "--seed", str(SEED), "--trace", PYTHONHASHSEED=salt
+        ).stdout.splitlines()
         for salt in ("1", "77")
     ]
     assert told[0] == told[1]
@@ -87,12 +88,14 @@ def test_different_seeds_have_different_plans() -> None:
 
 
 def test_seeds_can_run_in_two_processes_with_one_summary() -> None:
-    done = simulate("--seeds", "2", "--start", "4", "--jobs", "2")
+    done = simulate("--replication", "--seeds", "2", "--start", "4", "--jobs", "2")
     lines = done.stdout.splitlines()
     assert done.stderr == ""
     for name, about in INVARIANTS.items():
         start = f"{name} exercised="
-        assert sum(line.startswith(start) for line in lines) == (0 if about.needs_operator else 1)
+        assert sum(line.startswith(start) for line in lines) == (
+            0 if about.needs_combined_run else 1
+        )
     for kind in KINDS:
         start = f"fault {kind} injected="
         assert sum(line.startswith(start) for line in lines) == 1
@@ -151,7 +154,7 @@ ALL_FAULTS = list(KINDS)
 
 
 def test_a_report_names_each_failing_seed_with_the_command_that_repeats_it() -> None:
-    report = SeedBatchReport()
+    report = SeedBatchReport("--replication")
     for seed in (9, 7):
         report.add(outcome(seed, broken=seed == 9, faults=["kill", "loss"]))
     lines = list(report.format_lines(3.0))
@@ -161,7 +164,7 @@ def test_a_report_names_each_failing_seed_with_the_command_that_repeats_it() -> 
     assert "excused, sent twice: 2" in lines
     at = lines.index("seed 9 violates I1")
     assert lines[at + 1] == "  I1 (No lost writes) at 12.500 s: w7 of plain/k is nowhere"
-    assert lines[at + 2] == "  python -m dynamo.sim --seed 9 --trace"
+    assert lines[at + 2] == "  python -m dynamo.sim --seed 9 --replication --trace"
     assert "2 seeds, 1.00 simulated hours (5.0 of nodes), 20 requests, 3.0 s real" in "\n".join(
         lines
     )
@@ -169,7 +172,7 @@ def test_a_report_names_each_failing_seed_with_the_command_that_repeats_it() -> 
 
 
 def test_a_fault_that_never_occurred_is_a_failure_from_100_seeds_on() -> None:
-    report = SeedBatchReport()
+    report = SeedBatchReport("--replication")
     for seed in range(99):
         report.add(outcome(seed, faults=ALL_FAULTS[1:]))
     assert not report.has_coverage_gaps
@@ -193,7 +196,7 @@ def test_a_worker_that_fails_dies_or_hangs_is_reported_with_its_seed() -> None:
     assert "ValueError: three" in crashes[3]
     assert crashes[4] == "its process ended with status 9"
     assert crashes[5] == "timed out after 0.5 real seconds"
-    report = SeedBatchReport()
+    report = SeedBatchReport("--replication")
     for crash in results:
         if isinstance(crash, SimulatorCrash):
             report.add(crash)

@@ -7,8 +7,7 @@ import pytest
 from dynamo.kernel.storage.directory.decisions import KEEP_RECORDS, RECLAIM_NAME, SET_ASIDE_RECORDS
 from dynamo.kernel.storage.records import purge_journal, set_aside
 from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.identity.machines import MachineFleet
-from dynamo.sim.identity.scenario import NodeIdentityScenario
+from tests.support.machine_fleet import MachineFleet
 
 pytestmark = pytest.mark.long
 
@@ -61,13 +60,6 @@ def replace_n3(machines):
     machines.kill(3)
     machines.start(4, "n3", [1, 2])
     purge(machines, (1, 2, 4))
-
-
-@pytest.mark.parametrize("seed", [*range(1, 9), 1021])
-def test_random_incidents_lose_and_resurrect_nothing(seed):
-    scenario = NodeIdentityScenario(seed)
-    scenario.run()
-    assert len(scenario.events) >= 2
 
 
 # Replaced directories.

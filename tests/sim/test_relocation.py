@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynamo.sim.identity.machines import MachineFleet
+from tests.support.machine_fleet import MachineFleet
 
 ALL = (1, 2, 3)
 SPARE = (4, 5, 6)

@@ -24,7 +24,7 @@ SAMPLE = (*FEW, 1, 5, 6, 7, 14, 29, 36, 40, 46, 51, 60, 62)
 """Seeds that together have every kind of fault, scenario and operation, and test every invariant.
 
 A fault is skipped if it would be unsafe at its time. If a change of timing removes the last one of
-a kind, add a seed for which `python -m dynamo.sim --seed N` lists it.
+a kind, add a seed for which `python -m dynamo.sim --replication --seed N` lists it.
 """
 
 ALL = 70
@@ -71,7 +71,7 @@ def test_a_run_that_is_full_of_retries_violates_no_invariant(seed: int) -> None:
 
 
 def report_sample() -> str:
-    report = SeedBatchReport()
+    report = SeedBatchReport("--replication")
     for seed in SAMPLE:
         report.add(run_seed_once(seed))
     text = "\n".join(report.format_lines(0))
@@ -81,7 +81,7 @@ def report_sample() -> str:
 
 def report_two_hours() -> str:
     done = subprocess.run(
-        [sys.executable, "-m", "dynamo.sim", "--seeds", str(ALL)],
+        [sys.executable, "-m", "dynamo.sim", "--replication", "--seeds", str(ALL)],
         cwd=ROOT,
         env={**os.environ, "PYTHONPATH": str(ROOT)},
         capture_output=True,

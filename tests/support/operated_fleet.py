@@ -8,8 +8,8 @@ from hashlib import shake_128
 
 from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
 from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.rebuild.cluster import RebuildScenarioCluster
 from tests.support.commanded_cluster import CommandedCluster
+from tests.support.rebuild_fleet import RebuildScenarioCluster
 
 FILE_BYTES = 6 * CHUNK_BYTES
 

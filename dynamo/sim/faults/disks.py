@@ -6,6 +6,7 @@ recovered, since no store could survive the loss of every replica.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any
@@ -31,11 +32,14 @@ if TYPE_CHECKING:
     from dynamo.sim.world.disk import SimulatedDrive
     from dynamo.sim.world.world import Host, World
 
-DISK_KINDS = {
+DISK_STATE_KINDS = {
     "disk_full": "A disk is full.",
     "disk_filled": "Another program fills a disk, so that not even the reserve is left.",
     "disk_slow": "A disk needs `amount` times as long for everything.",
     "disk_stalled": "A disk completes no operation until the end of the fault.",
+}
+DISK_KINDS = {
+    **DISK_STATE_KINDS,
     "chunk_flip": "A bit flips in a chunk on a disk, which also misreads others for a while.",
     "record_flip": "A bit flips in a record on a disk.",
     "wipe": "A process is killed and its disk replaced by an empty one. "
@@ -172,7 +176,7 @@ class DiskFaultInjector:
             replicas = host.config.replication.n
             peer_views = [drive.view() for drive in self._other_drives(host)]
             host.drive.roll_back(
-                _damage_and_rebuild(host.drive.snapshot(), self._rng, replicas, peer_views)
+                damage_and_rebuild(host.drive.snapshot(), self._rng, replicas, peer_views)
             )
         else:
             host.drive.wipe()
@@ -198,18 +202,21 @@ class DiskFaultInjector:
             host.data_folder.append(SET_ASIDE_RECORDS, b"")
 
     def _apply_faults(self, host: Host) -> None:
-        """Set the state of a disk according to its active faults."""
         faults = [fault for fault in self._active_faults.values() if host.name in fault.targets]
-        drive = host.drive
-        drive.has_reserve = not any(f.kind == "disk_filled" for f in faults)
-        drive.full = any(f.kind == "disk_full" for f in faults) or not drive.has_reserve
-        drive.slowdown = max((f.amount for f in faults if f.kind == "disk_slow"), default=1.0)
-        is_stalled = any(f.kind == "disk_stalled" for f in faults)
-        if drive.stalled != is_stalled:
-            drive.stalled = is_stalled
+        set_drive_state(host.drive, faults)
 
 
-def _damage_and_rebuild(
+def set_drive_state(drive: SimulatedDrive, faults: Sequence[PlannedFault]) -> None:
+    """Set the state of a disk according to its active faults."""
+    drive.has_reserve = not any(f.kind == "disk_filled" for f in faults)
+    drive.full = any(f.kind == "disk_full" for f in faults) or not drive.has_reserve
+    drive.slowdown = max((f.amount for f in faults if f.kind == "disk_slow"), default=1.0)
+    is_stalled = any(f.kind == "disk_stalled" for f in faults)
+    if drive.stalled != is_stalled:
+        drive.stalled = is_stalled
+
+
+def damage_and_rebuild(
     snapshot: DriveSnapshot, rng: Random, replicas: int, peer_views: list[StoreView]
 ) -> DriveSnapshot:
     """Drop random row ranges from a snapshot, and return the store as rebuilt from the rest.

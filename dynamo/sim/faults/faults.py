@@ -92,7 +92,7 @@ def draw_faults(
         kind = kinds[index % len(kinds)] if index < len(kinds) else rng.choice(kinds)
         if not is_sequential:
             start_s = rng.uniform(0.0, seconds * 0.95)
-        fault = _draw_fault(rng, kind, start_s, names, victim)
+        fault = draw_fault(rng, kind, start_s, names, victim)
         if is_sequential and fault.at >= seconds:
             break
         faults.append(fault)
@@ -127,7 +127,7 @@ def draw_ring_changes(
         if not is_sequential:
             start_s = rng.uniform(1.0, seconds * 0.9)
         duration_s = rng.uniform(12.0, 40.0) if kind not in JOIN_KINDS else rng.uniform(10.0, 12.0)
-        fault = _draw_fault(rng, kind, start_s, targets, victim)
+        fault = draw_fault(rng, kind, start_s, targets, victim)
         faults.append(attrs.evolve(fault, targets=tuple(targets), seconds=round(duration_s, 3)))
         if rng.random() < 0.6:
             faults.append(_draw_slowdown(rng, start_s, names, links_only))
@@ -141,7 +141,7 @@ def _draw_slowdown(
     """Generate a fault that slows one node, to prolong a ring change."""
     kind = "latency" if links_only else rng.choice(("latency", "disk_slow", "slow", "stream_stall"))
     duration_s = rng.uniform(2.0, 10.0)
-    fault = _draw_fault(
+    fault = draw_fault(
         rng, kind, max(start_s + rng.uniform(-1.0, 1.0), 0.0), names, rng.choice(names)
     )
     targets = (rng.choice(names),)
@@ -189,7 +189,7 @@ def draw_bit_flip_partitions(
     return tuple(faults)
 
 
-def _draw_fault(
+def draw_fault(
     rng: Random, kind: str, start_s: float, names: Sequence[str], victim: str
 ) -> PlannedFault:
     seconds = 0.0 if kind in INSTANT_KINDS else log_uniform(rng, SECONDS_MIN, SECONDS_MAX)

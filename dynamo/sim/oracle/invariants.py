@@ -14,8 +14,8 @@ class Invariant:
 
     text: str
 
-    needs_operator: bool = False
-    """True if only runs with `--operator` test it."""
+    needs_combined_run: bool = False
+    """True if only combined runs test it."""
 
 
 INVARIANTS: dict[str, Invariant] = {
@@ -140,19 +140,24 @@ INVARIANTS: dict[str, Invariant] = {
         "No lost writes",
         "No operator command without `force` or `accept_loss` makes a file unrecoverable. A "
         "damaged file keeps its record.",
-        needs_operator=True,
+        needs_combined_run=True,
     ),
     "I27": Invariant(
         "No lost writes",
         "Every file survives as many host failures as reported for its partition, apart from "
         "undetected corruption.",
-        needs_operator=True,
+        needs_combined_run=True,
     ),
     "I28": Invariant(
         "Available",
         "Every ring or disk change completes, or correctly reports what blocks it. If that is free "
         "space, deleting files unblocks it.",
-        needs_operator=True,
+        needs_combined_run=True,
+    ),
+    "I29": Invariant(
+        "No lost writes",
+        "Acknowledged bucket settings and revocations hold on every node.",
+        needs_combined_run=True,
     ),
 }
 """The invariants, by id.

@@ -254,6 +254,10 @@ class SimulatedDrive:
     def snapshot(self) -> DriveSnapshot:
         """Copy the data directory, including unsynced changes. The drive must be closed."""
         self._check_closed()
+        return self.snapshot_live()
+
+    def snapshot_live(self) -> DriveSnapshot:
+        """Copy the data directory atomically, even while a node uses it."""
         return DriveSnapshot(
             self._store.copy(), dict(self._chunk_files.live), self._store.commit_number
         )

@@ -21,6 +21,8 @@ READ_ERROR = "Input/output error"
 AMPLE_BYTES = 2**30
 """The free space that a drive without a limit reports."""
 
+_CHANGING_EVENTS = ("wiped", "rolled_back", "crash", "chunk_flipped", "record_flipped")
+
 
 class MonitoredDrive(SimulatedDrive):
     """A drive that feeds `DiskHealthTracker` as `LocalDisk` does. It is full if no chunk fits."""
@@ -53,7 +55,7 @@ class MonitoredDrive(SimulatedDrive):
     @property
     def revision(self) -> tuple[int, int, int]:
         """A value that changes whenever the stored data does."""
-        faults = self.counts["wiped"] + self.counts["crash"] + self.counts["chunk_flipped"]
+        faults = sum(self.counts[event] for event in _CHANGING_EVENTS)
         return self._store.commit_number, self._chunk_files.change_count, faults
 
     def measure_space(self) -> DiskSpace:

@@ -112,7 +112,7 @@ class PlannedFeedReader:
 
 @attrs.frozen
 class PlannedBucket:
-    """A bucket in an `--operator` run."""
+    """A bucket in a combined run."""
 
     name: str
     n: int
@@ -120,7 +120,17 @@ class PlannedBucket:
     """The initial erasure coding scheme, or ""."""
 
     is_strict: bool
-    """True for a strict quorum with last-write-wins; False for a sloppy quorum with siblings."""
+
+    w: int = 0
+    """The write quorum, or 0 for a majority."""
+
+    has_siblings: bool = False
+    is_versioned: bool = False
+    has_locks: bool = False
+    is_encrypted: bool = False
+
+    is_bootstrapped: bool = False
+    """True if the section `bootstrap` of every node names it."""
 
 
 @attrs.frozen(kw_only=True)
@@ -158,7 +168,13 @@ class Plan:
     """Overrides the chunk size and the inline body threshold, unless 0."""
 
     operator_buckets: tuple[PlannedBucket, ...] = ()
-    """The buckets of an `--operator` run, which executes `faults` as its steps. Otherwise empty."""
+    """The buckets of a combined run, which executes `faults` as its steps. Otherwise empty."""
+
+    features: tuple[str, ...] = ()
+    """The features of a combined run (`dynamo.sim.combined.plan`)."""
+
+    sizes: dict[str, int] = attrs.field(factory=dict)
+    """The constants that a combined run replaces (`dynamo.sim.combined.sizes`)."""
 
 
 class PlanBuilder:

@@ -130,13 +130,16 @@ class World:
         self.member_since = dict.fromkeys(self.members, float("-inf"))
         """Virtual time at which each member first started as a member."""
         for name in self.names:
-            self.hosts[name] = self._make_host(name, hosts.index(host_of(name)) + 1)
+            number = hosts.index(host_of(name)) + 1
+            subnet = 0 if is_first(name) else 100 + process_index_of(name)
+            self.hosts[name] = self.make_host(
+                name, f"10.{subnet}.{number // 250}.{number % 250 + 1}"
+            )
 
     # The machines.
 
-    def _make_host(self, name: str, number: int) -> Host:
-        subnet = 0 if is_first(name) else 100 + process_index_of(name)
-        ip = f"10.{subnet}.{number // 250}.{number % 250 + 1}"
+    def make_host(self, name: str, ip: str) -> Host:
+        """Add a machine with an empty disk to the network, configured as the node `name`."""
         machine = self.network.add_machine(name, ip)
         has_cold_cache = Random(f"{self.seed}:memory:{name}").random() < COLD_CACHE_ODDS
         drive = SimulatedDrive(
@@ -219,8 +222,11 @@ class World:
 
     # The nodes.
 
-    def start(self, name: str) -> bool:
-        """Start a node, and switch its machine on if necessary. Return True if the node came up."""
+    def start(self, name: str, preparation: Preparation | None = None) -> bool:
+        """Start a node, and switch its machine on if necessary. Return True if the node came up.
+
+        `preparation` replaces the machine's configuration for this start.
+        """
         host = self.hosts[name]
         assert host.node is None, f"{name} is running"
         if not host.machine.up:
@@ -228,20 +234,19 @@ class World:
         host.start_count += 1
         host.reactor = Reactor(host.machine)
         rng = Random(f"{self.seed}:node:{name}:{host.start_count}")
-        if self.has_ring_changes and self.elapsed():
+        if preparation is None and self.has_ring_changes and self.elapsed():
             # Regenerate the configuration with the current members as seeds, as an operator would.
             self.set_weight(name, host.config.node.weight)
-        preparation = Preparation(host.config)
         env = Environment(
             reactor=host.reactor,
             rng=rng,
             random_bytes=rng.randbytes,
             wall_clock=host.wall_clock,
             open_disk=host.drive.open,
-            disks=self.disks[host_of(name)],
+            disks=self.disks.get(host_of(name), HostDiskList()),
             data_folder=host.data_folder,
         )
-        node = InspectableNode(preparation, env)
+        node = InspectableNode(preparation or Preparation(host.config), env)
         # A node that has left the cluster ends its process.
         node.on_left = partial(self.schedule.callLater, 0.0, self._stop_departed, name, node)
         self.trace.add(name, f"starts ({host.start_count})")
@@ -320,7 +325,7 @@ class World:
         machine.end_process()
 
     def running(self) -> list[str]:
-        return [name for name, host in self.hosts.items() if host.node is not None]
+        return [name for name in self.names if self.hosts[name].node is not None]
 
     def node(self, name: str) -> InspectableNode:
         node = self.hosts[name].node

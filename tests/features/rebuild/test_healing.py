@@ -8,9 +8,8 @@ from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.kernel.storage.records import purge_journal
 from dynamo.kernel.storage.state.store_format import EVICTION_BARRIER
 from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.rebuild.cluster import REBUILD_AFTER_S, RebuildScenarioCluster
-from dynamo.sim.rebuild.scenario import RebuildScenario
 from tests.support.commanded_cluster import CommandedCluster
+from tests.support.rebuild_fleet import REBUILD_AFTER_S, RebuildScenarioCluster
 
 PATHS = [f"b/k{number}" for number in range(8)]
 
@@ -55,14 +54,6 @@ def test_a_second_failure_after_a_rebuild_fails_no_request():
     listing = cluster.send(1, request_bytes(b"GET", b"/v1/buckets/b/objects", []))
     assert len(json.loads(listing.body)["objects"]) == len(PATHS)
     assert "is on hold. Only 2 nodes would remain" in cluster.say("status")
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("seed", [1, 2, 3])
-def test_random_outages_lose_and_resurrect_nothing(seed):
-    scenario = RebuildScenario(seed)
-    scenario.run()
-    assert not scenario.cluster.layout.evicted
 
 
 @pytest.mark.long

@@ -12,7 +12,7 @@ from dynamo.kernel.wire.control_messages import JournalRead
 from dynamo.kernel.wire.peer_messages import Read
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
-from dynamo.sim.identity.machines import MachineFleet
+from tests.support.machine_fleet import MachineFleet
 from tests.support.random_seeds import repetition
 from tests.support.recoveries import RECOVERIES, Recovery, RecoveryRun
 

@@ -64,7 +64,7 @@ class LayoutStore:
         """Load the layout from the data directory. Raises `Corrupt`."""
         view = self.engine.view()
         self.last_vote = _read_vote(view)
-        self.layout = _read_layout(view)
+        self.layout = read_layout(view)
         self.has_left = view.get("meta", OUT_ROW) is not None
         self.votes_lost_until = _read_lost_votes(view)
 
@@ -84,7 +84,7 @@ class LayoutStore:
 
         @frees_space
         def job(txn: Transaction) -> bool:
-            if layout.order <= (old_layout := _read_layout(txn)).order:
+            if layout.order <= (old_layout := read_layout(txn)).order:
                 return False
             _update_downgrade_barriers(txn, old_layout, layout)
             write_fact(txn, LAYOUT_ROW, LAYOUT.encode(layout))
@@ -121,7 +121,7 @@ class LayoutStore:
 
         @frees_space
         def job(txn: Transaction) -> int:
-            record_lost_votes(txn, _read_layout(txn).version + 1)
+            record_lost_votes(txn, read_layout(txn).version + 1)
             return _read_lost_votes(txn)
 
         def apply(version: int) -> None:
@@ -141,7 +141,7 @@ class LayoutStore:
         @frees_space
         def job(txn: Transaction) -> tuple[AcceptorState, bool, bool]:
             old_state = _read_vote(txn).for_version(version)
-            new_state = transition(old_state) if version == _read_layout(txn).version + 1 else None
+            new_state = transition(old_state) if version == read_layout(txn).version + 1 else None
             if new_state is not None:
                 write_fact(txn, PROMISE_ROW, PROMISE.encode(new_state))
             return new_state or old_state, new_state is not None, version <= _read_lost_votes(txn)
@@ -163,7 +163,7 @@ def _read_vote(view: View) -> AcceptorState:
     return PROMISE.decode(data) if data is not None else AcceptorState()
 
 
-def _read_layout(view: View) -> Layout:
+def read_layout(view: View) -> Layout:
     data = read_fact(view, LAYOUT_ROW)
     return LAYOUT.decode(data) if data is not None else NONE
 

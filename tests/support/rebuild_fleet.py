@@ -14,10 +14,10 @@ from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.storage.records import set_aside
 from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
 from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.identity.machines import MachineFleet
 from dynamo.sim.world.monitored_disk import MonitoredDrive
 from dynamo.sim.world.reactor import ThreadScheduler
 from dynamo.sim.world.world import World
+from tests.support.machine_fleet import MachineFleet
 
 CLUSTER = {"partitions": 8, "secret": "a secret that is long enough for all simulated nodes"}
 REBUILD_AFTER_S = 15.0

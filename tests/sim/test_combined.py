@@ -6,11 +6,11 @@ from random import Random
 
 import attrs
 import pytest
-
-from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.sim.operator.files import ClientFile
 from dynamo.sim.operator.plan import CHUNK_BYTES, KINDS, draw
 from dynamo.sim.operator.truth import DriveContents, can_survive_host_failures, is_recoverable
+
+from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.sim.run import run, run_seed_with_operator
 from dynamo.sim.shrink import plan_from_json, plan_to_json
 from dynamo.sim.world.plan import PlannedBucket

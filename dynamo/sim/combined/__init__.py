@@ -1,0 +1,19 @@
+"""The combined simulation, in which faults, features and operator commands meet.
+
+plan         draws the features, the cluster and its buckets
+episodes     draws the steps: faults and commands
+sizes        shrinks batches, pages and journals
+cluster      the machines and their process supervisor
+folders      simulated disk lists and mount points, for `POST /v1/disks`
+ledger       the writes and settings that the cluster has acknowledged
+client       the requests for files
+faults       injects faults of processes, links and disks
+directories  restores, unmounts, copies and moves data directories
+commands     sends the operator's commands
+truth        reads from the drives which files can be recovered
+durability   notices each loss when it happens, and decides if a fault has caused it (I26, I27)
+remedies     follows the cluster's advice (I28)
+final_check  compares what the API serves with the ledger
+overlaps     records which faults and features have met
+run          executes one run
+"""

@@ -1,0 +1,251 @@
+"""Sends the operator's commands in a combined run. None uses `force` or `accept_loss`."""
+
+from __future__ import annotations
+
+import msgspec
+
+from dynamo.kernel.hosts import hosts_of
+from dynamo.sim.clients.http_client import Response
+from dynamo.sim.combined.client import EXPIRING_PREFIX
+from dynamo.sim.combined.cluster import OperatedCluster
+from dynamo.sim.combined.episodes import DISK_SIZES
+from dynamo.sim.combined.faults import StepRunner
+from dynamo.sim.combined.ledger import Ledger, Setting, SettingChange, existence_of
+from dynamo.sim.combined.plan import MEMBERS_MAX
+from dynamo.sim.world.plan import PlannedBucket, PlannedFault
+
+KINDS = (
+    *("pause_tasks", "scrub", "disk_add", "disk_remove", "disk_replace", "disk_keep"),
+    *("join", "leave", "cancel", "remove", "rotate_secret"),
+    *("set_code", "set_n", "set_quota", "set_cors", "revoke_key"),
+    *("delete_bucket", "undelete", "purge"),
+)
+
+PAUSE_ODDS = {
+    "rebuilding": 0.8,
+    **dict.fromkeys(("fragments", "refill", "antientropy", "handoff", "mending"), 0.35),
+    **dict.fromkeys(("transfer", "clearing", "coding", "freeing", "tombstones", "inventory"), 0.12),
+}
+"""The probability that a `pause_tasks` step includes each task."""
+
+CODES = ("off", "2+1", "4+1", "2+2", "4+2")
+KEY_COUNT = 3
+LOCK_CONFIGURATION = (
+    b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>"
+    b"</ObjectLockConfiguration>"
+)
+
+
+class CommandRunner(StepRunner):
+    def __init__(self, cluster: OperatedCluster, ledger: Ledger) -> None:
+        super().__init__(cluster)
+        self._ledger = ledger
+        self._key_ids: list[str] = []
+
+    def run_step(self, step: PlannedFault) -> bool:
+        world = self.cluster.world
+        if step.kind != "join":
+            return super().run_step(step)
+        hosts = [host for host in step.targets if host in world.absent]
+        for host in hosts:
+            world.admit(host)
+            self.cluster.dismissed_hosts.discard(host)
+        return bool(hosts)
+
+    # The setup of a new cluster.
+
+    def create_bucket(self, bucket: PlannedBucket, *, has_expiry: bool) -> bool:
+        """Create and configure a bucket. Return False if a request has failed."""
+        path = f"/v1/buckets/{bucket.name}"
+        properties = {
+            "name": bucket.name,
+            "n": bucket.n,
+            "w": bucket.w or None,
+            "quorum": "strict" if bucket.is_strict else "sloppy",
+            "conflicts": "siblings" if bucket.has_siblings else "latest",
+        }
+        settings: dict[str, object] = {"encryption": bucket.is_encrypted}
+        if bucket.is_versioned:
+            settings["versioning"] = "on"
+        if has_expiry:
+            settings["expiry"] = [{"prefix": EXPIRING_PREFIX, "days": 1}]
+        if not (
+            self._set("n1", path, properties) and self._set("n1", f"{path}/settings", settings)
+        ):
+            return False
+        if bucket.has_locks:
+            lock_setting = (f"{path}/settings", "locks")
+            lock_path = f"/{bucket.name}?object-lock"
+            if not self._change({lock_setting: True}, "n1", "PUT", lock_path, LOCK_CONFIGURATION):
+                return False
+        # A cluster that is yet to grow has too few hosts for any code.
+        code = {"code": bucket.code, "after_s": 0, "force": True}
+        return not bucket.code or self._send_command("n1", f"{path}/code", code, "PUT")
+
+    def create_keys(self) -> bool:
+        while len(self._key_ids) < KEY_COUNT:
+            response = self.cluster.request("n1", "POST", "/v1/keys", {"name": "application"})
+            if response.status != 201:
+                return False
+            self._key_ids.append(key_id := msgspec.json.decode(response.body)["id"])
+            self._acknowledge(self._begin_change(("/v1/keys", key_id), key_id))
+        return True
+
+    # Disks and nodes.
+
+    def _pause_tasks(self, host: str, step: PlannedFault) -> bool:
+        rng = self._step_rng(step)
+        tasks = [task for task, odds in PAUSE_ODDS.items() if rng.random() < odds]
+        return sum(self._send_command(host, f"/v1/background/{task}/pause") for task in tasks) > 0
+
+    def _scrub(self, host: str, step: PlannedFault) -> bool:
+        return self._send_command(host, "/v1/background/scrub/hurry")
+
+    def _disk_add(self, host: str, step: PlannedFault, **options: str) -> bool:
+        if len(self.cluster.folders[host].disk_list.disks) >= MEMBERS_MAX - 1:
+            return False
+        size = self._step_rng(step).choice(DISK_SIZES)
+        return self._change_disks(host, add=f"/mnt/new-{step.at}", size=size, **options)
+
+    def _disk_remove(self, host: str, step: PlannedFault) -> bool:
+        self._end_misreads(self._select_member(host, step))
+        return self._change_disks(host, remove=self._select_disk(host, step).folder)
+
+    def _disk_replace(self, host: str, step: PlannedFault) -> bool:
+        self._end_misreads(self._select_member(host, step))
+        return self._disk_add(host, step, remove=self._select_disk(host, step).folder)
+
+    def _disk_keep(self, host: str, step: PlannedFault) -> bool:
+        """Add a disk again that is being removed."""
+        disks = self.cluster.folders[host].disk_list.disks
+        leaving_disks = (disk for disk in disks if disk.state == "leaves")
+        return any(
+            self._change_disks(host, add=disk.folder, size=disk.size) for disk in leaving_disks
+        )
+
+    def _leave(self, host: str, step: PlannedFault) -> bool:
+        cluster = self.cluster
+        self._end_misreads(*cluster.world.present_processes(host))
+        plan = cluster.get_json(cluster.pick_active_host(), f"/v1/ring/plan?leave={host}&limit=1")
+        if not plan.get("fragments_fit"):
+            return False
+        cluster.dismissed_hosts.add(host)
+        return self._send_command(host, "/v1/cluster/leave", {})
+
+    def _cancel(self, host: str, step: PlannedFault) -> bool:
+        return self._send_command(host, "/v1/cluster/leave", {"cancel": True})
+
+    def _remove(self, host: str, step: PlannedFault) -> bool:
+        self.cluster.dismissed_hosts.add(host)
+        coordinator = self.cluster.pick_active_host()
+        return self._send_command(coordinator, "/v1/cluster/remove", {"name": host})
+
+    def _rotate_secret(self, host: str, step: PlannedFault) -> bool:
+        return self._send_command(host, "/v1/secret/rotate", {})
+
+    def _end_misreads(self, *members: str) -> None:
+        """A real member keeps its quarantine for a salvage, but a simulated one is destroyed."""
+        for name in members:
+            self.cluster.drives[name].misread_chunks()
+
+    def _change_disks(self, host: str, **change: object) -> bool:
+        return self._send_command(host, "/v1/disks", {"node": host, **change})
+
+    # Buckets and keys.
+
+    def _set_code(self, host: str, step: PlannedFault) -> bool:
+        bodies = ({"code": code, "after_s": 0} for code in self._step_rng(step).sample(CODES, 3))
+        path = f"{self._select_bucket(step)}/code"
+        return any(self._send_command(host, path, body, "PUT") for body in bodies)
+
+    def _set_n(self, host: str, step: PlannedFault) -> bool:
+        n = self._step_rng(step).choice((1, 2, 2, 3, 3, 4))
+        return self._set(host, self._select_bucket(step), {"n": n})
+
+    def _set_quota(self, host: str, step: PlannedFault) -> bool:
+        quota = 10**9 + round(1000 * step.at)
+        return self._set(host, self._select_bucket(step), {"max_bytes": quota})
+
+    def _set_cors(self, host: str, step: PlannedFault) -> bool:
+        origin = f"https://{round(1000 * step.at)}.example"
+        rules = [{"origins": [origin], "methods": ["GET"], "max_age_s": 60}]
+        return self._set(host, f"{self._select_bucket(step)}/settings", {"cors": rules})
+
+    def _revoke_key(self, host: str, step: PlannedFault) -> bool:
+        key_id = self._step_rng(step).choice(self._key_ids)
+        return self._change({("/v1/keys", key_id): None}, host, "DELETE", f"/v1/keys/{key_id}")
+
+    def _delete_bucket(self, host: str, step: PlannedFault) -> bool:
+        self._ledger.closed_buckets.add("deletable")
+        return self._change(
+            {existence_of("deletable"): None}, host, "DELETE", "/v1/buckets/deletable"
+        )
+
+    def _undelete(self, host: str, step: PlannedFault) -> bool:
+        path = "/v1/deleted-buckets/deletable/undelete"
+        if is_undeleted := self._change(
+            {existence_of("deletable"): "deletable"}, host, "POST", path
+        ):
+            self._ledger.closed_buckets.discard("deletable")
+        return is_undeleted
+
+    def _purge(self, host: str, step: PlannedFault) -> bool:
+        """Purge the deleted bucket, while another host may be told to undelete it."""
+        cluster = self.cluster
+        if host not in cluster.active_hosts():
+            return False
+        purge = SettingChange(None, len(hosts_of(cluster.members())))
+        self._ledger.purges.append(purge)
+
+        async def send_purge() -> None:
+            response = await cluster.call(host, "POST", "/v1/deleted-buckets/deletable/purge")
+            if _is_success(response):
+                self._acknowledge(purge)
+
+        rng = self._step_rng(step)
+        schedule = cluster.world.schedule
+        schedule.callLater(rng.expovariate(100), lambda: schedule.spawn(send_purge()))
+        if rng.random() < 0.7:
+            cluster.world.run_for(rng.expovariate(100))
+            self._undelete(cluster.pick_active_host(), step)
+        return True
+
+    def _select_bucket(self, step: PlannedFault) -> str:
+        """Return the path of a bucket that is never deleted, since a PUT would create it anew."""
+        names = [bucket.name for bucket in self._ledger.buckets if bucket.name != "deletable"]
+        return f"/v1/buckets/{self._step_rng(step).choice(names)}"
+
+    def _set(self, host: str, path: str, fields: dict[str, object]) -> bool:
+        values = {(path, field): value for field, value in fields.items()}
+        body = {field: value for field, value in fields.items() if field != "name"}
+        return self._change(values, host, "PUT", path, body)
+
+    def _change(
+        self, values: dict[Setting, object], host: str, method: str, path: str, body: object = None
+    ) -> bool:
+        """Send a request that gives settings these values, and enter it into the ledger."""
+        if host not in self.cluster.active_hosts():
+            return False  # The changes in an interim cluster are not kept.
+        changes = [self._begin_change(setting, value) for setting, value in values.items()]
+        if is_acknowledged := _is_success(self.cluster.request(host, method, path, body)):
+            for change in changes:
+                self._acknowledge(change)
+        return is_acknowledged
+
+    def _begin_change(self, setting: Setting, value: object) -> SettingChange:
+        change = SettingChange(value or None, len(hosts_of(self.cluster.layout.names())))
+        self._ledger.settings.setdefault(setting, []).append(change)
+        return change
+
+    def _acknowledge(self, change: SettingChange) -> None:
+        change.acknowledged_at = self.cluster.world.elapsed()
+
+    def _send_command(
+        self, host: str, path: str, body: object = None, method: str = "POST"
+    ) -> bool:
+        is_active = host in self.cluster.active_hosts()
+        return is_active and _is_success(self.cluster.request(host, method, path, body))
+
+
+def _is_success(response: Response) -> bool:
+    return 200 <= response.status < 300

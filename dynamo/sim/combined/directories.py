@@ -1,0 +1,263 @@
+"""Restores, unmounts, copies and moves the data directories of a combined run."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from itertools import count
+from math import inf
+
+import attrs
+
+from dynamo.kernel.hosts import hosts_of
+from dynamo.sim.combined.cluster import DataDirectory, OperatedCluster
+from dynamo.sim.combined.durability import DurabilityChecker
+from dynamo.sim.combined.faults import StepRunner
+from dynamo.sim.combined.ledger import Ledger
+from dynamo.sim.world.disk import DriveSnapshot
+from dynamo.sim.world.plan import PlannedFault
+from dynamo.sim.world.world import Host
+
+KINDS = (
+    *("hold", "release", "snapshot", "restore", "unmount"),
+    *("clone", "replace", "move", "reuse_address"),
+)
+
+HOLD_S = 600
+FOREIGN_BUCKET = "foreign"
+
+
+@attrs.frozen
+class _Snapshot:
+    """The directories of one host's members."""
+
+    drives: dict[str, DriveSnapshot]
+    directories: dict[str, DataDirectory]
+    taken_at: float
+
+    members: list[str]
+    """The members of the whole cluster."""
+
+    held_since: float | None
+
+
+class DirectoryRunner(StepRunner):
+    """Only hosts with one process are unmounted, copied or moved."""
+
+    def __init__(self, cluster: OperatedCluster, ledger: Ledger, checks: DurabilityChecker) -> None:
+        super().__init__(cluster)
+        self._ledger = ledger
+        self._checks = checks
+        self._snapshots: dict[str, _Snapshot] = {}
+        self._held_since: float | None = None
+        self._machine_numbers = count(1)
+
+    def run_step(self, step: PlannedFault) -> bool:
+        if step.kind == "restore":
+            return self._restore_hosts(step)
+        if step.kind not in ("hold", "release", "snapshot"):
+            hosts = [host for host in step.targets if self._is_movable(host)]
+            step = attrs.evolve(step, targets=tuple(hosts))
+        return super().run_step(step)
+
+    def _is_movable(self, host: str) -> bool:
+        cluster = self.cluster
+        return not (host in cluster.folders or host in cluster.late_volumes) and (
+            host in cluster.members() and host not in cluster.dismissed_hosts
+        )
+
+    # Snapshots.
+
+    def _hold(self, host: str, step: PlannedFault) -> bool:
+        cluster = self.cluster
+        if host in cluster.active_hosts() and (
+            cluster.request(host, "PUT", "/v1/snapshot/hold", {"seconds": HOLD_S}).status == 200
+        ):
+            self._held_since = cluster.world.elapsed()
+        return self._held_since is not None
+
+    def _release(self, host: str, step: PlannedFault) -> bool:
+        self._held_since = None
+        return self.cluster.request(host, "DELETE", "/v1/snapshot/hold").status == 200
+
+    def _snapshot(self, host: str, step: PlannedFault) -> bool:
+        cluster = self.cluster
+        names = cluster.world.present_processes(host)
+        directories = {name: cluster.directory_of(name) for name in names}
+        if host in cluster.late_volumes or not directories[host].is_established:
+            return False
+        self._snapshots[host] = _Snapshot(
+            {name: cluster.drives[name].snapshot_live() for name in names},
+            {
+                name: DataDirectory(directory.secrets, is_established=directory.is_established)
+                for name, directory in directories.items()
+            },
+            cluster.world.elapsed(),
+            cluster.members(),
+            self._held_since,
+        )
+        return True
+
+    def _restore_hosts(self, step: PlannedFault) -> bool:
+        """Restore the targets at once, and start each at some time within the step."""
+        cluster = self.cluster
+        hosts = [host for host in step.targets if self._is_restorable(host, step.targets)]
+        if not hosts:
+            return False
+        snapshots = [self._snapshots[host] for host in hosts]
+        held_since = self._find_common_hold(hosts)
+        held_writes = [
+            write
+            for write in self._ledger.writes("stored")
+            if write.stored_at < held_since and not write.loss_excuse and not write.successor
+        ]
+        rng = self._step_rng(step)
+        for host in hosts:
+            cluster.powered_off.add(host)
+            delay_s = rng.choice((0.0, rng.uniform(0, step.seconds), step.seconds))
+            cluster.world.schedule.callLater(delay_s, cluster.powered_off.discard, host)
+            for name in cluster.world.present_processes(host):
+                cluster.kill(name)
+        with cluster.destroying(hosts, since=min(snapshot.taken_at for snapshot in snapshots)):
+            for snapshot in snapshots:
+                for name in snapshot.drives:
+                    self._load(name, snapshot, name)
+        for write in held_writes:
+            message = f"No snapshot has {write}, although a hold was confirmed."
+            self._checks.record_check("I1", message if write.loss_excuse else "")
+        return True
+
+    def _find_common_hold(self, hosts: Sequence[str]) -> float:
+        """Return when the hold began that covers the snapshots of all hosts, if nothing broke it."""
+        starts = {self._snapshots[host].held_since for host in hosts}
+        held_since = starts.pop()
+        if starts or held_since is None or set(hosts) != set(hosts_of(self.cluster.members())):
+            return -inf
+        return held_since if self._checks.last_damage_at == -inf else -inf
+
+    def _is_restorable(self, host: str, targets: Sequence[str]) -> bool:
+        """Refuse a restore that could bring back the ring of members that no longer exist."""
+        cluster = self.cluster
+        snapshot = self._snapshots.get(host)
+        if snapshot is None or host in cluster.late_volumes or host in cluster.dismissed_hosts:
+            return False
+        if (
+            set(snapshot.drives)
+            != set(cluster.world.present_processes(host)) - cluster.lost_members
+        ):
+            return False
+        intact_hosts = set(cluster.active_hosts()) - set(targets) - self._checks.damaged_hosts
+        return bool(intact_hosts) or set(snapshot.members) <= set(cluster.members())
+
+    def _load(self, name: str, snapshot: _Snapshot, member: str) -> None:
+        drive = self.cluster.drives[name]
+        drive.roll_back(snapshot.drives[member])
+        self.cluster.directories[drive] = attrs.evolve(snapshot.directories[member])
+
+    # Volumes.
+
+    def _unmount(self, host: str, step: PlannedFault) -> bool:
+        """Restart a host on an empty directory, until its volume is mounted again."""
+        cluster = self.cluster
+        cluster.kill(host)
+        cluster.late_volumes[host] = cluster.drives[host]
+        cluster.attach(host, cluster.make_drive(cluster.world.hosts[host]))
+        self._checks.damaged_hosts.add(host)
+        delay_s = step.seconds * self._step_rng(step).uniform(0.6, 1) ** step.targets.index(host)
+        cluster.world.schedule.callLater(delay_s, self._mount, host, cluster.world.elapsed())
+        return True
+
+    def _mount(self, host: str, unmounted_at: float) -> None:
+        cluster = self.cluster
+        if host in cluster.late_volumes:
+            cluster.world.trace.add("sim", f"the volume of {host} is mounted")
+            cluster.kill(host)
+            with cluster.destroying([host], since=unmounted_at):
+                cluster.attach(host, cluster.late_volumes.pop(host))
+
+    # Other machines.
+
+    def _clone(self, host: str, step: PlannedFault) -> bool:
+        """Start a snapshot on another machine, beside its original."""
+        if (snapshot := self._snapshots.get(host)) is None:
+            return False
+        name = self._add_stranger(self._make_machine(host))
+        self._load(name, snapshot, host)
+        self._checks.damaged_hosts.add(host)
+        self._run_stranger(name, step.seconds)
+        return True
+
+    def _replace(self, host: str, step: PlannedFault) -> bool:
+        """Give a host's name to an empty machine. The old one starts once more."""
+        cluster = self.cluster
+        if not set(cluster.active_hosts()) - {host} - cluster.dismissed_hosts:
+            return False
+        cluster.kill(host)
+        old_machine = cluster.world.hosts[host]
+        old_drive = cluster.drives[host]
+        with cluster.destroying([host]):
+            self._install(host, self._make_machine(host))
+
+        def start_old_machine() -> None:
+            name = self._add_stranger(old_machine)
+            cluster.attach(name, old_drive)
+            self._run_stranger(name, step.seconds / 2)
+
+        cluster.world.schedule.callLater(step.seconds / 2, start_old_machine)
+        return True
+
+    def _move(self, host: str, step: PlannedFault, machine: Host | None = None) -> bool:
+        """Move a host's directory to another address."""
+        cluster = self.cluster
+        cluster.kill(host)
+        contents = cluster.drives[host].snapshot()
+        directory = cluster.directory_of(host)
+        self._install(host, machine or self._make_machine(host))
+        cluster.drives[host].roll_back(contents)
+        cluster.directories[cluster.drives[host]] = directory
+        return True
+
+    def _reuse_address(self, host: str, step: PlannedFault) -> bool:
+        """Move a host to the address of a namesake in another cluster with the same secret."""
+        cluster = self.cluster
+        world = cluster.world
+        machines = [self._make_machine(name) for name in (host, "n2" if host == "n1" else "n1")]
+        names = list(map(self._add_stranger, machines))
+        for name in names:
+            cluster.launch(name, names)
+        create_bucket = partial(cluster.request, names[0], "PUT", f"/v1/buckets/{FOREIGN_BUCKET}")
+        world.run_until(lambda: create_bucket().status == 201, 1.0, 10.0)
+        world.run_for(3.0)
+        self._discard_stranger(names[0])
+        world.schedule.callLater(step.seconds, self._discard_stranger, names[1])
+        return self._is_movable(host) and self._move(host, step, machines[0])
+
+    def _make_machine(self, host: str) -> Host:
+        return self.cluster.world.make_host(host, f"10.2.0.{next(self._machine_numbers)}")
+
+    def _install(self, name: str, machine: Host) -> None:
+        """Let a machine with an empty drive be the one of this name."""
+        world = self.cluster.world
+        if name in world.hosts:
+            machine.start_count += world.hosts[name].start_count
+        machine.name = name
+        world.hosts[name] = machine
+        self.cluster.attach(name, self.cluster.make_drive(machine))
+
+    def _add_stranger(self, machine: Host) -> str:
+        """Register a machine that the supervisor does not manage, and return its name."""
+        name = f"{machine.config.node.name}@{machine.machine.ip}"
+        self._install(name, machine)
+        return name
+
+    def _run_stranger(self, name: str, seconds: float) -> None:
+        cluster = self.cluster
+        cluster.launch(name, hosts_of(cluster.members()))
+        cluster.world.schedule.callLater(seconds, self._discard_stranger, name)
+
+    def _discard_stranger(self, name: str) -> None:
+        cluster = self.cluster
+        cluster.kill(name)
+        with cluster.destroying([cluster.world.hosts[name].config.node.name]):
+            del cluster.drives[name]
+            del cluster.world.hosts[name]

@@ -1,0 +1,128 @@
+"""What the cluster has acknowledged to its users: writes, deletes and settings."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from math import inf
+from typing import Literal
+
+import attrs
+
+from dynamo.sim.world.plan import PlannedBucket
+
+WRITE_META = "write"
+"""The user metadata that has a write's number, by which the oracle finds it on the drives."""
+
+
+@attrs.define(eq=False)
+class ClientFile:
+    """A key. It has one request at a time, and none after one with an unknown outcome."""
+
+    bucket: PlannedBucket
+    key: str
+    """The file's key, which is unique across all buckets."""
+
+    writes: list[Write] = attrs.field(factory=list)
+    is_changeable: bool = False
+
+    has_marker: bool = False
+    """True if a delete marker may hide the file's versions."""
+
+    def __str__(self) -> str:
+        return f"{self.bucket.name}/{self.key}"
+
+
+@attrs.define(eq=False)
+class Write:
+    """One content of a file."""
+
+    file: ClientFile
+    number: int
+    body: bytes
+
+    state: Literal["uncertain", "stored", "removed"] = "uncertain"
+    """`uncertain`: its upload or delete is unacknowledged. `removed`: deleted or overwritten."""
+
+    stored_at: float = inf
+    version_id: str = ""
+
+    is_held: bool = False
+    """True if it has a legal hold."""
+
+    successor: Write | None = None
+    """An unacknowledged write that may have replaced this one."""
+
+    damaged_at: float = -inf
+    """When a fault last destroyed one of its copies, or struck during its upload."""
+
+    loss_excuse: str = ""
+    """Why it may be missing although it is stored."""
+
+    return_excuse: str = ""
+    """Why it may be served although it was removed."""
+
+    def __str__(self) -> str:
+        return f"write {self.number} of {self.file}"
+
+
+@attrs.define(eq=False)
+class SettingChange:
+    """A request to change a setting."""
+
+    value: object
+    host_count: int
+    acknowledged_at: float = inf
+    damaged_hosts: set[str] = attrs.field(factory=set)
+    """The hosts whose directories have since been replaced by ones without this change."""
+
+    @property
+    def is_acknowledged(self) -> bool:
+        return self.acknowledged_at < inf
+
+    @property
+    def is_destroyed(self) -> bool:
+        """Return True if faults may have hit all hosts that had acknowledged it."""
+        return 2 * len(self.damaged_hosts) > self.host_count
+
+
+Setting = tuple[str, str]
+"""The path of a JSON document, and one of its fields."""
+
+
+def existence_of(bucket: str) -> Setting:
+    return f"/v1/buckets/{bucket}", "name"
+
+
+@attrs.define(eq=False)
+class Ledger:
+    buckets: tuple[PlannedBucket, ...]
+    files: list[ClientFile] = attrs.field(factory=list)
+    settings: dict[Setting, list[SettingChange]] = attrs.field(factory=dict)
+
+    closed_buckets: set[str] = attrs.field(factory=set)
+    """The buckets that may be deleted, and get no more writes."""
+
+    purges: list[SettingChange] = attrs.field(factory=list)
+    """The attempts to purge the bucket `deletable`."""
+
+    def writes(self, *states: str) -> Iterator[Write]:
+        """Yield the writes in these states, or all."""
+        for file in self.files:
+            yield from (write for write in file.writes if not states or write.state in states)
+
+    def changes(self) -> Iterator[SettingChange]:
+        for changes in (*self.settings.values(), self.purges):
+            yield from changes
+
+    def list_allowed_values(self, setting: Setting, *, with_excuses: bool) -> list[object]:
+        """Return the value of the last acknowledged change, and of all unacknowledged ones."""
+        values: list[object] = [None]
+        for change in self.settings[setting]:
+            if change.is_acknowledged and not (with_excuses and change.is_destroyed):
+                values = [
+                    earlier.value
+                    for earlier in self.settings[setting]
+                    if not earlier.is_acknowledged
+                ]
+            values.append(change.value)
+        return values

@@ -1,0 +1,150 @@
+"""Draws the plan of a combined run.
+
+Each seed enables a random subset of the features, because some mask the bugs that others expose
+(swarm testing, Groce et al., ISSTA 2012). A preset enables a fixed one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from random import Random
+
+from dynamo.sim.combined.episodes import DISK_SIZES, EpisodeBuilder
+from dynamo.sim.combined.sizes import draw_sizes
+from dynamo.sim.world.plan import Plan, PlannedBucket
+
+INCIDENTS = {
+    "network": 0.35,
+    "processes": 0.35,
+    "disks": 0.25,
+    "commands": 0.25,
+    "eviction": 0.3,
+    "restores": 0.4,
+    "late_volumes": 0.25,
+    "identities": 0.2,
+    "growth": 0.12,
+    "rotation": 0.15,
+    "replication_factor": 0.2,
+    "undelete": 0.15,
+    "settings": 0.4,
+}
+"""The features that add steps to a plan, and the probability of each."""
+
+OPTIONS = {
+    "bootstrap": 0.3,
+    "codes": 0.4,
+    "versioning": 0.4,
+    "locks": 0.2,
+    "encryption": 0.2,
+    "multipart": 0.3,
+    "lifecycle": 0.2,
+    "single_writes": 0.4,
+    "sizes": 0.5,
+}
+"""The features that last for a whole run. With `single_writes`, a bucket has `w: 1`."""
+
+PRESETS = {
+    "operator": ("commands", "disks", "codes"),
+    "identity": ("identities", "restores", "late_volumes"),
+    "rebuild": ("eviction", "processes", "codes", "single_writes"),
+    "undelete": ("undelete", "commands", "versioning", "encryption", "codes"),
+}
+
+CHUNK_BYTES = 8192
+"""Large enough that chunks, not metadata, dominate disk usage."""
+
+MEMBERS_MAX = 5
+
+SHAPES = {(1, 1): 5, (2, 1): 2, (3, 2): 5, (3, 3): 1, (4, 0): 5, (5, 0): 2}
+PLAIN_SHAPES = {(2, 0): 1, (3, 0): 8, (3, 1): 1, (4, 0): 7, (5, 0): 1}
+EVICTION_SHAPES = {(4, 0): 8, (4, 1): 1, (5, 0): 1}
+"""Selection weights of cluster shapes, keyed by (hosts, multi-disk hosts)."""
+
+
+def draw(seed: int, preset: str = "") -> Plan:
+    rng = Random(f"{seed}:combined:{preset}")
+    features = PRESETS[preset] if preset else _draw_features(rng)
+    host_count, multi_disk_count = _draw_shape(rng, features)
+    hosts = [f"n{number}" for number in range(1, host_count + 1)]
+    disks = {
+        host: (0, *rng.choices(DISK_SIZES, k=rng.choice((2, 3) if host_count < 3 else (1, 1, 2))))
+        for host in hosts[:multi_disk_count]
+    }
+    episodes = EpisodeBuilder(rng, hosts, list(disks), features)
+    for feature in features:
+        if feature in INCIDENTS:
+            episodes.add_episodes(feature)
+    return Plan(
+        seed=seed,
+        size=host_count + 1,
+        founders=1 if "growth" in features else host_count,
+        clients=1,
+        seconds=episodes.end_time(),
+        operations=(),
+        faults=tuple(sorted(episodes.steps, key=lambda step: step.at)),
+        processes={host: len(sizes) for host, sizes in disks.items()},
+        room=MEMBERS_MAX if disks else 1,
+        disks=disks,
+        chunk_bytes=CHUNK_BYTES,
+        operator_buckets=_draw_buckets(rng, features, host_count),
+        features=features,
+        sizes=draw_sizes(rng) if "sizes" in features else {},
+    )
+
+
+def _draw_features(rng: Random) -> tuple[str, ...]:
+    while True:
+        features = [name for name, odds in (INCIDENTS | OPTIONS).items() if rng.random() < odds]
+        if len(INCIDENTS.keys() & features) >= 2:
+            return tuple(features)
+
+
+def _draw_shape(rng: Random, features: Collection[str]) -> tuple[int, int]:
+    if "growth" in features:
+        return (4 if "eviction" in features else 3), 0
+    shapes = SHAPES if "commands" in features else PLAIN_SHAPES
+    if "eviction" in features:
+        shapes = EVICTION_SHAPES
+    return rng.choices(list(shapes), list(shapes.values()))[0]
+
+
+def _draw_buckets(
+    rng: Random, features: Collection[str], host_count: int
+) -> tuple[PlannedBucket, ...]:
+    def draw_bucket(name: str, n: int, code: str = "", w: int = 0) -> PlannedBucket:
+        has_locks = name == "versions" and "locks" in features
+        is_bootstrapped = name != "deletable" and not {"bootstrap", "growth"}.isdisjoint(features)
+        is_versioned = name == "versions" or (
+            name == "deletable" and "versioning" in features and rng.random() < 0.5
+        )
+        is_strict = is_versioned or (not w and rng.random() < 0.5)
+        return PlannedBucket(
+            name,
+            n,
+            code,
+            is_strict,
+            w=w,
+            has_siblings=not (is_strict or is_bootstrapped) and rng.random() < 0.7,
+            is_versioned=is_versioned,
+            has_locks=has_locks,
+            is_encrypted="encryption" in features and rng.random() < 0.7,
+            is_bootstrapped=is_bootstrapped,
+        )
+
+    def draw_redundancy() -> tuple[int, str]:
+        return (2, "2+1") if "codes" in features and rng.random() < 0.5 else (3, "")
+
+    buckets = [draw_bucket("plain", rng.choice((3, 3, 2)))]
+    if "codes" in features and host_count >= 3:
+        n, code = (3, "4+2") if host_count > 3 and rng.random() < 0.5 else (2, "4+1")
+        buckets.append(draw_bucket("coded", n, code))
+    if not {"versioning", "locks"}.isdisjoint(features):
+        buckets.append(draw_bucket("versions", *draw_redundancy()))
+    if "single_writes" in features:
+        buckets.append(draw_bucket("quick", 3, w=1))
+    if "undelete" in features:
+        buckets.append(draw_bucket("deletable", *draw_redundancy()))
+    # A bucket with one replica prevents every removal and eviction, so most runs have none.
+    if host_count > 1 and rng.random() < (0.6 if host_count == 2 else 0.1):
+        buckets.append(draw_bucket("single", 1))
+    return tuple(buckets)

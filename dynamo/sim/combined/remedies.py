@@ -1,0 +1,261 @@
+"""Follows the cluster's advice until every change is complete (I28), and it is healthy (I15).
+
+The operator fixes a fault only if it exists and the cluster reports it. A change that reports
+nothing, reports the wrong cause or ignores the fix therefore times out.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any, NamedTuple
+
+import attrs
+
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.storage.directory.decisions import KEEP_RECORDS, RECLAIM_NAME
+from dynamo.sim.combined.client import CHUNKS_MAX, FileClient
+from dynamo.sim.combined.cluster import OperatedCluster
+from dynamo.sim.combined.durability import DurabilityChecker
+from dynamo.sim.combined.ledger import Ledger, Write
+from dynamo.sim.combined.plan import CHUNK_BYTES
+from dynamo.sim.combined.truth import has_content
+from dynamo.sim.world.monitored_disk import READ_ERROR
+
+POLL_S = 4.0
+
+STALLED_S = 12.0
+"""How long a change may stall before the operator also queries every node's problem list."""
+
+STUCK_S = 120.0
+"""Time without an applicable fix after which a change counts as stuck."""
+
+RECOVERY_TIMEOUT_S = 300.0
+
+LASTING_PROBLEMS = frozenset(("open_to_clients", "files_set_aside", "store_rebuilt"))
+"""Warnings that say nothing about the files that must be served."""
+
+DAMAGE_PROBLEMS = frozenset(("files_lost", "copies_damaged", "fragments_missing"))
+
+
+class BlockingFault(NamedTuple):
+    """An active fault that may block a change, and its fix."""
+
+    pattern: str
+    """A regular expression for the cluster messages that report this fault."""
+
+    remedy: Callable[[], object]
+    """Applies the fix. Returns False on failure."""
+
+
+@attrs.define(eq=False)
+class SimulatedOperator:
+    """Acts on the cluster's advice after the plan's last step."""
+
+    cluster: OperatedCluster
+    ledger: Ledger
+    client: FileClient
+    checks: DurabilityChecker
+
+    has_kept_records: bool = False
+    """True once the operator has told a node to serve records that nobody can confirm."""
+
+    def finish_changes(self, on_poll: Callable[[], object]) -> bool:
+        """Follow the cluster's advice until no change is left. Return False if one is stuck."""
+        cluster = self.cluster
+        world = self.cluster.world
+        last_fix_at = world.elapsed()
+        deadline = world.elapsed() + 8 * STUCK_S
+        while not world.run_until(lambda: not cluster.describe_unfinished_change(), 0.5, POLL_S):
+            on_poll()
+            advice = self._read_advice(is_stalled=world.elapsed() - last_fix_at >= STALLED_S)
+            if world.elapsed() > min(last_fix_at + STUCK_S, deadline):
+                change = f"{cluster.describe_unfinished_change()}. {self._describe_unfreed()}"
+                message = f"A change is stuck: {change} The cluster says: {advice or 'nothing'}"
+                self.checks.record_check("I28", message)
+                return False
+            if self._follow(advice, *self._list_faults(), *self._list_blocking_files()):
+                last_fix_at = world.elapsed()
+        self.checks.record_check("I28", "")
+        return True
+
+    def await_health(self) -> bool:
+        """End all faults, and follow the advice until no node reports a problem with files."""
+        cluster = self.cluster
+        world = cluster.world
+        deadline = world.elapsed() + RECOVERY_TIMEOUT_S
+        while True:
+            self._end_faults()  # A restarted process may inherit paused tasks.
+            if not (complaint := self._find_complaint()):
+                self.checks.record_check("I15", "")
+                return True
+            if world.elapsed() > deadline:
+                message = f"Not healthy {RECOVERY_TIMEOUT_S:g} s after the last fault: {complaint}"
+                self.checks.record_check("I15", message)
+                return False
+            self._follow(complaint)
+            world.run_for(POLL_S)
+
+    def _find_complaint(self) -> str:
+        """Return what keeps the cluster from being healthy, in its own words, or ""."""
+        cluster = self.cluster
+        has_damage = bool(self._list_damaged_writes())
+        tolerated_codes = LASTING_PROBLEMS | (DAMAGE_PROBLEMS if has_damage else frozenset())
+        problems = [p for p in self._read_problems() if p["severity"] != "note"]
+        if complaints := [p for p in problems if p["code"] not in tolerated_codes]:
+            return _quote(complaints)
+        if not self.checks.check_redundancy_report(cluster.pick_host()) and not has_damage:
+            return f"Its redundancy is {cluster.get_json(cluster.pick_host(), '/v1/redundancy')}."
+        return cluster.describe_unfinished_change()
+
+    def _follow(self, advice: str, *obstacles: BlockingFault) -> bool:
+        """Apply the fixes that the advice calls for. Return True if any has succeeded."""
+        self._distribute_secret()
+        is_fixed = False
+        for obstacle in (*obstacles, *self._list_decisions()):
+            if re.search(obstacle.pattern, advice):
+                self.cluster.world.trace.add("operator", f"acts on {obstacle.pattern!r}: {advice}")
+                is_fixed |= obstacle.remedy() is not False
+        return is_fixed
+
+    def _end_faults(self) -> None:
+        """Heal all faults, whether or not the cluster has reported them."""
+        for drive in self.cluster.drives.values():
+            drive.bytes_max = None
+            drive.misread_chunks()
+        for obstacle in list(self._list_faults()):
+            obstacle.remedy()
+
+    def _distribute_secret(self) -> None:
+        """Restart the nodes that have missed a rotation, with the new secret."""
+        cluster = self.cluster
+        for name in cluster.world.running():
+            secrets = cluster.directory_of(name).secrets
+            if cluster.configured_secrets[0] not in secrets.secrets:
+                cluster.kill(name)
+
+    def _read_advice(self, *, is_stalled: bool) -> str:
+        cluster = self.cluster
+        if not cluster.running_hosts():
+            return f"No answer from {', '.join(sorted(cluster.powered_off))}."
+        change = cluster.get_json(cluster.pick_active_host(), "/v1/cluster").get("change")
+        problems = self._read_problems() if is_stalled or not change else []
+        return " ".join([*(change["waits_for"] if change else ()), _quote(problems)])
+
+    def _read_problems(self) -> list[Any]:
+        problems = []
+        for host in filter(self.cluster.world.hosts.__contains__, self.cluster.members()):
+            if host == host_of(host):
+                silence = {"code": "", "severity": "bad", "says": f"No answer from {host}."}
+                problems += self.cluster.get_json(host, "/v1/problems").get("problems", [silence])
+        return problems
+
+    def _list_faults(self) -> Iterator[BlockingFault]:
+        cluster = self.cluster
+        for down_members in (cluster.powered_off, cluster.unmounted):
+            for name in sorted(down_members - cluster.lost_members):
+                yield BlockingFault(rf"\b{host_of(name)}\b", partial(down_members.discard, name))
+        for drive in cluster.drives.values():
+            if drive.unreadable:
+                yield BlockingFault(READ_ERROR, drive.end_read_errors)
+        for host, task in dict.fromkeys(self._list_paused_tasks()):
+            resume = partial(cluster.request, host, "POST", f"/v1/background/{task}/resume")
+            yield BlockingFault(rf"{task}[^.]*paused|paused[^.]*{task}", resume)
+
+    def _list_decisions(self) -> Iterator[BlockingFault]:
+        """Yield what the operator does only on advice. Of two options, it keeps the data."""
+        cluster = self.cluster
+        host = cluster.pick_active_host()
+        yield BlockingFault(
+            "hold for snapshots|snapshot_hold",
+            lambda: cluster.request(host, "DELETE", "/v1/snapshot/hold").status == 200,
+        )
+        for name in cluster.members():
+            node = cluster.world.hosts[name].node
+            if node is None or node.view.readiness.stop_reason:
+                yield BlockingFault(rf"\b{host_of(name)}\b", partial(self._restart, name))
+            elif KEEP_RECORDS in node.view.readiness.outdated_detail:
+                yield BlockingFault(KEEP_RECORDS, partial(self._keep_records, name))
+
+    def _restart(self, name: str) -> bool:
+        """Restart a member that has yielded to a copy, which no longer exists."""
+        host = self.cluster.world.hosts[name]
+        last_node = self.cluster.directory_of(name).last_node
+        if last_node is None or not (stop_reason := last_node.view.readiness.stop_reason):
+            return False
+        if RECLAIM_NAME in stop_reason:
+            host.data_folder.append(RECLAIM_NAME, b"")
+        self.cluster.kill(name)
+        return False
+
+    def _keep_records(self, name: str) -> None:
+        self.has_kept_records = True
+        self.cluster.world.hosts[name].data_folder.append(KEEP_RECORDS, b"")
+
+    def _list_paused_tasks(self) -> Iterator[tuple[str, str]]:
+        for name in self.cluster.world.running():
+            runner = self.cluster.world.node(name).background.runner
+            yield from ((host_of(name), task) for task in runner.paused)
+
+    def _list_damaged_writes(self) -> list[Write]:
+        """Return the writes that have a record, but not all of their content."""
+        drives = self.checks.read_drives()
+        contents = {number: content for drive in drives for number, content in drive.writes.items()}
+        return [
+            write
+            for write in self.ledger.writes()
+            if write.number in contents and not has_content(contents[write.number], drives)
+        ]
+
+    def _list_blocking_files(self) -> Iterator[BlockingFault]:
+        for write in self._list_damaged_writes():
+            discard = self.client.discard
+            yield BlockingFault(
+                write.file.key, partial(self._wait_for, partial(discard, write.file))
+            )
+        # Delete no more files until the previous deletes have freed their space.
+        if self._list_full_members() and not self._describe_unfreed():
+            yield BlockingFault(r"\b(full|space|room|free)\b", self._free_space)
+
+    def _free_space(self) -> bool:
+        """Delete files, first the encoded ones. If none can be deleted, enlarge the disks."""
+        writes = [write for write in self.ledger.writes("stored") if write.file.is_changeable]
+        writes = [write for write in writes if not write.is_held]
+        victims = [write for write in writes if write.file.bucket.code] or writes[::2]
+        for write in victims:
+            self._wait_for(partial(self.client.delete, write))
+        if all(write.state == "stored" for write in victims):
+            for name in self._list_full_members():
+                self.cluster.drives[name].bytes_max = None
+        return True
+
+    def _wait_for(self, request: Callable[[], Any]) -> object:
+        return self.cluster.world.schedule.wait(request())
+
+    def _list_full_members(self) -> list[str]:
+        """Return the running members on which the largest file may not fit."""
+        required_bytes = (CHUNKS_MAX + 1) * CHUNK_BYTES
+        drives = self.cluster.drives
+        return [
+            name
+            for name in self.cluster.world.running()
+            if drives[name].bytes_free < required_bytes
+        ]
+
+    def _describe_unfreed(self) -> str:
+        inspector = self.checks.inspector
+        drives = {name: self.cluster.drives[name] for name in self._list_full_members()}
+        for drive in inspector.written_contents(drives):
+            if descriptions := [
+                str(write)
+                for write in self.ledger.writes("removed")
+                if not write.return_excuse
+                and drive.chunks_of(inspector.contents_by_write.get(write.number, ()))
+            ]:
+                return f"{drive.member} is full, and keeps the deleted {', '.join(descriptions)}."
+        return ""
+
+
+def _quote(problems: list[Any]) -> str:
+    return " ".join(dict.fromkeys(f"[{p['code']}] {p['says']}" for p in problems))

@@ -1,0 +1,196 @@
+"""Executes a combined run: store files, apply the steps, follow the advice, check the result."""
+
+from __future__ import annotations
+
+from collections import Counter
+from random import Random
+from typing import Any
+
+from dynamo.sim.combined import commands, directories, faults
+from dynamo.sim.combined.client import FileClient, list_served
+from dynamo.sim.combined.cluster import REQUEST_TIMEOUT_S, SECRET, OperatedCluster
+from dynamo.sim.combined.durability import DurabilityChecker
+from dynamo.sim.combined.final_check import FinalCheck
+from dynamo.sim.combined.ledger import Ledger
+from dynamo.sim.combined.overlaps import OverlapRecorder
+from dynamo.sim.combined.plan import OPTIONS
+from dynamo.sim.combined.remedies import SimulatedOperator
+from dynamo.sim.combined.sizes import JOURNAL
+from dynamo.sim.outcome import Outcome
+from dynamo.sim.world.plan import Plan
+from dynamo.sim.world.tally import InvariantTally
+from dynamo.sim.world.world import S3_PORT, World
+
+INVARIANTS = ("I1", "I3", "I12", "I15", "I26", "I27", "I28", "I29")
+"""The invariants that these runs test."""
+
+KINDS = (*faults.KINDS, *directories.KINDS, *commands.KINDS)
+
+ANNOUNCED_KINDS = frozenset(
+    (*commands.KINDS, "host_down", "disk_down", "read_errors", "misread", "corrupt", "fill")
+) - {"set_n"}
+"""The steps under which a report of the redundancy must be true at any time. Others can keep a
+node from knowing the facts, so that only the final report is checked."""
+
+INITIAL_FILES = 16
+OPERATIONS_PER_S = 1.5
+READY_TIMEOUT_S = 60.0
+REPORT_INTERVAL_S = 3.0
+REBUILD_AFTER_S = 4.0
+DAY_S = 10.0
+
+
+def make_settings(plan: Plan) -> dict[str, dict[str, Any]]:
+    return {
+        "listen": {"s3": S3_PORT},
+        "cluster": {"partitions": 16 if plan.disks else 8, "secret": SECRET},
+        "limits": {"request_timeout": 5.0, "shutdown_grace": 5.0},
+        "repair": {
+            "interval": 60.0,
+            "rebuild_after": REBUILD_AFTER_S if "eviction" in plan.features else None,
+        },
+        "lifecycle": {"day_seconds": DAY_S} if "lifecycle" in plan.features else {},
+        "bootstrap": {"buckets": [b.name for b in plan.operator_buckets if b.is_bootstrapped]},
+    }
+
+
+class CombinedRun:
+    def __init__(self, plan: Plan, world: World, tally: InvariantTally) -> None:
+        self._plan = plan
+        self._world = world
+        self._tally = tally
+        self._rng = Random(f"{plan.seed}:pace")
+        self._ledger = ledger = Ledger(plan.operator_buckets)
+        self._cluster = cluster = OperatedCluster(world, plan.chunk_bytes)
+        self._client = FileClient(cluster, ledger, plan)
+        self._checks = DurabilityChecker(cluster, ledger, tally)
+        self._commands = commands.CommandRunner(cluster, ledger)
+        self._runners: dict[str, faults.StepRunner] = {
+            **dict.fromkeys(faults.KINDS, faults.FaultRunner(cluster)),
+            **dict.fromkeys(commands.KINDS, self._commands),
+            **dict.fromkeys(
+                directories.KINDS, directories.DirectoryRunner(cluster, ledger, self._checks)
+            ),
+        }
+        self._operator = SimulatedOperator(cluster, ledger, self._client, self._checks)
+        self._overlaps = OverlapRecorder()
+        self._step_counts: Counter[str] = Counter()
+        self._has_workload = True
+
+    def outcome(self) -> Outcome:
+        self._cluster.start()
+        self._checks.start()
+        if is_ready := self._prepare():
+            self._run_steps()
+        faults_ended_at = self._world.elapsed()
+        operator = self._operator
+        if is_ready and operator.finish_changes(self._check_report) and operator.await_health():
+            self._checks.check_recoverable("A node has erased")
+            excuse = self._find_common_return_excuse()
+            FinalCheck(self._cluster, self._ledger, self._client, self._checks, excuse).run()
+        return Outcome(
+            seed=self._plan.seed,
+            size=len(self._world.present_nodes()),
+            seconds=self._world.elapsed(),
+            operations=self._client.response_counts,
+            faults=self._step_counts,
+            tally=self._tally,
+            excused=self._checks.excused,
+            settle_time_s=self._world.elapsed() - faults_ended_at,
+            overlaps=self._overlaps.list_pairs(),
+        )
+
+    def _prepare(self) -> bool:
+        world = self._world
+        features = self._plan.features
+        buckets = self._ledger.buckets
+
+        def is_ready() -> bool:
+            return (
+                not self._cluster.describe_unfinished_change()
+                and all(world.node(name).view.joined for name in world.running())
+                and all(
+                    self._commands.create_bucket(bucket, has_expiry="lifecycle" in features)
+                    for bucket in buckets
+                )
+                and ("settings" not in features or self._commands.create_keys())
+            )
+
+        if not world.run_until(is_ready, 1.0, READY_TIMEOUT_S):
+            self._checks.record_check(
+                "I15", f"The new cluster was not ready after {READY_TIMEOUT_S:g} s."
+            )
+            return False
+        for number in range(INITIAL_FILES):
+            world.schedule.spawn(self._client.create(buckets[number % len(buckets)]))
+            world.run_for(0.05)
+        world.run_for(self._rng.choice((0.5, 4.0)))  # Some runs start while erasure coding.
+        for feature in OPTIONS.keys() & features:
+            self._overlaps.add_feature(feature)
+        return True
+
+    def _run_steps(self) -> None:
+        """Execute the steps at their planned intervals. A slow command delays the later ones."""
+        world = self._world
+        self._send_operations()
+        previous_time = 0.0
+        for step in self._plan.faults:
+            self._wait(step.at - previous_time)
+            started_at = world.elapsed()
+            description = f"{step.kind} {', '.join(step.targets)} for {step.seconds:g} s"
+            world.trace.add("fault", description)
+            if self._runners[step.kind].run_step(step):
+                self._step_counts[step.kind] += 1
+                self._overlaps.add_step(step, started_at)
+            else:
+                world.trace.add("fault", f"{step.kind} had no effect")
+            self._cluster.supervise()
+            previous_time = step.at
+        self._wait(self._plan.seconds - previous_time)
+        self._has_workload = False
+        world.run_until(lambda: not self._client.pending_count, 0.5, 10 * REQUEST_TIMEOUT_S)
+        world.trace.add("sim", "all steps are over")
+
+    def _send_operations(self) -> None:
+        if self._has_workload:
+            schedule = self._world.schedule
+            schedule.callLater(self._rng.expovariate(OPERATIONS_PER_S), self._send_operations)
+            schedule.spawn(self._client.run_random_operation())
+
+    def _wait(self, seconds: float) -> None:
+        world = self._world
+        deadline = world.elapsed() + seconds
+        while (
+            world.elapsed() + (pause_s := REPORT_INTERVAL_S * self._rng.uniform(0.3, 1)) < deadline
+        ):
+            world.run_for(pause_s)
+            self._check_report()
+            self._probe_purged_write()
+        world.run_for(max(deadline - world.elapsed(), 0.0))
+
+    def _check_report(self) -> None:
+        if "single_writes" not in self._plan.features and ANNOUNCED_KINDS.issuperset(
+            self._step_counts
+        ):
+            self._checks.check_redundancy_report(self._cluster.pick_active_host())
+
+    def _probe_purged_write(self) -> None:
+        """Check that one outdated directory, which reaches the others, serves no deleted file."""
+        checks = self._checks
+        writes = [write for write in checks.purged_writes if not write.return_excuse]
+        is_connected = self._step_counts.keys().isdisjoint(faults.KINDS)
+        if not (writes and is_connected and len(checks.damaged_hosts) == 1):
+            return
+        write = self._rng.choice(writes)
+        machines = [name for name, host in self._world.hosts.items() if host.node]
+        if len(self._cluster.active_hosts()) > 1 and write.file.bucket.n > 1:
+            machine = self._rng.choice(machines)
+            response = self._world.schedule.wait(self._client.read(machine, write, "r=1"))
+            is_back = write in list_served(write.file, response)
+            checks.record_check("I3", f"{machine} serves the purged {write}." * is_back)
+
+    def _find_common_return_excuse(self) -> str:
+        if self._operator.has_kept_records:
+            return "records kept by the operator"
+        has_gap = JOURNAL in self._plan.sizes
+        return "no journal or witness" if has_gap and len(self._checks.damaged_hosts) > 1 else ""

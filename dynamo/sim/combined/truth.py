@@ -1,0 +1,199 @@
+"""Reads from the drives which writes can be recovered, independently of the nodes' own logic."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
+from itertools import combinations
+
+import attrs
+
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.model.formats.fragments import Fragment
+from dynamo.kernel.model.purge_evidence import unpack_entries
+from dynamo.kernel.model.record import Record, Version
+from dynamo.kernel.storage.disk.chunks import digest_of
+from dynamo.kernel.storage.records import fragment_rows, purge_journal, record_rows, set_aside
+from dynamo.kernel.storage.records.record_rows import StoredRecord
+from dynamo.kernel.storage.records.row_keys import BASE_BYTES
+from dynamo.kernel.storage.row_codec import FRAGMENT
+from dynamo.sim.combined.ledger import WRITE_META
+from dynamo.sim.world.memory_tables import StoreView
+from dynamo.sim.world.monitored_disk import MonitoredDrive
+
+Chunks = tuple[bytes, ...]
+
+
+@attrs.frozen
+class DriveContents:
+    """The data on one drive. Writes are identified by their numbers."""
+
+    member: str
+
+    writes: dict[int, Chunks]
+    """The writes in records, fallback replicas and set-aside files."""
+
+    fragments: dict[Chunks, list[Fragment]]
+    chunks: Set[bytes]
+
+    flipped_chunks: Set[bytes] = frozenset()
+
+    corrupt_keys: set[bytes] = attrs.field(factory=set)
+    """The files that have a corrupt record."""
+
+    records: dict[bytes, list[Record]] = attrs.field(factory=dict)
+    """The records and the entries of the purge journal, by key."""
+
+    def chunks_of(self, content: Chunks) -> set[bytes]:
+        """Return the data and parity chunks of a content that are on this drive."""
+        fragment_chunks = (fragment.own_chunks for fragment in self.fragments.get(content, ()))
+        return set(content).union(*fragment_chunks) & self.chunks
+
+
+@attrs.define(eq=False)
+class DriveInspector:
+    """A cached reader of drive contents."""
+
+    contents_by_write: dict[int, Chunks] = attrs.field(factory=dict)
+    _dots: dict[int, set[tuple[bytes, str, int]]] = attrs.field(factory=dict)
+    """The record keys and dots under which each write has been seen."""
+
+    _cache: dict[MonitoredDrive, tuple[object, DriveContents]] = attrs.field(factory=dict)
+
+    def written_contents(self, drives: Mapping[str, MonitoredDrive]) -> list[DriveContents]:
+        """Return the drives' contents, including chunks with undetected corruption."""
+        return self._read_without(
+            drives, lambda drive, flipped_chunks: flipped_chunks & drive.chunks_quarantined
+        )
+
+    def intact_contents(self, drives: Mapping[str, MonitoredDrive]) -> list[DriveContents]:
+        """Return the drives' contents without corrupt chunks. Unreadable chunks count as intact."""
+        return self._read_without(drives, lambda drive, flipped_chunks: flipped_chunks)
+
+    def apparent_contents(self, drives: Mapping[str, MonitoredDrive]) -> list[DriveContents]:
+        """Return the drives' contents without the chunks that their members know to be bad."""
+        return self._read_without(
+            drives, lambda drive, _: drive.failed_reads | drive.chunks_quarantined
+        )
+
+    def has_removal(self, number: int, drives: Sequence[DriveContents]) -> bool:
+        """Return True if a record or a journal entry shows that a write was deleted or replaced."""
+        return any(
+            record.context.get(actor, 0) >= counter
+            and all(_number_of(version) != number for version in record.versions)
+            for key, actor, counter in self._dots.get(number, ())
+            for drive in drives
+            for record in drive.records.get(key, ())
+        )
+
+    def list_holders(self, number: int, drives: Sequence[DriveContents]) -> list[DriveContents]:
+        """Return the drives that have the record or a fragment of a write."""
+        content = self.contents_by_write.get(number)
+        return [drive for drive in drives if number in drive.writes or content in drive.fragments]
+
+    def describe_copies(self, number: int, drives: Sequence[DriveContents]) -> str:
+        """Describe which parts of a write each drive stores."""
+        content = self.contents_by_write.get(number, ())
+        descriptions = []
+        for drive in drives:
+            parts = ["the record"] * (number in drive.writes)
+            parts += [
+                f"fragment {fragment.index} of k={fragment.k}"
+                for fragment in drive.fragments.get(content, ())
+            ]
+            if (chunks := drive.chunks_of(content)) or parts:
+                descriptions.append(
+                    f"{drive.member} has {', '.join([*parts, f'{len(chunks)} chunks'])}"
+                )
+        return f"It has {len(content)} chunks; {'; '.join(descriptions) or 'nothing is left'}."
+
+    def _read_without(
+        self,
+        drives: Mapping[str, MonitoredDrive],
+        bad_chunks: Callable[[MonitoredDrive, Set[bytes]], Set[bytes]],
+    ) -> list[DriveContents]:
+        contents = []
+        for name, drive in drives.items():
+            if drive not in self._cache or self._cache[drive][0] != drive.revision:
+                self._cache[drive] = drive.revision, self._read_drive(drive)
+            cached = self._cache[drive][1]
+            chunks = cached.chunks - bad_chunks(drive, cached.flipped_chunks)
+            contents.append(attrs.evolve(cached, member=name, chunks=chunks))
+        return contents
+
+    def _read_drive(self, drive: MonitoredDrive) -> DriveContents:
+        view = drive.view()
+        files = drive.chunks_written
+        flipped_chunks = {digest for digest, data in files.items() if digest_of(data) != digest}
+        contents = DriveContents(drive.name, {}, {}, set(files), flipped_chunks)
+        versions = [(file.key, file.version) for _, file in set_aside.walk_files(view)]
+        for key, stored in _walk_records(view):
+            contents.records.setdefault(key, []).append(stored.record)
+            versions += [(key, version) for version in stored.record.versions]
+            if stored.is_unmarked:
+                contents.corrupt_keys.add(key.partition(b"\0")[0])
+        for key, version in versions:
+            # The marker of an incomplete upload has the metadata of its file.
+            if (number := _number_of(version)) and not key.startswith(b"\0"):
+                contents.writes[number] = self.contents_by_write[number] = version.chunks
+                self._dots.setdefault(number, set()).add((key, version.actor, version.counter))
+        for row, data in view.scan(fragment_rows.FRAGMENTS, b""):
+            fragment = FRAGMENT.decode(row, data)
+            contents.fragments.setdefault(fragment.chunks, []).append(fragment)
+        return contents
+
+
+def _walk_records(view: StoreView) -> Iterator[tuple[bytes, StoredRecord]]:
+    for table in record_rows.TABLES:
+        for row, data in view.scan(table, b""):
+            yield row[BASE_BYTES:], record_rows.decode_stored(table, row, data)
+    position: bytes | None = b""
+    while position is not None:
+        _, rounds, position = purge_journal.read_page(view, position)
+        for journal_round in rounds:
+            entries = unpack_entries(journal_round.entries)
+            yield from ((key, StoredRecord(record)) for _, key, record in entries)
+
+
+def _number_of(version: Version) -> int:
+    return 0 if version.deleted else int(version.meta.get(WRITE_META, 0))
+
+
+def is_recoverable(number: int, drives: Sequence[DriveContents]) -> bool:
+    """Return True if the drives have a write's record, and can read or reconstruct its content."""
+    contents = {drive.writes[number] for drive in drives if number in drive.writes}
+    return any(has_content(content, drives) for content in contents)
+
+
+def has_content(content: Chunks, drives: Sequence[DriveContents]) -> bool:
+    def has_chunk(digest: bytes) -> bool:
+        return any(digest in drive.chunks for drive in drives)
+
+    fragments = [fragment for drive in drives for fragment in drive.fragments.get(content, ())]
+
+    def can_reconstruct(position: int, k: int) -> bool:
+        stripe = position // k
+        scheme_fragments = [fragment for fragment in fragments if fragment.k == k]
+        data_chunks = scheme_fragments[0].data_chunks[stripe * k : (stripe + 1) * k]
+        parity = {
+            fragment.index
+            for fragment in scheme_fragments
+            if fragment.parity and has_chunk(fragment.parity[stripe])
+        }
+        return sum(map(has_chunk, data_chunks)) + len(parity) >= len(data_chunks)
+
+    return all(
+        has_chunk(digest)
+        or any(can_reconstruct(position, k) for k in {fragment.k for fragment in fragments})
+        for position, digest in enumerate(content)
+    )
+
+
+def can_survive_host_failures(number: int, drives: Sequence[DriveContents], failures: int) -> bool:
+    """Return True if a write is recoverable after every combination of `failures` host failures."""
+    hosts = {host_of(drive.member) for drive in drives}
+    return len(hosts) > failures and all(
+        is_recoverable(
+            number, [drive for drive in drives if host_of(drive.member) not in failed_hosts]
+        )
+        for failed_hosts in combinations(hosts, failures)
+    )

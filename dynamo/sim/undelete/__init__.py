@@ -1,1 +1,0 @@
-"""Simulates deleting and undeleting buckets under faults: `python -m dynamo.sim.undelete`."""
