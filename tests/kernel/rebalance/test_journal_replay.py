@@ -1,0 +1,196 @@
+"""Which journal an outdated node replays, and what that frees."""
+
+from functools import partial
+
+import pytest
+
+from dynamo.errors import NotReady
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.formats.proposals import Proposal
+from dynamo.kernel.model.purge_evidence import (
+    JournalCoverage,
+    JournalRound,
+    make_evidence,
+    pack_entries,
+)
+from dynamo.kernel.model.record import EMPTY
+from dynamo.kernel.rebalance.journal_replay import JournalReplay
+from dynamo.kernel.storage.records import proposal_rows, purge_journal, record_rows
+from dynamo.kernel.wire.control_messages import JournalRead, JournalReply
+from dynamo.kernel.wire.standing import Standing
+from tests.support.disk import BUCKET_ID, Disk, draft, now
+from tests.support.stub_members import BIRTH, PREPARED, StubView, hang
+
+KEY = b"key"
+PURGED = PREPARED + 3
+PURGE_STAMP = 100
+COMPLETE = JournalCoverage(PREPARED, PURGED)
+PARTIAL = JournalCoverage(PREPARED + 1, PURGED)
+FILE = EMPTY.put(draft("file", b"body"), actor="n1", stamp=10)
+RIVAL = EMPTY.put(draft("rival", b"other"), actor="n2", stamp=5)
+TOMBSTONE = FILE.put(None, actor="n1", stamp=20)
+
+
+def make_round(generation, *keys, tombstone=TOMBSTONE):
+    entries = [(BUCKET_ID, key, make_evidence(tombstone)) for key in keys]
+    return JournalRound(generation, 1, PURGE_STAMP, pack_entries(entries))
+
+
+class OutdatedNode:
+    """A node that has missed the purges after `PREPARED`."""
+
+    def __init__(self):
+        self.view = StubView("n1", "n2", "n3")
+        self.disk = Disk()
+        standing = Standing(BIRTH, PREPARED, PURGED)
+        self.replay = JournalReplay(self.view, self.disk.records, self.view.clock, standing, False)
+
+    def offer(self, name, coverage, *rounds, first_page_coverage=None):
+        """Give a member a journal with one round on each page."""
+
+        def respond(read):
+            if read.start is None:
+                return JournalReply(coverage)
+            remaining = [each for each in rounds if each.generation >= int.from_bytes(read.start)]
+            next_start = remaining[1].generation.to_bytes(8) if remaining[1:] else None
+            is_first = len(remaining) == len(rounds)
+            page_coverage = (is_first and first_page_coverage) or coverage
+            return JournalReply(page_coverage, remaining[:1], next_start)
+
+        self.view.responders[name] = respond
+
+    def run(self):
+        return self.view.run(self.replay.run())
+
+    def purge(self, *keys, tombstone=TOMBSTONE):
+        self.offer("n2", COMPLETE, make_round(PURGED, *keys, tombstone=tombstone))
+        assert self.run() == COMPLETE
+
+    def list_sources(self):
+        return list(dict.fromkeys(name for name, read in self.view.sent if read.start))
+
+    def read_row(self):
+        return record_rows.read_stored(self.disk.engine.view(), record_rows.RECORDS, BUCKET_ID, KEY)
+
+
+@pytest.fixture
+def node():
+    return OutdatedNode()
+
+
+def test_every_missed_round_is_replayed_and_copied(node):
+    for key in (b"before", b"a", b"b", b"c", b"kept"):
+        node.disk.merge(key, FILE)
+    missed_rounds = [make_round(PREPARED + 1, b"absent", b"a", b"b"), make_round(PURGED, b"c")]
+    node.offer("n2", COMPLETE, make_round(PREPARED, b"before"), *missed_rounds)
+    assert node.run() == COMPLETE
+    assert node.disk.keys() == [b"before", b"kept"]
+    assert node.disk.rows(record_rows.RECORDS) == 2
+    assert node.replay.freed_count == 3
+    assert purge_journal.read_page(node.disk.engine.view(), b"")[1] == missed_rounds
+
+
+@pytest.mark.parametrize(
+    ("n2_coverage", "n3_coverage", "source"),
+    [
+        (PARTIAL, COMPLETE, "n3"),
+        (COMPLETE, COMPLETE, "n2"),
+        (PARTIAL, PARTIAL, "n2"),
+        (JournalCoverage(0, PURGED - 1), PARTIAL, "n3"),
+    ],
+)
+def test_only_the_longest_journal_with_the_last_purge_is_replayed(
+    node, n2_coverage, n3_coverage, source
+):
+    coverages = {"n2": n2_coverage, "n3": n3_coverage}
+    for name, coverage in coverages.items():
+        node.offer(name, coverage)
+    assert node.run() == coverages[source]
+    assert node.list_sources() == [source]
+
+
+@pytest.mark.parametrize("second_coverage", [COMPLETE, PARTIAL])
+def test_a_corrupt_page_is_a_gap_that_only_a_complete_journal_closes(node, second_coverage):
+    gap = JournalCoverage(PURGED, PURGED)
+    rounds = [make_round(PREPARED + 1), make_round(PURGED)]
+    node.offer("n2", COMPLETE, *rounds, first_page_coverage=gap)
+    node.offer("n3", second_coverage, *rounds)
+    assert node.run() == (COMPLETE if second_coverage == COMPLETE else gap)
+
+
+def test_a_member_is_silent_only_if_it_is_up_and_keeps_a_journal(node):
+    node.view.responders["n2"] = hang
+    node.offer("n3", JournalCoverage())
+    assert node.run() is None
+    assert node.replay.silent_members == ["n2"]
+    node.view.mark_down("n2")
+    node.view.protocol.older["n3"] = JournalRead.since - 1
+    node.view.sent.clear()
+    assert node.run() is None
+    assert (node.replay.silent_members, node.view.sent) == ([], [])
+
+
+def test_a_node_that_stops_ends_its_replay(node):
+    node.disk.merge(KEY, FILE)
+    node.replay.is_stopped = True
+    with pytest.raises(NotReady, match="stopping"):
+        node.purge(KEY)
+    assert node.disk.read(KEY) == FILE
+
+
+@pytest.mark.parametrize("owned_record", [None, RIVAL, FILE])
+def test_a_fallback_replica_is_freed_too_even_on_a_full_disk(node, owned_record):
+    node.disk.hold("n3", KEY, FILE)
+    if owned_record:
+        node.disk.merge(KEY, owned_record)
+    node.disk.engine._free_space = lambda: -1
+    node.purge(KEY)
+    assert node.disk.read(KEY) == (RIVAL if owned_record is RIVAL else EMPTY)
+    assert node.replay.freed_count == 1 + (owned_record is FILE)
+
+
+def test_a_sibling_that_the_delete_did_not_see_stays(node):
+    digest = node.disk.chunk(b"x")
+    large_file = EMPTY.put(draft("file", b"", digest), actor="n1", stamp=10)
+    node.disk.merge(KEY, large_file.merge(RIVAL))
+    node.purge(KEY)
+    assert node.disk.read(KEY).versions == RIVAL.versions
+    assert node.disk.references(digest) == [0]
+    assert node.replay.freed_count == 1
+
+
+@pytest.mark.parametrize(
+    ("conflicts", "was_absent", "is_freed"),
+    [("latest", True, True), ("latest", False, False), ("siblings", True, False)],
+)
+def test_an_unseen_older_write_is_freed_only_after_an_absence_if_the_last_write_wins(
+    node, conflicts, was_absent, is_freed
+):
+    properties = BucketProperties(conflicts=conflicts)
+    node.disk.records.buckets.by_id[BUCKET_ID] = Bucket("bucket", 1, False, properties=properties)
+    node.disk.merge(KEY, RIVAL)
+    node.replay.was_absent = was_absent
+    node.purge(KEY, tombstone=FILE.put(None, actor="n1", stamp=20, latest=True))
+    assert node.disk.read(KEY) == (EMPTY if is_freed else RIVAL)
+
+
+def test_a_corrupt_row_loses_the_purged_version_and_stays_corrupt(node):
+    def corrupt(txn, effects):
+        stored = record_rows.StoredRecord(EMPTY, b"damaged")
+        table = record_rows.RECORDS
+        record_rows.put_corrupted_row(txn, effects, table, BUCKET_ID, KEY, stored, known)
+
+    known = FILE.merge(RIVAL)
+    now(node.disk.records.submit(corrupt, frees_space=False))
+    node.purge(KEY)
+    row = node.read_row()
+    assert (row.record.versions, row.corrupt_bytes) == (RIVAL.versions, b"damaged")
+
+
+@pytest.mark.parametrize(("stamp", "is_kept"), [(PURGE_STAMP, False), (PURGE_STAMP + 1, True)])
+def test_a_proposal_from_before_the_purge_is_discarded(node, stamp, is_kept):
+    record = EMPTY.put(draft("file", b"", node.disk.chunk(b"x")), actor="n1", stamp=stamp)
+    job = partial(proposal_rows.put_proposal, old=None, new=Proposal(BUCKET_ID, KEY, 1, record))
+    now(node.disk.records.submit(job, frees_space=False))
+    node.purge(KEY)
+    assert proposal_rows.has_proposal(node.disk.engine.view(), BUCKET_ID, KEY) == is_kept
