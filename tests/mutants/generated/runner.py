@@ -94,6 +94,7 @@ class Runner:
         """Yield each test's index before it runs, and None if all have passed."""
         if mutant is not None:
             mutant.apply()
+            os.dup2(1, 2)  # Discards the tracebacks that Twisted logs for the mutant.
         self._is_mutated = True
         resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_BYTES, MEMORY_BYTES))
         for index in tests:
