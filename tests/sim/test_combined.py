@@ -1,29 +1,39 @@
-"""Runs with an operator: fixed seeds, fixed plans, and the oracle's view of the disks."""
+"""Combined runs: fixed seeds, their plans, and the oracle's view of the disks."""
 
 from __future__ import annotations
 
-from random import Random
-
 import attrs
 import pytest
-from dynamo.sim.operator.files import ClientFile
-from dynamo.sim.operator.plan import CHUNK_BYTES, KINDS, draw
-from dynamo.sim.operator.truth import DriveContents, can_survive_host_failures, is_recoverable
 
 from dynamo.kernel.model.formats.fragments import Fragment
-from dynamo.sim.run import run, run_seed_with_operator
+from dynamo.kernel.rebalance import record_review
+from dynamo.sim.combined import sizes
+from dynamo.sim.combined.ledger import Ledger, SettingChange
+from dynamo.sim.combined.overlaps import OverlapRecorder, list_missing_partners
+from dynamo.sim.combined.plan import INCIDENTS, OPTIONS, draw
+from dynamo.sim.combined.run import KINDS
+from dynamo.sim.combined.truth import DriveContents, can_survive_host_failures, is_recoverable
+from dynamo.sim.run import run
 from dynamo.sim.shrink import plan_from_json, plan_to_json
-from dynamo.sim.world.plan import PlannedBucket
+from dynamo.sim.world.plan import PlannedFault
 
-QUICK = (13, 24)
-LONG = (1, 2, 3, 5, 8, 16, 23, 25, 920088, 920227, 940069)
+QUICK = (4, 20)
+LONG = {"": (1,), "operator": (1,), "identity": (1,), "rebuild": (1,), "undelete": (1,)}
+SEEDS = [
+    *(("", seed) for seed in QUICK),
+    *(
+        pytest.param(preset, seed, marks=pytest.mark.long)
+        for preset, seeds in LONG.items()
+        for seed in seeds
+    ),
+]
 
 
-@pytest.mark.parametrize("seed", [*QUICK, *(pytest.param(s, marks=pytest.mark.long) for s in LONG)])
-def test_a_seed_violates_no_invariant(seed: int) -> None:
-    tally = run_seed_with_operator(seed).tally
+@pytest.mark.parametrize(("preset", "seed"), SEEDS)
+def test_a_seed_violates_no_invariant(preset: str, seed: int) -> None:
+    tally = run(draw(seed, preset)).tally
     assert [violation.message for violation in tally.violations] == []
-    assert all(tally.exercised[name] for name in ("I15", "I26", "I27", "I28"))
+    assert all(tally.exercised[name] for name in ("I1", "I15", "I26", "I27", "I28", "I29"))
 
 
 @pytest.mark.long
@@ -32,38 +42,78 @@ def test_a_saved_plan_gives_the_same_run() -> None:
     assert run(plan, traced=True) == run(plan_from_json(plan_to_json(plan)), traced=True)
 
 
-def test_the_plans_have_every_step_and_every_size_of_cluster() -> None:
-    plans = [draw(seed) for seed in range(100)]
+def test_the_plans_have_every_step_feature_and_size_of_cluster() -> None:
+    plans = [draw(seed) for seed in range(500)]
     assert {step.kind for plan in plans for step in plan.faults} == set(KINDS)
+    assert {feature for plan in plans for feature in plan.features} == {*INCIDENTS, *OPTIONS}
     assert {plan.founders for plan in plans} == {1, 2, 3, 4, 5}
     assert {bucket.n for plan in plans for bucket in plan.operator_buckets} == {1, 2, 3}
 
 
-FILE = ClientFile(PlannedBucket("b", 3, "2+1", False), "k", Random(1).randbytes(4 * CHUNK_BYTES))
+def test_every_size_names_a_constant_of_the_product() -> None:
+    constants = (*sizes.CONSTANTS, sizes.JOURNAL, sizes.PART_BYTES_MIN)
+    assert [constant for constant in constants if not sizes.list_modules(constant)] == []
+
+
+def test_a_size_is_replaced_only_during_its_run() -> None:
+    batch = record_review.BATCH
+    with sizes.using_sizes({"kernel:BATCH": 2}):
+        assert record_review.BATCH == 2
+    assert record_review.BATCH == batch > 2
+
+
+def test_steps_overlap_with_each_other_by_time_and_with_every_feature() -> None:
+    recorder = OverlapRecorder()
+    recorder.add_feature("codes")
+    for kind, started_at, seconds in (("kill", 0, 20), ("join", 10, 0), ("leave", 40, 0)):
+        recorder.add_step(PlannedFault(0, kind, (), seconds), started_at)
+    names = ["codes", "kill", "join", "leave"]
+    assert list_missing_partners(names, recorder.list_pairs()) == {
+        "join": ["leave"],
+        "kill": ["leave"],
+    }
+
+
+def test_a_setting_may_go_back_only_if_a_majority_has_lost_its_change() -> None:
+    first = SettingChange("first", 3, acknowledged_at=1)
+    failed = SettingChange("failed", 3)
+    last = SettingChange("last", 3, acknowledged_at=3, damaged_hosts={"n1"})
+    ledger = Ledger((), settings={("path", "field"): [first, failed, last]})
+    assert set(ledger.list_allowed_values(("path", "field"), with_excuses=True)) == {
+        "failed",
+        "last",
+    }
+    last.damaged_hosts.add("n2")
+    assert "first" in ledger.list_allowed_values(("path", "field"), with_excuses=True)
+    assert "first" not in ledger.list_allowed_values(("path", "field"), with_excuses=False)
+
+
+WRITE = 1
+CONTENT = (b"c0", b"c1", b"c2", b"c3")
 
 
 def holder(member: str, index: int, *, lacks_stripe: int | None = None) -> DriveContents:
-    """Return a drive with the record of `FILE` and one of its 2+1 fragments."""
-    fragment = Fragment(b"k", FILE.chunks, 2, index, (b"P0", b"P1") if index == 2 else ())
+    """Return a drive with the record of `WRITE` and one of its 2+1 fragments."""
+    fragment = Fragment(b"k", CONTENT, 2, index, (b"P0", b"P1") if index == 2 else ())
     chunks = {chunk for stripe, chunk in enumerate(fragment.own_chunks) if stripe != lacks_stripe}
-    return DriveContents(member, {b"k"}, {b"k": [fragment]}, chunks)
+    return DriveContents(member, {WRITE: CONTENT}, {CONTENT: [fragment]}, chunks)
 
 
 def test_each_stripe_needs_k_different_chunks() -> None:
     first, parity = holder("n1", 0, lacks_stripe=0), holder("n3", 2)
-    assert is_recoverable(FILE, [first, holder("n2", 1, lacks_stripe=1), parity])
-    assert not is_recoverable(FILE, [first, holder("n2", 1, lacks_stripe=0), parity])
-    assert not is_recoverable(FILE, [holder("n2", 2), parity])
+    assert is_recoverable(WRITE, [first, holder("n2", 1, lacks_stripe=1), parity])
+    assert not is_recoverable(WRITE, [first, holder("n2", 1, lacks_stripe=0), parity])
+    assert not is_recoverable(WRITE, [holder("n2", 2), parity])
 
 
 def test_chunks_without_a_record_are_no_file() -> None:
-    replica = DriveContents("n1", {b"k"}, {}, set(FILE.chunks))
-    assert is_recoverable(FILE, [replica])
-    assert not is_recoverable(FILE, [attrs.evolve(replica, records=set())])
+    replica = DriveContents("n1", {WRITE: CONTENT}, {}, set(CONTENT))
+    assert is_recoverable(WRITE, [replica])
+    assert not is_recoverable(WRITE, [attrs.evolve(replica, writes={})])
 
 
 def test_the_disks_of_one_host_fail_together() -> None:
     data = [holder("n1", 0), holder("n2", 1)]
-    assert can_survive_host_failures(FILE, [*data, holder("n3", 2)], 1)
-    assert not can_survive_host_failures(FILE, [*data, holder("n3", 2)], 2)
-    assert not can_survive_host_failures(FILE, [*data, holder("n2/2", 2)], 1)
+    assert can_survive_host_failures(WRITE, [*data, holder("n3", 2)], 1)
+    assert not can_survive_host_failures(WRITE, [*data, holder("n3", 2)], 2)
+    assert not can_survive_host_failures(WRITE, [*data, holder("n2/2", 2)], 1)

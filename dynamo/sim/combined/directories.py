@@ -19,7 +19,7 @@ from dynamo.sim.world.plan import PlannedFault
 from dynamo.sim.world.world import Host
 
 KINDS = (
-    *("hold", "release", "snapshot", "restore", "unmount"),
+    *("snapshot_hold", "snapshot_release", "snapshot", "restore", "unmount"),
     *("clone", "replace", "move", "reuse_address"),
 )
 
@@ -55,7 +55,7 @@ class DirectoryRunner(StepRunner):
     def run_step(self, step: PlannedFault) -> bool:
         if step.kind == "restore":
             return self._restore_hosts(step)
-        if step.kind not in ("hold", "release", "snapshot"):
+        if step.kind not in ("snapshot_hold", "snapshot_release", "snapshot"):
             hosts = [host for host in step.targets if self._is_movable(host)]
             step = attrs.evolve(step, targets=tuple(hosts))
         return super().run_step(step)
@@ -68,7 +68,7 @@ class DirectoryRunner(StepRunner):
 
     # Snapshots.
 
-    def _hold(self, host: str, step: PlannedFault) -> bool:
+    def _snapshot_hold(self, host: str, step: PlannedFault) -> bool:
         cluster = self.cluster
         if host in cluster.active_hosts() and (
             cluster.request(host, "PUT", "/v1/snapshot/hold", {"seconds": HOLD_S}).status == 200
@@ -76,7 +76,7 @@ class DirectoryRunner(StepRunner):
             self._held_since = cluster.world.elapsed()
         return self._held_since is not None
 
-    def _release(self, host: str, step: PlannedFault) -> bool:
+    def _snapshot_release(self, host: str, step: PlannedFault) -> bool:
         self._held_since = None
         return self.cluster.request(host, "DELETE", "/v1/snapshot/hold").status == 200
 
@@ -118,6 +118,7 @@ class DirectoryRunner(StepRunner):
             cluster.world.schedule.callLater(delay_s, cluster.powered_off.discard, host)
             for name in cluster.world.present_processes(host):
                 cluster.kill(name)
+        self._checks.has_restores = True
         with cluster.destroying(hosts, since=min(snapshot.taken_at for snapshot in snapshots)):
             for snapshot in snapshots:
                 for name in snapshot.drives:
@@ -128,7 +129,7 @@ class DirectoryRunner(StepRunner):
         return True
 
     def _find_common_hold(self, hosts: Sequence[str]) -> float:
-        """Return when the hold began that covers the snapshots of all hosts, if nothing broke it."""
+        """Return the start of a hold that covers the snapshots of all hosts, if all are intact."""
         starts = {self._snapshots[host].held_since for host in hosts}
         held_since = starts.pop()
         if starts or held_since is None or set(hosts) != set(hosts_of(self.cluster.members())):
@@ -160,9 +161,9 @@ class DirectoryRunner(StepRunner):
         """Restart a host on an empty directory, until its volume is mounted again."""
         cluster = self.cluster
         cluster.kill(host)
-        cluster.late_volumes[host] = cluster.drives[host]
-        cluster.attach(host, cluster.make_drive(cluster.world.hosts[host]))
-        self._checks.damaged_hosts.add(host)
+        with cluster.destroying([host], since=inf):
+            cluster.late_volumes[host] = cluster.drives[host]
+            cluster.attach(host, cluster.make_drive(cluster.world.hosts[host]))
         delay_s = step.seconds * self._step_rng(step).uniform(0.6, 1) ** step.targets.index(host)
         cluster.world.schedule.callLater(delay_s, self._mount, host, cluster.world.elapsed())
         return True

@@ -49,6 +49,7 @@ class DurabilityChecker:
         self.damaged_hosts: set[str] = set()
         """The hosts that a fault has rolled back or emptied."""
         self.last_damage_at = -inf
+        self.has_restores = False
         self.purged_writes: dict[Write, None] = {}
         """The removed writes that had disappeared from all drives before a fault."""
         self._checked_revisions: object = None
@@ -122,22 +123,26 @@ class DurabilityChecker:
             self.purged_writes[write] = None
         if write.stored_at == inf:  # Its acknowledgment may still arrive.
             write.damaged_at = inf
-        if inspector.has_removal(number, drives_before) and not inspector.has_removal(
-            number, drives
-        ):
-            write.return_excuse = "delete lost"
+        if inspector.has_removal(number, drives_before):
+            self._assess_removal(write, drives)
         # The check of a removal knows neither of a write that has one replica, nor of other faults.
         is_excusable = cause != "removal" or write.file.bucket.w == 1 or write.damaged_at > -inf
         if not is_excusable or write.stored_at == inf:
             return
-        if inspector.describe_copies(number, drives_before) != inspector.describe_copies(
-            number, drives
-        ):
+        if inspector.count_parts(number, drives) < inspector.count_parts(number, drives_before):
             write.damaged_at = self._world.elapsed()
         # Unreferenced chunks from abandoned transfers do not count, since they expire.
         numbers = [number, *([write.successor.number] if write.successor else ())]
         if not any(is_recoverable(n, inspector.list_holders(n, drives)) for n in numbers):
             write.loss_excuse = write.loss_excuse or EXCUSES[cause]
+
+    def _assess_removal(self, write: Write, drives: Sequence[DriveContents]) -> None:
+        """Excuse the return of a write if the ring has lost the evidence of its removal."""
+        ring_drives = [drive for drive in drives if self._cluster.layout.has_member(drive.member)]
+        if not self.inspector.has_removal(write.number, drives):
+            write.return_excuse = "delete lost"
+        elif self.has_restores and not self.inspector.has_removal(write.number, ring_drives):
+            write.return_excuse = "delete only on a late disk"
 
     def _is_being_purged(self, write: Write) -> bool:
         return write.file.bucket.name == "deletable" and bool(self._ledger.purges)

@@ -140,7 +140,7 @@ class EpisodeBuilder:
         hosts = self._pick_some()
         has_hold = len(hosts) == len(self.hosts) and rng.random() < 0.5
         if has_hold:
-            self._add("hold", self._pick_one())
+            self._add("snapshot_hold", self._pick_one())
         if rng.random() < 0.3:
             self._add("kill", self._pick_one(), rng.uniform(3, 15))
             self._wait(8)
@@ -148,7 +148,7 @@ class EpisodeBuilder:
             self._add("snapshot", [host])
             self._wait(rng.choice((0, 0, 5)))
         if has_hold:
-            self._add("release", self._pick_one())
+            self._add("snapshot_release", self._pick_one())
         self._wait(12)
         restore_time = self.now
         is_simultaneous = rng.random() < 0.75

@@ -102,11 +102,12 @@ class SimulatedOperator:
         cluster = self.cluster
         has_damage = bool(self._list_damaged_writes())
         tolerated_codes = LASTING_PROBLEMS | (DAMAGE_PROBLEMS if has_damage else frozenset())
-        problems = [p for p in self._read_problems() if p["severity"] != "note"]
-        if complaints := [p for p in problems if p["code"] not in tolerated_codes]:
-            return _quote(complaints)
+        problems = [p for p in self._read_problems() if p["code"] not in tolerated_codes]
+        if any(problem["severity"] != "note" for problem in problems):
+            return _quote(problems)
         if not self.checks.check_redundancy_report(cluster.pick_host()) and not has_damage:
-            return f"Its redundancy is {cluster.get_json(cluster.pick_host(), '/v1/redundancy')}."
+            report = cluster.get_json(cluster.pick_host(), "/v1/redundancy")
+            return f"Its redundancy is {report}. {_quote(problems)}"
         return cluster.describe_unfinished_change()
 
     def _follow(self, advice: str, *obstacles: BlockingFault) -> bool:
@@ -168,7 +169,7 @@ class SimulatedOperator:
         cluster = self.cluster
         host = cluster.pick_active_host()
         yield BlockingFault(
-            "hold for snapshots|snapshot_hold",
+            "for snapshots|snapshot_hold",
             lambda: cluster.request(host, "DELETE", "/v1/snapshot/hold").status == 200,
         )
         for name in cluster.members():

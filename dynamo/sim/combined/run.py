@@ -32,6 +32,11 @@ ANNOUNCED_KINDS = frozenset(
 """The steps under which a report of the redundancy must be true at any time. Others can keep a
 node from knowing the facts, so that only the final report is checked."""
 
+WITNESSED_KINDS = frozenset(
+    ("snapshot", "restore", "unmount", "set_quota", "set_cors", "revoke_key", "rotate_secret")
+)
+"""The steps under which a single outdated directory always finds a witness."""
+
 INITIAL_FILES = 16
 OPERATIONS_PER_S = 1.5
 READY_TIMEOUT_S = 60.0
@@ -192,5 +197,9 @@ class CombinedRun:
     def _find_common_return_excuse(self) -> str:
         if self._operator.has_kept_records:
             return "records kept by the operator"
-        has_gap = JOURNAL in self._plan.sizes
-        return "no journal or witness" if has_gap and len(self._checks.damaged_hosts) > 1 else ""
+        has_witness = (
+            len(self._checks.damaged_hosts) < 2 < self._plan.founders
+            and WITNESSED_KINDS.issuperset(self._step_counts)
+            and all(bucket.n > 1 for bucket in self._ledger.buckets)
+        )
+        return "no journal or witness" if JOURNAL in self._plan.sizes and not has_witness else ""

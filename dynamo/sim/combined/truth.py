@@ -90,6 +90,11 @@ class DriveInspector:
         content = self.contents_by_write.get(number)
         return [drive for drive in drives if number in drive.writes or content in drive.fragments]
 
+    def count_parts(self, number: int, drives: Sequence[DriveContents]) -> int:
+        """Count the records and chunks of a write on all drives."""
+        content = self.contents_by_write.get(number, ())
+        return sum((number in drive.writes) + len(drive.chunks_of(content)) for drive in drives)
+
     def describe_copies(self, number: int, drives: Sequence[DriveContents]) -> str:
         """Describe which parts of a write each drive stores."""
         content = self.contents_by_write.get(number, ())
