@@ -68,6 +68,7 @@ class Kernel:
             replica.read_dependencies,
             storage.disk.health,
             ReplicaComparisonTracker(self.background.anti_entropy, storage.disk.health),
+            self.background.cleanup,
         )
         replica.local.handlers.update(self.redundancy.handlers())
         self.shutdown_hooks: list[Callable[[], Awaitable[None]]] = []

@@ -129,6 +129,29 @@ class Cleanup(Task):
 
     _leaves_per_step: int = LEAVES_AT_ONCE
 
+    _lineage: int = attrs.field(init=False)
+    """The cluster in which this node's records were last known to be with their owners."""
+
+    _has_met_last_copy: bool = False
+    """True if an owner has lacked a file, and unowned records have remained ever since."""
+
+    def __attrs_post_init__(self) -> None:
+        self._lineage = self.context.view.layout.lineage
+
+    def may_have_last_copies(self) -> bool:
+        """Return True while owners may lack files that this node does not own.
+
+        A ring change copies all records first, but a merge of clusters does not.
+        """
+        lineage = self.context.view.layout.lineage
+        if self._lineage in (0, lineage) and not self._has_met_last_copy:
+            return False
+        index = self.context.records.merkle_index
+        return any(
+            self._required_owners(partition, copies) and any(index.leaves(copies, partition))
+            for copies, partition in index.trees()
+        )
+
     def hurry(self) -> None:
         self._not_before = 0.0
 
@@ -227,6 +250,9 @@ class Cleanup(Task):
         self._undeleted_count = 0
         if not self._pending_partitions:
             self._set_wait_reason("")
+            self._has_met_last_copy = False
+            if self.context.view.layout.stage == "steady":
+                self._lineage = self.context.view.layout.lineage
         return bool(self._pending_partitions)
 
     async def _clean_batch(self, unowned: UnownedPartition) -> bool:
@@ -426,6 +452,7 @@ class Cleanup(Task):
                 record = records.read_owned_and_fallback(bucket_id, key)[0]
             except Corrupt:
                 return None
+            self._has_met_last_copy |= bool(record.siblings())
             merge = Merge(bucket_id, key, record, latest)
             await deliver_damaged_record(self.context, owner, merge, self)
             self._sent_bytes += sum(version.size for version in record.versions)

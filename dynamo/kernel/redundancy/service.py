@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable
 from functools import partial
+from typing import Protocol
 from hashlib import blake2b
 
 import attrs
@@ -33,6 +34,11 @@ HINTS_READ = 64
 """A member with this many pending hints is treated as stale in all its partitions."""
 
 
+class UnownedRecords(Protocol):
+    def may_have_last_copies(self) -> bool:
+        """Return True while owners may lack files that this node does not own."""
+
+
 @attrs.define(eq=False, slots=False)
 class RedundancyService:
     """The service that reports on the cluster's redundancy."""
@@ -42,6 +48,7 @@ class RedundancyService:
     dependencies: ReadDependencies
     disk: DiskHealthTracker
     comparison: ReplicaComparisonTracker
+    unowned: UnownedRecords
 
     def __attrs_post_init__(self) -> None:
         self.locator = self.inventory.locator
@@ -146,6 +153,8 @@ class RedundancyService:
         hints = await records.preloader.call(partial(self._read_hints, targets)) if targets else {}
         last_scan = inventory.last_scan
         unverified_reason = inventory.unverified_reason()
+        if not unverified_reason and self.unowned.may_have_last_copies():
+            unverified_reason = "is still handing files over to their owners"
         if is_cut_short := len(last_scan.findings) >= FINDINGS_MAX:
             unverified_reason = "has too many degraded or moving files to report them all"
         inspected = last_scan.inspected if inventory.covers_placement and not is_cut_short else {}
