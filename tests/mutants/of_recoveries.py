@@ -79,7 +79,7 @@ MUTANTS = (
             ),
             Edit(
                 f"{ERASURE_CODING}.set_aside_fragments:SetAsideFragmentTracker.exclude_doubtful",
-                "self.responder.has_lost_data()",
+                "not any(map(layout.is_decommissioning, layout.names()))",
                 "False",
             ),
         ),

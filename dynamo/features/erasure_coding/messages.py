@@ -195,6 +195,9 @@ class FragmentsSetAsideReply(PeerReply, frozen=True, tag=245):
     has_lost_data: bool = False
     """True if the peer has lost data since the ring last changed."""
 
+    has_lost_partition: bool = False
+    """True if the peer has ever recovered a partition whose owners had all lost their data."""
+
 
 class FragmentsSetAside(PeerRequest[FragmentsSetAsideReply], frozen=True, tag=245):
     """Ask which contents without a version were set aside, and which were superseded."""

@@ -46,25 +46,25 @@ class SetAsideFragmentTracker:
         """Return the contents without those that a disk which cannot be asked may still need.
 
         That is an evicted member's disk, or the missing volume of an owner. Only content that some
-        member has seen deleted or overwritten is then certainly garbage. Either doubt ends with a
-        ring change, after which the holders report their fragments again.
+        member has seen deleted or overwritten is then certainly garbage. After a doubt has ended,
+        the holders report their fragments again.
         """
         layout = self.plans.view.layout
         skips_evicted = not set(self.rounds.participants()).issuperset(layout.list_fully_evicted())
         # A leaving member could not hand over the fragments of an unreadable file.
-        doubts_owners = self.responder.has_lost_data() and not any(
-            map(layout.is_decommissioning, layout.names())
-        )
+        doubts_owners = not any(map(layout.is_decommissioning, layout.names()))
         if not (skips_evicted or doubts_owners):
             return list(contents)
         unknown = [content for content in contents if content not in self.superseded]
         replies = await self._query_members(unknown)
         superseded = {c for reply in replies.values() for c in compress(unknown, reply.superseded)}
         recovered_names = {name for name, reply in replies.items() if reply.has_lost_data}
+        # After a ring change, nobody knows which keys belonged to the lost owners.
+        doubts_all = skips_evicted or any(reply.has_lost_partition for reply in replies.values())
         doubtful = {
             content
             for content in set(unknown) - superseded
-            if skips_evicted or recovered_names.issuperset(self._list_owners(content))
+            if doubts_all or recovered_names.issuperset(self._list_owners(content))
         }
         return [content for content in contents if content not in doubtful]
 
@@ -90,11 +90,14 @@ class SetAsideFragmentTracker:
         records = self.plans.records
         are_superseded = tuple([content in self.superseded for content in op.contents])
         has_lost_data = self.responder.has_lost_data()
+        has_lost_partition = self.responder.standing.has_lost_partition
 
         def read() -> FragmentsSetAsideReply:
             view = records.engine.view()
             are_needed = [set_aside.needs_fragments(view, *content) for content in op.contents]
-            return FragmentsSetAsideReply(tuple(are_needed), are_superseded, has_lost_data)
+            return FragmentsSetAsideReply(
+                tuple(are_needed), are_superseded, has_lost_data, has_lost_partition
+            )
 
         return records.preloader.call(read)
 

@@ -74,6 +74,8 @@ class DiskRecovery(Task):
         if puller.state.is_done:
             await self._finish_recovery()
             return False
+        if not self.standing.has_lost_partition and self._has_partition_without_source():
+            await self.standing.record_lost_partition()
         has_more = await puller.step()
         self._log_progress()
         self._set_wait_reason("" if has_more else self._describe_pending_sources())
@@ -117,6 +119,27 @@ class DiskRecovery(Task):
             puller.state.sample(puller.clock.seconds())
             self._log_progress()
         return True
+
+    def _has_partition_without_source(self) -> bool:
+        """Return True if all other owners of some bucket's partition have lost their data too."""
+        context = self.puller.context
+        view = context.view
+        lost_members = {
+            member.name
+            for member in view.members()
+            if member.refill is not None or is_abandoned(view, member.name)
+        } - {view.name}
+        if not lost_members:
+            return False
+        buckets = context.records.buckets.by_id.values()
+        copy_counts = {bucket.properties.n or view.ring.copies for bucket in buckets}
+        return any(
+            copies in copy_counts
+            and {*view.ring.owners(partition, copies)} - lost_members == {view.name}
+            for partition, _, copies in itertools.chain.from_iterable(
+                self.puller.state.incomplete_pairs()
+            )
+        )
 
     def _log_progress(self) -> None:
         self.puller.log_progress(START_MESSAGE, "complete")

@@ -20,6 +20,9 @@ STANDING_ROW = b"standing"
 RECOVERED_RING_ROW = b"recovered"
 """The `meta` key for `PurgeStandingStore.recovered_ring`."""
 
+LOST_PARTITION_ROW = b"lost_partition"
+"""The `meta` key for `PurgeStandingStore.has_lost_partition`."""
+
 SUCCESSOR_ROW = b"successor"
 """The `meta` key for the address of the directory that has replaced this one."""
 
@@ -42,6 +45,8 @@ class PurgeStandingStore:
         self._standing = read_standing(view)
         self.recovered_ring = read_optional_fact(view, RECOVERED_RING_ROW).decode()
         """The version of the ring in which this directory last recovered data, or ""."""
+        self.has_lost_partition = bool(read_optional_fact(view, LOST_PARTITION_ROW))
+        """True if this directory has ever recovered a partition that no owner had completely."""
         self.successor = read_optional_fact(view, SUCCESSOR_ROW).decode()
         """The address of the node that has replaced this directory, or ""."""
 
@@ -72,6 +77,10 @@ class PurgeStandingStore:
         self.recovered_ring = ring_version
         ring_saved = self._write(RECOVERED_RING_ROW, ring_version.encode())
         await gather_results([ring_saved, self._save(intact_since=self.current.prepared + 1)])
+
+    async def record_lost_partition(self) -> None:
+        await self._write(LOST_PARTITION_ROW, b"1")
+        self.has_lost_partition = True
 
     def mark_outdated(self, *, has_lost_tombstones: bool = False) -> Deferred[None]:
         has_lost_tombstones |= self.current.has_lost_tombstones

@@ -1,0 +1,73 @@
+"""Faults that combined runs have found, as scripts that depend on no seed."""
+
+import json
+from random import Random
+
+import pytest
+
+from dynamo.sim.clients import requests
+from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
+from dynamo.sim.clients.http_client import request_bytes
+from tests.support.machine_fleet import MachineFleet
+
+
+def call(fleet, machine, method, path):
+    response = fleet.send(machine, request_bytes(method.encode(), path.encode(), []))
+    assert 200 <= response.status < 300, response.body
+    return json.loads(response.body or b"{}")
+
+
+def test_merged_clusters_are_not_healthy_before_the_owners_have_all_files():
+    members = (1, 2, 3, 4)
+    fleet = MachineFleet(1, 4)
+    fleet.form_cluster((1,))
+    fleet.create_bucket(1, "b", n=2)
+    paths = [f"b/f{number}" for number in range(12)]
+    for path in paths:
+        fleet.put(1, path, b"text")
+    fleet.kill(1)
+    for machine in members[1:]:
+        fleet.start(machine, seeds=members)
+    fleet.await_health(members[1:])
+    fleet.start(1, seeds=members)
+    fleet.world.node("n1").background.runner.pause("clearing")
+    fleet.await_health(members)
+    for _ in range(3):
+        report = call(fleet, 2, "GET", "/v1/redundancy")
+        fleet.world.run_for(2)
+    assert any(fleet.get(2, path).status == 404 for path in paths)
+    assert report["state"] == "unknown"
+    assert report["reasons"] == ["n1 is still handing files over to their owners."]
+
+    call(fleet, 1, "POST", "/v1/background/clearing/resume")
+    fleet.wait_until(
+        lambda: call(fleet, 2, "GET", "/v1/redundancy")["state"] == "healthy", "It stayed unhealthy"
+    )
+    assert {fleet.get(2, path).body for path in paths} == {b"text"}
+
+
+@pytest.mark.long
+def test_fragments_outlast_a_ring_change_while_the_volumes_of_their_owners_are_missing():
+    members = (1, 2, 3, 4)
+    fleet = MachineFleet(1, 5)
+    fleet.form_cluster(members)
+    fleet.create_bucket(1, "b", n=2)
+    fleet.send(1, requests.put_erasure_code("b", {"code": "3+1", "after_s": "0"}))
+    files = {f"b/f{number}": Random(number).randbytes(3 * CHUNK_BYTES) for number in range(12)}
+    for path, body in files.items():
+        fleet.put(1, path, body)
+    fleet.world.run_for(8)
+    volumes = {machine: fleet.snapshot(machine) for machine in (3, 4)}
+    for machine in volumes:
+        fleet.restore(machine, None)
+        fleet.start(machine)
+    fleet.await_health(members)
+    fleet.start(5, seeds=members)
+    fleet.await_health((*members, 5))
+    fleet.world.run_for(15)
+    for machine, volume in volumes.items():
+        fleet.restore(machine, volume)
+        fleet.start(machine)
+    fleet.await_health((*members, 5))
+    fleet.world.run_for(15)
+    assert [path for path, body in files.items() if fleet.get(1, path).body != body] == []
