@@ -1,8 +1,8 @@
 """Nodes that start without importing their modules again.
 
 Most of the CPU time of a node's start goes into imports. A fork server imports the modules of one
-release once, and each node is a fork of it. From there on a node runs what `twistd` runs. Tests of
-the command line itself start `twistd` instead.
+release once, and each node is a fork of it. From there on a node runs what `twistd` runs, but
+without huge pages. Tests of the command line itself start `twistd` instead.
 """
 
 from __future__ import annotations

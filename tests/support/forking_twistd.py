@@ -6,11 +6,13 @@ input, and kills the nodes that are left.
 
 from __future__ import annotations
 
+import ctypes
 import gc
 import json
 import os
 import signal
 import sys
+from contextlib import suppress
 from importlib import import_module
 from typing import Any
 
@@ -23,6 +25,10 @@ from tests.support.fork_server import die_with_parent
 
 CONSOLE_MODULES = ("dynamo.features.console.api", "dynamo.api.console_api")
 """The module that reads the files of the console, now and before release 0.4.0."""
+LAZY_MODULES = ("dynamo.node.s3_port", "encodings.idna")
+"""Modules that a node imports when it needs them. Releases before 0.4.0 lack the first."""
+SETTINGS = {"listen": {"api": "127.0.0.1:8001", "cluster": "127.0.0.1:7001"}}
+PR_SET_THP_DISABLE = 41
 
 
 def preload() -> None:
@@ -30,6 +36,11 @@ def preload() -> None:
     gc.disable()
     import_module("dynamo.tap")
     import_module("dynamo.node")
+    for name in LAZY_MODULES:
+        with suppress(ModuleNotFoundError):
+            import_module(name)
+    # The first configuration makes a node inspect the types of all settings.
+    import_module("dynamo.config").build(SETTINGS)
     for name in sys.modules.keys() & CONSOLE_MODULES:
         console = sys.modules[name]
         # Older releases call it `load_files`.
@@ -66,6 +77,9 @@ def serve() -> dict[str, Any] | None:
 def run_node(arguments: list[str], folder: str, log: str, environment: dict[str, str]) -> None:
     os.setsid()
     die_with_parent()
+    if sys.platform == "linux":
+        # To move its heap to huge pages, a fork would copy all that it shares with this process.
+        ctypes.CDLL(None).prctl(PR_SET_THP_DISABLE, 1, 0, 0, 0)
     with open(log, "ab") as output, open(os.devnull, "rb") as nothing:
         for descriptor, file in enumerate((nothing, output, output)):
             os.dup2(file.fileno(), descriptor)
