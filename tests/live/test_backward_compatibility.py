@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
+from functools import cache
 from inspect import signature
 from pathlib import Path
 from runpy import run_path
@@ -76,9 +77,15 @@ def test_the_public_functions_keep_their_arguments(release, function) -> None:
     assert [name for name in signature(function).parameters if name in earlier] == earlier
 
 
+@cache
+def list_commands(code: Path) -> list[str]:
+    return run_python(code, "-c", LIST_COMMANDS).splitlines()
+
+
 @each_release(since=SECOND.protocol)
 def test_the_command_keeps_its_subcommands_and_flags(release: Release) -> None:
-    old, new = (run_python(at, "-c", LIST_COMMANDS).splitlines() for at in (release.code, ROOT))
+    old = list_commands(release.code)
+    new = list_commands(ROOT)
     assert "dynamo ring leave" in old
     assert set(old) - set(new) == set()
 
