@@ -11,7 +11,7 @@ from tests.support.random_faults import Story
 from tests.support.random_seeds import make_seeds
 
 
-@pytest.mark.parametrize("seed", make_seeds(range(40), 15))
+@pytest.mark.parametrize("seed", make_seeds(range(40), 15, in_ci=20))
 def test_acknowledged_writes_are_kept_and_deleted_data_does_not_return(seed: int) -> None:
     """Acknowledged writes can be read as soon as all nodes can be reached. Owners are equal once
     all hints are delivered. (Invariants I1, I2, I3, I6 and I11.)"""
@@ -25,7 +25,7 @@ def test_acknowledged_writes_are_kept_and_deleted_data_does_not_return(seed: int
     assert story.acked
 
 
-@pytest.mark.parametrize("seed", make_seeds(range(100, 120), 8))
+@pytest.mark.parametrize("seed", make_seeds(range(100, 120), 8, in_ci=12))
 def test_crashes_lose_no_acknowledged_write(seed: int) -> None:
     """Nodes restart with what they had committed (I10). A coordinator may die before it has sent a
     write to all owners, so owners need not be equal yet."""

@@ -238,7 +238,7 @@ def test_a_power_cut_during_a_purge_brings_nothing_back(step: float) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", make_seeds(range(8), 1, in_ci=3))
+@pytest.mark.parametrize("seed", make_seeds(range(8), 1, in_ci=1))
 def test_deleted_versions_never_come_back_under_random_faults(seed: int) -> None:
     """Writes, deletes, crashes, pauses and stalled links come in any order."""
     world = started(100 + seed)

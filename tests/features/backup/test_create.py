@@ -14,6 +14,7 @@ from dynamo.features.backup.engine.repository import open_to_read, open_to_write
 from dynamo.features.backup.rules import snapshots
 from tests.features.backup.conftest import Operator
 from tests.support.cluster import API_PORT
+from tests.support.random_seeds import repetition
 from tests.support.s3 import BUCKET, MIB, WITH_KEYS, S3Cluster
 from tests.support.sites import Site
 
@@ -72,7 +73,8 @@ def test_a_later_run_reads_only_what_has_changed(old, new, monkeypatch):
     ("seed", "kind"),
     [
         (1, "versions"),
-        *(pytest.param(n, k, marks=pytest.mark.long) for n in range(2, 6) for k in KINDS),
+        *(pytest.param(n, k, marks=pytest.mark.long) for n in range(2, 4) for k in KINDS),
+        *(repetition(n, k) for n in range(4, 6) for k in KINDS),
     ],
 )
 @pytest.mark.long

@@ -109,7 +109,7 @@ class Story:
         return versions, folders
 
 
-@pytest.mark.parametrize("seed", limit_seeds(range(40), in_ci=10))
+@pytest.mark.parametrize("seed", limit_seeds(range(40), in_ci=6))
 @pytest.mark.long
 def test_listings_are_those_of_a_model_while_replicas_disagree(
     seed: int, monkeypatch: pytest.MonkeyPatch

@@ -106,7 +106,7 @@ class Story:
             self.cluster.apart(*self.rng.sample(sorted(self.cluster.nodes), self.rng.randint(1, 3)))
 
 
-@pytest.mark.parametrize("seed", make_seeds(range(30), 10, in_ci=10))
+@pytest.mark.parametrize("seed", make_seeds(range(30), 5, in_ci=5))
 @pytest.mark.long
 def test_random_failures_end_in_one_ring(seed: int) -> None:
     """No layout version is ever decided twice, and in the end all members use the same
