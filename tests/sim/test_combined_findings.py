@@ -57,17 +57,21 @@ def test_fragments_outlast_a_ring_change_while_the_volumes_of_their_owners_are_m
     for path, body in files.items():
         fleet.put(1, path, body)
     fleet.world.run_for(8)
-    volumes = {machine: fleet.snapshot(machine) for machine in (3, 4)}
+    volumes = {machine: fleet.snapshot(machine) for machine in (2, 3)}  # They share partitions.
     for machine in volumes:
         fleet.restore(machine, None)
         fleet.start(machine)
     fleet.await_health(members)
     fleet.start(5, seeds=members)
     fleet.await_health((*members, 5))
-    fleet.world.run_for(15)
+    for machine in (1, 4):  # After a crash, a holder reports all its fragments.
+        fleet.kill(machine)
+        fleet.start(machine)
+    fleet.await_health((*members, 5))
+    fleet.world.run_for(10)
     for machine, volume in volumes.items():
         fleet.restore(machine, volume)
         fleet.start(machine)
     fleet.await_health((*members, 5))
-    fleet.world.run_for(15)
+    fleet.world.run_for(10)
     assert [path for path, body in files.items() if fleet.get(1, path).body != body] == []

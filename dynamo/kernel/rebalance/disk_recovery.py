@@ -74,9 +74,9 @@ class DiskRecovery(Task):
         if puller.state.is_done:
             await self._finish_recovery()
             return False
+        has_more = await puller.step()
         if not self.standing.has_lost_partition and self._has_partition_without_source():
             await self.standing.record_lost_partition()
-        has_more = await puller.step()
         self._log_progress()
         self._set_wait_reason("" if has_more else self._describe_pending_sources())
         return has_more
@@ -123,22 +123,18 @@ class DiskRecovery(Task):
     def _has_partition_without_source(self) -> bool:
         """Return True if all other owners of some bucket's partition have lost their data too."""
         context = self.puller.context
-        view = context.view
-        lost_members = {
-            member.name
-            for member in view.members()
-            if member.refill is not None or is_abandoned(view, member.name)
-        } - {view.name}
-        if not lost_members:
+        lost_pairs = set(self.puller.incomplete_sources)
+        if context.view.layout.removed:
+            pairs = itertools.chain.from_iterable(self.puller.state.incomplete_pairs())
+            lost_pairs.update(pair for pair in pairs if is_abandoned(context.view, pair[1]))
+        if not lost_pairs:
             return False
         buckets = context.records.buckets.by_id.values()
-        copy_counts = {bucket.properties.n or view.ring.copies for bucket in buckets}
+        copy_counts = {bucket.properties.n or context.view.ring.copies for bucket in buckets}
         return any(
-            copies in copy_counts
-            and {*view.ring.owners(partition, copies)} - lost_members == {view.name}
-            for partition, _, copies in itertools.chain.from_iterable(
-                self.puller.state.incomplete_pairs()
-            )
+            lost_pairs.issuperset(context.co_owner_pairs(partition, [copies]))
+            for partition, _, copies in lost_pairs
+            if copies in copy_counts
         )
 
     def _log_progress(self) -> None:

@@ -97,6 +97,9 @@ class PartitionPuller:
     needs_all_owners: set[tuple[int, int]] = attrs.field(factory=set)
     """The (partition, replication factor) pairs for which a source was incomplete."""
 
+    incomplete_sources: set[Pair] = attrs.field(factory=set)
+    """The same, with the name of each source."""
+
     work_done: int = attrs.field(default=0, init=False)
     """The chunks and keys that were copied, without the keys of blocked partitions."""
 
@@ -184,6 +187,7 @@ class PartitionPuller:
         self._active_pulls = []
         self._unready_pairs.clear()
         self.needs_all_owners.clear()
+        self.incomplete_sources.clear()
         self._blockers.clear()
 
     def restart_log(self) -> None:
@@ -308,6 +312,7 @@ class PartitionPuller:
         if peer not in self.sources.copied:
             return  # The transfer was restarted meanwhile.
         self.needs_all_owners.update((partition, copies) for partition in reply.incomplete)
+        self.incomplete_sources.update((partition, peer, copies) for partition in reply.incomplete)
         for partition, peer_root in zip(partitions, reply.roots, strict=True):
             local_root = records.merkle_index.root(copies, partition)
             if not peer_root:

@@ -129,10 +129,11 @@ class MerkleTreeResponder:
             self._check_partition(partition)
             pair = (partition, op.sender, op.copies)
             # During disk recovery, the root would only reveal what is known to be missing.
-            is_comparable = op.refills or not self.read_dependencies.is_pair_recovering(pair)
+            is_recovering = self.read_dependencies.is_pair_recovering(pair)
+            is_comparable = op.refills or not is_recovering
             if not is_comparable and op.takes_incomplete:
                 is_comparable = self.read_dependencies.is_recovery_stalled(pair)
-                incomplete_partitions += [partition] * is_comparable
+            incomplete_partitions += [partition] * (is_recovering and is_comparable)
             local_root = self.merkle_index.root(op.copies, partition) if is_comparable else b""
             roots.append(local_root)
             if local_root and peer_root:

@@ -553,8 +553,8 @@ class TreeRootsReply(PeerReply, frozen=True, tag=9):
     """The peer's root of each partition, b"" if it is not known yet."""
 
     incomplete: tuple[int, ...] = ()
-    """The partitions that the peer cannot recover, because its disk is full. The sender has to pull
-    them from every other owner too."""
+    """The partitions whose roots the peer sends although it has not recovered them: its disk is
+    full, or the sender is recovering too. The sender has to pull them from every other owner."""
 
 
 class TreeRoots(PeerRequest[TreeRootsReply], frozen=True, tag=12):

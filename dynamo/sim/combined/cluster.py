@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from hashlib import sha256
 from math import inf
 from random import Random
 from typing import Any, Literal, Protocol
@@ -36,7 +35,6 @@ RESTART_DELAY_S = 5.0
 """The pause after a node has refused to start."""
 
 REQUEST_TIMEOUT_S = 12.0
-SECRET = sha256(b"the first secret of every simulated cluster").hexdigest()
 
 Cause = Literal["fault", "corruption", "removal", "departure"]
 """Why data is destroyed. The cluster has permitted a removal or a departure."""
@@ -94,7 +92,7 @@ class OperatedCluster:
         """Members whose data has been erased, although they may still be in the ring."""
         self.dismissed_hosts: set[str] = set()
         """The hosts that the operator has told to leave."""
-        self.configured_secrets: tuple[str, ...] = (SECRET,)
+        self.configured_secrets = world.hosts["n1"].config.cluster.secrets
         """The operator adds each new secret, and keeps the earlier ones for snapshots."""
         self.observer: DamageObserver | None = None
         self.reactor = Reactor(world.client_machine("operator", 1))
@@ -257,7 +255,7 @@ class OperatedCluster:
         cluster_config = replace(
             config.cluster,
             seeds=tuple(world.hosts[seed].config.listen.cluster for seed in seeds),
-            secret=rotated.apply(self.configured_secrets),
+            secret=rotated.apply(self.configured_secrets) or None,
         )
         preparation = Preparation(replace(config, cluster=cluster_config), rotated=rotated)
         if is_up := world.start(name, preparation):
@@ -276,9 +274,10 @@ class OperatedCluster:
             self._lineages.add(layout.lineage)
             self.layout = max(self.layout, layout, key=lambda layout: layout.order)
             rotation = node.features.secret.latest
-            secret = directory.secrets.secrets[0]
-            if rotation and rotation.step == DROP and secret not in self.configured_secrets:
-                self.configured_secrets = (secret, *self.configured_secrets)
+            if rotation and rotation.step == DROP:
+                secret = directory.secrets.secrets[0]
+                if secret not in self.configured_secrets:
+                    self.configured_secrets = (secret, *self.configured_secrets)
 
     def _start_member(self, name: str) -> None:
         now = self.world.elapsed()

@@ -138,11 +138,16 @@ class DurabilityChecker:
 
     def _assess_removal(self, write: Write, drives: Sequence[DriveContents]) -> None:
         """Excuse the return of a write if the ring has lost the evidence of its removal."""
-        ring_drives = [drive for drive in drives if self._cluster.layout.has_member(drive.member)]
+        current_drives = [
+            drive
+            for drive in drives
+            if self._cluster.layout.has_member(drive.member)
+            and host_of(drive.member) not in self.damaged_hosts
+        ]
         if not self.inspector.has_removal(write.number, drives):
             write.return_excuse = "delete lost"
-        elif self.has_restores and not self.inspector.has_removal(write.number, ring_drives):
-            write.return_excuse = "delete only on a late disk"
+        elif self.has_restores and not self.inspector.has_removal(write.number, current_drives):
+            write.return_excuse = "delete only on restored or late disks"
 
     def _is_being_purged(self, write: Write) -> bool:
         return write.file.bucket.name == "deletable" and bool(self._ledger.purges)

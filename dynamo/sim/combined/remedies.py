@@ -18,7 +18,7 @@ from dynamo.kernel.storage.directory.decisions import KEEP_RECORDS, RECLAIM_NAME
 from dynamo.sim.combined.client import CHUNKS_MAX, FileClient
 from dynamo.sim.combined.cluster import OperatedCluster
 from dynamo.sim.combined.durability import DurabilityChecker
-from dynamo.sim.combined.ledger import Ledger, Write
+from dynamo.sim.combined.ledger import ClientFile, Ledger, SettingChange, Write, existence_of
 from dynamo.sim.combined.plan import CHUNK_BYTES
 from dynamo.sim.combined.truth import has_content
 from dynamo.sim.world.monitored_disk import READ_ERROR
@@ -33,7 +33,7 @@ STUCK_S = 120.0
 
 RECOVERY_TIMEOUT_S = 300.0
 
-LASTING_PROBLEMS = frozenset(("open_to_clients", "files_set_aside", "store_rebuilt"))
+LASTING_PROBLEMS = frozenset(("open_to_clients", "open_to_strangers", "files_set_aside", "store_rebuilt"))
 """Warnings that say nothing about the files that must be served."""
 
 DAMAGE_PROBLEMS = frozenset(("files_lost", "copies_damaged", "fragments_missing"))
@@ -133,7 +133,7 @@ class SimulatedOperator:
         cluster = self.cluster
         for name in cluster.world.running():
             secrets = cluster.directory_of(name).secrets
-            if cluster.configured_secrets[0] not in secrets.secrets:
+            if not set(cluster.configured_secrets[:1]) <= set(secrets.secrets):
                 cluster.kill(name)
 
     def _read_advice(self, *, is_stalled: bool) -> str:
@@ -211,13 +211,18 @@ class SimulatedOperator:
 
     def _list_blocking_files(self) -> Iterator[BlockingFault]:
         for write in self._list_damaged_writes():
-            discard = self.client.discard
-            yield BlockingFault(
-                write.file.key, partial(self._wait_for, partial(discard, write.file))
-            )
+            yield BlockingFault(write.file.key, partial(self._discard, write.file))
         # Delete no more files until the previous deletes have freed their space.
         if self._list_full_members() and not self._describe_unfreed():
             yield BlockingFault(r"\b(full|space|room|free)\b", self._free_space)
+
+    def _discard(self, file: ClientFile) -> bool:
+        cluster = self.cluster
+        if file.bucket.name in self.ledger.closed_buckets:
+            self.ledger.settings[existence_of("deletable")].append(SettingChange("deletable", 0))
+            path = "/v1/deleted-buckets/deletable/undelete"
+            cluster.request(cluster.pick_active_host(), "POST", path)
+        return cluster.world.schedule.wait(self.client.discard(file))
 
     def _free_space(self) -> bool:
         """Delete files, first the encoded ones. If none can be deleted, enlarge the disks."""
@@ -225,14 +230,11 @@ class SimulatedOperator:
         writes = [write for write in writes if not write.is_held]
         victims = [write for write in writes if write.file.bucket.code] or writes[::2]
         for write in victims:
-            self._wait_for(partial(self.client.delete, write))
+            self.cluster.world.schedule.wait(self.client.delete(write))
         if all(write.state == "stored" for write in victims):
             for name in self._list_full_members():
                 self.cluster.drives[name].bytes_max = None
         return True
-
-    def _wait_for(self, request: Callable[[], Any]) -> object:
-        return self.cluster.world.schedule.wait(request())
 
     def _list_full_members(self) -> list[str]:
         """Return the running members on which the largest file may not fit."""

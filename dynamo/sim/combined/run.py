@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
+from hashlib import sha256
 from random import Random
 from typing import Any
 
 from dynamo.sim.combined import commands, directories, faults
 from dynamo.sim.combined.client import FileClient, list_served
-from dynamo.sim.combined.cluster import REQUEST_TIMEOUT_S, SECRET, OperatedCluster
+from dynamo.sim.combined.cluster import REQUEST_TIMEOUT_S, OperatedCluster
 from dynamo.sim.combined.durability import DurabilityChecker
 from dynamo.sim.combined.final_check import FinalCheck
 from dynamo.sim.combined.ledger import Ledger
@@ -37,6 +38,7 @@ WITNESSED_KINDS = frozenset(
 )
 """The steps under which a single outdated directory always finds a witness."""
 
+SECRET = sha256(b"the first secret of every simulated cluster").hexdigest()
 INITIAL_FILES = 16
 OPERATIONS_PER_S = 1.5
 READY_TIMEOUT_S = 60.0
@@ -48,7 +50,11 @@ DAY_S = 10.0
 def make_settings(plan: Plan) -> dict[str, dict[str, Any]]:
     return {
         "listen": {"s3": S3_PORT},
-        "cluster": {"partitions": 16 if plan.disks else 8, "secret": SECRET},
+        "cluster": {
+            "partitions": 16 if plan.disks else 8,
+            # A secret enables TLS, which takes a fifth of the time.
+            "secret": SECRET if "rotation" in plan.features else None,
+        },
         "limits": {"request_timeout": 5.0, "shutdown_grace": 5.0},
         "repair": {
             "interval": 60.0,
