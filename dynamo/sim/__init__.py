@@ -4,6 +4,7 @@ Nodes run the production code with an injected reactor, clock, disk and random g
 replays exactly. Run `python -m dynamo.sim --seeds 100`, or `--seed 7 --trace` to see every event.
 
     run      generates and executes the plan for a seed; start here
+    combined runs in which all faults, commands and features meet
     world    simulated machines, network, disks and clocks
     clients  workload generation and execution
     faults   fault injection
@@ -11,6 +12,6 @@ replays exactly. Run `python -m dynamo.sim --seeds 100`, or `--seed 7 --trace` t
     shrink   minimizes a failing plan
     shell    an interactive cluster
 
-`operator`, `identity`, `diagnosis`, `rebuild`, `mirrors` and `undelete` are specialized
+`identity`, `rebuild` and `undelete` run presets. `diagnosis` and `mirrors` are separate
 simulations.
 """

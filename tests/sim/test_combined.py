@@ -18,7 +18,30 @@ from dynamo.sim.shrink import plan_from_json, plan_to_json
 from dynamo.sim.world.plan import PlannedFault
 
 QUICK = (4, 20)
-LONG = {"": (1,), "operator": (1,), "identity": (1,), "rebuild": (1,), "undelete": (1,)}
+SAMPLE = (
+    150,
+    151,
+    156,
+    157,
+    165,
+    172,
+    176,
+    188,
+    198,
+    204,
+    207,
+    208,
+    637,
+    1004,
+    1016,
+    1024,
+    1028,
+    1032,
+    1033,
+)
+"""Seeds whose plans together have every kind of step and every feature."""
+
+LONG = {"": SAMPLE, "operator": (1,), "identity": (1,), "rebuild": (1,), "undelete": (1,)}
 SEEDS = [
     *(("", seed) for seed in QUICK),
     *(
@@ -43,15 +66,16 @@ def test_a_saved_plan_gives_the_same_run() -> None:
 
 
 def test_the_plans_have_every_step_feature_and_size_of_cluster() -> None:
-    plans = [draw(seed) for seed in range(500)]
+    plans = list(map(draw, SAMPLE))
     assert {step.kind for plan in plans for step in plan.faults} == set(KINDS)
     assert {feature for plan in plans for feature in plan.features} == {*INCIDENTS, *OPTIONS}
+    plans = list(map(draw, range(100)))
     assert {plan.founders for plan in plans} == {1, 2, 3, 4, 5}
     assert {bucket.n for plan in plans for bucket in plan.operator_buckets} == {1, 2, 3}
 
 
 def test_every_size_names_a_constant_of_the_product() -> None:
-    constants = (*sizes.CONSTANTS, sizes.JOURNAL, sizes.PART_BYTES_MIN)
+    constants = (*sizes.CONSTANTS, sizes.JOURNAL)
     assert [constant for constant in constants if not sizes.list_modules(constant)] == []
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable
 from functools import partial
-from typing import Protocol
 from hashlib import blake2b
+from typing import Protocol
 
 import attrs
 from msgspec.structs import replace

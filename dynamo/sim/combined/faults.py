@@ -37,7 +37,8 @@ class StepRunner:
         """Execute a step on each target host. Commands advance virtual time."""
         run_on_host = getattr(self, f"_{step.kind}")
         hosts = [host for host in step.targets if host not in self.cluster.world.absent]
-        return sum(run_on_host(host, step) for host in hosts) > 0
+        effects = [run_on_host(host, step) for host in hosts]
+        return any(effects)
 
     def _select_disk(self, host: str, step: PlannedFault) -> ListedDisk:
         """Return the disk that the step's `amount` selects."""

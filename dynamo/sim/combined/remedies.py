@@ -33,7 +33,9 @@ STUCK_S = 120.0
 
 RECOVERY_TIMEOUT_S = 300.0
 
-LASTING_PROBLEMS = frozenset(("open_to_clients", "open_to_strangers", "files_set_aside", "store_rebuilt"))
+LASTING_PROBLEMS = frozenset(
+    ("open_to_clients", "open_to_strangers", "files_set_aside", "store_rebuilt")
+)
 """Warnings that say nothing about the files that must be served."""
 
 DAMAGE_PROBLEMS = frozenset(("files_lost", "copies_damaged", "fragments_missing"))

@@ -27,8 +27,8 @@ INVARIANTS = ("I1", "I3", "I12", "I15", "I26", "I27", "I28", "I29")
 
 KINDS = (*faults.KINDS, *directories.KINDS, *commands.KINDS)
 
-ANNOUNCED_KINDS = frozenset(
-    (*commands.KINDS, "host_down", "disk_down", "read_errors", "misread", "corrupt", "fill")
+ANNOUNCED_KINDS = frozenset((*commands.KINDS, "host_down", "disk_down", "empty_disk")).union(
+    ("read_errors", "misread", "corrupt", "fill")
 ) - {"set_n"}
 """The steps under which a report of the redundancy must be true at any time. Others can keep a
 node from knowing the facts, so that only the final report is checked."""

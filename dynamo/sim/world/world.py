@@ -130,11 +130,7 @@ class World:
         self.member_since = dict.fromkeys(self.members, float("-inf"))
         """Virtual time at which each member first started as a member."""
         for name in self.names:
-            number = hosts.index(host_of(name)) + 1
-            subnet = 0 if is_first(name) else 100 + process_index_of(name)
-            self.hosts[name] = self.make_host(
-                name, f"10.{subnet}.{number // 250}.{number % 250 + 1}"
-            )
+            self.hosts[name] = self.make_host(name, _make_ip(name, hosts.index(host_of(name)) + 1))
 
     # The machines.
 
@@ -347,3 +343,8 @@ class World:
     def elapsed(self) -> float:
         """Return the virtual seconds since the start of the simulation."""
         return self.schedule.now - START_S
+
+
+def _make_ip(name: str, host_number: int) -> str:
+    subnet = 0 if is_first(name) else 100 + process_index_of(name)
+    return f"10.{subnet}.{host_number // 250}.{host_number % 250 + 1}"
