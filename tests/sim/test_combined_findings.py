@@ -75,3 +75,20 @@ def test_fragments_outlast_a_ring_change_while_the_volumes_of_their_owners_are_m
     fleet.await_health((*members, 5))
     fleet.world.run_for(10)
     assert [path for path, body in files.items() if fleet.get(1, path).body != body] == []
+
+
+def test_a_snapshot_from_before_a_start_without_the_volume_rejoins():
+    """Taking the name back raised the incarnation by more than gossip without a secret trusts."""
+    members = (1, 2, 3)
+    fleet = MachineFleet(1, 3)
+    fleet.form_cluster(members)
+    snapshot = fleet.snapshot(3)
+    for directory in (None, snapshot):
+        fleet.restore(3, directory)
+        fleet.start(3)
+        fleet.await_health(members)
+    fleet.restore(3, snapshot)
+    fleet.world.run_for(15)
+    fleet.start(3)
+    fleet.await_health(members)
+    assert fleet.view(1).is_healthy("n3")

@@ -151,8 +151,13 @@ class MemberVerifier:
             self._start_challenge(update, cause, from_member=from_member, may_use_tcp=may_use_tcp)
         # A dead or stopped member cannot confirm, so trust the node that was queried. A new node
         # needs its predecessor's incarnation too, which every replacement has raised.
-        is_own_claim = local_record is self._local.me and self._local.has_claimed_name
-        return is_response and not record.is_running and not is_own_claim
+        # So does a restored directory that had taken its name back since the snapshot.
+        is_rival_claim = (
+            local_record is self._local.me
+            and self._local.has_claimed_name
+            and record.identity != local_record.identity
+        )
+        return is_response and not record.is_running and not is_rival_claim
 
     def handle_ack(self, origin: MemberId, number: int) -> bool:
         """Handle an ack. Return False if it matches no pending challenge."""
