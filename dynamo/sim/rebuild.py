@@ -2,7 +2,7 @@
 
 import sys
 
-from dynamo.sim.command import run_command
+from dynamo.sim.__main__ import run_command
 
 if __name__ == "__main__":
     run_command(["--rebuild", "--seeds", "20", *sys.argv[1:]])

@@ -15,8 +15,9 @@ from typing import Any
 import attrs
 import pytest
 
-from dynamo.sim import command, seed_workers
+from dynamo.sim import __main__ as command
 from dynamo.sim import run as running
+from dynamo.sim import seed_workers
 from dynamo.sim.faults.faults import KINDS
 from dynamo.sim.oracle.invariants import INVARIANTS
 from dynamo.sim.outcome import Outcome
