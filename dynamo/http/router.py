@@ -14,7 +14,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 from werkzeug.exceptions import HTTPException, NotFound
-from werkzeug.routing import Map, MapAdapter, Rule
+from werkzeug.routing import Map, MapAdapter
 
 from dynamo.errors import ClientLeft, DynamoError, marking_rejections
 from dynamo.http import error_handlers
@@ -220,24 +220,11 @@ def _reject_over_limit(request: Request) -> None:
         reject_overloaded(request, "memory")
 
 
-class _CompiledRule(Rule):
-    """A copy of a Klein app's rule, for another map. It matches slashes verbatim."""
-
-    def __init__(self, original: Rule, endpoint: tuple[int, str]) -> None:
-        vars(self).update(vars(original), map=None)
-        self.endpoint = endpoint
-        self.strict_slashes = False
-        self.merge_slashes = False
-
-    def compile(self) -> None:
-        """Keep the original's result. Compiling all routes again would slow a node's start."""
-
-
 @lru_cache(maxsize=16)
 def _join_routes(maps: tuple[Map, ...]) -> MapAdapter:
     """Merge URL maps. Each endpoint becomes (index in `maps`, original endpoint).
 
-    Simulated nodes share the cached result.
+    Werkzeug takes milliseconds to compile a route, so simulated nodes share the cached result.
     """
     url_map = Map(
         strict_slashes=False,
@@ -247,5 +234,8 @@ def _join_routes(maps: tuple[Map, ...]) -> MapAdapter:
     )
     for index, routes in enumerate(maps):
         for rule in routes.iter_rules():
-            url_map.add(_CompiledRule(rule, endpoint=(index, rule.endpoint)))
+            copy = rule.empty()
+            copy.strict_slashes = copy.merge_slashes = False
+            copy.endpoint = (index, rule.endpoint)
+            url_map.add(copy)
     return url_map.bind("node", "")
