@@ -211,7 +211,7 @@ class CommandRunner(StepRunner):
         return True
 
     def _select_bucket(self, step: PlannedFault) -> str:
-        """Return the path of a bucket that is never deleted, since a PUT would create it anew."""
+        """Return the path of a bucket that is never deleted, since a PUT would recreate it."""
         names = [bucket.name for bucket in self._ledger.buckets if bucket.name != "deletable"]
         return f"/v1/buckets/{self._step_rng(step).choice(names)}"
 

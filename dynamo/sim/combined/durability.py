@@ -107,8 +107,8 @@ class DurabilityChecker:
                 change.damaged_hosts |= hosts if since < change.acknowledged_at else set()
         for write in self._ledger.writes() if cause != "departure" else ():
             self._assess_damage(write, cause, drives_before, drives)
-        verb = "has left with" if cause == "departure" else "was removed without consent, and had"
-        self.check_recoverable(f"{', '.join(members)} {verb}")
+        event = "has left with" if cause == "departure" else "was removed without consent, and had"
+        self.check_recoverable(f"{', '.join(members)} {event}")
 
     def _assess_damage(
         self,
