@@ -102,6 +102,7 @@ class Pair:
             ),
             reserver=DotReserver(records, lambda: "n2"),
             hybrid=HybridClock(),
+            clock=reactor,
         )
         self.heard: list[bool] = []
         self.states: list[bytes] = []

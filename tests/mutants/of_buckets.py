@@ -171,7 +171,7 @@ MUTANTS = (
         ("I12", "I3"),
         (
             Edit(
-                "dynamo.kernel.coordinator.scans:MergedScan.next",
+                "dynamo.kernel.coordinator.merged_scan:MergedScan._merge",
                 "record = record.merge(copy, latest=self.quorum.keeps_latest)",
                 "pass",
             ),
@@ -183,7 +183,7 @@ MUTANTS = (
         ("I12", "I9"),
         (
             Edit(
-                "dynamo.kernel.coordinator.scans:NodeScan.send",
+                "dynamo.kernel.coordinator.node_scan:NodeScan.send",
                 "if unscanned_holders:",
                 "if False:",
             ),

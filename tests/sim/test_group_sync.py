@@ -43,7 +43,7 @@ class Machine:
             setattr(files, name, partial(self.take_step, getattr(files, name)))
 
     def start(self) -> None:
-        disk, unused = self.drive.open(), list[Any]([None] * 5)
+        disk, unused = self.drive.open(), list[Any]([None] * 6)
         self.records = build_records(disk.engine, disk.chunks, disk.run)
         self.replica = LocalReplica("n1", self.records, *unused)
 

@@ -17,8 +17,8 @@ from dynamo.features.backup.rules.manifest import (
 from dynamo.features.backup.rules.protocol import ContentWanted, ListedRecords
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.merged_scan import MergedScan
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult, RequestOptions
-from dynamo.kernel.coordinator.scans import MergedScan
 from dynamo.kernel.coordinator.skipping_scan import TOMBSTONES, DeadKeySkippingScan
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.metadata import KEY_META

@@ -8,7 +8,6 @@ from itertools import islice
 import attrs
 import msgspec
 from twisted.internet.interfaces import IReactorTime
-from twisted.internet.task import deferLater
 
 from dynamo.errors import Corrupt, NotReady
 from dynamo.features.backup.permissions.table import read_permissions
@@ -18,6 +17,7 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.buckets import index
 from dynamo.kernel.storage.disk.engine import View
+from dynamo.runtime.steps import yield_to_reactor
 
 SEGMENT_STATES_MAX = 1024
 """The target size of a segment. Fewer tombstones than this are listed in the catalog itself."""
@@ -107,4 +107,4 @@ class _TableSnapshotReader:
         return [state for name in names if (state := self.table.read(self.view, name))]
 
     async def _yield_to_reactor(self) -> None:
-        await deferLater(self.clock, 0)  # type: ignore[arg-type]
+        await yield_to_reactor(self.clock)

@@ -10,9 +10,10 @@ from twisted.internet.defer import Deferred
 from dynamo.errors import DynamoError
 from dynamo.features.versioning.rules.history import RESTORED
 from dynamo.kernel.coordinator.buckets.bucket_totals import CACHE_S, TIMEOUT_S
+from dynamo.kernel.coordinator.merged_scan import MergedScan
+from dynamo.kernel.coordinator.node_scan import FETCH_KEYS
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import RequestOptions
-from dynamo.kernel.coordinator.scans import FETCH_KEYS, MergedScan
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.deliveries import CHECKPOINT_PREFIX
 from dynamo.kernel.model.formats.versions import version_id_of

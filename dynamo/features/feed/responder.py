@@ -21,8 +21,8 @@ from dynamo.kernel.membership.cluster_clock import AgreedClock
 from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.model.size_limits import estimate_record_size
 from dynamo.kernel.replica.local import Handler
+from dynamo.kernel.replica.page_reader import SCAN_BYTES
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
-from dynamo.kernel.replica.scanning import SCAN_BYTES
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records.hooks import RecordChange
 from dynamo.kernel.storage.records.record_store import RecordStore

@@ -43,8 +43,9 @@ from dynamo.features.versioning.rules.history import with_history
 from dynamo.features.versioning.version_changes import remove_version, replace_version
 from dynamo.kernel.coordinator.client_disconnects import require_recent_read
 from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.merged_scan import MergedScan
+from dynamo.kernel.coordinator.node_scan import FETCH_KEYS
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult
-from dynamo.kernel.coordinator.scans import FETCH_KEYS, MergedScan
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import join_documents, make_documents
 from dynamo.kernel.model.formats.authors import LIFECYCLE_RULE, with_author

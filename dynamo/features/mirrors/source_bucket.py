@@ -15,8 +15,9 @@ from dynamo.features.mirrors.rules.last_copies import SourceRecordSummary
 from dynamo.features.mirrors.stored_state import MirrorStateStore
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.merged_scan import MergedScan
+from dynamo.kernel.coordinator.node_scan import FETCH_KEYS
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult
-from dynamo.kernel.coordinator.scans import FETCH_KEYS, MergedScan
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.formats.versions import NULL, stamp_of, version_id_of

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import base64
 import binascii
-from collections.abc import Callable, Iterable, Mapping
+import re
+from collections.abc import Callable, Iterable
 from urllib.parse import quote
 
 from dynamo.features.s3.access.users import make_owner_renderer
 from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.checksum_sizes import CHECKSUM_SIZES
 from dynamo.features.s3.checksums import checksum_type
 from dynamo.features.s3.errors import invalid_argument
 from dynamo.features.s3.minio.listing_metadata import metadata_elements
@@ -22,9 +24,18 @@ from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.requests import STRICT, ListEntry, Page
 from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX
 from dynamo.kernel.model.formats.parts import unquoted_s3_etag
+from dynamo.kernel.model.record import Version
+from dynamo.runtime.steps import map_in_steps
 from dynamo.text.timestamps import timestamp
 
 KEYS_MAX = 1000
+
+_RESERVED_CHAR = re.compile(r"[^A-Za-z0-9/_.~*-]")
+_ALGORITHM_ELEMENTS = {
+    CHECKSUM_META_PREFIX + algorithm: element("ChecksumAlgorithm", algorithm.upper())
+    for algorithm in CHECKSUM_SIZES
+}
+"""The element for each name under which an object's metadata may have a checksum."""
 
 KeyEncoder = Callable[[str], str]
 
@@ -63,11 +74,19 @@ async def list_objects(store: S3Store, call: S3Call) -> HttpResponse:
     render_owner = make_owner_renderer(store, call.known_bucket)
     include_owner = call.read_flag("fetch-owner") or not is_v2
     include_metadata = call.read_flag("metadata")
-    for entry in page.objects:
+
+    def render(entry: ListEntry) -> str:
         extra_elements = render_owner(entry.notes) if include_owner else ""
         if include_metadata:
             extra_elements += metadata_elements(call, entry.key, entry)
-        elements.append(_contents_element(entry, encode(entry.key), extra_elements))
+        return (
+            f"<Contents><Key>{key_text(entry.key, encode)}</Key>"
+            f"<LastModified>{timestamp(entry.modified_ms)}</LastModified>"
+            f"<ETag>&quot;{unquoted_s3_etag(entry.etag)}&quot;</ETag>"
+            f"{content_elements(entry)}{extra_elements}</Contents>"
+        )
+
+    elements += await map_in_steps(store.coordinator.clock, render, page.objects)
     elements += prefix_elements(page.prefixes, encode)
     return xml_response("ListBucketResult", elements)
 
@@ -118,6 +137,11 @@ def select_key_encoder(call: S3Call) -> KeyEncoder:
     return ListedKey if encoding_type is None else lambda name: quote(name, safe="/-_.~*")
 
 
+def key_text(key: str, encode: KeyEncoder) -> str:
+    """Return a key as the text of an element. Most need neither encoding nor escaping."""
+    return escape_text(encode(key)) if _RESERVED_CHAR.search(key) else key
+
+
 def encode_token(key: str) -> str:
     return base64.urlsafe_b64encode(key.encode()).decode()
 
@@ -144,25 +168,17 @@ def page_elements(call: S3Call, encode: KeyEncoder, is_truncated: bool) -> list[
 
 
 def prefix_elements(prefixes: Iterable[str], encode: KeyEncoder) -> list[str]:
-    names = (escape_text(encode(prefix)) for prefix in prefixes)
+    names = (key_text(prefix, encode) for prefix in prefixes)
     return [f"<CommonPrefixes><Prefix>{name}</Prefix></CommonPrefixes>" for name in names]
 
 
-def checksum_type_elements(meta: Mapping[str, str]) -> str:
-    """Return an object's ChecksumAlgorithm and ChecksumType elements."""
-    elements = ""
+def content_elements(entry: ListEntry | Version) -> str:
+    """Return an object's checksum algorithm and type, size, and storage class."""
+    meta = entry.meta
+    checksums = ""
     for name in meta:
-        if name.startswith(CHECKSUM_META_PREFIX):
-            algorithm = name.removeprefix(CHECKSUM_META_PREFIX).upper()
-            elements += f"<ChecksumAlgorithm>{algorithm}</ChecksumAlgorithm>"
-            elements += f"<ChecksumType>{checksum_type(meta[name])}</ChecksumType>"
-    return elements
-
-
-def _contents_element(entry: ListEntry, name: str, extra_elements: str) -> str:
-    return (
-        f"<Contents><Key>{escape_text(name)}</Key>"
-        f"<LastModified>{timestamp(entry.modified_ms)}</LastModified>"
-        f"<ETag>&quot;{unquoted_s3_etag(entry.etag)}&quot;</ETag>{checksum_type_elements(entry.meta)}<Size>{entry.size}</Size>"
-        f"<StorageClass>{storage_class_of(entry.meta)}</StorageClass>{extra_elements}</Contents>"
-    )
+        if name in _ALGORITHM_ELEMENTS:
+            checksums += _ALGORITHM_ELEMENTS[name]
+            checksums += f"<ChecksumType>{checksum_type(meta[name])}</ChecksumType>"
+    storage_class = storage_class_of(meta)
+    return f"{checksums}<Size>{entry.size}</Size><StorageClass>{storage_class}</StorageClass>"

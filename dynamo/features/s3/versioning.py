@@ -9,20 +9,18 @@ from dynamo.features.s3.errors import S3Error, invalid_argument, malformed_xml, 
 from dynamo.features.s3.listing import (
     KEYS_MAX,
     KeyEncoder,
-    checksum_type_elements,
+    content_elements,
+    key_text,
     page_elements,
     prefix_elements,
     select_key_encoder,
 )
 from dynamo.features.s3.minio.listing_metadata import metadata_elements
 from dynamo.features.s3.operations import Operations
-from dynamo.features.s3.storage_classes import (
-    storage_class_of,
-)
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_verified_body
 from dynamo.features.s3.validation.documents import is_disabled
-from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
+from dynamo.features.s3.xml import child_text, element, escape_text, parse_xml, xml_response
 from dynamo.features.versioning.listing import VersionPage, list_file_versions
 from dynamo.features.versioning.rules.file_versions import FileVersion, versioning_of
 from dynamo.http.errors import HttpResponse
@@ -30,8 +28,9 @@ from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.authors import author_of
 from dynamo.kernel.model.formats.parts import unquoted_s3_etag
-from dynamo.kernel.model.formats.versions import VERSIONING, supports_object_lock
+from dynamo.kernel.model.formats.versions import VERSIONING, is_delete_marker, supports_object_lock
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.runtime.steps import map_in_steps
 from dynamo.text.bucket_kinds import advise_conversion
 from dynamo.text.timestamps import timestamp
 
@@ -132,14 +131,17 @@ async def list_versions(store: S3Store, call: S3Call) -> HttpResponse:
             elements.append(element("NextVersionIdMarker", page.next[1]))
     render_owner = make_owner_renderer(store, call.known_bucket)
     include_metadata = call.read_flag("metadata")
-    for file_version in page.versions:
+
+    def render(file_version: FileVersion) -> str:
         version = file_version.version
         metadata = ""
         if include_metadata and not file_version.is_delete_marker:
             old_id = None if file_version.is_latest else file_version.id
             metadata = metadata_elements(call, file_version.key, version, old_version_id=old_id)
         owner = render_owner(version.notes)
-        elements.append(_version_element(file_version, encode, owner, metadata))
+        return _version_element(file_version, encode, owner, metadata)
+
+    elements += await map_in_steps(store.coordinator.clock, render, page.versions)
     elements += prefix_elements(page.prefixes, encode)
     return xml_response("ListVersionsResult", elements)
 
@@ -148,22 +150,15 @@ def _version_element(
     file_version: FileVersion, encode: KeyEncoder, owner: str, metadata: str
 ) -> str:
     version = file_version.version
-    if file_version.is_delete_marker and (author := author_of(version)):
+    head = (
+        f"<Key>{key_text(file_version.key, encode)}</Key>"
+        f"<VersionId>{escape_text(file_version.id)}</VersionId>"
+        f"<IsLatest>{'true' if file_version.is_latest else 'false'}</IsLatest>"
+        f"<LastModified>{timestamp(wall_ms_of(version.stamp))}</LastModified>"
+    )
+    if not is_delete_marker(version):
+        etag = f'<ETag>"{escape_text(unquoted_s3_etag(version.etag))}"</ETag>'
+        return f"<Version>{head}{owner}{etag}{content_elements(version)}{metadata}</Version>"
+    if author := author_of(version):
         owner = marker_owner_element(author)
-    elements = [
-        element("Key", encode(file_version.key)),
-        element("VersionId", file_version.id),
-        element("IsLatest", file_version.is_latest),
-        element("LastModified", timestamp(wall_ms_of(version.stamp))),
-        owner,
-    ]
-    if file_version.is_delete_marker:
-        return element("DeleteMarker", None, *elements)
-    elements += [
-        element("ETag", f'"{unquoted_s3_etag(version.etag)}"'),
-        checksum_type_elements(version.meta),
-        element("Size", version.size),
-        element("StorageClass", storage_class_of(version.meta)),
-        metadata,
-    ]
-    return element("Version", None, *elements)
+    return f"<DeleteMarker>{head}{owner}</DeleteMarker>"

@@ -16,10 +16,10 @@ from dynamo.features.versioning.rules.file_versions import (
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.file_scan import FileScan
 from dynamo.kernel.coordinator.listing import PageQuery
+from dynamo.kernel.coordinator.merged_scan import MergedScan
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import RequestOptions
-from dynamo.kernel.coordinator.scans import MergedScan
 from dynamo.kernel.coordinator.skipping_scan import TOMBSTONES, DeadKeySkippingScan
 from dynamo.kernel.model.folders import AFTER_COLOCATED, common_prefix_of
 from dynamo.kernel.model.formats.versions import NULL, make_version_id, record_key, stamp_of

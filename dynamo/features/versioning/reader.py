@@ -18,9 +18,10 @@ from dynamo.features.versioning.rules.file_versions import (
 )
 from dynamo.kernel.coordinator.file_scan import FileScan
 from dynamo.kernel.coordinator.listing import RecordScan
+from dynamo.kernel.coordinator.merged_scan import MergedScan
+from dynamo.kernel.coordinator.node_scan import FETCH_KEYS
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
-from dynamo.kernel.coordinator.scans import FETCH_KEYS, MergedScan
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.folders import position_before
 from dynamo.kernel.model.formats.versions import (
@@ -72,7 +73,8 @@ class VersionScan:
 
         If `group` ends in a NUL, skip the older versions of one file.
         """
-        self._ready = deque(v for v in self._ready if not f"{v.key}\0".startswith(group))
+        if self._ready:
+            self._ready = deque(v for v in self._ready if not f"{v.key}\0".startswith(group))
         self._order.skip(group)
         self._records.skip(group.encode())
 

@@ -30,10 +30,10 @@ from dynamo.features.versioning.rules.file_versions import (
 from dynamo.features.versioning.rules.history import with_history
 from dynamo.kernel.coordinator.file_scan import FileScan
 from dynamo.kernel.coordinator.listing import PageQuery, collect_page
+from dynamo.kernel.coordinator.merged_scan import MergedScan
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import Page, ReadResult, RequestOptions, WriteResult
-from dynamo.kernel.coordinator.scans import MergedScan
 from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.folders import AFTER_COLOCATED

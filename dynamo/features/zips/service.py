@@ -9,8 +9,6 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 
-from twisted.internet.task import deferLater
-
 from dynamo.errors import MissingChunks, NoSuchFile, QuorumNotMet
 from dynamo.features.access.permissions import access_of, object_permissions
 from dynamo.features.encryption.service import key_kind
@@ -24,6 +22,7 @@ from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 from dynamo.rest.object_response import READ_ATTEMPTS_MAX
 from dynamo.runtime.outcomes import gather_results
+from dynamo.runtime.steps import yield_to_reactor
 
 NOTES_NAME = "NOTES.txt"
 """The archive entry that lists skipped and renamed files."""
@@ -115,7 +114,7 @@ class ZipStreamer:
     async def _add_files(self, keys: Sequence[str]) -> None:
         for start in range(0, len(keys), CONCURRENCY):
             # Local reads can complete synchronously, so yield to the reactor.
-            await deferLater(self._coordinator.clock, 0)
+            await yield_to_reactor(self._coordinator.clock)
             for read_result in await gather_results(
                 map(self._read_file, keys[start : start + CONCURRENCY])
             ):

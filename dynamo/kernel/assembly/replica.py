@@ -55,6 +55,7 @@ class ReplicaParts:
             tree_responder=self.tree_responder,
             reserver=self.reserver,
             hybrid=storage.hybrid,
+            clock=env.reactor,
         )
         self.tombstone_responder = TombstonePurgeResponder(
             records,

@@ -9,15 +9,15 @@ each of the majority that stored it has its tombstone.
 from __future__ import annotations
 
 import attrs
-from twisted.internet.task import deferLater
 
-from dynamo.kernel.coordinator.scans import MergedScan
+from dynamo.kernel.coordinator.merged_scan import MergedScan
 from dynamo.kernel.model.dead_keys import DeadRule
 from dynamo.kernel.model.folders import AFTER_ALL
 from dynamo.kernel.model.formats.versions import VERSION_PREFIX
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.replica.fan_out import query_members
 from dynamo.kernel.wire.peer_messages import FindDeadRange
+from dynamo.runtime.steps import yield_to_reactor
 
 RUN_MIN = 128
 """Consecutive tombstones that are returned before the nodes are asked for a dead range."""
@@ -72,7 +72,7 @@ class FileScan:
             position = min(reply.last for reply in replies.values())
             if any(reply.done and reply.last == position for reply in replies.values()):
                 break
-            await deferLater(scan.clock, 0)  # type: ignore[arg-type]  # Let other requests run.
+            await yield_to_reactor(scan.clock)
         return position
 
     def _choose_nodes(self) -> list[str]:

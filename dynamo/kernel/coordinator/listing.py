@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
 
+from dynamo.kernel.coordinator.merged_scan import MergedScan
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.requests import ListEntry, Page
-from dynamo.kernel.coordinator.scans import MergedScan
 from dynamo.kernel.coordinator.skipping_scan import (
     DELETED_FILES,
     TOMBSTONES,

@@ -13,11 +13,12 @@ from typing import TypeVar
 from dynamo.errors import NotReady
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotalsCollector
+from dynamo.kernel.coordinator.merged_scan import MergedScan
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions, max_replicas, resolve_options
 from dynamo.kernel.coordinator.read_repair import ReadRepair
 from dynamo.kernel.coordinator.reads import ReplicaResponses
 from dynamo.kernel.coordinator.requests import Attempt, ReadResult, RequestOptions, WriteResult
-from dynamo.kernel.coordinator.scans import MergedScan, Scanner
+from dynamo.kernel.coordinator.scans import Scanner
 from dynamo.kernel.coordinator.write_back import MajorityWriteBack
 from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.coordinator.writes import WriteCoordinator

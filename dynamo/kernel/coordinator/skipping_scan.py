@@ -13,14 +13,15 @@ from contextlib import suppress
 import attrs
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, TimeoutError
-from twisted.internet.task import deferLater
 
 from dynamo.errors import DynamoError, NotReady
-from dynamo.kernel.coordinator.scans import FETCH_TIMEOUT_S, MergedScan
+from dynamo.kernel.coordinator.merged_scan import MergedScan
+from dynamo.kernel.coordinator.scans import FETCH_TIMEOUT_S
 from dynamo.kernel.model.dead_keys import DeadRule
 from dynamo.kernel.model.folders import AFTER_ALL, position_before
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.wire.peer_messages import FindDeadRange
+from dynamo.runtime.steps import yield_to_reactor
 
 UNLISTED_MIN = 128
 """Consecutive unlisted records after which the nodes are asked for a dead range. The number doubles
@@ -140,7 +141,7 @@ class DeadKeySkippingScan:
         deadline = clock.seconds() + self._scan.quorum.timeout
         with suppress(DynamoError, TimeoutError):
             while clock.seconds() < deadline:
-                await deferLater(clock, 0)  # type: ignore[arg-type]  # The node may be this one.
+                await yield_to_reactor(clock)  # The node may be this one.
                 deferred = self._scan.view.replica(node).call(op)
                 reply = await deferred.addTimeout(FETCH_TIMEOUT_S, clock)
                 if reply.done:

@@ -11,7 +11,6 @@ from math import inf
 from random import Random
 
 import attrs
-from twisted.internet.task import deferLater
 
 from dynamo.bounds import BoundedMap
 from dynamo.errors import NotReady, PeerProtocolError
@@ -38,6 +37,7 @@ from dynamo.kernel.wire.protocol import RETAINED_BUCKETS, UNKNOWN
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Lock
 from dynamo.runtime.outcomes import gather_results
+from dynamo.runtime.steps import yield_to_reactor
 
 NAMES_LOGGED_MAX = 20
 
@@ -187,7 +187,7 @@ class ClusterMerger:
         page = handle_bucket_list(table, "")
         states = list(page.buckets)
         while not page.done:
-            await deferLater(self._identity.clock, 0)  # type: ignore[arg-type]
+            await yield_to_reactor(self._identity.clock)
             page = handle_bucket_list(table, states[-1].name)
             states += page.buckets
         states += table.uncommitted.values()

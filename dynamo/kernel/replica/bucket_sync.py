@@ -14,7 +14,6 @@ from itertools import islice
 import attrs
 from twisted.internet.defer import TimeoutError
 from twisted.internet.interfaces import IReactorTime
-from twisted.internet.task import deferLater
 
 from dynamo.errors import Corrupt, Overloaded, PeerProtocolError, StorageFault
 from dynamo.kernel.interfaces import Replica
@@ -30,6 +29,7 @@ from dynamo.kernel.wire.peer_messages import (
     BucketMerge,
     BucketsReply,
 )
+from dynamo.runtime.steps import yield_to_reactor
 
 RANGE_STATES_MAX = 1500
 """A range with more states is split before its states are compared."""
@@ -135,7 +135,7 @@ class BucketSync:
                 if page.done:
                     return
                 after = page.buckets[-1].name
-                await deferLater(self._clock, 0)  # type: ignore[arg-type]
+                await yield_to_reactor(self._clock)
 
     async def _pull_range(self, prefix: str, digest: int | None = None) -> bool:
         """Merge a range, unless it has the peer's `digest`. Return False without an index."""

@@ -12,20 +12,23 @@ from itertools import groupby, islice
 
 import attrs
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 
 from dynamo.kernel.model.dead_keys import DeadRule, is_dead_file
 from dynamo.kernel.model.folders import AFTER_COLOCATED, position_before
+from dynamo.kernel.replica.page_reader import STEP_S
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.replica.scanning import LOAD_S
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.peer_messages import DeadRangeReply, FindDeadRange
+from dynamo.runtime.steps import yield_to_reactor
 
 BATCH_KEYS = 32
 """Files or records that are read between two checks of the clock and the cache."""
 
 BATCHES_MAX = 128
 SEARCH_S = 0.02
-"""The time for which one request may occupy the reactor."""
+"""The time after which a request is answered, including the pauses between steps."""
 
 FILE_RECORDS_MAX = 16
 """Records that are read of one file. If they do not prove it dead, it ends the range."""
@@ -37,14 +40,10 @@ class DeadRangeSearch:
 
     records: RecordStore
     read_dependencies: ReadDependencies
+    clock: IReactorTime
 
-    def handle(self, op: FindDeadRange) -> DeadRangeReply | Deferred[DeadRangeReply]:
-        """Serve a request. On a slow disk, first preload its records in a reader thread."""
-        if not self.records.preloader.is_needed:
-            return self._search(op)
-        after = self.records.dead_ranges.skip(op.bucket_id, op.rule, op.after)
-        preload = self.records.preloader.load(partial(self._preload, op, after))
-        return preload.addCallback(lambda _: self._search(op))
+    def handle(self, op: FindDeadRange) -> Deferred[DeadRangeReply]:
+        return Deferred.fromCoroutine(self._search(op))
 
     def _preload(self, op: FindDeadRange, after: bytes) -> None:
         clock = self.records.preloader.seconds
@@ -54,21 +53,46 @@ class DeadRangeSearch:
             if is_done or clock() > deadline:
                 break
 
-    def _search(self, op: FindDeadRange) -> DeadRangeReply:
+    async def _search(self, op: FindDeadRange) -> DeadRangeReply:
+        """Search in steps. On a slow disk, first preload the records in a reader thread."""
+        cache = self.records.dead_ranges
+        preloader = self.records.preloader
+        if preloader.is_needed:
+            after = cache.skip(op.bucket_id, op.rule, op.after)
+            await preloader.load(partial(self._preload, op, after))
         awaited_members = self.read_dependencies.members_awaited_for_listing(
             op.bucket_id, op.strict
         )
+        deadline = preloader.seconds() + SEARCH_S
+        batches = iter(range(BATCHES_MAX))
+        position = op.after
+        while True:
+            position, is_done, is_paused = self._search_step(op, position, batches)
+            if not is_paused or preloader.seconds() > deadline:
+                return DeadRangeReply(position, is_done, awaited_members)
+            await yield_to_reactor(self.clock)
+
+    def _search_step(
+        self, op: FindDeadRange, after: bytes, batches: Iterator[int]
+    ) -> tuple[bytes, bool, bool]:
+        """Return how far the keys are dead, whether the range ends there, and if time ran out.
+
+        Each step caches only its own range, because a commit may since have changed earlier ones.
+        """
         cache = self.records.dead_ranges
         preloader = self.records.preloader
         started_at = preloader.seconds()
-        position = op.after
-        for _ in range(BATCHES_MAX):
+        position = after
+        is_done = False
+        is_paused = False
+        for _ in batches:
             position, is_done = self._read_batch(op, cache.skip(op.bucket_id, op.rule, position))
-            if is_done or preloader.seconds() > started_at + SEARCH_S:
+            is_paused = not is_done and preloader.seconds() > started_at + STEP_S
+            if is_done or is_paused:
                 break
         preloader.record_read(started_at)
-        cache.add(op.bucket_id, op.rule, op.after, position)
-        return DeadRangeReply(position, is_done, awaited_members)
+        cache.add(op.bucket_id, op.rule, after, position)
+        return position, is_done, is_paused
 
     def _read_batch(self, op: FindDeadRange, after: bytes) -> tuple[bytes, bool]:
         """Return how far the next keys are dead, and whether the range ends there. Thread-safe."""

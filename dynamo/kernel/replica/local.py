@@ -11,6 +11,7 @@ from typing import Any
 
 import attrs
 from twisted.internet.defer import Deferred, gatherResults, maybeDeferred, succeed
+from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, DynamoError, NotReady, StorageFault, StorageFull
@@ -51,15 +52,17 @@ class LocalReplica:
     _tree_responder: MerkleTreeResponder
     _reserver: DotReserver
     _hybrid: HybridClock
+    _clock: IReactorTime
     latency: PeerLatency = attrs.field(factory=PeerLatency, init=False)
 
     def __attrs_post_init__(self) -> None:
-        dead_ranges = DeadRangeSearch(self._records, self._read_dependencies)
+        dead_ranges = DeadRangeSearch(self._records, self._read_dependencies, self._clock)
+        scans = ScanResponder(self._records, self._read_dependencies, self._clock)
         self.handlers: dict[type[AnyRequest], Handler] = {
             peer_messages.Read: self._handle_read,
             peer_messages.Merge: self._handle_merge,
             peer_messages.MergeDamaged: self._handle_merge_damaged,
-            peer_messages.Scan: ScanResponder(self._records, self._read_dependencies).handle,
+            peer_messages.Scan: scans.handle,
             peer_messages.FindDeadRange: dead_ranges.handle,
             peer_messages.BucketRead: self._handle_bucket_read,
             peer_messages.BucketMerge: self._handle_bucket_merge,

@@ -1,10 +1,4 @@
-"""Serves `Scan` requests: the next records of a bucket, in key order.
-
-A listing needs only one file per common prefix, and one version per file, so the scan skips the
-rest and reports each skipped range as a *gap*. If another replica shows that the returned file was
-deleted, the coordinator requests the gap (`dynamo.kernel.coordinator.scans`). Skipping therefore
-never changes a listing.
-"""
+"""Serves `Scan` requests: the next records of a bucket, or of one file, in key order."""
 
 from __future__ import annotations
 
@@ -13,30 +7,24 @@ from contextlib import suppress
 import attrs
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import Corrupt
-from dynamo.kernel.model.folders import AFTER_ALL, common_prefix_of
-from dynamo.kernel.model.formats.versions import (
-    VERSION_PREFIX,
-    has_versions,
-    is_delete_marker,
-    stamp_of,
-)
-from dynamo.kernel.model.record import Record, Version
+from dynamo.kernel.model.record import Record
 from dynamo.kernel.model.size_limits import estimate_record_size
+from dynamo.kernel.replica.page_reader import SCAN_BYTES, PageReader
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.storage.records.record_rows import corrupt_record_error
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.wire.message import PeerReply
 from dynamo.kernel.wire.peer_messages import Scan, ScanReply
+from dynamo.runtime.steps import yield_to_reactor
 
 SCAN_LIMIT = 2500
-SCAN_BYTES = 2 * 1024 * 1024
-"""The maximum size of the keys and metadata in one scan response."""
-
 SCAN_S = 0.05
+"""The time after which a listing gets the rows read so far, including the pauses between steps."""
+
 LOAD_S = 0.5
-"""The time limit for preloading a scan in a reader thread. `SCAN_S` limits it on the reactor."""
+"""The time limit for preloading a scan in a reader thread."""
 
 
 @attrs.define(eq=False)
@@ -45,34 +33,61 @@ class ScanResponder:
 
     records: RecordStore
     read_dependencies: ReadDependencies
+    clock: IReactorTime
 
-    def handle(self, op: Scan) -> PeerReply | Deferred[PeerReply]:
+    def handle(self, op: Scan) -> ScanReply | Deferred[ScanReply]:
         """Serve a scan. On a slow disk, first preload its records in a reader thread."""
+        serve = self._serve_file if op.file else self._serve_page
         preloader = self.records.preloader
         if not preloader.is_needed:
-            return self._serve_scan(op)
-        preload = preloader.load(lambda: self._read_page(op, (), LOAD_S))
-        return preload.addCallback(lambda _: self._serve_scan(op))
+            return serve(op)
+        return preloader.load(lambda: self._preload(op)).addCallback(lambda _: serve(op))
 
-    def _serve_scan(self, op: Scan) -> PeerReply:
+    def _preload(self, op: Scan) -> None:
         if op.file:
-            awaited_members = self.read_dependencies.members_awaited(
-                op.bucket_id, op.prefix, op.strict
-            )
-        else:
-            awaited_members = self.read_dependencies.members_awaited_for_listing(
-                op.bucket_id, op.strict
-            )
-        started_at = self.records.preloader.seconds()
-        reply = self._read_page(op, awaited_members, SCAN_S)
-        if op.page:
-            self.records.preloader.record_read(started_at)
+            self._read_file(op, ())
+            return
+        seconds = self.records.preloader.seconds
+        deadline = seconds() + LOAD_S
+        reader = self._make_reader(op)
+        while reader.read_step() and seconds() < deadline:
+            pass
+
+    def _make_reader(self, op: Scan) -> PageReader:
+        return PageReader(self.records, op, SCAN_LIMIT if op.page else min(op.limit, SCAN_LIMIT))
+
+    def _serve_page(self, op: Scan) -> Deferred[ScanReply]:
+        return Deferred.fromCoroutine(self._read_page(op))
+
+    async def _read_page(self, op: Scan) -> ScanReply:
+        # This comes first: a row that is read later can only be more complete.
+        awaited_members = self.read_dependencies.members_awaited_for_listing(
+            op.bucket_id, op.strict
+        )
+        preloader = self.records.preloader
+        deadline = preloader.seconds() + SCAN_S
+        reader = self._make_reader(op)
+        while True:
+            started_at = preloader.seconds()
+            needs_more = reader.read_step()
+            if op.page:
+                preloader.record_read(started_at)
+            if not needs_more or preloader.seconds() > deadline:
+                return self._report_corruption(op, reader.make_reply(awaited_members))
+            await yield_to_reactor(self.clock)
+
+    def _serve_file(self, op: Scan) -> ScanReply:
+        awaited_members = self.read_dependencies.members_awaited(op.bucket_id, op.prefix, op.strict)
+        reply = self._report_corruption(op, self._read_file(op, awaited_members))
+        if op.full and op.with_body and not self.records.preloader.is_needed:
+            return self._with_newest_body(op.bucket_id, reply)
+        return reply
+
+    def _report_corruption(self, op: Scan, reply: ScanReply) -> ScanReply:
         for key in reply.corrupt:
             self.records.request_repair(op.bucket_id, key)
         if reply.corrupt and not op.marks_corrupt:
             raise corrupt_record_error(reply.corrupt[0])
-        if op.full and op.with_body and not self.records.preloader.is_needed:
-            return self._with_newest_body(op.bucket_id, reply)
         return reply
 
     def _with_newest_body(self, bucket_id: bytes, reply: ScanReply) -> ScanReply:
@@ -91,124 +106,21 @@ class ScanResponder:
                     entries[key] = full_record
         return replace(reply, entries=tuple(entries.items()))
 
-    def _read_page(self, op: Scan, awaited_members: tuple[str, ...], limit_s: float) -> ScanReply:
-        """Run the scan for at most `limit_s`. Thread-safe."""
+    def _read_file(self, op: Scan, awaited_members: tuple[str, ...]) -> ScanReply:
+        """Read the next records of the file `op.prefix`. Thread-safe."""
         entries: list[tuple[bytes, Record]] = []
-        gaps: list[tuple[int, int]] = []
         corrupt_keys: set[bytes] = set()
-        bucket = self.records.buckets.by_id.get(op.bucket_id)
-        clock = self.records.preloader.seconds
-        is_versioned = bucket is not None and has_versions(bucket.properties)
-        page = _VersionedPagePredictor(op) if is_versioned else _ListingPagePredictor(op)
-        limit = SCAN_LIMIT if op.page else min(op.limit, SCAN_LIMIT)
+        limit = min(op.limit, SCAN_LIMIT)
         size = 0
-        deadline = clock() + limit_s
-        is_full = False
         is_done = True
-        view = self.records.engine.view_in_place()
-        scan = self.records.scan(op.bucket_id, op.after, op.prefix, corrupt_keys, view)
-        while (entry := next(scan, None)) is not None:
-            key, record = entry
-            if op.file and key.partition(b"\0")[0] != op.prefix:
+        for key, record in self.records.scan(op.bucket_id, op.after, op.prefix, corrupt_keys):
+            if key.partition(b"\0")[0] != op.prefix:
                 break
-            if is_full or len(entries) >= limit or size > SCAN_BYTES:
+            if len(entries) >= limit or size > SCAN_BYTES:
                 is_done = False
                 break
             record = record if op.full else record.strip()
             entries.append((key, record))
             size += len(key) + estimate_record_size(record)
-            if op.page:
-                page.unlisted_count += 1
-                if skip_prefix := page.add(key, record):
-                    gaps.append((len(entries) - 1, len(skip_prefix)))
-                    after = skip_prefix + AFTER_ALL
-                    scan = self.records.scan(op.bucket_id, after, op.prefix, corrupt_keys, view)
-                is_full = (
-                    page.is_full or 0 < op.unlisted_max <= page.unlisted_count or clock() > deadline
-                )
-        reported_keys = (
-            tuple([key for key, _ in entries if key in corrupt_keys]) if corrupt_keys else ()
-        )
-        return ScanReply(tuple(entries), is_done, awaited_members, reported_keys, tuple(gaps))
-
-
-@attrs.define(eq=False)
-class _ListingPagePredictor:
-    """Predicts a listing's page from the local records alone."""
-
-    _op: Scan
-    is_full: bool = False
-    unlisted_count: int = 0
-    """The number of records since the last one that counted toward the page."""
-
-    _files: int = 0
-    _folders: int = 0
-
-    def add(self, key: bytes, record: Record) -> bytes:
-        """Process the next record. Return the key prefix to skip after it, or b""."""
-        file, is_companion, _ = key.partition(b"\0")
-        if is_companion:  # A multipart upload may have thousands of part records.
-            return file + is_companion
-        return self._count_file(key) if record.siblings() else b""
-
-    def _count_file(self, file: bytes) -> bytes:
-        """Count a file toward the page. Return the common prefix that it rolls up into, or b""."""
-        op = self._op
-        self.unlisted_count = 0
-        folder = op.delimiter and common_prefix_of(file, op.prefix, op.delimiter)
-        if folder:
-            self._folders += 1
-        else:
-            self._files += 1
-        self.is_full = self._files >= op.limit or self._files + self._folders >= op.page
-        return folder
-
-
-@attrs.define(eq=False)
-class _VersionedPagePredictor(_ListingPagePredictor):
-    """Predicts a listing's page in a versioned bucket.
-
-    A separate version record may be newer than the file's main record, so a file is only counted
-    after the following record, which the coordinator needs too.
-    """
-
-    _file: bytes = b""
-    """The file to which the last record belongs."""
-
-    _main_version: Version | None = None
-    """The version in the current file's main record, until it is counted."""
-
-    _skip_prefix: bytes = b""
-    """The key prefix to skip."""
-
-    def add(self, key: bytes, record: Record) -> bytes:
-        file, is_companion, name = key.partition(b"\0")
-        if file != self._file:
-            self._count_version(None)
-            self._file = file
-        if self._skip_prefix and key.startswith(self._skip_prefix):
-            return self._skip_prefix
-        if name[:1] > VERSION_PREFIX:  # No version of this file follows.
-            self._skip_prefix = file + b"\0"
-            self._count_version(None)
-        elif siblings := record.siblings():
-            if not is_companion:
-                self._main_version = siblings[0]
-            elif name.startswith(VERSION_PREFIX):
-                is_older = self._main_version is not None and self._main_version.stamp > stamp_of(
-                    name[1:].decode()
-                )
-                self._count_version(None if is_older else siblings[0])
-        return b""
-
-    def _count_version(self, newest: Version | None) -> None:
-        """Count one version toward the page: the given one, or else that of the main record."""
-        version = newest or self._main_version
-        self._main_version = None
-        if version is None:
-            return
-        if not self._op.all_versions:
-            self._skip_prefix = self._file + b"\0"
-            if is_delete_marker(version):
-                return
-        self._skip_prefix = self._count_file(self._file) or self._skip_prefix
+        reported_keys = [key for key, _ in entries if key in corrupt_keys] if corrupt_keys else []
+        return ScanReply(tuple(entries), is_done, awaited_members, tuple(reported_keys))

@@ -8,6 +8,7 @@ and content, which detects both corrupt and misplaced rows.
 from __future__ import annotations
 
 import zlib
+from collections.abc import Iterable
 from typing import Generic, TypeVar
 
 import msgspec
@@ -49,6 +50,10 @@ DIGEST_BYTES_MAX = 255
 
 T = TypeVar("T")
 _encode = msgspec.msgpack.Encoder().encode
+_decode_record = msgspec.msgpack.Decoder(Record).decode
+
+ScannedRow = bytes | Record
+"""A record in a scan: its stored row, whose checksum was verified, or the decoded record."""
 
 
 class Hint(msgspec.Struct, frozen=True, array_like=True):
@@ -129,6 +134,16 @@ class RowSeal:
             + payload
         )
 
+    def are_intact(self, rows: Iterable[tuple[bytes, bytes]]) -> bool:
+        """Return True if `unseal` would accept all rows. It copies them, so it suits short ones."""
+        for row, data in rows:
+            prefix_crc = self._prefix_crcs.get(data[:1])
+            if prefix_crc is None:
+                return False
+            if data[1:SEAL_BYTES] != zlib.crc32(row + data[SEAL_BYTES:], prefix_crc).to_bytes(4):
+                return False
+        return True
+
     def unseal(self, row: bytes, data: bytes) -> memoryview:
         """Return the content of a stored row. Raises `Corrupt` if it is damaged or misplaced."""
         prefix_crc = self._prefix_crcs.get(data[:1])
@@ -154,6 +169,7 @@ class RowCodec(Generic[T]):
         self._type_name = value_type.__name__
         self._table = table
         self._seal = RowSeal(table, formats)
+        self.are_intact = self._seal.are_intact
         self._decode = msgspec.msgpack.Decoder(value_type).decode
 
     def encode(self, row: bytes, value: T, row_format: bytes = b"") -> bytes:
@@ -232,6 +248,30 @@ class RecordCodec(RowCodec[Record]):
             except IndexError:
                 raise Corrupt("A version in a packed record lacks its ETag length.") from None
         return record
+
+
+def decode_scanned(row: ScannedRow) -> Record | None:
+    """Return the record of a scanned row, or None if it does not decode.
+
+    A stored row yields its record without content, as from `Record.strip`.
+    """
+    if not isinstance(row, bytes):
+        return row
+    try:
+        record = _decode_record(row[SEAL_BYTES:])
+        for version in record.versions:
+            if row[:1] == PACKED_FORMAT:
+                _unpack_version(version, record.context)
+            if version.body or version.chunks:
+                # Nothing shares the version yet, and a copy would cost more than the decoding.
+                force_setattr(version, "body", b"")
+                force_setattr(version, "stripped", True)
+            if version.chunks:
+                force_setattr(version, "chunks", ())
+                force_setattr(version, "sizes", ())
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, IndexError):
+        return None
+    return record
 
 
 def _pack_version(version: Version, first_actor: str) -> Version:

@@ -33,6 +33,7 @@ from dynamo.kernel.wire.protocol import (
 )
 
 SCANS = RequestLane(2)
+FILE_SCANS = RequestLane(2)
 CHUNK_LISTS = RequestLane(2)
 VERIFICATIONS = RequestLane(2)
 READ_BACKS = RequestLane(1)
@@ -265,6 +266,10 @@ class ScanReply(PeerReply, frozen=True, tag=4):
     """Skipped key ranges, as (entry index, prefix length): after that entry, the peer omitted all
     keys that share this much of its key."""
 
+    rows: tuple[tuple[bytes, bytes | Record], ...] = ()
+    """With `Scan.as_rows`, this replaces `entries`. Most keys then have their stored row, which
+    the peer has verified but not decoded (`dynamo.kernel.storage.row_codec`)."""
+
 
 class Scan(PeerRequest[ScanReply], frozen=True, tag=4):
     """Ask for the keys of a bucket in byte order."""
@@ -293,8 +298,8 @@ class Scan(PeerRequest[ScanReply], frozen=True, tag=4):
 
     page: int = 0
     """If nonzero, the page size of the listing that this scan serves. The peer then skips records
-    that the listing probably does not need (`dynamo.kernel.replica.scanning`), and `limit` counts
-    only listed files. Releases before 0.4.0 ignore this."""
+    that the listing probably does not need (`dynamo.kernel.replica.page_reader`), and `limit`
+    counts only listed files. Releases before 0.4.0 ignore this."""
 
     delimiter: bytes = b""
     """The delimiter by which the listing groups keys into common prefixes."""
@@ -308,6 +313,13 @@ class Scan(PeerRequest[ScanReply], frozen=True, tag=4):
 
     with_body: bool = False
     """With `full`, try to include the newest version's body even if it is stored apart."""
+
+    as_rows: bool = False
+    """Allow a reply with `ScanReply.rows`. Releases before 0.8.0 ignore this."""
+
+    def select_lane(self) -> RequestLane:
+        """A batch takes as long as its slowest request, so reads do not share one with listings."""
+        return FILE_SCANS if self.file else SCANS
 
 
 class DeadRangeReply(PeerReply, frozen=True, tag=170):

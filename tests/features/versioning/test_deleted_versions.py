@@ -10,7 +10,7 @@ import pytest
 from dynamo.features.backup import export
 from dynamo.features.versioning import version_counts
 from dynamo.features.versioning.reader import find_attempts
-from dynamo.kernel.coordinator import file_scan, scans, skipping_scan
+from dynamo.kernel.coordinator import file_scan, node_scan, skipping_scan
 from dynamo.kernel.coordinator.replica_selector import ReplicaSelector
 from dynamo.kernel.coordinator.requests import Attempt
 from dynamo.kernel.model.formats.versions import make_version_id, record_key
@@ -31,7 +31,7 @@ TOMBSTONE = FILE.put(None, actor="z", stamp=2, latest=True)
 @pytest.fixture(autouse=True)
 def small_batches(monkeypatch):
     monkeypatch.setattr(file_scan, "RUN_MIN", 4)
-    monkeypatch.setattr(scans, "FETCH_KEYS", 4)
+    monkeypatch.setattr(node_scan, "FETCH_KEYS", 4)
     monkeypatch.setattr("dynamo.features.versioning.reader.FETCH_KEYS", 4)
     monkeypatch.setattr(skipping_scan, "UNLISTED_MIN", 2)
     monkeypatch.setattr(export, "LISTED_MAX", 16)

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from dynamo.errors import NotReady
 from dynamo.features.versioning import api
 from dynamo.features.versioning.rules.file_versions import VersionSorter, make_delete_marker
-from dynamo.kernel.coordinator import listing, scans, skipping_scan
+from dynamo.kernel.coordinator import listing, node_scan, skipping_scan
 from dynamo.kernel.model.dead_keys import DeadRule, is_dead_file
 from dynamo.kernel.model.folders import position_before
 from dynamo.kernel.model.formats.upload_names import marker_key
@@ -47,7 +47,7 @@ def small_batches(monkeypatch):
     monkeypatch.setattr(skipping_scan, "UNLISTED_MIN", 2)
     monkeypatch.setattr(listing, "UNLISTED_MIN", 2)
     monkeypatch.setattr(scanning, "SCAN_LIMIT", 8)
-    monkeypatch.setattr(scans, "FETCH_KEYS", 8)
+    monkeypatch.setattr(node_scan, "FETCH_KEYS", 8)
     monkeypatch.setattr(dead_range_search, "BATCH_KEYS", 2)
     monkeypatch.setattr(dead_range_search, "BATCHES_MAX", 2)
     monkeypatch.setattr(dead_range_search, "FILE_RECORDS_MAX", 3)

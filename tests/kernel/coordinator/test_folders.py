@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from dynamo.kernel.coordinator import listing, scans, skipping_scan
+from dynamo.kernel.coordinator import listing, node_scan, skipping_scan
 from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.record import Record, make_draft
 from dynamo.kernel.replica import dead_range_search, scanning
@@ -30,7 +30,9 @@ def ignore_pages(cluster: TestCluster, name: str) -> None:
     """Let a node answer scans as release 0.3.0 does, which drops the fields of listings."""
     handlers = cluster.nodes[name].local.handlers
     answer = handlers[Scan]
-    handlers[Scan] = lambda op: answer(replace(op, page=0, delimiter=b"", all_versions=False))
+    handlers[Scan] = lambda op: answer(
+        replace(op, page=0, delimiter=b"", all_versions=False, as_rows=False)
+    )
 
 
 class Story:
@@ -116,7 +118,7 @@ def test_listings_are_those_of_a_model_while_replicas_disagree(
 ) -> None:
     if seed % 2:
         monkeypatch.setattr(scanning, "SCAN_LIMIT", 1 + seed % 5)
-        monkeypatch.setattr(scans, "FETCH_KEYS", 1 + seed % 3)
+        monkeypatch.setattr(node_scan, "FETCH_KEYS", 1 + seed % 3)
         monkeypatch.setattr(dead_range_search, "BATCH_KEYS", 1)
         monkeypatch.setattr(dead_range_search, "BATCHES_MAX", 1)
     if seed % 3:

@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynamo.errors import NotReady, QuorumNotMet, StorageFault
-from dynamo.kernel.coordinator import scans
+from dynamo.kernel.coordinator import merged_scan, scans
 from dynamo.kernel.coordinator.requests import Page, RequestOptions
 from dynamo.kernel.model.documents import make_documents
 from dynamo.kernel.model.formats.versions import VERSIONING, record_key
@@ -394,4 +394,4 @@ def test_a_listing_reads_only_a_few_corrupt_records_at_the_same_time() -> None:
     for name in ("n2", "n3"):
         cluster.link("n1", name).refuse = note
     assert whole(cluster, "n1")[0] == keys
-    assert 1 < max(arrived.values()) <= 2 * scans.READ_CONCURRENCY
+    assert 1 < max(arrived.values()) <= 2 * merged_scan.READ_CONCURRENCY

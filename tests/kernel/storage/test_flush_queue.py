@@ -89,7 +89,7 @@ def test_purges_and_ring_changes_wait_for_a_delayed_write_even_if_cancelled(stor
 
 @pytest.mark.parametrize("upload", [b"", b"upload"])
 def test_a_question_about_staged_chunks_flushes_in_a_chunk_thread(store: Store, upload) -> None:
-    replica = LocalReplica("n1", store.records, *list[Any]([None] * 5))
+    replica = LocalReplica("n1", store.records, *list[Any]([None] * 6))
     reply = replica.call(ChunksMissing(tuple(store.digests), upload))
     assert not any(map(store.records.chunks.has, store.digests))
     store.threads.step()

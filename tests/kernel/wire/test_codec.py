@@ -109,6 +109,7 @@ REPLIES = st.one_of(
         peer_messages.ScanReply,
         st.lists(st.tuples(SMALL, RECORDS), max_size=2).map(tuple),
         st.booleans(),
+        rows=st.lists(st.tuples(SMALL, SMALL | RECORDS), max_size=2).map(tuple),
     ),
     st.builds(peer_messages.BucketClaimReply, TEXT, BUCKETS, st.booleans()),
     st.builds(

@@ -11,6 +11,7 @@ import re
 from typing import Literal
 
 import attrs
+import msgspec
 
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.versions import (
@@ -110,8 +111,7 @@ def make_delete_marker(write_id: bytes) -> Version:
     return make_draft(write=write_id, size=0, etag="", meta={DELETE_MARKER: ""})
 
 
-@attrs.frozen
-class FileVersion:
+class FileVersion(msgspec.Struct, frozen=True, gc=False):
     key: str
 
     id: str
@@ -150,11 +150,14 @@ class VersionSorter:
     def add(self, record_key: str, record: Record) -> list[FileVersion]:
         """Consume a record, and return the versions whose position is now known."""
         key, _, suffix = record_key.partition("\0")
-        versions = self.finish() if key != self._key else []
+        versions = []
         if key != self._key:
+            if self._null is not None:
+                versions = self.finish()
             self._key = key
             self._is_latest = True
-        version = next(iter(record.siblings()), None)
+        siblings = record.siblings()
+        version = siblings[0] if siblings else None
         if not suffix:
             self._null = version
         elif not suffix.startswith(_VERSION_MARK):
@@ -177,7 +180,7 @@ class VersionSorter:
 
     def skip(self, group: str) -> None:
         """Drop the buffered null version if its NUL-terminated key starts with `group`."""
-        if f"{self._key}\0".startswith(group):
+        if self._null is not None and f"{self._key}\0".startswith(group):
             self._null = None
 
     def _take_latest(self) -> bool:

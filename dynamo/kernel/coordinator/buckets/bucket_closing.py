@@ -15,9 +15,10 @@ from contextlib import suppress
 
 from dynamo.errors import DynamoError, NoSuchBucket, NotReady
 from dynamo.kernel.coordinator.buckets.bucket_changes import earlier_stamp
+from dynamo.kernel.coordinator.merged_scan import MergedScan
+from dynamo.kernel.coordinator.node_scan import FETCH_KEYS
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import STRICT, Attempt, never_disconnects
-from dynamo.kernel.coordinator.scans import FETCH_KEYS, MergedScan
 from dynamo.kernel.coordinator.skipping_scan import TOMBSTONES, DeadKeySkippingScan
 from dynamo.kernel.model.bucket import CLOSING, DELETION, Bucket, BucketProperties
 from dynamo.kernel.model.formats.versions import version_id_of

@@ -36,6 +36,7 @@ from dynamo.kernel.wire.peer_messages import (
 )
 from dynamo.kernel.wire.protocol import BUCKET_RANGES
 from dynamo.runtime.single_flight import SingleFlight
+from dynamo.runtime.steps import yield_to_reactor
 
 NAMESPACE = b"buckets!"
 """A pseudo bucket id, used to hash bucket names onto the ring."""
@@ -127,7 +128,7 @@ class BucketRegister:
         """
 
         async def read() -> Bucket:
-            await deferLater(self.clock, 0)  # type: ignore[arg-type]
+            await yield_to_reactor(self.clock)
             self._revalidations_sent += 1
             return await self.read_latest(name, self._now() + REVALIDATE_TIMEOUT_S)
 

@@ -23,17 +23,20 @@ from dynamo.errors import Corrupt, StorageFault
 from dynamo.kernel.model.chunk_spans import ChunkList, chunks_in
 from dynamo.kernel.model.record import EMPTY, Record, RecordId
 from dynamo.kernel.storage.bucket_table import BucketTable
-from dynamo.kernel.storage.disk.engine import Engine, View
+from dynamo.kernel.storage.disk.engine import Engine, View, prefix_upper_bound
 from dynamo.kernel.storage.disk.preloader import CACHE_HIT_MAX_S, Preloader
 from dynamo.kernel.storage.records import bodies, bucket_sizes, fragment_rows, record_rows, row_keys
 from dynamo.kernel.storage.records.bucket_sizes import BucketSize
 from dynamo.kernel.storage.records.hints import HintStore
 from dynamo.kernel.storage.records.hooks import VersionedFileCounter
 from dynamo.kernel.storage.records.record_rows import HELD, RECORDS, TABLES, load_row
-from dynamo.kernel.storage.row_codec import RECORD_ROWS, SEAL_BYTES
+from dynamo.kernel.storage.row_codec import RECORD_ROWS, SEAL_BYTES, ScannedRow
 
 CORRUPT_ROW = b"\x00"
 """Sent in place of a record whose body is corrupt. No row has this format."""
+
+SCANNED_ROW_BYTES_MAX = 768
+"""A longer row is mostly content, which a scan leaves out rather than sending the row as it is."""
 
 T = TypeVar("T")
 
@@ -310,7 +313,7 @@ class RecordReader:
         `view`.
         """
         view = view or self.engine.view_in_place()
-        start = max(after + b"\x00" if after else b"", prefix)
+        start = _scan_start(after, prefix)
         rows: Iterator[tuple[bytes, Any]]
         decode: Callable[[bytes, Any], Record]
         if self.hints.has_any():
@@ -332,6 +335,40 @@ class RecordReader:
                 corrupt_keys.add(key)
                 record = EMPTY
             yield key, record
+
+    def read_stripped(
+        self,
+        bucket_id: bytes,
+        after: bytes,
+        prefix: bytes,
+        count: int,
+        corrupt_keys: set[bytes],
+        view: View,
+    ) -> Sequence[tuple[bytes, ScannedRow]]:
+        """Return the first `count` entries of `scan`, without content. Thread-safe."""
+        entries = islice(self.scan(bucket_id, after, prefix, corrupt_keys, view), count)
+        return [(key, record.strip()) for key, record in entries]
+
+    def read_rows(
+        self,
+        bucket_id: bytes,
+        after: bytes,
+        prefix: bytes,
+        count: int,
+        corrupt_keys: set[bytes],
+        view: View,
+    ) -> Sequence[tuple[bytes, ScannedRow]]:
+        """Like `read_stripped`, but usually return short rows undecoded, after verifying them.
+
+        Fallback replicas, long keys and corrupt rows need the general path.
+        """
+        start = _scan_start(after, prefix)
+        has_fallbacks = self.hints.has_any() and row_keys.has_prefix(view, HELD, bucket_id, b"")
+        if len(start) <= row_keys.SEGMENT_BYTES and not has_fallbacks:
+            scan = view.scan(RECORDS, bucket_id + start, prefix_upper_bound(bucket_id + prefix))
+            with suppress(Corrupt):
+                return _verify_rows(list(islice(scan, count)))
+        return self.read_stripped(bucket_id, after, prefix, count, corrupt_keys, view)
 
     def _merge_rows(self, bucket_id: bytes, row: bytes, rows_by_table: dict[str, bytes]) -> Record:
         """Decode and merge a key's rows, given by table."""
@@ -448,3 +485,22 @@ class RecordReader:
         return owned.merge_local(
             fallback, may_be_latest=self.buckets.may_be_last_write_wins(bucket_id)
         )
+
+
+def _verify_rows(rows: list[tuple[bytes, bytes]]) -> Sequence[tuple[bytes, ScannedRow]]:
+    """Return owned rows by key. Raises `Corrupt`, also for the empty marker row of long keys."""
+    short_rows = [entry for entry in rows if len(entry[1]) <= SCANNED_ROW_BYTES_MAX]
+    if not RECORD_ROWS[RECORDS].are_intact(short_rows):
+        raise Corrupt("A row is not an intact record.")
+    start = row_keys.BASE_BYTES
+    if len(short_rows) == len(rows):
+        return [(row[start:], data) for row, data in rows]
+    return [(row[start:], _shorten(row, data)) for row, data in rows]
+
+
+def _shorten(row: bytes, data: bytes) -> ScannedRow:
+    return data if len(data) <= SCANNED_ROW_BYTES_MAX else _decode_owned(row, data).strip()
+
+
+def _scan_start(after: bytes, prefix: bytes) -> bytes:
+    return max(after + b"\x00" if after else b"", prefix)

@@ -1,0 +1,148 @@
+"""Predicts from the local rows alone which of them a listing's page needs.
+
+A wrong prediction costs a further request, but never changes the listing. So where the keys show a
+run of ordinary files, only its last row is decoded, and the others are assumed to be live. That
+ends as soon as a decoded row is a tombstone or a delete marker.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import attrs
+
+from dynamo.kernel.model.folders import AFTER_ALL, common_prefix_of
+from dynamo.kernel.model.formats.versions import VERSION_PREFIX, is_delete_marker, stamp_of
+from dynamo.kernel.model.record import Version
+from dynamo.kernel.storage.row_codec import ScannedRow, decode_scanned
+from dynamo.kernel.wire.peer_messages import Scan
+
+LIVE_SHARE = 0.94
+"""The share of undecoded rows that counts toward the page. The rest makes up for tombstones."""
+
+Run = Sequence[tuple[bytes, ScannedRow]]
+"""Consecutive keys with their rows."""
+
+
+@attrs.define(eq=False)
+class PagePredictor:
+    """Predicts a page in an unversioned bucket."""
+
+    _op: Scan
+    is_full: bool = False
+    _unlisted_count: int = 0
+    """The number of records since the last one that counted toward the page."""
+
+    _files: float = 0
+    _folders: int = 0
+    _has_seen_deletes: bool = False
+
+    def add_undecoded(self, run: Run) -> bool:
+        """Process all rows of a run but the last, if they need no decoding. Return True if so."""
+        if self._has_seen_deletes:
+            return False
+        start = len(self._op.prefix)
+        names = AFTER_ALL.join([key[start:] for key, _ in run])
+        has_folders = self._op.delimiter and self._op.delimiter in names
+        if has_folders or not self._lists_each(run, names):
+            return False
+        self._files += LIVE_SHARE * (len(run) - 1)
+        self._unlisted_count = 0
+        return True
+
+    def add(self, key: bytes, row: ScannedRow) -> bytes:
+        """Process the next row. Return the key prefix to skip after it, or b""."""
+        self._unlisted_count += 1
+        skip_prefix = self._process(key, row)
+        if 0 < self._op.unlisted_max <= self._unlisted_count:
+            self.is_full = True
+        return skip_prefix
+
+    def _lists_each(self, run: Run, names: bytes) -> bool:
+        """Return True if each live row of a run is an entry of the page. `names` joins its keys."""
+        return b"\0" not in names
+
+    def _process(self, key: bytes, row: ScannedRow) -> bytes:
+        file, is_companion, _ = key.partition(b"\0")
+        if is_companion:  # A multipart upload may have thousands of part records.
+            return file + is_companion
+        return self._count_file(key) if self._live_version(row) else b""
+
+    def _live_version(self, row: ScannedRow) -> Version | None:
+        """Decode a row, and return its newest live version."""
+        record = decode_scanned(row)
+        if record is not None and (siblings := record.siblings()):
+            return siblings[0]
+        self._has_seen_deletes = True
+        return None
+
+    def _count_file(self, file: bytes) -> bytes:
+        """Count a file toward the page. Return the common prefix that it rolls up into, or b""."""
+        op = self._op
+        self._unlisted_count = 0
+        folder = op.delimiter and common_prefix_of(file, op.prefix, op.delimiter)
+        if folder:
+            self._folders += 1
+        else:
+            self._files += 1
+        self.is_full = self._files >= op.limit or self._files + self._folders >= op.page
+        return folder
+
+
+@attrs.define(eq=False)
+class VersionedPagePredictor(PagePredictor):
+    """Predicts a page in a versioned bucket.
+
+    A separate version record may be newer than the file's main record, so a file is only counted
+    after the following record, which the coordinator needs too.
+    """
+
+    _file: bytes = b""
+    """The file to which the last record belongs."""
+
+    _main_version: Version | None = None
+    """The version in the current file's main record, until it is counted."""
+
+    _skip_prefix: bytes = b""
+    """The key prefix to skip."""
+
+    def _lists_each(self, run: Run, names: bytes) -> bool:
+        if names.count(b"\0") != names.count(b"\0" + VERSION_PREFIX):
+            return False
+        if self._op.all_versions:
+            return True
+        files = {key.partition(b"\0")[0] for key, _ in run}
+        return len(files) == len(run) and self._file not in files
+
+    def _process(self, key: bytes, row: ScannedRow) -> bytes:
+        file, is_companion, name = key.partition(b"\0")
+        if file != self._file:
+            self._count_version(None)
+            self._file = file
+        if self._skip_prefix and key.startswith(self._skip_prefix):
+            return self._skip_prefix
+        if name[:1] > VERSION_PREFIX:  # No version of this file follows.
+            self._skip_prefix = file + b"\0"
+            self._count_version(None)
+        elif version := self._live_version(row):
+            if not is_companion:
+                self._main_version = version
+            elif name.startswith(VERSION_PREFIX):
+                is_older = self._main_version is not None and self._main_version.stamp > stamp_of(
+                    name[1:].decode()
+                )
+                self._count_version(None if is_older else version)
+        return b""
+
+    def _count_version(self, newest: Version | None) -> None:
+        """Count one version toward the page: the given one, or else that of the main record."""
+        version = newest or self._main_version
+        self._main_version = None
+        if version is None:
+            return
+        if not self._op.all_versions:
+            self._skip_prefix = self._file + b"\0"
+            if is_delete_marker(version):
+                self._has_seen_deletes = True
+                return
+        self._skip_prefix = self._count_file(self._file) or self._skip_prefix

@@ -1,0 +1,280 @@
+"""Listings compare stored rows and decode few of them, and still equal a merge of all records."""
+
+from __future__ import annotations
+
+from functools import reduce
+from itertools import count as numbers
+from random import Random
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from dynamo.kernel.coordinator import merged_scan, node_scan
+from dynamo.kernel.model.dead_keys import DeadRule
+from dynamo.kernel.model.formats.versions import is_delete_marker, version_id_of
+from dynamo.kernel.model.record import EMPTY, make_draft
+from dynamo.kernel.replica import dead_range_search, page_predictors, page_reader
+from dynamo.kernel.storage import row_codec
+from dynamo.kernel.storage.records import row_keys
+from dynamo.kernel.storage.records.record_reader import SCANNED_ROW_BYTES_MAX
+from dynamo.kernel.wire.peer_messages import FindDeadRange, Scan
+from tests.kernel.coordinator.test_dead_ranges import (
+    MARKER,
+    populated,
+    version_key,
+)
+from tests.kernel.coordinator.test_folders import FILE, TOMBSTONE, most_scans, store
+from tests.kernel.coordinator.test_listing import oracle, page
+from tests.kernel.wire.test_codec import RECORDS
+from tests.support.cluster import TestCluster
+from tests.support.random_seeds import limit_seeds
+from tests.support.versioned_bucket import VersionedBucket
+
+CODEC = row_codec.RECORD_ROWS["records"]
+KEYS = [f"{number:03}" for number in range(600)]
+
+
+def bucket_id_of(cluster):
+    return cluster.nodes["n1"].buckets.get("b").bucket_id
+
+
+def send_no_rows(cluster, name):
+    """Let a node answer scans as release 0.7.0 does."""
+    handlers = cluster.nodes[name].local.handlers
+    answer = handlers[Scan]
+    handlers[Scan] = lambda op: answer(replace(op, as_rows=False))
+
+
+class DivergedBucket:
+    """Each write is on two owners or all three. `records` is the merge of all nodes' records."""
+
+    def __init__(self, rng, is_versioned):
+        self.rng = rng
+        self.is_latest = is_versioned or rng.random() < 0.5
+        conflicts = "latest" if self.is_latest else "siblings"
+        self.cluster = cluster = TestCluster(rng.choice((3, 3, 5)), conflicts=conflicts)
+        self.versions = VersionedBucket(cluster) if is_versioned else None
+        cluster.pass_time(1)
+        self.disorder = rng.choice((0.01, 0.05, 0.5))
+        self.stamps = numbers(1)
+        self.hint_holder = rng.choice([*cluster.names, None])
+        """Its rows stay intact, because no node that awaits its hints counts without it."""
+        keys = [key for file in self._draw_files() for key in self._draw_record_keys(file)]
+        for key in keys:
+            self._write_history(key)
+        self.records = {key: self._merge_all_nodes(key) for key in sorted(keys, key=str.encode)}
+        for key in keys:
+            name = rng.choice(cluster.ranking(key)[:3])
+            row = row_keys.row_key(bucket_id_of(cluster), key.encode())
+            data = cluster.nodes[name].engine.view().get("records", row)
+            if data and name != self.hint_holder and self._is_unusual():
+                cluster.nodes[name].damage(key, at=rng.randrange(len(data)))
+        if rng.random() < 0.3:
+            send_no_rows(cluster, rng.choice(cluster.names))
+
+    def _is_unusual(self):
+        return self.rng.random() < self.disorder
+
+    def _draw_files(self):
+        suffixes = ("/a", "/b/c", "é", "l" * 480)
+        for key in KEYS[:130]:
+            yield key
+            yield from [key + suffix for suffix in suffixes if self._is_unusual() and key < "040"]
+
+    def _draw_record_keys(self, file):
+        if self.versions is None:
+            return [file]
+        stamps = [10**6 + n for n in range(self.rng.choice((2, 3)) if self._is_unusual() else 1)]
+        return [version_key(file, stamp) for stamp in stamps] + [file] * self._is_unusual()
+
+    def _write_history(self, key):
+        """Write a file, and perhaps replace it, delete it, or add a concurrent version."""
+        rng = self.rng
+        record = EMPTY
+        for actor in "abc"[: rng.choice((2, 3)) if self._is_unusual() else 1]:
+            stamp = next(self.stamps)
+            body = rng.randbytes(rng.choice((0, 9, 300, 4100)))
+            meta = {"note": "x" * SCANNED_ROW_BYTES_MAX} if self._is_unusual() else {}
+            etag = f"{stamp:032x}"
+            draft = make_draft(write=b"%d" % stamp, size=len(body), etag=etag, body=body, meta=meta)
+            if self._is_unusual():
+                draft = rng.choice((None, MARKER.versions[0] if self.versions else None))
+            base = rng.choice((record, EMPTY))
+            record = base.put(draft, actor=actor, stamp=stamp, latest=self.is_latest)
+            if record.has_history():
+                self._replicate(key, record)
+
+    def _replicate(self, key, record):
+        cluster = self.cluster
+        owners = self.rng.sample(list(cluster.ranking(key)[:3]), 3)
+        merge = bucket_id_of(cluster), key.encode(), record
+        for name in owners[:2] if self._is_unusual() else owners:
+            records = cluster.nodes[name].records
+            if name == self.hint_holder != owners[2] and self._is_unusual():
+                # A fallback that has become an owner.
+                cluster.wait(records.store_fallback(owners[2], *merge, latest=self.is_latest))
+            else:
+                cluster.wait(records.merge(*merge, latest=self.is_latest))
+
+    def _merge_all_nodes(self, key):
+        nodes = self.cluster.nodes.values()
+        copies = [node.records.read(bucket_id_of(self.cluster), key.encode()) for node in nodes]
+        return reduce(lambda one, other: one.merge(other, latest=self.is_latest), copies)
+
+    def live_versions(self):
+        """Return (file, version id, siblings) in the order of a listing. `null` is the oldest."""
+        entries = [
+            (key.partition("\0")[0], version_id_of(key), record.siblings())
+            for key, record in self.records.items()
+            if record.siblings()
+        ]
+        return sorted(entries, key=lambda entry: (entry[0].encode(), entry[1]))
+
+
+def list_pages(cluster, at, limit, **query):
+    files, folders, after = [], [], ""
+    while after is not None:
+        result = page(cluster, at, start_after=after, limit=limit, **query)
+        files += [(each.key, each.etag, each.size, each.versions) for each in result.objects]
+        folders += result.prefixes
+        after = result.next
+        assert after is None or len(result.objects) + len(result.prefixes) == limit
+    return files, folders
+
+
+@pytest.mark.parametrize("is_versioned", [False, True])
+@pytest.mark.parametrize("seed", limit_seeds(range(60), in_ci=8))
+def test_a_listing_equals_the_merge_of_all_records(seed, is_versioned, monkeypatch):
+    rng = Random(seed)
+    if seed % 2:
+        monkeypatch.setattr(page_reader, "ROWS_AT_ONCE", rng.choice((2, 3, 8)))
+        monkeypatch.setattr(page_reader, "ROWS_PER_STEP", rng.choice((1, 20)))
+        monkeypatch.setattr(page_reader, "SCAN_BYTES", rng.choice((2000, 20_000)))
+        monkeypatch.setattr(node_scan, "FETCH_KEYS", rng.choice((2, 40)))
+    bucket = DivergedBucket(rng, is_versioned)
+    versions = bucket.live_versions()
+    current = {file: siblings for file, _, siblings in reversed(versions)}
+    live_files = {file for file, siblings in current.items() if not is_delete_marker(siblings[0])}
+    for prefix, delimiter, limit in (("", "", 1000), ("", "/", 70), ("0", "/b", 45)):
+        at = rng.choice(bucket.cluster.names)
+        keys, folders = oracle(live_files, prefix, delimiter)
+        files = [(k, current[k][0].etag, current[k][0].size, len(current[k])) for k in keys]
+        query = {"prefix": prefix, "delimiter": delimiter}
+        assert list_pages(bucket.cluster, at, limit, **query) == (files, folders)
+    if bucket.versions is not None:
+        listed_versions = bucket.versions.page(1000).versions
+        assert [(each.key, each.id, each.version) for each in listed_versions] == [
+            (file, version_id, siblings[0].strip()) for file, version_id, siblings in versions
+        ]
+
+
+@given(RECORDS, st.sampled_from([row_codec.ROW_FORMAT, row_codec.PACKED_FORMAT]))
+def test_a_scanned_row_decodes_to_the_stripped_record(record, row_format):
+    data = CODEC.encode(b"row", record, row_format)
+    assert CODEC.are_intact([(b"row", data)])
+    assert not CODEC.are_intact([(b"row", data), (b"other row", data)])
+    assert row_codec.decode_scanned(data) == CODEC.decode(b"row", data).strip()
+
+
+@pytest.mark.parametrize("size", [3, 8])
+@pytest.mark.parametrize("stamp", [0, 5], ids=["unversioned", "versioned"])
+def test_a_listed_record_is_decoded_about_once(size, stamp, monkeypatch):
+    cluster = TestCluster(size)
+    if stamp:
+        VersionedBucket(cluster)
+        cluster.pass_time(1)
+    store(cluster, [version_key(key, stamp) for key in KEYS], FILE)
+    decoded_rows = []
+
+    def decode(row):
+        decoded_rows.append(row)
+        return row_codec.decode_scanned(row)
+
+    for module in (page_predictors, merged_scan):
+        monkeypatch.setattr(module, "decode_scanned", decode)
+    assert [each.key for each in page(cluster, "n1").objects] == KEYS
+    assert {type(row) for row in decoded_rows} == {bytes}
+    assert len(decoded_rows) < 1.1 * len(KEYS) + size * page_reader.ROWS_AT_ONCE * 1.5
+
+
+@pytest.mark.parametrize("period", [2, 7, 50])
+def test_a_page_among_tombstones_takes_one_round(period):
+    cluster = TestCluster(3)
+    store(cluster, KEYS, FILE)
+    store(cluster, KEYS[3::period], TOMBSTONE)
+    assert (len(page(cluster, "n1", limit=250).objects), most_scans(cluster)) == (250, 1)
+
+
+def test_a_corrupt_row_is_reported_although_it_is_not_decoded(monkeypatch):
+    cluster = TestCluster(3)
+    store(cluster, KEYS, FILE)
+    records = cluster.nodes["n1"].records
+    cluster.nodes["n1"].damage("300")
+    reported_keys = []
+    monkeypatch.setattr(
+        type(records), "request_repair", lambda *call: reported_keys.append(call[2])
+    )
+    reply = cluster.wait(
+        cluster.nodes["n1"].local.call(
+            Scan(bucket_id_of(cluster), b"", b"", 1000, marks_corrupt=True, page=1000, as_rows=True)
+        )
+    )
+    assert (reply.corrupt, reported_keys) == ((b"300",), [b"300"])
+    assert dict(reply.rows)[b"300"] == EMPTY
+
+
+def test_a_row_with_a_valid_checksum_that_does_not_decode_is_read_from_other_replicas():
+    cluster = TestCluster(3)
+    store(cluster, KEYS, FILE)
+    for key in ("000", "300"):
+        row = row_keys.row_key(bucket_id_of(cluster), key.encode())
+        data = row_codec.RowSeal("records").seal(row, b"\xc1")
+        cluster.nodes["n1"].engine.tables["records"].set(row, data)
+    assert [(each.key, each.is_readable) for each in page(cluster, "n1").objects] == [
+        (key, True) for key in KEYS
+    ]
+
+
+def test_an_older_coordinator_gets_decoded_records():
+    cluster = TestCluster(3)
+    store(cluster, KEYS, FILE)
+    op = Scan(bucket_id_of(cluster), b"", b"", 1001, page=1001)
+    reply = cluster.wait(cluster.nodes["n1"].local.call(op))
+    assert reply.entries == tuple((key.encode(), FILE) for key in KEYS)
+    assert (reply.done, reply.rows) == (True, ())
+
+
+def test_a_replica_serves_other_requests_between_the_steps_of_a_scan(monkeypatch):
+    monkeypatch.setattr(page_reader, "ROWS_PER_STEP", 100)
+    cluster = TestCluster(3)
+    store(cluster, KEYS, FILE)
+    node = cluster.nodes["n1"]
+    scan = node.local.call(Scan(bucket_id_of(cluster), b"", b"", 1000, as_rows=True))
+    assert not scan.called
+    node.engine.tables["records"].set(bucket_id_of(cluster) + b"599", None)
+    assert [key.decode() for key, _ in cluster.wait(scan).rows] == KEYS[:-1]
+
+
+def test_reads_of_versioned_files_do_not_share_a_batch_with_listings():
+    listing = Scan(b"bucket", b"", b"", 1000)
+    assert replace(listing, file=True).select_lane() is not listing.select_lane()
+
+
+def test_a_file_written_between_the_steps_of_a_search_is_not_cached_as_dead(monkeypatch):
+    monkeypatch.setattr(dead_range_search, "SEARCH_S", 100.0)
+    cluster = populated("tombstone")
+    node = cluster.nodes["n1"]
+    node.records.preloader.seconds = numbers(0.0, 0.01).__next__
+    pauses = []
+
+    def write_behind_search(clock):
+        pauses.append(clock)
+        return node.records.merge(bucket_id_of(cluster), b"t/old/000x", FILE)
+
+    monkeypatch.setattr(dead_range_search, "yield_to_reactor", write_behind_search)
+    op = FindDeadRange(bucket_id_of(cluster), b"t/", b"u", DeadRule.TOMBSTONE, False)
+    assert cluster.wait(node.local.call(op)).last > b"t/old/119"
+    assert len(pauses) > 1
+    assert cluster.wait(node.local.call(op)).last < b"t/old/000x"
