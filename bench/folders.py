@@ -1,4 +1,4 @@
-"""Measures listing 100 common prefixes as the object count grows. The cost should be constant.
+"""Measures listing 100 folders or 1,000 files as the bucket grows. The cost should be constant.
 
 Records are written directly into three stopped nodes' stores, without the indexes, which listings
 do not use.
@@ -7,8 +7,10 @@ do not use.
 from __future__ import annotations
 
 import json
+import random
 import statistics
 import time
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
@@ -22,7 +24,7 @@ from dynamo.kernel.storage.records.row_keys import BASE_BYTES
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
 
 OBJECTS = "/v1/buckets/bench/objects"
-FOLDERS, PAGES = 100, 200
+FOLDERS, PAGES, PAGE_FILES = 100, 300, 1000
 
 
 def fill(store: Path, files: int) -> None:
@@ -49,16 +51,20 @@ def pause_tasks(node: Process) -> None:
         node.require("POST", f"/v1/background/{task['name']}/pause")
 
 
-def time_pages(node: Process) -> float:
-    """Return the median of the seconds that a page takes."""
+def time_pages(
+    nodes: Sequence[Process], queries: Sequence[str], field: str, size: int
+) -> list[str]:
+    """Return the median wall time and the mean CPU time of a page with `size` entries, in ms."""
     times = []
-    for _ in range(PAGES):
+    cpu_s = sum(node.cpu() for node in nodes)
+    for query in queries:
         began = time.perf_counter()
-        page = node.require("GET", f"{OBJECTS}?delimiter=/")
+        page = nodes[0].require("GET", f"{OBJECTS}?{query}")
         times.append(time.perf_counter() - began)
-        if len(json.loads(page)["prefixes"]) != FOLDERS:
-            raise SystemExit("A page lacks some folders.")
-    return statistics.median(times)
+        if len(json.loads(page)[field]) != size:
+            raise SystemExit(f"The page for {query} is not full.")
+    cpu_s = (sum(node.cpu() for node in nodes) - cpu_s) / len(queries)
+    return [f"{statistics.median(times) * 1000:.1f}", f"{cpu_s * 1000:.1f}"]
 
 
 def main() -> None:
@@ -80,13 +86,18 @@ def main() -> None:
                 for node in nodes:
                     node.wait(f"{OBJECTS}?delimiter=/&r=3", [200])
                     pause_tasks(node)
-                before = sum(node.cpu() for node in nodes)
-                wall = time_pages(nodes[0])
-                cpu = (sum(node.cpu() for node in nodes) - before) / PAGES
-                rows.append((f"{files:,}", f"{wall * 1000:.1f}", f"{cpu * 1000:.1f}"))
+                folder_cells = time_pages(nodes, ["delimiter=/"] * PAGES, "prefixes", FOLDERS)
+                starts = random.choices(range(FOLDERS - 1 - FOLDERS * PAGE_FILES // files), k=PAGES)
+                queries = [
+                    f"start_after={start:03}/{random.randrange(files // FOLDERS):07}"
+                    for start in starts
+                ]
+                file_cells = time_pages(nodes, queries, "objects", PAGE_FILES)
+                rows.append((f"{files:,}", *folder_cells, *file_cells))
         finally:
             stop_all(nodes)
-    publish(format_table(("Files", "Wall, ms", "CPU, ms"), rows), options.page, "folders")
+    head = "Files", "100 folders: wall, ms", "CPU, ms", "1,000 files: wall, ms", "CPU, ms"
+    publish(format_table(head, rows), options.page, "folders")
 
 
 if __name__ == "__main__":

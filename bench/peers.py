@@ -10,6 +10,9 @@ program. It needs haproxy, wrk, curl, openssl and ip, and the other stores on th
     weed               three replicas, not synced; one S3 gateway
     minio, minio-tls   two fragments and one of parity, synced
     garage             three replicas, not synced
+    garage-sync        the same with `data_fsync` and `metadata_fsync`
+
+Delayed ACKs are turned off for all stores.
 """
 
 from __future__ import annotations
@@ -22,9 +25,9 @@ from statistics import median
 from bench.harness.nodes import list_down_reports
 from bench.harness.report import format_range, format_table, make_parser, publish, say
 from bench.harness.s3_jobs import JOBS, Price
-from bench.harness.stores import LABELS, OTHERS, balanced_store, describe_setup, enter_namespace
+from bench.harness.stores import LABELS, balanced_store, describe_setup, enter_namespace
 
-CPU_LOADS = ("PUT 4 KiB, 32 clients", "GET 4 KiB, 32 clients")
+CPU_LOADS = ("PUT 4 KiB, 32 clients", "GET 4 KiB, 32 clients", "list 1,000 files, 4 clients")
 """The loads whose CPU time has a row in the table."""
 
 Prices = dict[str, dict[str, list[Price]]]
@@ -69,11 +72,11 @@ def format_prices(prices: Prices, names: Sequence[str]) -> str:
 
 def format_headlines(prices: Prices, names: Sequence[str]) -> str:
     """Return the table of this store's median speed as a multiple of each other's, without TLS."""
-    peers = [name for name in names if name in OTHERS]
+    peers = [name for name in names if name != "ours" and not name.endswith("-tls")]
     rows = []
     for load, by_store in prices.items():
         if load.endswith(", 1 client"):
-            continue  # That measures latency, which a single delayed packet can dominate.
+            continue  # That measures latency, not throughput.
         elapsed_ms = {name: median(price.wall for price in by_store[name]) for name in names}
         ratios = (elapsed_ms[name] / elapsed_ms["ours"] for name in peers)
         rows.append([load, *(f"{ratio:.{2 if ratio < 1 else 1}f}" for ratio in ratios)])

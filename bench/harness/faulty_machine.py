@@ -95,6 +95,8 @@ class FaultyMachine:
         for enter, name, address in (((), "near", OWN_ADDRESS), (prefix, "far", ADDRESS)):
             _run([*enter, "ip", "address", "add", f"{address}/30", "dev", name])
             _run([*enter, "ip", "link", "set", name, "mtu", "60000", "txqueuelen", "10000", "up"])
+            peer_address = ADDRESS if address == OWN_ADDRESS else OWN_ADDRESS
+            _run([*enter, "ip", "route", "add", peer_address, "dev", name, "quickack", "1"])
         relay = multiprocessing.get_context("fork").Process(target=self._relay, args=devices)
         relay.start()
         self._stack.callback(relay.join)

@@ -14,6 +14,8 @@ from typing import NamedTuple, cast
 
 from httptools import HttpResponseParser
 
+from bench.harness.nodes import TRUSTING
+
 TIMEOUT_S = 15.0
 BURST_MAX = 32
 TICK_S = 0.002
@@ -80,8 +82,9 @@ class _Connection(asyncio.BufferedProtocol):
 class LoadGenerator:
     """Sends `requests` to a port on loopback, and opens a connection whenever none is idle."""
 
-    def __init__(self, port: int, requests: Iterator[bytes]) -> None:
+    def __init__(self, port: int, requests: Iterator[bytes], *, tls: bool = False) -> None:
         self._port = port
+        self._tls_context = TRUSTING if tls else None
         self._requests = requests
         self._idle: list[_Connection] = []
 
@@ -135,5 +138,5 @@ class LoadGenerator:
             if not connection.transport.is_closing():
                 return connection
         connect = asyncio.get_running_loop().create_connection
-        _, connection = await connect(_Connection, "127.0.0.1", self._port)
+        _, connection = await connect(_Connection, "127.0.0.1", self._port, ssl=self._tls_context)
         return connection

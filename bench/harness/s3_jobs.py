@@ -21,6 +21,8 @@ from bench.harness.stores import Store
 SCRIPT = Path(__file__).with_name("links.lua")
 LARGE, PART = 256 * MIB, 8 * MIB
 FILES, FOLDERS = 10_000, 100
+MIXED_BYTES = 10 * MIB
+MIXED_REQUESTS = {"GET": 90, "HEAD": 60, "PUT": 30, "DELETE": 20}
 
 
 class Price(NamedTuple):
@@ -131,6 +133,44 @@ def _parts(store: Store, prefix: str, seconds: int) -> Iterator[tuple[str, Price
     yield "16 KiB out of 256 MiB, 8 clients", _load(store, "GET", links, LARGE, 8, seconds)[1]
 
 
+def mixed_workload() -> Job:
+    """Return the job of `warp mixed`: 20 clients send `MIXED_REQUESTS` for 10 MiB objects.
+
+    Its first run on a store creates the objects to read and to delete.
+    """
+    keys_by_port: dict[int, list[str]] = {}
+
+    def job(store: Store, prefix: str, seconds: int) -> Iterator[tuple[str, Price]]:
+        def send(method: str, key: str) -> None:
+            # Slices with different offsets have no chunk in common.
+            start = random.randrange(len(noise) - MIXED_BYTES)
+            body = noise[start : start + MIXED_BYTES] if method == "PUT" else b""
+            content, _ = store.ask(method, key, body)
+            if method == "GET" and len(content) != MIXED_BYTES:
+                raise SystemExit(f"{store.url} has sent a part of an object.")
+
+        def send_all(requests: Sequence[tuple[str, str]]) -> None:
+            with ThreadPoolExecutor(20) as pool:
+                list(pool.map(lambda request: send(*request), requests))
+
+        noise = memoryview(random.randbytes(4 * MIXED_BYTES))
+        deletes = MIXED_REQUESTS["DELETE"]
+        keys = keys_by_port.setdefault(store.port, [])
+        if not keys:
+            keys += [f"{prefix}old/{number}" for number in range(deletes + 10)]
+            send_all([("PUT", key) for key in keys])
+        new_keys = [f"{prefix}{number}" for number in range(MIXED_REQUESTS["PUT"])]
+        requests = [("PUT", key) for key in new_keys] + [("DELETE", key) for key in keys[:deletes]]
+        del keys[:deletes]
+        for method in ("GET", "HEAD"):
+            requests += [(method, key) for key in random.choices(keys, k=MIXED_REQUESTS[method])]
+        random.shuffle(requests)
+        keys += new_keys
+        yield "mixed 10 MiB, 20 clients", _price(store, len(requests), lambda: send_all(requests))
+
+    return job
+
+
 def _listings(store: Store, prefix: str, seconds: int) -> Iterator[tuple[str, Price]]:
     def list_all(delimiter: str, element: bytes, expected: int) -> None:
         query, found, token = f"{delimiter}list-type=2&prefix={quote(prefix, safe='')}", 0, ""
@@ -172,7 +212,8 @@ def list_folder(folders: int, files: int, clients: int) -> Job:
             time.sleep(SETTLE_S)
         if count_files(store) != files:
             raise SystemExit(f"{store.url} does not list all {files} files of a folder.")
-        links = [store.link_listing(folder) for folder in prefixes]
+        query = {"delimiter": "/", "list-type": "2"}
+        links = [store.link_bucket({**query, "prefix": folder}) for folder in prefixes]
         _, price = _load(store, "GET", links, 0, clients, seconds, drain=True)
         yield f"list {files:,} files, {clients} clients", price
 
@@ -191,6 +232,7 @@ JOBS: dict[str, Job] = {
     "medium": put_and_get("1 MiB, 16 clients", MIB, 16, 1000),
     "large": _large,
     "parts": _parts,
+    "mixed": mixed_workload(),
     "listings": _listings,
     "list-page": list_folder(1, 1000, 4),
     "list-small": list_folder(40, 5, 16),

@@ -19,6 +19,7 @@ from typing import TypeVar
 from bench.harness.balancer import running_balancer
 from bench.harness.clusters import running_cluster, scratch_folder
 from bench.harness.nodes import (
+    ROOT,
     SECRET,
     START_S,
     TRUSTING,
@@ -66,6 +67,9 @@ class Store:
     last_machine: Machine | None = None
     """A separate machine for the server of the last port."""
 
+    syncs: bool = False
+    """True if Garage syncs data and metadata, which it does not by default."""
+
     def machine_of(self, port: int) -> Machine:
         if self.last_machine is not None and port == self.ports[-1]:
             return self.last_machine
@@ -103,12 +107,16 @@ class Store:
         about = method.encode(), path.encode(), self.host.encode()
         return f"{path}?{presign_query(*about, *self.key, time.time(), 3600).decode()}"
 
-    def link_listing(self, prefix: str) -> str:
-        """Return the path of a signed link that lists a folder."""
+    def link_bucket(self, query: Mapping[str, str]) -> str:
+        """Return the path of a signed link to the bucket, such as a listing."""
         request = b"GET", b"/bench", self.host.encode()
-        parameters = (b"delimiter", b"/"), (b"list-type", b"2"), (b"prefix", prefix.encode())
-        query = presign_query(*request, *self.key, time.time(), 3600, parameters)
-        return f"/bench?{query.decode()}"
+        parameters = tuple((name.encode(), value.encode()) for name, value in query.items())
+        return (
+            f"/bench?{presign_query(*request, *self.key, time.time(), 3600, parameters).decode()}"
+        )
+
+    def encode_get(self, link: str) -> bytes:
+        return f"GET {link} HTTP/1.1\r\nHost: {self.host}\r\n\r\n".encode()
 
     def encode_head(self, method: str, key: str, size: int) -> bytes:
         """Return the head of a presigned request whose body has `size` bytes."""
@@ -125,13 +133,23 @@ class Store:
         path = "/bench" + ("/" + key if key.partition("?")[0] else key)
         unsigned = {"x-amz-content-sha256": "UNSIGNED-PAYLOAD", **headers}
         signed = Signer(*self.key, self.host).headers(method, path, headers=unsigned)
+        return self.send(method, path, body, signed)
+
+    def send(
+        self,
+        method: str,
+        path: str,
+        body: bytes | memoryview = b"",
+        headers: Mapping[str, str] = {},
+    ) -> tuple[bytes, str]:
+        """Do what `ask` does, for a request that is already signed."""
         connection = (
             http.client.HTTPSConnection(self.host, timeout=300, context=TRUSTING)
             if self.tls
             else http.client.HTTPConnection(self.host, timeout=300)
         )
         try:
-            connection.request(method, path, body, signed)
+            connection.request(method, path, body, dict(headers))
             answer = connection.getresponse()
             text = answer.read()
         finally:
@@ -190,7 +208,7 @@ def _start_minio(store: Store) -> None:
 
 
 def _start_garage(store: Store) -> None:
-    """Three copies, not synced. Its nodes always encrypt, and its clients never."""
+    """Three copies. Its nodes always encrypt, and its clients never."""
 
     def garage(number: int, *words: str) -> str:
         command = ["garage", "-c", f"{number}.toml", *words]
@@ -200,12 +218,14 @@ def _start_garage(store: Store) -> None:
             ).stdout.strip()
         )
 
+    syncs = json.dumps(store.syncs)
     for number, port in enumerate(store.ports):
         machine = store.machine_of(port)
         address = f"{machine.address}:{free_port()}"
         (store.folder / f"{number}.toml").write_text(
             f'metadata_dir = "{machine.disk}/meta{number}"\n'
             f'data_dir = "{machine.disk}/data{number}"\nreplication_factor = 3\n'
+            f"data_fsync = {syncs}\nmetadata_fsync = {syncs}\n"
             f'rpc_secret = "{SECRET.encode().hex()}"\n'
             f'rpc_bind_addr = "{address}"\nrpc_public_addr = "{address}"\n'
             f'[s3_api]\ns3_region = "us-east-1"\napi_bind_addr = "0.0.0.0:{port}"\n'
@@ -230,9 +250,15 @@ LABELS = {
     "minio": "MinIO",
     "minio-tls": "MinIO, TLS",
     "garage": "Garage",
+    "garage-sync": "Garage, synced",
     "weed": "SeaweedFS",
 }
 """The stores' names in tables, by their names in options."""
+
+
+def program_of(name: str) -> str:
+    """Return the name of a store without its variant."""
+    return name.partition("-")[0]
 
 
 def _ask_version(program: str) -> str:
@@ -244,7 +270,7 @@ def _ask_version(program: str) -> str:
 
 def describe_setup(names: Sequence[str]) -> str:
     """Return two lines that name the machine and the versions of these stores."""
-    programs = {name.removesuffix("-tls") for name in names}
+    programs = set(map(program_of, names))
     versions = [f"dynamo {__version__}"]
     versions += [f"{LABELS[name]} {_ask_version(name)}" for name in sorted(programs & set(OTHERS))]
     return f"{describe_machine()};\n{', '.join(versions)}."
@@ -253,9 +279,10 @@ def describe_setup(names: Sequence[str]) -> str:
 def enter_namespace(names: Sequence[str]) -> None:
     """Check that these stores can run, and restart this program in a network of its own.
 
-    The other stores listen on all addresses.
+    The other stores listen on all addresses. Delayed ACKs are turned off for all, because they
+    would cost each request to Garage 40 ms.
     """
-    others = {name.removesuffix("-tls") for name in names} & OTHERS.keys()
+    others = set(map(program_of, names)) & OTHERS.keys()
     require_programs(["haproxy", "wrk", "curl", "openssl", "ip", "unshare", *sorted(others)])
     if INSIDE not in os.environ:
         unshare = ["unshare", "--net", *(["--map-root-user"] if os.geteuid() else [])]
@@ -263,22 +290,28 @@ def enter_namespace(names: Sequence[str]) -> None:
         os.execvpe("unshare", [*unshare, *again], {**os.environ, INSIDE: "1"})
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     subprocess.run(["ip", "address", "add", OWN_ADDRESS, "dev", "lo"], check=True)
+    for address in ("127.0.0.1", OWN_ADDRESS):
+        route = ["local", address, "dev", "lo", "table", "local"]
+        subprocess.run(["ip", "route", "replace", *route, "quickack", "1"], check=True)
 
 
 @contextmanager
-def running_store(name: str, size: int = 3) -> Iterator[Store]:
-    """Yield a store with an empty bucket. `name` is `ours` or a program, and may end in `-tls`."""
-    program = name.removesuffix("-tls")
+def running_store(name: str, size: int = 3, tree: Path = ROOT) -> Iterator[Store]:
+    """Yield a store with an empty bucket. `name` is in `LABELS`, and `tree` has our code."""
+    program = program_of(name)
     tls = name.endswith("-tls")
     with scratch_folder() as folder, ExitStack() as stack:
         if program == "ours":
-            cluster = stack.enter_context(running_cluster(size, s3=True, keys=True, tls=tls))
+            cluster = stack.enter_context(
+                running_cluster(size, s3=True, keys=True, tls=tls, tree=tree)
+            )
             assert cluster.access_key is not None
             store = Store(folder, cluster.s3_ports, tls, cluster.access_key, cluster.nodes)
             stack.callback(store.kill)
             wait_for_ring(cluster.nodes)
         else:
             store = Store(folder, [free_port() for _ in range(size)], tls)
+            store.syncs = name.endswith("-sync")
             stack.callback(store.kill)
             OTHERS[program](store)
         patiently(partial(store.ask, "PUT", ""))
