@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from dynamo.features.s3.access.users import make_owner_renderer, marker_owner_element
 from dynamo.features.s3.bucket_configuration import change_configuration
 from dynamo.features.s3.call import S3Call, check_version_id
@@ -129,6 +131,14 @@ async def list_versions(store: S3Store, call: S3Call) -> HttpResponse:
         elements.append(element("NextKeyMarker", encode(page.next[0])))
         if page.next[1]:
             elements.append(element("NextVersionIdMarker", page.next[1]))
+    elements += await _version_elements(store, call, page.versions, encode)
+    elements += prefix_elements(page.prefixes, encode)
+    return xml_response("ListVersionsResult", elements)
+
+
+async def _version_elements(
+    store: S3Store, call: S3Call, versions: Sequence[FileVersion], encode: KeyEncoder
+) -> list[str]:
     render_owner = make_owner_renderer(store, call.known_bucket)
     include_metadata = call.read_flag("metadata")
 
@@ -138,12 +148,9 @@ async def list_versions(store: S3Store, call: S3Call) -> HttpResponse:
         if include_metadata and not file_version.is_delete_marker:
             old_id = None if file_version.is_latest else file_version.id
             metadata = metadata_elements(call, file_version.key, version, old_version_id=old_id)
-        owner = render_owner(version.notes)
-        return _version_element(file_version, encode, owner, metadata)
+        return _version_element(file_version, encode, render_owner(version.notes), metadata)
 
-    elements += await map_in_steps(store.coordinator.clock, render, page.versions)
-    elements += prefix_elements(page.prefixes, encode)
-    return xml_response("ListVersionsResult", elements)
+    return await map_in_steps(store.coordinator.clock, render, versions)
 
 
 def _version_element(
