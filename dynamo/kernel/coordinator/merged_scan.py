@@ -67,7 +67,7 @@ class MergedScan:
     """Each node's entries in the batch."""
 
     _disputed_keys: set[bytes] = attrs.field(factory=set)
-    """The keys of the batch whose rows differ, or are corrupt."""
+    """The keys, not yet merged, whose rows differ or are corrupt."""
 
     @property
     def nodes(self) -> tuple[str, ...]:
@@ -81,7 +81,8 @@ class MergedScan:
             await yield_to_reactor(self.clock)
         if not self._batch:
             while drained_scans := [s for s in self.scans if s.unfetched and not s.entries]:
-                await _run_on_all(drained_scans, NodeScan.fetch)
+                for corrupt_keys in await _run_on_all(drained_scans, NodeScan.fetch):
+                    self._disputed_keys.update(corrupt_keys)
             self._take_batch()
             if not self._batch:
                 return None
@@ -94,22 +95,21 @@ class MergedScan:
 
     def _take_batch(self) -> None:
         """Take the nodes' rows, up to where the first of them needs another fetch."""
-        last_keys = [scan.entries[-1][0] for scan in self.scans if scan.unfetched]
-        last_key = min(last_keys) if last_keys else None
-        self._runs = runs = [scan.take_through(last_key) for scan in self.scans]
-        self._disputed_keys = set()
-        for scan, run in zip(self.scans, runs, strict=True):
-            if scan.corrupt_keys:
-                self._disputed_keys.update([key for key, _ in run if key in scan.corrupt_keys])
+        self._runs = runs = [scan.entries for scan in self.scans]
         if runs.count(runs[0]) == len(runs):  # Fast path.
             self._batch.extend(runs[0])
+            for scan in self.scans:
+                scan.entries = []
             return
+        last_key = min([s.entries[-1][0] for s in self.scans if s.unfetched], default=None)
+        self._runs = runs = [scan.take_through(last_key) for scan in self.scans]
         rows = dict(chain.from_iterable(runs))
         self._disputed_keys.update([key for run in runs for key, row in run if row != rows[key]])
         self._batch.extend(sorted(rows.items()))
 
     async def _merge(self, key: bytes) -> Record:
         """Decode and merge all rows of a key in the batch."""
+        self._disputed_keys.discard(key)
         record = EMPTY
         copies = {}
         is_corrupt = False

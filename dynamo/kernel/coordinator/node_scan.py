@@ -84,8 +84,8 @@ class NodeScan:
         self.entries = entries[count:]
         return entries[:count]
 
-    async def fetch(self) -> None:
-        """Fetch the node's next keys. Raises `NodeUnusable` or `HintsPending`."""
+    async def fetch(self) -> tuple[bytes, ...]:
+        """Fetch the next keys, and return the corrupt ones. Raises as `send` does."""
         if self._has_fetched:
             await yield_to_reactor(self._clock)
         self._has_fetched = True
@@ -93,6 +93,7 @@ class NodeScan:
         reply = await self.send(op, is_long=op.page > 0)
         self.corrupt_keys.update(reply.corrupt)
         self._buffer_reply(op, reply, following_entries)
+        return reply.corrupt
 
     async def send(self, op: PeerRequest[Reply], *, is_long: bool) -> Reply:
         """Send a request to the node. Raises `NodeUnusable` or `HintsPending`."""

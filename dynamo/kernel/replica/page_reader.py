@@ -28,7 +28,6 @@ STEP_S = 0.001
 """The time after which a step ends, and the reactor serves other requests."""
 
 FIRST_RUN_ROWS = 8
-GAP_RUN_ROWS = 2
 ROWS_AT_ONCE = 32
 """Rows are read in runs, whose length doubles up to this. A long gap resets it, because the next
 row probably begins another."""
@@ -46,7 +45,10 @@ class PageReader:
     _is_done: bool = attrs.field(default=False, init=False)
     _predictor: PagePredictor | None = attrs.field(default=None, init=False)
     _after: bytes = attrs.field(init=False)
-    _run_rows: int = attrs.field(default=FIRST_RUN_ROWS, init=False)
+    _run_rows: int = attrs.field(init=False)
+    _rows_per_gap: int = attrs.field(default=1, init=False)
+    """The fewest rows between two gaps."""
+
     _rows: list[tuple[bytes, ScannedRow]] = attrs.field(factory=list, init=False)
     _size: int = attrs.field(default=0, init=False)
     _gaps: list[tuple[int, int]] = attrs.field(factory=list, init=False)
@@ -56,10 +58,12 @@ class PageReader:
     def __attrs_post_init__(self) -> None:
         op = self._op
         self._after = op.after
+        self._run_rows = min(FIRST_RUN_ROWS, op.limit + 1)
         if op.page:
             bucket = self._records.buckets.by_id.get(op.bucket_id)
             is_versioned = bucket is not None and has_versions(bucket.properties)
             self._predictor = VersionedPagePredictor(op) if is_versioned else PagePredictor(op)
+            self._rows_per_gap = 2 if is_versioned else 1
 
     def read_step(self) -> bool:
         """Read the next rows. Return True if the reply needs more."""
@@ -97,7 +101,7 @@ class PageReader:
                 self._add(key, row)
         self._is_done = len(run) < count
         ends_in_gap = bool(run) and self._after > run[-1][0]
-        self._run_rows = GAP_RUN_ROWS if ends_in_gap else 2 * count
+        self._run_rows = self._rows_per_gap if ends_in_gap else 2 * count
 
     def _add_undecoded(self, run: Run) -> bool:
         """Add all rows of a run but the last, if they fit and begin no gap. Return True if so."""

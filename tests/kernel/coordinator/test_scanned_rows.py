@@ -237,6 +237,23 @@ def test_a_row_with_a_valid_checksum_that_does_not_decode_is_read_from_other_rep
     ]
 
 
+@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.parametrize("damaged_key", [b"500x", b"00"])
+def test_a_damaged_key_hides_no_files_that_follow_its_row(size, damaged_key):
+    cluster = TestCluster(size)
+    store(cluster, KEYS[:300], FILE)
+    table = cluster.nodes["n1"].engine.tables["records"]
+    damaged_row = bucket_id_of(cluster) + damaged_key
+    for index in range(20, 90):
+        row = table.keys[index]
+        table.keys[index] = damaged_row
+        table.values[damaged_row] = table.values[row]
+        keys = [each.key for each in page(cluster, "n1").objects]
+        assert keys == sorted(set(keys))
+        assert set(KEYS[index + 1 if size == 1 else 0 : 300]) <= set(keys) <= set(KEYS)
+        table.keys[index] = row
+
+
 def test_an_older_coordinator_gets_decoded_records():
     cluster = TestCluster(3)
     store(cluster, KEYS, FILE)

@@ -345,9 +345,20 @@ class RecordReader:
         corrupt_keys: set[bytes],
         view: View,
     ) -> Sequence[tuple[bytes, ScannedRow]]:
-        """Return the first `count` entries of `scan`, without content. Thread-safe."""
-        entries = islice(self.scan(bucket_id, after, prefix, corrupt_keys, view), count)
-        return [(key, record.strip()) for key, record in entries]
+        """Return the first `count` entries of `scan`, without content. Thread-safe.
+
+        The damage of a corrupt row may be in its key. Such a row is left out if it is out of order,
+        because a caller that continued after that key would miss intact ones.
+        """
+        entries: list[tuple[bytes, Record]] = []
+        for key, record in self.scan(bucket_id, after, prefix, corrupt_keys, view):
+            while key not in corrupt_keys and entries and entries[-1][0] >= key:
+                entries.pop()
+            if key > (entries[-1][0] if entries else after):
+                entries.append((key, record.strip()))
+            if len(entries) >= count + (key in corrupt_keys):
+                break
+        return entries[:count]
 
     def read_rows(
         self,
@@ -366,8 +377,8 @@ class RecordReader:
         has_fallbacks = self.hints.has_any() and row_keys.has_prefix(view, HELD, bucket_id, b"")
         if len(start) <= row_keys.SEGMENT_BYTES and not has_fallbacks:
             scan = view.scan(RECORDS, bucket_id + start, prefix_upper_bound(bucket_id + prefix))
-            with suppress(Corrupt):
-                return _verify_rows(list(islice(scan, count)))
+            if (entries := _verify_rows(list(islice(scan, count)))) is not None:
+                return entries
         return self.read_stripped(bucket_id, after, prefix, count, corrupt_keys, view)
 
     def _merge_rows(self, bucket_id: bytes, row: bytes, rows_by_table: dict[str, bytes]) -> Record:
@@ -487,15 +498,18 @@ class RecordReader:
         )
 
 
-def _verify_rows(rows: list[tuple[bytes, bytes]]) -> Sequence[tuple[bytes, ScannedRow]]:
-    """Return owned rows by key. Raises `Corrupt`, also for the empty marker row of long keys."""
+def _verify_rows(rows: list[tuple[bytes, bytes]]) -> Sequence[tuple[bytes, ScannedRow]] | None:
+    """Return owned rows by key, or None if one is corrupt or the empty marker of long keys."""
     short_rows = [entry for entry in rows if len(entry[1]) <= SCANNED_ROW_BYTES_MAX]
     if not RECORD_ROWS[RECORDS].are_intact(short_rows):
-        raise Corrupt("A row is not an intact record.")
+        return None
     start = row_keys.BASE_BYTES
     if len(short_rows) == len(rows):
         return [(row[start:], data) for row, data in rows]
-    return [(row[start:], _shorten(row, data)) for row, data in rows]
+    try:
+        return [(row[start:], _shorten(row, data)) for row, data in rows]
+    except Corrupt:
+        return None
 
 
 def _shorten(row: bytes, data: bytes) -> ScannedRow:
