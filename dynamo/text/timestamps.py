@@ -132,9 +132,13 @@ def _find_month(word: str) -> int:
     return next((number for number, name in names if word[2:] and name.startswith(word)), 0)
 
 
+_FRACTIONS = [f".{ms:03d}Z" for ms in range(1000)]
+"""A lookup takes half the time of formatting, and a listing has thousands of timestamps."""
+
+
 def timestamp(wall_ms: int) -> str:
     """Format milliseconds since the epoch as RFC 3339 in UTC, with milliseconds."""
-    return f"{_format_second(wall_ms // 1000)}.{wall_ms % 1000:03d}Z"
+    return _format_second(wall_ms // 1000) + _FRACTIONS[wall_ms % 1000]
 
 
 @lru_cache(maxsize=64)

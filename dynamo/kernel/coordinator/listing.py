@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import NamedTuple, Protocol
 
 from dynamo.kernel.coordinator.merged_scan import MergedScan
@@ -51,7 +51,7 @@ class PageQuery(NamedTuple):
 class RecordScan(Protocol):
     """The records of a bucket in the order of their keys."""
 
-    async def next(self) -> tuple[bytes, Record] | None:
+    def next(self) -> Awaitable[tuple[bytes, Record] | None]:
         """Return the next key and its record, None at the end."""
 
     def skip(self, prefix: bytes) -> None:

@@ -7,7 +7,7 @@ with the records of all others, so skipping never changes a listing.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 
 import attrs
@@ -47,7 +47,7 @@ class DeadKeySkippingScan:
     """True if the scan fails once it has searched for longer than the request's timeout."""
 
     _current_file: bytes | None = None
-    """The file to which the last record belongs."""
+    """The file to which the last record belongs, once the threshold is reached."""
 
     _unlisted_count: int = 0
     _threshold: int = attrs.field(factory=lambda: UNLISTED_MIN)
@@ -61,8 +61,14 @@ class DeadKeySkippingScan:
         """Skip all keys that begin with `prefix`."""
         self._scan.skip(prefix)
 
-    async def next(self) -> tuple[bytes, Record] | None:
+    def next(self) -> Awaitable[tuple[bytes, Record] | None]:
         """Return the next key and its record, None at the end. Raises `NotReady` on timeout."""
+        if self._unlisted_count + 1 < self._threshold:  # Fast path.
+            self._unlisted_count += 1
+            return self._scan.next()
+        return self._next_after_unlisted()
+
+    async def _next_after_unlisted(self) -> tuple[bytes, Record] | None:
         while (entry := await self._scan.next()) is not None:
             key = entry[0]
             file = key.partition(b"\0")[0]

@@ -17,11 +17,8 @@ from dynamo.kernel.model.record import Version
 from dynamo.kernel.storage.row_codec import ScannedRow, decode_scanned
 from dynamo.kernel.wire.peer_messages import Scan
 
-LIVE_SHARE = 0.94
+LIVE_SHARE = 0.97
 """The share of undecoded rows that counts toward the page. The rest makes up for tombstones."""
-
-Run = Sequence[tuple[bytes, ScannedRow]]
-"""Consecutive keys with their rows."""
 
 
 @attrs.define(eq=False)
@@ -37,16 +34,18 @@ class PagePredictor:
     _folders: int = 0
     _has_seen_deletes: bool = False
 
-    def add_undecoded(self, run: Run) -> bool:
-        """Process all rows of a run but the last, if they need no decoding. Return True if so."""
+    def add_undecoded(self, keys: Sequence[bytes]) -> bool:
+        """Process all these keys but the last, if their rows need no decoding. Return True if so."""
         if self._has_seen_deletes:
             return False
-        start = len(self._op.prefix)
-        names = AFTER_ALL.join([key[start:] for key, _ in run])
-        has_folders = self._op.delimiter and self._op.delimiter in names
-        if has_folders or not self._lists_each(run, names):
+        op = self._op
+        names = AFTER_ALL.join(keys)
+        has_folders = op.delimiter and (
+            names.count(op.delimiter) > len(keys) * op.prefix.count(op.delimiter)
+        )
+        if has_folders or not self._lists_each(keys, names):
             return False
-        self._files += LIVE_SHARE * (len(run) - 1)
+        self._files += LIVE_SHARE * (len(keys) - 1)
         self._unlisted_count = 0
         return True
 
@@ -58,8 +57,8 @@ class PagePredictor:
             self.is_full = True
         return skip_prefix
 
-    def _lists_each(self, run: Run, names: bytes) -> bool:
-        """Return True if each live row of a run is an entry of the page. `names` joins its keys."""
+    def _lists_each(self, keys: Sequence[bytes], names: bytes) -> bool:
+        """Return True if each of these keys is listed if it is live. `names` joins them."""
         return b"\0" not in names
 
     def _process(self, key: bytes, row: ScannedRow) -> bytes:
@@ -106,13 +105,13 @@ class VersionedPagePredictor(PagePredictor):
     _skip_prefix: bytes = b""
     """The key prefix to skip."""
 
-    def _lists_each(self, run: Run, names: bytes) -> bool:
+    def _lists_each(self, keys: Sequence[bytes], names: bytes) -> bool:
         if names.count(b"\0") != names.count(b"\0" + VERSION_PREFIX):
             return False
         if self._op.all_versions:
             return True
-        files = {key.partition(b"\0")[0] for key, _ in run}
-        return len(files) == len(run) and self._file not in files
+        files = {key.partition(b"\0")[0] for key in keys}
+        return len(files) == len(keys) and self._file not in files
 
     def _process(self, key: bytes, row: ScannedRow) -> bytes:
         file, is_companion, name = key.partition(b"\0")

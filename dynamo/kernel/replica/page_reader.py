@@ -8,13 +8,15 @@ therefore never changes a listing.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import attrs
 
 from dynamo.kernel.model.folders import AFTER_ALL
 from dynamo.kernel.model.formats.versions import has_versions
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.model.size_limits import estimate_record_size
-from dynamo.kernel.replica.page_predictors import PagePredictor, Run, VersionedPagePredictor
+from dynamo.kernel.replica.page_predictors import PagePredictor, VersionedPagePredictor
 from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.row_codec import ScannedRow
@@ -23,12 +25,12 @@ from dynamo.kernel.wire.peer_messages import Scan, ScanReply
 SCAN_BYTES = 2 * 1024 * 1024
 """The maximum size of the keys and metadata in one scan response."""
 
-ROWS_PER_STEP = 512
-STEP_S = 0.001
+ROWS_PER_STEP = 1024
+STEP_S = 0.002
 """The time after which a step ends, and the reactor serves other requests."""
 
 FIRST_RUN_ROWS = 8
-ROWS_AT_ONCE = 32
+ROWS_AT_ONCE = 64
 """Rows are read in runs, whose length doubles up to this. A long gap resets it, because the next
 row probably begins another."""
 
@@ -93,7 +95,8 @@ class PageReader:
         op = self._op
         read = self._records.read_rows if op.as_rows else self._records.read_stripped
         run = read(op.bucket_id, self._after, op.prefix, count, self._corrupt_keys, view)
-        is_added = len(run) == ROWS_AT_ONCE and self._add_undecoded(run)
+        # Short runs are decoded, so the first rows show whether tombstones are frequent.
+        is_added = 2 * len(run) >= ROWS_AT_ONCE and self._add_undecoded(run)
         for key, row in run[-1:] if is_added else run:
             if key > self._after:
                 if self._is_full:
@@ -103,19 +106,17 @@ class PageReader:
         ends_in_gap = bool(run) and self._after > run[-1][0]
         self._run_rows = self._rows_per_gap if ends_in_gap else 2 * count
 
-    def _add_undecoded(self, run: Run) -> bool:
+    def _add_undecoded(self, run: Sequence[tuple[bytes, ScannedRow]]) -> bool:
         """Add all rows of a run but the last, if they fit and begin no gap. Return True if so."""
-        rows = run[:-1]
-        sizes = [
-            len(key) + (len(row) if type(row) is bytes else _estimate_size(row))
-            for key, row in rows
-        ]
-        size = self._size + sum(sizes)
+        entries = run[:-1]
+        keys = [key for key, _ in run]
+        row_sizes = [len(row) if type(row) is bytes else _estimate_size(row) for _, row in entries]
+        size = self._size + sum(map(len, keys[:-1])) + sum(row_sizes)
         if size > SCAN_BYTES or len(self._rows) + len(run) > self._limit:
             return False
-        if self._predictor is not None and not self._predictor.add_undecoded(run):
+        if self._predictor is not None and not self._predictor.add_undecoded(keys):
             return False
-        self._rows += rows
+        self._rows += entries
         self._size = size
         return True
 

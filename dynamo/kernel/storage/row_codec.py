@@ -7,6 +7,7 @@ and content, which detects both corrupt and misplaced rows.
 
 from __future__ import annotations
 
+import struct
 import zlib
 from collections.abc import Iterable
 from typing import Generic, TypeVar
@@ -50,6 +51,7 @@ DIGEST_BYTES_MAX = 255
 
 T = TypeVar("T")
 _encode = msgspec.msgpack.Encoder().encode
+_unpack_checksum = struct.Struct(">xI").unpack_from
 _decode_record = msgspec.msgpack.Decoder(Record).decode
 
 ScannedRow = bytes | Record
@@ -136,12 +138,14 @@ class RowSeal:
 
     def are_intact(self, rows: Iterable[tuple[bytes, bytes]]) -> bool:
         """Return True if `unseal` would accept all rows. It copies them, so it suits short ones."""
-        for row, data in rows:
-            prefix_crc = self._prefix_crcs.get(data[:1])
-            if prefix_crc is None:
-                return False
-            if data[1:SEAL_BYTES] != zlib.crc32(row + data[SEAL_BYTES:], prefix_crc).to_bytes(4):
-                return False
+        crcs = self._prefix_crcs
+        try:
+            for row, data in rows:
+                crc = zlib.crc32(row + data[SEAL_BYTES:], crcs[data[:1]])
+                if (crc,) != _unpack_checksum(data):
+                    return False
+        except (KeyError, struct.error):
+            return False
         return True
 
     def unseal(self, row: bytes, data: bytes) -> memoryview:
@@ -244,7 +248,7 @@ class RecordCodec(RowCodec[Record]):
         if data[:1] == PACKED_FORMAT:
             try:
                 for version in record.versions:
-                    _unpack_version(version, record.context)
+                    force_setattr(version, "body", _unpack_version(version, record.context))
             except IndexError:
                 raise Corrupt("A version in a packed record lacks its ETag length.") from None
         return record
@@ -260,11 +264,11 @@ def decode_scanned(row: ScannedRow) -> Record | None:
     try:
         record = _decode_record(row[SEAL_BYTES:])
         for version in record.versions:
-            if row[:1] == PACKED_FORMAT:
-                _unpack_version(version, record.context)
-            if version.body or version.chunks:
-                # Nothing shares the version yet, and a copy would cost more than the decoding.
-                force_setattr(version, "body", b"")
+            is_packed = row[:1] == PACKED_FORMAT
+            body = _unpack_version(version, record.context) if is_packed else version.body
+            # Nothing shares the version yet, and a copy would cost more than the decoding.
+            force_setattr(version, "body", b"")
+            if not version.stripped and (body or version.chunks):
                 force_setattr(version, "stripped", True)
             if version.chunks:
                 force_setattr(version, "chunks", ())
@@ -290,15 +294,15 @@ def _pack_version(version: Version, first_actor: str) -> Version:
     )
 
 
-def _unpack_version(version: Version, context: Context) -> None:
-    """Unpack a freshly decoded version in place, before it is shared."""
+def _unpack_version(version: Version, context: Context) -> bytes:
+    """Restore the actor and ETag of a freshly decoded version in place, and return its body."""
     if not version.actor:
         force_setattr(version, "actor", next(iter(context), ""))
     body = version.body
     start = 1 + body[0]
     if start > 1:
         force_setattr(version, "etag", body[1:start].hex())
-    force_setattr(version, "body", body[start:])
+    return body[start:]
 
 
 META = RowSeal("meta")

@@ -79,7 +79,7 @@ class DivergedBucket:
 
     def _draw_files(self):
         suffixes = ("/a", "/b/c", "é", "l" * 480)
-        for key in KEYS[:130]:
+        for key in KEYS[:200]:
             yield key
             yield from [key + suffix for suffix in suffixes if self._is_unusual() and key < "040"]
 
@@ -196,7 +196,7 @@ def test_a_listed_record_is_decoded_about_once(size, stamp, monkeypatch):
         monkeypatch.setattr(module, "decode_scanned", decode)
     assert [each.key for each in page(cluster, "n1").objects] == KEYS
     assert {type(row) for row in decoded_rows} == {bytes}
-    assert len(decoded_rows) < 1.1 * len(KEYS) + size * page_reader.ROWS_AT_ONCE * 1.5
+    assert len(decoded_rows) < 1.1 * len(KEYS) + size * 40
 
 
 @pytest.mark.parametrize("period", [2, 7, 50])
