@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
-STEP_ITEMS = 512
+STEP_ITEMS = 256
 
 T = TypeVar("T")
 R = TypeVar("R")

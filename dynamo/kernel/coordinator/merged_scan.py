@@ -29,7 +29,7 @@ from dynamo.kernel.storage.row_codec import ScannedRow, decode_scanned
 from dynamo.kernel.wire import peer_messages
 from dynamo.runtime.steps import yield_to_reactor
 
-MERGE_BATCH = 512
+MERGE_BATCH = 256
 """Keys merged before yielding to the reactor."""
 READ_CONCURRENCY = 32
 """Concurrency of one listing's quorum reads of corrupt records."""
