@@ -101,7 +101,6 @@ def measure(
     """Yield the name of each kind of listing, and its cells in the two tables."""
     for store in stores.values():
         store.ask("PUT", "small", bytes(4 * KIB))
-    yield "none", [], compare_p99(stores, {name: [] for name in stores}, options.turns)
     for kind, prefix in (("files", "a/"), ("current versions", "b/"), ("all versions", "b/")):
         say(f"Listing {kind}")
         pages = {}
@@ -114,6 +113,8 @@ def measure(
             pages[name] = link_pages(store, prefix, options.files, all_versions=all_versions)
         cpu_cells = compare_cpu(stores, pages, options.turns)
         yield kind, cpu_cells, compare_p99(stores, pages, options.turns)
+    # This comes last, because a new cluster is still busy with its first ring changes.
+    yield "nothing", [], compare_p99(stores, {name: [] for name in stores}, options.turns)
 
 
 def main() -> None:

@@ -35,7 +35,7 @@ class PagePredictor:
     _has_seen_deletes: bool = False
 
     def add_undecoded(self, keys: Sequence[bytes]) -> bool:
-        """Process all these keys but the last, if their rows need no decoding. Return True if so."""
+        """Process all keys but the last, if their rows need no decoding. Return True if so."""
         if self._has_seen_deletes:
             return False
         op = self._op
