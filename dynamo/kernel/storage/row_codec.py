@@ -261,10 +261,12 @@ def decode_scanned(row: ScannedRow) -> Record | None:
     """
     if not isinstance(row, bytes):
         return row
+    is_packed = row[:1] == PACKED_FORMAT
+    if not is_packed and row[:1] not in (ROW_FORMAT, APART_FORMAT):
+        return None  # The row may come from a later release.
     try:
         record = _decode_record(row[SEAL_BYTES:])
         for version in record.versions:
-            is_packed = row[:1] == PACKED_FORMAT
             body = _unpack_version(version, record.context) if is_packed else version.body
             # Nothing shares the version yet, and a copy would cost more than the decoding.
             force_setattr(version, "body", b"")

@@ -176,6 +176,7 @@ def test_a_scanned_row_decodes_to_the_stripped_record(record, row_format):
     assert CODEC.are_intact([(b"row", data)])
     assert not CODEC.are_intact([(b"row", data), (b"other row", data)])
     assert row_codec.decode_scanned(data) == CODEC.decode(b"row", data).strip()
+    assert row_codec.decode_scanned(b"\x7f" + data[1:]) is None
 
 
 @pytest.mark.parametrize("size", [3, 8])
