@@ -284,6 +284,25 @@ def test_scaling_down_needs_proof_that_no_member_stops(name: str, node: Node) ->
     assert cluster.patches == []
 
 
+@pytest.mark.parametrize("left_at", [20, NEVER])
+def test_scaling_down_waits_for_a_node_that_has_just_given_up_its_partitions(left_at) -> None:
+    cluster = Kubernetes()
+
+    def check_health(*_: object) -> HealthReport:
+        liveness = "left" if cluster.now >= left_at else "alive"
+        return HealthReport(
+            {"members": [{"name": "store-2", "liveness": liveness, "partitions": 0}]}, ""
+        )
+
+    cluster.check_health = check_health
+    if left_at == NEVER:
+        with pytest.raises(Failure, match="still lists store-2"):
+            cluster.rollout.prepare(2)
+    else:
+        cluster.rollout.prepare(2)
+        assert cluster.now >= left_at
+
+
 def test_unready_members_are_not_scaled_down() -> None:
     cluster = Kubernetes()
     cluster.nodes = {name: make_unready(name, "disk_full", "012") for name in cluster.nodes}

@@ -157,6 +157,12 @@ def list_ring_members(
     return set() if statuses and has_no_ring else None
 
 
+def list_members_without_partitions(health: HealthReport) -> set[str]:
+    """Return the nodes that own nothing. A node is among them just before it has left."""
+    members = health.cluster["members"] if health.cluster else ()
+    return {member["name"] for member in members if member.get("partitions") == 0}
+
+
 def _list_started(pods: Sequence[Pod], statuses: Statuses) -> list[Pod]:
     """Return the outdated pods whose nodes have started, and say that they are not ready."""
     return [

@@ -94,7 +94,14 @@ class Rollout:
                 f"with nodes={len(pods)}.",
                 EXIT_TEMPFAIL,
             )
-        if names := [pod.name for pod in pods[node_count:] if pod.name in members]:
+        names = [pod.name for pod in pods[node_count:] if pod.name in members]
+        if names and rules.list_members_without_partitions(health).issuperset(names):
+            raise Failure(
+                f"The cluster still lists {render_names(names)}, without partitions. Unless it is "
+                f"already leaving, run `dynamo ring leave {names[-1]}`.",
+                EXIT_TEMPFAIL,
+            )
+        if names:
             raise Failure(
                 f"With nodes={node_count} this upgrade would stop {render_names(names)} "
                 "permanently, although the ring still stores files there. Nothing was changed. "
