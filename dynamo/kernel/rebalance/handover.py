@@ -10,6 +10,7 @@ from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.repair.partition_sync import RepairContext
 from dynamo.kernel.replica.transfer import TransferThrottle, deliver_record, send_surviving_chunks
 from dynamo.kernel.wire.peer_messages import Merge, MergeDamaged, Read
+from dynamo.kernel.wire.protocol import FIRST_RELEASE
 
 BLOCKED_ADVICE = (
     "The transfer resumes once that is fixed. If the file is permanently unreadable, "
@@ -46,7 +47,10 @@ async def confirm_record(
 async def _has_record(context: RepairContext, owner: str, merge: Merge) -> bool:
     read = Read(merge.bucket_id, merge.key, True, is_background=True)
     reply = await context.send(owner, read)
-    return reply.record.covers(merge.record, latest=merge.latest)
+    record = merge.record
+    if context.view.protocol.version_of(owner) == FIRST_RELEASE:
+        record = record.as_unsettled()  # That release stores the tombstone, but drops the flag.
+    return reply.record.covers(record, latest=merge.latest)
 
 
 async def deliver_damaged_record(
