@@ -14,11 +14,12 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from itertools import cycle
+from functools import partial
+from itertools import chain, cycle
 from statistics import fmean
 
 from bench.harness.clusters import exported
-from bench.harness.costs import SETTLE_S
+from bench.harness.costs import SETTLE_S, take_turns
 from bench.harness.fixed_rate import LoadGenerator, Result, percentile_s
 from bench.harness.nodes import KIB, ROOT
 from bench.harness.report import format_range, format_table, make_parser, publish, say
@@ -70,28 +71,24 @@ async def run_turn(store: Store, pages: Sequence[str], rate: int) -> list[list[R
     return list(results)
 
 
-def take_turns(stores: Mapping[str, Store], turns: int) -> Iterator[tuple[str, Store]]:
-    for turn in range(turns):
-        yield from reversed(stores.items()) if turn % 2 else stores.items()
-
-
 def compare_cpu(stores: Mapping[str, Store], pages: Mapping[str, list[str]], turns: int) -> Row:
-    cpu_ms: dict[str, list[float]] = {name: [] for name in stores}
-    for name, store in take_turns(stores, turns):
-        cpu_s = store.cpu()
-        listings, _ = asyncio.run(run_turn(store, pages[name], 0))
+    def measure_cpu_ms(name: str) -> float:
+        cpu_s = stores[name].cpu()
+        listings, _ = asyncio.run(run_turn(stores[name], pages[name], 0))
         time.sleep(SETTLE_S)
-        cpu_ms[name].append((store.cpu() - cpu_s) / len(listings) * 1e3)
-    old, new = cpu_ms.values()
+        return (stores[name].cpu() - cpu_s) / len(listings) * 1e3
+
+    old, new = take_turns({name: partial(measure_cpu_ms, name) for name in stores}, turns).values()
     ratio = math.exp(fmean(math.log(n / o) for o, n in zip(old, new, strict=True)))
     return [format_range(old), format_range(new), f"{ratio:.2f}"]
 
 
 def compare_p99(stores: Mapping[str, Store], pages: Mapping[str, list[str]], turns: int) -> Row:
-    reads: dict[str, list[Result]] = {name: [] for name in stores}
-    for name, store in take_turns(stores, turns):
-        reads[name] += asyncio.run(run_turn(store, pages[name], GETS_PER_S))[1]
-    old, new = (percentile_s(results, 0.99) * 1e3 for results in reads.values())
+    def read(name: str) -> list[Result]:
+        return asyncio.run(run_turn(stores[name], pages[name], GETS_PER_S))[1]
+
+    reads = take_turns({name: partial(read, name) for name in stores}, turns)
+    old, new = (percentile_s([*chain(*results)], 0.99) * 1e3 for results in reads.values())
     return [f"{old:.1f}", f"{new:.1f}", f"{new / old:.2f}"]
 
 

@@ -31,6 +31,7 @@ RATE_SHARE = 0.5
 """The usual fixed rate, as a part of the rate that 32 waiting clients reach."""
 
 K = TypeVar("K", bound=Hashable)
+T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -74,9 +75,9 @@ class Workload:
         return cost
 
 
-def take_turns(loads: Mapping[K, Callable[[], Cost]], turns: int) -> dict[K, list[Cost]]:
+def take_turns(loads: Mapping[K, Callable[[], T]], turns: int) -> dict[K, list[T]]:
     """Run each load so many times, in the order A B B A A B. Return the costs of each."""
-    costs: dict[K, list[Cost]] = {name: [] for name in loads}
+    costs: dict[K, list[T]] = {name: [] for name in loads}
     for turn in range(turns):
         for name in reversed(list(loads)) if turn % 2 else loads:
             costs[name].append(loads[name]())

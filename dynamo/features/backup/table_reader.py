@@ -84,9 +84,9 @@ class _TableSnapshotReader:
                 states = self._look_up_states(index.list_by_day(self.view, prefix))
                 if len(states) != total.items:  # Later backups would reuse the segment.
                     raise Corrupt("A state that it lists is lost.")
-                await self._yield_to_reactor()
+                await yield_to_reactor(self.clock)
                 content = msgspec.msgpack.encode(read_permissions(states, self.table))
-                await self._yield_to_reactor()
+                await yield_to_reactor(self.clock)
             segments.append(RevocationSegment(total.digest, content))
         resident_states = self._look_up_states(index.list_resident_names(self.view))
         return TableExport(await self.read_states(resident_states), tuple(segments))
@@ -98,13 +98,10 @@ class _TableSnapshotReader:
         while batch := list(islice(state_iterator, STEP_STATES)):
             states.update({state.name: state for state in batch})
             if len(batch) == STEP_STATES:
-                await self._yield_to_reactor()
+                await yield_to_reactor(self.clock)
         for name, state in self.unstored.items():
             states[name] = state.merge(states.get(name, state))
         return [states[name] for name in sorted(states)]
 
     def _look_up_states(self, names: Iterable[str]) -> list[Bucket]:
         return [state for name in names if (state := self.table.read(self.view, name))]
-
-    async def _yield_to_reactor(self) -> None:
-        await yield_to_reactor(self.clock)
