@@ -17,6 +17,10 @@ FILES = 40
 def total(cluster: TestCluster, at: str, bucket: str = "b") -> BucketTotal:
     """Return what a node says now, and not what it knows from a moment ago."""
     cluster.pass_time(CACHE_S)
+    return cached_total(cluster, at, bucket)
+
+
+def cached_total(cluster: TestCluster, at: str, bucket: str = "b") -> BucketTotal:
     coordinator = cluster.nodes[at].coordinator
     found = cluster.run(coordinator.find_bucket(bucket))
     return cluster.run(coordinator.totals.count([found]))[bucket]
@@ -47,6 +51,44 @@ def test_totals_of_a_down_node_are_estimated() -> None:
     assert told.objects == pytest.approx(FILES, rel=0.2)
     cluster.heal("n3")
     assert total(cluster, "n1") == BucketTotal(FILES, 3 * FILES, exact=True)
+
+
+def test_an_estimate_ends_with_the_outage() -> None:
+    cluster = TestCluster(3)
+    cluster.put("n1", "k")
+    cluster.cut("n3")
+    assert not total(cluster, "n1").exact
+    cluster.heal("n3")
+    assert cached_total(cluster, "n1") == BucketTotal(1, 1, exact=True)
+
+
+@pytest.mark.parametrize("is_counted_during_change", [False, True])
+def test_the_counters_of_an_earlier_ring_are_not_reused(is_counted_during_change: bool) -> None:
+    """Those of one node, divided by the two replicas of the new ring, would give half the size."""
+    cluster = TestCluster(2)
+    for key in ("k1", "k2"):
+        cluster.put("n1", key, b"12345")
+    cluster.found("n1")
+    if is_counted_during_change:
+        cluster.change("n1", "n2")
+    assert total(cluster, "n1") == BucketTotal(2, 10, exact=not is_counted_during_change)
+    cluster.found("n1", "n2")
+    assert cached_total(cluster, "n1") == BucketTotal(2, 10, exact=True)
+
+
+def test_counters_that_were_fetched_across_the_end_of_a_ring_change_are_estimates() -> None:
+    cluster = TestCluster(2)
+    cluster.put("n1", "k")
+    cluster.found("n1")
+    cluster.change("n1", "n2")
+    cluster.switch()
+    coordinator = cluster.nodes["n1"].coordinator
+    buckets = cluster.run(coordinator.list_buckets())
+    cluster.link("n1", "n2").delay = 0.1
+    counting = cluster.begin(coordinator.totals.count(buckets))
+    cluster.end()
+    assert not cluster.wait(counting)["b"].exact
+    assert cached_total(cluster, "n1").exact
 
 
 def test_unresponsive_node_causes_only_a_short_delay() -> None:

@@ -83,9 +83,14 @@ class BucketTotalsCollector:
     """The last settled counters, from the ring with the version `_settled_ring`."""
     _settled_ring: str = ""
     _fresh_until: float = 0.0
+    _counted_rings: tuple[str, bool] = ("", False)
+    """The result of `_describe_rings` before the counters were fetched."""
+    _counted_revision: int = 0
 
     async def count(self, buckets: Iterable[Bucket]) -> dict[str, BucketTotal]:
         """Return the total of each bucket by name. If no member answers, the result is empty."""
+        if not self._is_settled and self._counted_revision != self.view.revision:
+            self._fresh_until = 0.0  # The cause of the estimate may have ended.
         await self._refresh_if_old()
         return {bucket.name: self._total(bucket) for bucket in buckets} if self._sizes else {}
 
@@ -144,11 +149,17 @@ class BucketTotalsCollector:
             is_exact &= not version_count or (hidden_counter is not None and hidden_counter[1])
         return 1 - hidden_versions / max(versions, 1), is_exact
 
+    def _describe_rings(self) -> tuple[str, bool]:
+        """Return the ring's version, and whether it is the only ring."""
+        return self.view.ring.version, self.view.second_ring is None
+
     async def _refresh_if_old(self) -> None:
-        """Refresh the cached counters from all healthy members."""
-        if self.clock.seconds() < self._fresh_until:
+        """Refresh the cached counters from all healthy members. They hold only for one ring."""
+        rings = self._describe_rings()
+        if self.clock.seconds() < self._fresh_until and rings == self._counted_rings:
             return
         view = self.view
+        revision = view.revision
         names = [member.name for member in view.ring.members if view.is_healthy(member.name)]
         replies, _ = await query_members(view, self.clock, names, BucketSizes(), TIMEOUT_S)
         # Index by bucket id, because quota checks look up one bucket among thousands.
@@ -160,11 +171,14 @@ class BucketTotalsCollector:
         responding_partitions = sum(shares.get(name, 0) for name in replies)
         self._responding_share = responding_partitions / max(sum(shares.values()), 1)
         self._lagging_host_count = len(set(map(host_of, shares.keys() - self._current_members)))
-        self._is_settled = shares.keys() == self._current_members and view.second_ring is None
+        was_steady = rings == (ring.version, True) and view.second_ring is None
+        self._is_settled = was_steady and shares.keys() == self._current_members
         if self._is_settled:
             self._settled_sizes = self._sizes
             self._settled_ring = ring.version
         self._fresh_until = self.clock.seconds() + CACHE_S
+        self._counted_rings = rings
+        self._counted_revision = revision
 
 
 def _select_counts(counters: Counters, bucket: Bucket, column: int) -> dict[str, int]:
