@@ -224,7 +224,7 @@ def test_a_corrupt_file_does_not_prolong_the_handover_after_a_merge():
     fleet.await_health(members)
     cleanup = fleet.world.node("n1").background.cleanup
     fleet.wait_until(lambda: cleanup.wait_reason, "n1 has kept no damaged record")
-    fleet.wait_until(lambda: not cleanup.may_have_last_copies(), "The handover never ended")
+    fleet.wait_until(lambda: not cleanup.list_possible_last_copies(), "The handover never ended")
 
 
 def test_a_setting_outlasts_a_merge_through_a_node_that_had_missed_it():

@@ -136,29 +136,33 @@ class Cleanup(Task):
 
     _leaves_per_step: int = LEAVES_AT_ONCE
 
-    _lineage: int = attrs.field(init=False)
-    """The cluster in which this node's records were last known to be with their owners."""
+    _lineage: int | None = attrs.field(init=False)
+    """The cluster in which this node's records were last known to be with their owners, or None
+    if it has begun a recovery since."""
 
     _has_met_last_copy: bool = False
     """True if an owner may have lacked a file, and unowned records have remained ever since."""
 
     def __attrs_post_init__(self) -> None:
-        self._lineage = self.context.view.layout.lineage
+        self._lineage = None if self.node_state.is_refilling else self.context.view.layout.lineage
         self._has_met_last_copy = self.has_merged
+        self.node_state.refill_watchers.append(self._forget_handover)
 
-    def may_have_last_copies(self) -> bool:
-        """Return True while owners may lack files that this node does not own.
+    def list_possible_last_copies(self) -> dict[int, tuple[int, ...]]:
+        """Return, by replication factor, the partitions whose owners may lack this node's files.
 
-        A ring change copies all records first, but a merge of clusters does not.
+        A ring change copies all records first. But a merge of clusters does not, and a restored
+        directory can have records that the change never saw.
         """
         lineage = self.context.view.layout.lineage
         if self._lineage in (0, lineage) and not self._has_met_last_copy:
-            return False
+            return {}
         index = self.context.records.merkle_index
-        return any(
-            self._required_owners(partition, copies) and any(index.leaves(copies, partition))
-            for copies, partition in index.trees()
-        )
+        by_copies: dict[int, list[int]] = {}
+        for copies, partition in sorted(index.trees()):
+            if self._required_owners(partition, copies) and any(index.leaves(copies, partition)):
+                by_copies.setdefault(copies, []).append(partition)
+        return {copies: tuple(partitions) for copies, partitions in by_copies.items()}
 
     def hurry(self) -> None:
         self._not_before = 0.0
@@ -264,9 +268,12 @@ class Cleanup(Task):
             self._record_complete_handover()
         return bool(self._pending_partitions)
 
+    def _forget_handover(self) -> None:
+        self._lineage = None
+
     def _record_complete_handover(self) -> None:
         self._has_met_last_copy = False
-        if self.context.view.layout.stage == "steady":
+        if self.context.view.layout.stage == "steady" and not self.node_state.is_refilling:
             self._lineage = self.context.view.layout.lineage
 
     async def _clean_batch(self, unowned: UnownedPartition) -> bool:

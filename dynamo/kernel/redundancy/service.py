@@ -36,8 +36,8 @@ HINTS_READ = 64
 
 
 class UnownedRecords(Protocol):
-    def may_have_last_copies(self) -> bool:
-        """Return True while owners may lack files that this node does not own."""
+    def list_possible_last_copies(self) -> dict[int, tuple[int, ...]]:
+        """Return, by replication factor, the partitions whose owners may lack this node's files."""
 
 
 @attrs.define(eq=False, slots=False)
@@ -159,7 +159,8 @@ class RedundancyService:
         hints = await records.preloader.call(partial(self._read_hints, targets)) if targets else {}
         last_scan = inventory.last_scan
         unverified_reason = inventory.unverified_reason()
-        if not unverified_reason and self.unowned.may_have_last_copies():
+        handovers = self.unowned.list_possible_last_copies()
+        if not unverified_reason and handovers:
             unverified_reason = "is still handing files over to their owners"
         if is_cut_short := len(last_scan.findings) >= FINDINGS_MAX:
             unverified_reason = "has too many degraded or moving files to report them all"
@@ -183,6 +184,7 @@ class RedundancyService:
             store_epoch=inventory.node_state.store_epoch,
             hinted_by=tuple(filter(self._has_stranded_hints, list_members(view))),
             s3_ages=self.s3_usage.list_ages(),
+            handovers=handovers,
         )
 
     def _read_hints(self, targets: Iterable[str]) -> dict[str, tuple[int, ...]]:

@@ -145,6 +145,9 @@ class MemberReport(PeerReply, frozen=True, tag=141):
     s3_ages: dict[bytes, int] = msgspec.field(default_factory=dict)
     """Seconds since the last known S3 request, by bucket id (`redundancy.s3_usage`)."""
 
+    handovers: dict[int, tuple[int, ...]] = msgspec.field(default_factory=dict)
+    """Partitions whose owners may lack files that this member has, by replication factor."""
+
 
 class ReadRedundancy(PeerRequest[MemberReport], frozen=True, tag=141):
     """Request the peer's `MemberReport`."""

@@ -549,11 +549,11 @@ def test_a_node_reports_last_copies_until_their_owner_has_them() -> None:
     cleanup = cluster.nodes[other].cleanup
     cluster.nodes[owner].engine.bytes_max = 0
     assert clear(cluster, other) == 0
-    assert cleanup.may_have_last_copies()
+    assert cleanup.list_possible_last_copies()
     cluster.nodes[owner].engine.bytes_max = None
     cluster.pass_time(RETRY_S)
     assert clear(cluster, other) == 1
-    assert not cleanup.may_have_last_copies()
+    assert not cleanup.list_possible_last_copies()
 
 
 def test_a_hold_that_begins_during_the_comparison_keeps_the_record(monkeypatch) -> None:

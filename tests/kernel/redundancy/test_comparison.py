@@ -13,7 +13,9 @@ from dynamo.errors import StorageFull
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.redundancy_messages import ReadRedundancy
 from dynamo.ops.redundancy.rules import is_settled, list_unhealthy_reasons
+from tests.kernel.rebalance.test_cleanup import clear
 from tests.kernel.redundancy.test_inventory import checked, stored
+from tests.kernel.repair.test_anti_entropy import write
 from tests.support.surveys import survey
 
 
@@ -30,6 +32,20 @@ def test_a_write_whose_hint_was_lost_with_a_disk_is_degraded_until_it_is_repaire
         cluster.run(cluster.nodes[missing].repair.step())
         cluster.pass_time(1)
     assert survey(cluster).partitions[partition] == ("healthy", 2)
+
+
+def test_a_file_that_only_a_restored_former_owner_has_is_no_verified_replica():
+    cluster = stored(4, "")
+    former_owner = cluster.nodes[cluster.ranking("new")[3]]
+    partition = cluster.ring.partition(former_owner.buckets.get("b").bucket_id, b"new")
+    former_owner.node_state.begin_refill()
+    assert clear(cluster, former_owner.name) == 0  # It may learn of the new ring only later.
+    write(cluster, former_owner.name, "new")
+    cluster.wait(former_owner.node_state.end_refill())
+    result = checked(cluster)
+    assert (result.partitions[partition], is_settled(result)) == (("unknown", 0), False)
+    assert clear(cluster, former_owner.name) == 1
+    assert checked(cluster).grade == ("healthy", 2)
 
 
 def with_refused_hint(key):

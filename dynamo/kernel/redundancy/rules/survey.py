@@ -241,7 +241,15 @@ class Survey:
 
     @cached_property
     def _uncompared_replicas(self) -> set[tuple[str, int, int]]:
-        return _flatten_gaps({name: report.uncompared for name, report in self.reports.items()})
+        """The replicas that may lack a write of another owner, or of a member that owns none."""
+        uncompared = {name: report.uncompared for name, report in self.reports.items()}
+        handovers = {name: report.handovers for name, report in self.reports.items()}
+        return _flatten_gaps(uncompared).union(
+            (owner, copies, partition)
+            for _, copies, partition in _flatten_gaps(handovers)
+            if partition < self.ring.partitions
+            for owner in self.ring.owners(partition, copies)
+        )
 
     @cached_property
     def _hinted_replicas(self) -> set[tuple[str, int | None]]:
