@@ -7,11 +7,14 @@ import pytest
 
 from dynamo.kernel.storage.records import purge, purge_journal
 from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
+from dynamo.kernel.wire.protocol import RETAINED_BUCKETS
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
 from dynamo.sim.clients.http_client import request_bytes
+from dynamo.sim.world.world import World
 from tests.sim.test_cluster_merge import start_interim
 from tests.support.machine_fleet import MachineFleet
+from tests.support.rebuild_fleet import CLUSTER
 
 
 def call(fleet, machine, method, path):
@@ -179,6 +182,82 @@ def test_a_node_that_is_late_for_a_merge_revives_nothing(interim):
     fleet.await_health(members)
     fleet.world.run_for(10)
     assert [fleet.get(3, path, r="3").status for path in ("b/deleted", "b/kept")] == [404, 200]
+
+
+def purge_before_the_volumes_return(fleet, members):
+    """Delete a file in a merged cluster that has only n4's volume. Return all volumes."""
+    fleet.form_cluster(members)
+    fleet.create_bucket(1, "b", n=4)
+    for path in ("b/deleted", "b/kept"):
+        fleet.put(1, path, b"text", w="4")
+    volumes = {machine: fleet.snapshot(machine) for machine in members}
+    start_interim(fleet, (1, 2), members)
+    fleet.restore(3, None)
+    fleet.start(3, seeds=members)  # Its join lets the layout of the interim cluster win.
+    fleet.await_health((1, 2, 3))
+    fleet.start(4, seeds=members)
+    fleet.await_health(members)
+    fleet.wait_until(lambda: fleet.get(1, "b/deleted", r="4").status == 200, "No file has moved")
+    fleet.delete(4, "b/deleted")
+    fleet.await_tombstone_purge(members)
+    return volumes
+
+
+def test_late_nodes_pass_the_purges_of_the_merged_cluster_on():
+    """When n3 returns, the only directory that took part in the purge is down."""
+    members = (1, 2, 3, 4)
+    fleet = MachineFleet(1, 4)
+    volumes = purge_before_the_volumes_return(fleet, members)
+    for machine in (1, 2):
+        fleet.restore(machine, volumes[machine])
+        fleet.start(machine, seeds=members)
+        fleet.await_health(members)
+    fleet.kill(4)
+    fleet.restore(3, volumes[3])
+    fleet.start(3, seeds=members)
+    fleet.world.run_for(10)
+    fleet.start(4)
+    fleet.await_health(members)
+    assert [fleet.get(1, path, r="4").status for path in ("b/deleted", "b/kept")] == [404, 200]
+
+
+def test_a_late_node_replays_the_longest_journal():
+    """The member that answers first has a new disk."""
+    members = (1, 2, 3, 4)
+    settings = {"cluster": CLUSTER}
+    fleet = MachineFleet(1, 4, World(1, 4, settings=settings, chunk_bytes=CHUNK_BYTES))
+    volumes = purge_before_the_volumes_return(fleet, members)
+    fleet.restore(1, None)
+    fleet.start(1, seeds=members)
+    fleet.await_health(members)
+    fleet.restore(3, volumes[3])
+    ips = [host.machine.ip for host in fleet.world.hosts.values()]
+    for link in fleet.world.network.links_both_ways([ips[2]], [ips[1], ips[3]]):
+        link.latency = 0.02
+    fleet.start(3, seeds=members)
+    fleet.await_health(members)
+    assert [fleet.get(1, path, r="4").status for path in ("b/deleted", "b/kept")] == [404, 200]
+
+
+def test_a_bucket_is_retained_although_the_release_of_a_member_is_unknown():
+    """Without a secret, n1 believes in n4 only once n4 has answered."""
+    members = (1, 2, 3, 4)
+    fleet = MachineFleet(1, 4)
+    fleet.form_cluster((1, 2, 3))
+    fleet.create_bucket(1, "b")
+    fleet.put(1, "b/f", b"text")
+    fleet.kill(1)
+    fleet.start(4, seeds=(2, 3))
+    fleet.wait_until(lambda: fleet.view(2).layout.has_member("n4"), "n4 did not join")
+    fleet.isolate(4, 20, 1)
+    fleet.start(1, seeds=members)
+    fleet.wait_until(lambda: fleet.is_serving(1), "n1 did not serve")
+    assert fleet.view(1).protocol.members_before(RETAINED_BUCKETS) == ["n4"]
+    call(fleet, 1, "DELETE", "/v1/buckets/b")
+
+    fleet.await_health(members)
+    call(fleet, 4, "POST", "/v1/deleted-buckets/b/undelete")
+    assert fleet.get(4, "b/f").body == b"text"
 
 
 def test_owners_are_no_witnesses_for_the_files_of_another_cluster(monkeypatch):

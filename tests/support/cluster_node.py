@@ -32,7 +32,7 @@ from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.peer_messages import BucketList, BucketsReply
-from dynamo.kernel.wire.protocol import SPEAKS
+from dynamo.kernel.wire.protocol import SPEAKS, UNKNOWN
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.sim.world.memory_engine import MemoryEngine
 from dynamo.sim.world.network import Machine
@@ -172,6 +172,9 @@ class ScriptedVersions:
 
     def all_support(self, version: int) -> bool:
         return version <= self.raised or not self.members_before(version)
+
+    def has_member_before(self, version: int) -> bool:
+        return any(UNKNOWN < newest < version for newest in self.older.values())
 
     def members_before(self, version: int) -> list[str]:
         return sorted(name for name, newest in self.older.items() if newest < version)

@@ -17,8 +17,10 @@ from dynamo.errors import NotReady, PeerProtocolError
 from dynamo.kernel.gossip.swim.liveness_rules import MEMBERS_MAX
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.membership.identity import NodeIdentity
+from dynamo.kernel.membership.peer_table import PeerTable
 from dynamo.kernel.model.actors import random_epoch
 from dynamo.kernel.model.bucket import PAGE_BUCKETS_MAX, Bucket
+from dynamo.kernel.model.purge_evidence import JournalRound
 from dynamo.kernel.model.table_merge import (
     MERGE_PREFIX,
     ClusterTable,
@@ -27,19 +29,24 @@ from dynamo.kernel.model.table_merge import (
     plan_table_merge,
 )
 from dynamo.kernel.replica.bucket_sync import BucketSync, handle_bucket_list
+from dynamo.kernel.replica.fan_out import gather_replies
+from dynamo.kernel.storage.records.purge import store_round
 from dynamo.kernel.storage.records.purge_journal import position_after
 from dynamo.kernel.storage.records.purged_versions import free_purged_versions
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.control_messages import ForeignBucketList, JournalRead
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.peer_messages import BucketList
-from dynamo.kernel.wire.protocol import RETAINED_BUCKETS, UNKNOWN
+from dynamo.kernel.wire.protocol import RETAINED_BUCKETS
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Lock
 from dynamo.runtime.outcomes import gather_results
 from dynamo.runtime.steps import yield_to_reactor
 
 NAMES_LOGGED_MAX = 20
+
+COVERAGE_TIMEOUT_S = 5.0
+"""Seconds to wait for the other members to say how far back their journals reach."""
 
 log = make_logger()
 
@@ -49,6 +56,7 @@ class ClusterMerger:
     """This node's part in the merge of two clusters."""
 
     _identity: NodeIdentity
+    _peers: PeerTable
     _rng: Random
     _reconciled_peers: BoundedMap[str, int] = attrs.field(factory=lambda: BoundedMap(MEMBERS_MAX))
     """The lineage that each member had when its table was reconciled."""
@@ -128,7 +136,8 @@ class ClusterMerger:
         """Return True if the peer's cluster has absorbed this node's, and has purged since."""
         identity = self._identity
         layout = identity.layout_store.layout
-        has_purged = hello.standing is not None and hello.standing.purged > 0
+        # A member that has arrived since the last purge knows its generation only as `prepared`.
+        has_purged = hello.standing is not None and hello.standing.prepared > 0
         return (
             has_purged
             and hello.versions[1] >= JournalRead.since
@@ -137,28 +146,48 @@ class ClusterMerger:
             and table.has_merged_with(layout.lineage)
         )
 
+    async def _find_longest_journal(self, peer: Replica, lineage: int) -> tuple[Replica, int]:
+        """Return the member of `lineage` whose journal reaches back furthest, and to which
+        generation. That of `peer` is short if it has a new disk."""
+        others = {
+            name: state.replica
+            for name, state in self._peers.by_name.items()
+            if name != peer.name
+            and state.is_running
+            and state.member.lineage == lineage
+            and self._identity.protocol.version_of(name) >= JournalRead.since
+        }
+        journals = [(peer, (await peer.call(JournalRead())).coverage.after)]
+        calls = {name: replica.call(JournalRead()) for name, replica in others.items()}
+        replies, _ = await gather_replies(self._identity.clock, calls, COVERAGE_TIMEOUT_S)
+        journals += [(others[name], reply.coverage.after) for name, reply in replies.items()]
+        return min(journals, key=lambda journal: journal[1])
+
     async def _replay_journal(self, peer: Replica, lineage: int) -> None:
         """Free only the versions that a tombstone has seen. Generations of two clusters differ."""
         identity = self._identity
-        coverage = (await peer.call(JournalRead())).coverage
-        if coverage.after >= self._replayed_after.get(lineage, inf):
+        source, after = await self._find_longest_journal(peer, lineage)
+        if after >= self._replayed_after.get(lineage, inf):
             return
         await identity.node_state.start_precautionary_epoch(random_epoch(self._rng))
         start: bytes | None = position_after(0)
         while start is not None:
-            page = await peer.call(JournalRead(start))
-            await gather_results(
-                free_purged_versions(identity.records, journal_round, was_absent=False)
-                for journal_round in page.rounds
-            )
+            page = await source.call(JournalRead(start))
+            await gather_results(map(self._replay_round, page.rounds))
             start = page.next_start
-        self._replayed_after[lineage] = coverage.after
+        self._replayed_after[lineage] = after
+
+    async def _replay_round(self, journal_round: JournalRound) -> None:
+        """Apply a round, and keep it for the members that return after this one."""
+        identity = self._identity
+        await free_purged_versions(identity.records, journal_round, was_absent=False)
+        # A later round would make the journal claim those before it, which the source may lack.
+        if journal_round.generation <= identity.standing.current.prepared:
+            await store_round(identity.records, journal_round)
 
     def _can_renumber(self) -> bool:
         """Return False if a member would free a bucket that keeps its id in a new generation."""
-        protocol = self._identity.protocol
-        older_members = protocol.members_before(RETAINED_BUCKETS)
-        return all(protocol.version_of(name) == UNKNOWN for name in older_members)
+        return not self._identity.protocol.has_member_before(RETAINED_BUCKETS)
 
     async def _merge_table(self, peer: Replica, hello: NodeInfo, remote: ClusterTable) -> None:
         identity = self._identity

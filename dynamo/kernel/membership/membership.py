@@ -184,7 +184,7 @@ class Membership:
         self.handshakes = Handshakes(
             local_info, peers, protocol, self._buckets, clock, timeout, self
         )
-        self.merger = ClusterMerger(identity, rng)
+        self.merger = ClusterMerger(identity, peers, rng)
         self.relocation = RelocationGuard(identity, self._seeds, self)
         self.local_health = LocalHealth(local_info.name, peers, self.handshakes, clock, timeout)
         self.processes = HostMembers(

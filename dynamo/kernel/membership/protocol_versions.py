@@ -126,6 +126,15 @@ class ProtocolVersionTracker:
             self._common_version = max(common_version, self._required_by_ring)
         return version <= self._common_version or version <= self._stored_minimum
 
+    def has_member_before(self, version: int) -> bool:
+        """Return True if a ring member is known to lack protocol `version`.
+
+        Use this instead of `all_support` where the behaviour for older members erases data.
+        """
+        return not self.all_support(version) and any(
+            self.version_of(name) != UNKNOWN for name in self.members_before(version)
+        )
+
     def members_before(self, version: int) -> list[str]:
         """Return the ring members that are not known to support protocol `version`."""
         return [name for name in self._layouts.layout.names() if self.version_of(name) < version]

@@ -56,7 +56,7 @@ class MergingNode:
             node_state=SimpleNamespace(actor="n1"),
             wall_clock=lambda: NOW_MS / 1000,
         )
-        self.merger = ClusterMerger(self.identity, Random(1))
+        self.merger = ClusterMerger(self.identity, self.view.peers, Random(1))
         remote_table = make_table(remote)
         self.view.responders["n2"] = lambda request: handle_bucket_list(remote_table, request.after)
 

@@ -294,8 +294,9 @@ class BucketCoordinator:
         return BucketClaimReply(self.view.name, deleted_state, False)
 
     def supports_undelete(self) -> bool:
-        """Return True if all members support retaining deleted buckets for undelete."""
-        return bool(self.table.retaining_names) or self.view.protocol.all_support(RETAINED_BUCKETS)
+        """Return True unless a member is known to run a release that frees deleted buckets."""
+        protocol = self.view.protocol
+        return bool(self.table.retaining_names) or not protocol.has_member_before(RETAINED_BUCKETS)
 
     def _make_deletion(self, bucket: Bucket, stamp: int, grace_s: float) -> Bucket:
         if bucket.is_system_entry or not self.supports_undelete():
