@@ -134,7 +134,11 @@ class DurabilityChecker:
         # Unreferenced chunks from abandoned transfers do not count, since they expire.
         numbers = [number, *([write.successor.number] if write.successor else ())]
         if not any(is_recoverable(n, inspector.list_holders(n, drives)) for n in numbers):
-            write.loss_excuse = write.loss_excuse or EXCUSES[cause]
+            # A corrupt file must stay listed, until its record is lost with a disk.
+            had_record = any(number in drive.writes for drive in drives_before)
+            has_lost_record = had_record and not any(number in drive.writes for drive in drives)
+            if not write.loss_excuse or (has_lost_record and cause == "fault"):
+                write.loss_excuse = EXCUSES[cause]
 
     def _assess_removal(self, write: Write, drives: Sequence[DriveContents]) -> None:
         """Excuse the return of a write if the ring has lost the evidence of its removal."""
