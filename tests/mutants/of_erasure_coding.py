@@ -142,4 +142,14 @@ MUTANTS = (
             "True",
         ),
     ),
+    _without(
+        "code-trusts-the-flag",
+        "A fallback drops the last full copy, because the owner has flagged the file as coded.",
+        tests.test_a_fallback_keeps_its_copy_while_the_fragments_are_lost,
+        Edit(
+            "dynamo.kernel.repair.hinted_handoff:HintedHandoff._confirm_piece",
+            "=self.require_fragments",
+            "=None",
+        ),
+    ),
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 from twisted.internet.defer import Deferred
 
@@ -14,6 +15,7 @@ from dynamo.features.erasure_coding.conversion import EncodingTask
 from dynamo.features.erasure_coding.downloads import DownloadSourceSelector
 from dynamo.features.erasure_coding.forecasts import CodeForecaster
 from dynamo.features.erasure_coding.fragment_builder import FragmentBuilder
+from dynamo.features.erasure_coding.fragment_check import require_fragments
 from dynamo.features.erasure_coding.garbage_collection import FragmentCollector
 from dynamo.features.erasure_coding.holder import FragmentHolder
 from dynamo.features.erasure_coding.plans import CodePlanRegistry
@@ -24,6 +26,7 @@ from dynamo.features.erasure_coding.status import CodingStatusCollector
 from dynamo.features.erasure_coding.store_epochs import StoreEpochTracker
 from dynamo.features.erasure_coding.stripes import StripeCoder
 from dynamo.features.erasure_coding.usage import UsageMeter
+from dynamo.kernel.assembly.background import BackgroundTasks
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.coordinator.replicas import Replicas
@@ -86,15 +89,21 @@ class ErasureCodingService:
         downloads.recent = RecentChunkCache(clock, kernel.coordinator.bodies.budget)
         downloads.is_in_place = self.rebalance.is_finished
         kernel.redundancy.locator.coded = plans
-        background.add(*self.tasks)
-        background.corruption_repair.rebuilders.append(self.rebalance)
-        background.bucket_cleanup.isolated.fragments = readers
-        background.transfer.drained_data.append(self.rebalance)
+        self._extend_background(background, readers)
         kernel.env.metrics.add_gauges(self.status.readings)
         epochs.watchers += self.rebuilding.store_changed, self.rebalance.store_changed
         self.checkpoint = CodingCheckpointer(kernel, *self.tasks)
         self.checkpoint.restore()
         kernel.shutdown_hooks.append(self.checkpoint.save)
+
+    def _extend_background(self, background: BackgroundTasks, readers: ReaderContext) -> None:
+        """Add this feature's tasks, and let those of the kernel handle fragments."""
+        background.add(*self.tasks)
+        background.corruption_repair.rebuilders.append(self.rebalance)
+        background.bucket_cleanup.isolated.fragments = readers
+        background.transfer.drained_data.append(self.rebalance)
+        for task in (background.hinted_handoff, background.cleanup):
+            task.require_fragments = partial(require_fragments, self.plans, readers.clock)
 
     def _handlers(self) -> dict[type[AnyRequest], Handler]:
         lookup = ChunkLookup(self.plans.view, self.plans.records, self.rebalance)

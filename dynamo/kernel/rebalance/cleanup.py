@@ -37,7 +37,7 @@ from dynamo.kernel.merkle import LEAVES_MAX
 from dynamo.kernel.model.record import Record, RecordId
 from dynamo.kernel.rebalance.handover import confirm_record, deliver_damaged_record
 from dynamo.kernel.repair.partition_sync import RepairContext
-from dynamo.kernel.replica.chunk_verification import VERIFY_BATCH, confirm_chunks
+from dynamo.kernel.replica.chunk_verification import VERIFY_BATCH, FragmentVerifier, confirm_chunks
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.storage.records import purge
 from dynamo.kernel.storage.records.key_index import IndexEntry, index_row
@@ -103,6 +103,8 @@ class Cleanup(Task):
 
     has_merged: bool
     """True if an earlier process has brought files from another cluster, which may remain."""
+
+    require_fragments: FragmentVerifier | None = None
 
     dropped: int = 0
     """Records deleted by this process."""
@@ -370,7 +372,10 @@ class Cleanup(Task):
             batch = digests[start : start + VERIFY_BATCH]
             self._verified_chunks += len(batch)
             confirmations = (
-                confirm_chunks(view, view.replica(name), record_id, batch) for name in owners
+                confirm_chunks(
+                    view, owner, record_id, batch, require_fragments=self.require_fragments
+                )
+                for owner in map(view.replica, owners)
             )
             try:
                 await gather_results(confirmations)

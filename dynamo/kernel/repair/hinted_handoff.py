@@ -24,7 +24,7 @@ from dynamo.kernel.events import Notify, hints_delivered
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.record import Context, Record
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
-from dynamo.kernel.replica.chunk_verification import VERIFY_BATCH, confirm_chunks
+from dynamo.kernel.replica.chunk_verification import VERIFY_BATCH, FragmentVerifier, confirm_chunks
 from dynamo.kernel.replica.transfer import (
     ChunkUnavailable,
     deliver_record,
@@ -89,6 +89,7 @@ class HintedHandoff(Task):
     clock: IReactorTime
     notify: Notify
     hold: SnapshotHold
+    require_fragments: FragmentVerifier | None = None
     delivered: int = 0
     delivered_at: dict[str, float] = attrs.field(factory=dict)
     """By target, the time when it last received a hint."""
@@ -347,6 +348,7 @@ class HintedHandoff(Task):
             replica,
             record_id,
             chunks[confirmed_count : confirmed_count + CONFIRMED_AT_ONCE],
+            require_fragments=self.require_fragments,
         )
         if confirmed_count + CONFIRMED_AT_ONCE < len(chunks):
             self._confirmed_chunks[row] = record.context, confirmed_count + CONFIRMED_AT_ONCE
@@ -399,7 +401,7 @@ class HintedHandoff(Task):
     async def _send_to_owners(self, merge: peer_messages.Merge) -> None:
         """Store a record on all owners of its key, or a hint for each owner that is down."""
         copies = self.records.buckets.copies_of(merge.bucket_id, self.view.ring.copies)
-        await deliver_to_owners(self.view, copies, merge, self)
+        await deliver_to_owners(self.view, copies, merge, self, None, self.require_fragments)
 
     def _make_merge(self, hint: Hint, record: Record) -> peer_messages.Merge:
         bucket = self.records.buckets.by_id.get(hint.bucket_id)

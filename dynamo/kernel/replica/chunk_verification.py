@@ -6,7 +6,7 @@ copy.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 from dynamo.errors import Corrupt, MissingChunks, PeerRefused, StorageFault
 from dynamo.kernel.interfaces import ClusterView, Replica
@@ -17,6 +17,9 @@ from dynamo.runtime.byte_source import LARGE_READ
 
 VERIFY_BATCH = 8
 """The limit on chunks per verification request."""
+
+FragmentVerifier = Callable[[RecordId, bytes], Awaitable[None]]
+"""Extension point. Raises `StorageFault` unless the file with this chunk has enough fragments."""
 
 
 async def find_unverified(target: Replica, digests: Sequence[bytes]) -> list[bytes]:
@@ -56,12 +59,14 @@ async def confirm_chunks(
     digests: Sequence[bytes],
     *,
     is_leaving: bool = False,
+    require_fragments: FragmentVerifier | None = None,
 ) -> None:
     """Verify and repair the chunks on `target`, so that this node can drop its copies.
 
-    `target` must have merged the record. Only chunks that it still references are sent. Raises the
-    errors of `target` and of the local disk. That includes `Corrupt` for a quarantined chunk, which
-    may yet prove intact, unless this member `is_leaving` and so keeps its quarantine anyway.
+    `target` must have merged the record. Only chunks that it still references are sent. Those that
+    it has replaced by fragments must pass `require_fragments`. Raises the errors of that check, of
+    `target` and of the local disk. That includes `Corrupt` for a quarantined chunk, which may yet
+    prove intact, unless this member `is_leaving` and so keeps its quarantine anyway.
     """
     if target.name == view.name:
         return
@@ -69,6 +74,10 @@ async def confirm_chunks(
     if not bad_digests:
         return
     reply = await target.call(peer_messages.Read(*record_id, True))
+    for version in reply.record.versions:
+        coded_digests = set(bad_digests).intersection(version.chunks if version.coded else ())
+        if coded_digests and require_fragments is not None:
+            await require_fragments(record_id, min(coded_digests))
     for digest in sorted(reply.record.chunk_digests().intersection(bad_digests)):
         with await view.transfers.take(LARGE_READ):
             try:

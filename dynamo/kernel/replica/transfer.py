@@ -19,7 +19,7 @@ from twisted.python.failure import Failure
 from dynamo.errors import Corrupt, MissingChunks, NotReady, PeerFault, PeerUnreachable, StorageFault
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.record import Context
-from dynamo.kernel.replica.chunk_verification import confirm_chunks
+from dynamo.kernel.replica.chunk_verification import FragmentVerifier, confirm_chunks
 from dynamo.kernel.replica.read_dependencies import is_abandoned
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.message import AnyRequest
@@ -177,11 +177,13 @@ async def hand_over_record(
     merge: peer_messages.Merge,
     pace: TransferThrottle | None = None,
     source: FetchChunk | None = None,
+    require_fragments: FragmentVerifier | None = None,
 ) -> None:
     """Deliver a record and verify its chunks on `target`, so that local copies can be dropped."""
     await deliver_record(view, target, merge, pace, source)
     digests = sorted(merge.record.chunk_digests())
-    await confirm_chunks(view, target, (merge.bucket_id, merge.key), digests)
+    record_id = (merge.bucket_id, merge.key)
+    await confirm_chunks(view, target, record_id, digests, require_fragments=require_fragments)
 
 
 async def store_sending_chunks(
@@ -218,6 +220,7 @@ async def deliver_to_owners(
     merge: peer_messages.Merge,
     pace: TransferThrottle | None = None,
     source: FetchChunk | None = None,
+    require_fragments: FragmentVerifier | None = None,
 ) -> None:
     """Store a record on its `copies` owners in both the current and the pending ring.
 
@@ -230,7 +233,9 @@ async def deliver_to_owners(
             owners |= dict.fromkeys(ring.owners(partition, copies))
     for owner in owners:
         if owner == view.name or view.is_healthy(owner):
-            await hand_over_record(view, view.replica(owner), merge, pace, source)
+            await hand_over_record(
+                view, view.replica(owner), merge, pace, source, require_fragments
+            )
         elif merge.record.has_history():
             hinted_merge = msgspec.structs.replace(merge, hint_for=owner)
             await deliver_record(view, view.replica(view.name), hinted_merge, pace, source)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 from unittest.mock import patch
@@ -23,9 +23,11 @@ from dynamo.features.erasure_coding.messages import (
 from dynamo.features.versioning import version_changes
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.model.formats.fragments import content_id
+from dynamo.kernel.rebalance import cleanup
 from dynamo.kernel.replica.tombstone_responder import ring_id
-from dynamo.kernel.storage.records import set_aside
+from dynamo.kernel.storage.records import fragment_rows, set_aside
 from tests.features.erasure_coding.cluster import BODY, CodedCluster, content
+from tests.kernel.rebalance.test_cleanup import clear
 from tests.support.set_aside import remove_all
 
 
@@ -362,3 +364,41 @@ def test_a_sibling_whose_fragment_is_corrupt_keeps_its_replica_when_the_other_is
     cluster.work("coding", at=["n2"])
     versions = cluster.nodes["n2"].owned("k").versions
     assert [v.coded for v in versions] == [v.chunks != damaged.chunks for v in versions]
+
+
+def keeps_full_copy_until_fragments_are_rebuilt(
+    cluster: CodedCluster, hand_over: Callable[[], object]
+) -> None:
+    """The fourth node has a full copy. Two of the three fragments are lost before it is dropped."""
+    *owners, other = cluster.ranking("k")
+    records = cluster.nodes[other].records
+    bucket_id = records.buckets.get("b").bucket_id
+    cluster.compare_all()
+    cluster.work("coding")
+    for node in (cluster.nodes[name] for name in owners[:2]):
+        rows = list(node.engine.view().keys(fragment_rows.FRAGMENTS, b""))
+        job = partial(fragment_rows.delete_fragments, rows)
+        cluster.wait(node.records.submit(job, frees_space=True))
+    assert spare(cluster) == -1
+    assert all(cluster.nodes[name].owned("k").versions[0].coded for name in owners)
+    hand_over()
+    assert records.read(bucket_id, b"k").chunk_digests()
+    cluster.restart(owners[2])  # It then scans its files.
+    cluster.work("rebuilding")
+    cluster.pass_time(cleanup.RETRY_S)
+    hand_over()
+    assert not records.read(bucket_id, b"k").has_history()
+    assert cluster.read_without(owners[2:]) == [BODY]
+
+
+def test_a_fallback_keeps_its_copy_while_the_fragments_are_lost() -> None:
+    cluster = CodedCluster(4, "2+1")
+    cluster.put_without(cluster.ranking("k")[2], cluster.ranking("k")[0], "k", BODY)
+    cluster.heal()
+    keeps_full_copy_until_fragments_are_rebuilt(cluster, cluster.hand_off)
+
+
+def test_a_former_owner_keeps_its_copy_while_the_fragments_are_lost() -> None:
+    cluster = CodedCluster(4, "2+1")
+    cluster.put(cluster.ranking("k")[0], "k", BODY, options={"n": 4, "w": 4})
+    keeps_full_copy_until_fragments_are_rebuilt(cluster, lambda: clear(cluster))
