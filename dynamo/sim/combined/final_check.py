@@ -55,7 +55,8 @@ class FinalCheck:
         numbers = {write.number for write in self.ledger.writes() if write.file.bucket is bucket}
 
         def is_freed() -> bool:
-            return all(numbers.isdisjoint(drive.writes) for drive in self.checks.read_drives())
+            drives = self.checks.read_drives()
+            return all(numbers.isdisjoint(d.writes.keys() - d.set_aside) for d in drives)
 
         host = self.cluster.pick_host()
         self.cluster.request(host, "POST", "/v1/deleted-buckets/deletable/undelete")

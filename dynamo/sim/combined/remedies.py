@@ -20,7 +20,7 @@ from dynamo.sim.combined.cluster import OperatedCluster
 from dynamo.sim.combined.durability import DurabilityChecker
 from dynamo.sim.combined.ledger import Ledger, SettingChange, Write, existence_of
 from dynamo.sim.combined.plan import CHUNK_BYTES
-from dynamo.sim.combined.truth import has_content
+from dynamo.sim.combined.truth import DriveContents, has_content
 from dynamo.sim.world.monitored_disk import READ_ERROR
 
 POLL_S = 4.0
@@ -276,9 +276,18 @@ class SimulatedOperator:
                 if (write.version_id or write.file.writes[-1].state == "removed")
                 and not write.return_excuse
                 and drive.chunks_of(inspector.contents_by_write.get(write.number, ()))
+                and self._may_free(write, drive)
             ]:
                 return f"{drive.member} is full, and keeps the deleted {', '.join(descriptions)}."
         return ""
+
+    def _may_free(self, write: Write, drive: DriveContents) -> bool:
+        """Return False if a drive has no evidence on which to delete a removed write's chunks."""
+        if write.number not in drive.writes:
+            return not drive.corrupt_keys  # A corrupt record may need any chunk.
+        layout = self.cluster.layout
+        ring_drives = [other for other in self.checks.read_drives() if layout.in_ring(other.member)]
+        return self.checks.inspector.has_removal(write.number, ring_drives)
 
 
 def _quote(problems: list[Any]) -> str:

@@ -43,6 +43,9 @@ class DriveContents:
     records: dict[bytes, list[Record]] = attrs.field(factory=dict)
     """The records and the entries of the purge journal, by key."""
 
+    set_aside: set[int] = attrs.field(factory=set)
+    """The writes that only set-aside files have, which wait for the operator."""
+
     def chunks_of(self, content: Chunks) -> set[bytes]:
         """Return the data and parity chunks of a content that are on this drive."""
         fragment_chunks = (fragment.own_chunks for fragment in self.fragments.get(content, ()))
@@ -131,9 +134,11 @@ class DriveInspector:
         flipped_chunks = {digest for digest, data in files.items() if digest_of(data) != digest}
         contents = DriveContents(drive.name, {}, {}, set(files), flipped_chunks)
         versions = [(file.key, file.version) for _, file in set_aside.walk_files(view)]
+        contents.set_aside.update(_number_of(version) for _, version in versions)
         for key, stored in _walk_records(view):
             contents.records.setdefault(key, []).append(stored.record)
             versions += [(key, version) for version in stored.record.versions]
+            contents.set_aside.difference_update(map(_number_of, stored.record.versions))
             if stored.is_unmarked:
                 contents.corrupt_keys.add(key.partition(b"\0")[0])
         for key, version in versions:
