@@ -100,7 +100,11 @@ def secrets_for_step(
     by_fingerprint = {fingerprint(secret): secret for secret in current_secrets.secrets}
     old_secret = by_fingerprint.get(change.old)
     new_secret = by_fingerprint.get(change.new, new_secret)
-    if old_secret is None or not new_secret or new_secret in current_secrets.former:
+    is_overridden = old_secret in current_secrets.former and (
+        current_secrets.secrets[0] not in (old_secret, new_secret)
+    )
+    is_past = is_overridden or new_secret in current_secrets.former
+    if old_secret is None or not new_secret or is_past:
         return RotatedSecrets(current_secrets.secrets, current_secrets.former, for_clients)
     secrets: tuple[str, ...] = (new_secret,)
     if change.step != DROP:

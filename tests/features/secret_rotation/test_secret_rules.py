@@ -17,6 +17,7 @@ from dynamo.config.secret_folder import SecretFolder
 from dynamo.features.secret_rotation.rules import (
     ACCEPT,
     DROP,
+    USE,
     SecretChange,
     fingerprint,
     secrets_for_step,
@@ -47,6 +48,15 @@ def test_operator_secret_overrides_an_unfinished_rotation() -> None:
     left_out = RotatedSecrets(("old", "new"), ("old",))
     assert left_out.apply(["new"]) == ("new",)
     assert RotatedSecrets(("new",), ("old",)).apply(["old", "next"]) == ("new", "next")
+
+
+@pytest.mark.parametrize("step", [ACCEPT, USE, DROP])
+def test_a_snapshot_of_an_unfinished_rotation_does_not_retire_a_later_secret(step: int) -> None:
+    """The configuration lists all secrets so far, the latest first."""
+    snapshot = RotatedSecrets(("s1", "s0"), ("s0",))
+    started = RotatedSecrets(snapshot.apply(["s2", "s1", "s0"]), snapshot.former)
+    change = SecretChange(step, fingerprint("s0"), fingerprint("s1"), b"", b"")
+    assert secrets_for_step(started, change, "s1", "") == started
 
 
 def test_rotation_is_incomplete_until_cluster_file_has_the_new_secret(
