@@ -88,17 +88,20 @@ class SimulatedOperator:
         """End all faults, and follow the advice until no node reports a problem with files."""
         cluster = self.cluster
         world = cluster.world
-        deadline = world.elapsed() + RECOVERY_TIMEOUT_S
+        started_at = world.elapsed()
         while True:
             self._end_faults()  # A restarted process may inherit paused tasks.
             if not (complaint := self._find_complaint()):
                 self.checks.record_check("I15", "")
                 return True
-            if world.elapsed() > deadline:
+            if world.elapsed() > started_at + RECOVERY_TIMEOUT_S:
                 message = f"Not healthy {RECOVERY_TIMEOUT_S:g} s after the last fault: {complaint}"
                 self.checks.record_check("I15", message)
                 return False
             self._follow(complaint)
+            if world.elapsed() > started_at + STUCK_S:
+                # Anti-entropy copies no record of a lost file, which could replace an intact one.
+                self._follow(_quote(self._read_problems()), *self._list_lost_files())
             world.run_for(POLL_S)
 
     def _find_complaint(self) -> str:
@@ -224,9 +227,12 @@ class SimulatedOperator:
             if write.number in contents and not has_content(contents[write.number], drives)
         ]
 
-    def _list_blocking_files(self) -> Iterator[BlockingFault]:
+    def _list_lost_files(self) -> Iterator[BlockingFault]:
         for write in self._list_damaged_writes():
             yield BlockingFault(write.file.key, partial(self._discard, write))
+
+    def _list_blocking_files(self) -> Iterator[BlockingFault]:
+        yield from self._list_lost_files()
         # Delete no more files until the previous deletes have freed their space.
         if self._list_full_members() and not self._describe_unfreed():
             yield BlockingFault(r"\b(full|space|room|free)\b", self._free_space)
