@@ -177,7 +177,7 @@ class RedundancyService:
             inspected_digest=_digest(inspected),
             findings=tuple(last_scan.findings),
             lost=tuple(last_scan.lost.values()),
-            unstored_hints=records.hints.failed_stores,
+            unstored_hints=records.hints.failed_stores + records.hints.finished_backlogs,
             compared=comparison.epoch if op.epoch else comparison.finished_epoch,
             behind=comparison.behind,
             uncompared=comparison.uncompared,

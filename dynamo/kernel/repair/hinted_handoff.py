@@ -247,6 +247,7 @@ class HintedHandoff(Task):
             log.info("All hints for {target}, which left the ring, were forwarded", target=target)
         elif target in self._returned_members or count >= REPORTED_MIN:
             self._returned_members.discard(target)
+            self.records.hints.finished_backlogs += 1
             self.notify(
                 hints_delivered(
                     target, self.view.name, count, self.clock.seconds() - first_started_at

@@ -125,7 +125,8 @@ class MemberReport(PeerReply, frozen=True, tag=141):
     """A digest of `inspected`, normally sent in its place to avoid quadratic traffic."""
 
     unstored_hints: int = 0
-    """The number of hints that this process has failed to store anywhere."""
+    """Counts the events that call for a new comparison: hints that this process has failed to
+    store anywhere, and backlogs that it has delivered, whose writes no owner may have had."""
 
     compared: bytes = b""
     """Identifies the Merkle comparison round that produced `behind` and `uncompared`."""

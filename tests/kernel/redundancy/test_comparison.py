@@ -48,6 +48,24 @@ def test_a_file_that_only_a_restored_former_owner_has_is_no_verified_replica():
     assert checked(cluster).grade == ("healthy", 2)
 
 
+def test_a_write_that_a_fallback_delivers_after_the_comparison_is_found():
+    """The owner that took the write has lost it, together with its hint for the third."""
+    cluster = stored(4, "")
+    first, second, third, fallback = cluster.ranking("new")
+    cluster.put_without((second, third), first, "new")
+    cluster.heal()
+    cluster.nodes[fallback].hinted_handoff.member_appeared(second)
+    cluster.wipe(first).view.layout = cluster.nodes[fallback].view.layout
+    cluster.wait(cluster.nodes[first].node_state.end_refill())
+    cluster.compare_all()
+    assert checked(cluster).grade.state == "degraded"
+    cluster.hand_off()
+    assert not cluster.nodes[first].owned("new").versions
+    assert survey(cluster).grade.state == "degraded"
+    cluster.compare_all()
+    assert survey(cluster).grade == ("healthy", 2)
+
+
 def with_refused_hint(key):
     """Return a cluster in which n3 has missed a write."""
     cluster = stored(code="")

@@ -45,6 +45,8 @@ class HintStore:
         """The number of hints for each target. Targets without hints are left out."""
         self.failed_stores = 0
         """Hints that this coordinator failed to store on any node since startup."""
+        self.finished_backlogs = 0
+        """How often this process has delivered the last hint of a backlog."""
         rows = view.scan("meta", TARGET_PREFIX, prefix_upper_bound(TARGET_PREFIX))
         for target, name in parse_target_names(rows).items():
             if count := _count_hints(view, target):
