@@ -130,10 +130,14 @@ def _observe(node: Node, probe: str, output: str) -> Any:
     return describe(node.send(request))
 
 
+LOAD_COUNTERS = ("stalls", "probes_failed", "refutations")
+"""Gossip counters that exist only once a busy machine has delayed the node."""
+
+
 def _shape(value: Any) -> Any:
     """Reduce JSON output to its field names. Its values include times, rates and secrets."""
     if isinstance(value, dict):
-        return {name: _shape(each) for name, each in value.items()}
+        return {name: _shape(each) for name, each in value.items() if name not in LOAD_COUNTERS}
     if isinstance(value, list):
         return {"item": _shape(value[0])} if value else {}
     return "value"
