@@ -177,14 +177,16 @@ class Demo:
         expected_names = {node.name for node in self._cluster.nodes}
         for node in self._cluster.nodes:
             response = await self._client.request("GET", f"{node.url}/v1/cluster")
-            alive_names = {
-                member["name"]
-                for member in response.field("members")
-                if member["liveness"] == "alive"
-            }
+            members = response.field("members")
+            alive_names = {member["name"] for member in members if member["liveness"] == "alive"}
             if not expected_names <= alive_names:
                 missing_names = ", ".join(sorted(expected_names - alive_names))
                 return f"{node.name} does not see {missing_names} yet."
+            # Until a slow node has joined, no other may fail. A down owner would block the join.
+            has_joiner = any(m["role"] == "joining" for m in members if m["name"] in expected_names)
+            owner_names = {member["name"] for member in members if member["partitions"]}
+            if (has_joiner or response.field("change")) and owner_names <= alive_names:
+                return "A node is still joining the cluster."
         return ""
 
     async def _verify_first_file(self) -> None:

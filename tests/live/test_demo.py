@@ -120,6 +120,13 @@ def test_the_demo_prints_its_address_and_stops_all_nodes_on_a_signal(
     assert not any(is_running(pid) for pid in pids(printed))
 
 
+def test_the_demo_waits_for_a_node_that_has_missed_the_bootstrap(
+    tmp_path: Path, start: Start
+) -> None:
+    process = start(confs(tmp_path, "late", "n2"))
+    assert "2 nodes are up." in read_until(process, "/objects/readme")
+
+
 def test_several_signals_at_once_stop_the_demo_in_order(tmp_path: Path, start: Start) -> None:
     """When a terminal is closed, the kernel and the shell both send HUP."""
     process = start(confs(tmp_path, "n1"))

@@ -3,6 +3,7 @@
 It has the command line of twistd, `-n --pidfile= dynamo --conf FILE`, and serves the few URLs that
 the demo needs. All fake nodes store their objects in the same folder, the parent of their data
 folders. A node named "dies" ends at once with status 3. A node named "deaf" ignores SIGTERM.
+A node named "late" is joining for some polls, and fails each write meanwhile.
 """
 
 from __future__ import annotations
@@ -19,14 +20,18 @@ from dynamo.config import Config, load
 def handler(config: Config, names: list[str]) -> type[BaseHTTPRequestHandler]:
     """Return the class that answers the requests to this node. `names` are all nodes."""
     folder = config.node.data_dir.parent
+    join = [("joining", None), ("active", {"joining": ["late"]}), ("active", None)]
+    states = join if config.node.name == "late" else []
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             if self.path == "/readyz":
                 self.answer(200, b"{}")
             elif self.path == "/v1/cluster":
-                members = [{"name": n, "liveness": "alive", "partitions": 1} for n in names]
-                self.answer(200, json.dumps({"members": members}).encode())
+                role, change = states.pop(0) if states else ("active", None)
+                fields = {"liveness": "alive", "role": role, "partitions": 1}
+                members = [{"name": name, **fields} for name in names]
+                self.answer(200, json.dumps({"members": members, "change": change}).encode())
             else:
                 file = folder / self.path.replace("/", "_")
                 self.answer(200, file.read_bytes()) if file.exists() else self.answer(404, b"")
@@ -34,7 +39,7 @@ def handler(config: Config, names: list[str]) -> type[BaseHTTPRequestHandler]:
         def do_PUT(self) -> None:
             body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
             (folder / self.path.replace("/", "_")).write_bytes(body)
-            self.answer(201, b"{}")
+            self.answer(500 if states else 201, b"{}")
 
         def answer(self, status: int, body: bytes) -> None:
             self.send_response(status)
