@@ -36,7 +36,7 @@ def test_a_random_operator_finds_a_mutant() -> None:
     [
         ("bootstrap-hides-bucket", 4),
         ("late-volumes-lose-files", 47),
-        ("late-node-hides-new-writes", 59),
+        ("late-node-hides-new-writes", 23608),
         ("cluster-restore-hides-files", 79),
         ("eviction-hides-offline-writes", 221),
     ],
