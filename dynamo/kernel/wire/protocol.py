@@ -110,7 +110,10 @@ SNAPSHOT_HOLDS = RELEASE_0_8  # Members free no moved data during a hold for sna
 RECONCILED_MERGES = RELEASE_0_8  # The request `ForeignBucketList`.
 PURGE_JOURNALS = RELEASE_0_8  # Members keep a journal of purged tombstones.
 
-SPEAKS = (FIRST_RELEASE, RELEASE_0_8)
+# Release 0.9.0.
+RELEASE_0_9 = 10
+
+SPEAKS = (FIRST_RELEASE, RELEASE_0_9)
 """The oldest and newest protocol version that this release supports."""
 
 _VERSION_PATTERN = re.compile(rb"v(\d{1,9});")
