@@ -116,13 +116,9 @@ def test_several_machines(earlier_release, new_machine, is_upgraded):
         machine.serve_docker_api()
         clone = check_out(machine, earlier_release.code if is_upgraded else ROOT)
         folder = clone / "conf/compose"
-        if is_upgraded:  # The hard limit of a test may be below the one that 0.7.0 sets.
-            machine.run("sed -i /ulimits:/d compose.yaml", folder)
         machine.run(copy, clone)
         fill_in(folder / ".env", NODE_NAME=f"n{number}", ADDRESS=address, **secrets)
         machine.run(start, folder)
-    if is_upgraded:  # `dynamo wait` of 0.7.0 fails before the node has started.
-        machine.until("docker compose exec node dynamo wait", folder)
     credentials = read_credentials(machine.run(make_key, folder), folder / "ca.pem")
     urls = " ".join(f"https://{address}:8001" for address in addresses)
     with Writer(machine, urls, credentials) as writer:
