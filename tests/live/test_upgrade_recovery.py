@@ -53,6 +53,11 @@ async def evict_and_delete(cluster, name, paths):
     node = cluster.nodes.pop(name)
     await stop(node)
     await wait_for_evicted(cluster, [name])
+    await delete_and_purge(cluster, paths)
+    return node
+
+
+async def delete_and_purge(cluster, paths):
     for path in paths:
         await require(cluster, "DELETE", f"{path}?w=3")
 
@@ -61,7 +66,6 @@ async def evict_and_delete(cluster, name, paths):
         return all(b"\ndynamo_tombstones 0.0" in page for page in pages)
 
     await until(is_purged, "the tombstones are purged")
-    return node
 
 
 async def readmit(cluster, node, code):

@@ -1,0 +1,167 @@
+"""Clusters that were restored, have merged or have set-aside files upgrade and roll back."""
+
+from __future__ import annotations
+
+import shutil
+from itertools import product
+from random import Random
+
+import pytest
+import pytest_twisted
+from twisted.internet.threads import deferToThread
+
+from dynamo.kernel.wire.protocol import RELEASE_0_8
+from tests.live.test_upgrade_features import stop
+from tests.live.test_upgrade_recovery import BUCKET, delete_and_purge, list_set_aside
+from tests.live.test_upgrade_rollback import require, switch
+from tests.live.test_upgrade_storage import check, running
+from tests.support.processes import ASK_S, ROOT, Cluster, gather, until
+from tests.support.releases import BY_NAME, RECENT, each_release
+from tests.support.scripted_node import run_command
+
+pytestmark = [pytest.mark.live, pytest.mark.long, each_release(since=RELEASE_0_8, in_ci=RECENT)]
+
+SETTINGS = {"cluster": {"partitions": 8}, "limits": {"request_timeout": ASK_S}}
+STRICT = b'{"conflicts": "latest", "quorum": "strict"}'
+SIZES = (10, 1_100_000)
+
+
+async def store(cluster, name, label):
+    """Store a small and a large file through a node. Return the bodies by path."""
+    files = {f"{BUCKET}/objects/{label}-{size}": Random(label).randbytes(size) for size in SIZES}
+    for path, body in files.items():
+        answer = await cluster.ask(name, "PUT", path, body)
+        assert answer.status == 200, answer
+    return files
+
+
+async def encode(cluster):
+    await require(cluster, "PUT", f"{BUCKET}/code", b'{"code": "2+1", "after_s": 0, "force": true}')
+
+    async def is_coded():
+        status = (await cluster.ask("n1", "GET", f"{BUCKET}/code")).json()
+        return status.get("coded_bytes") and status.get("waiting_bytes") == 0
+
+    await until(is_coded, "the large files are erasure-coded")
+
+
+async def wait_for_recovery(cluster):
+    async def is_recovered():
+        members = [(await cluster.members(name))[name] for name in cluster.nodes]
+        return not any(member["refill"] for member in members)
+
+    await cluster.together()
+    await cluster.steady()
+    await until(is_recovered, "no node is recovering")
+
+
+async def take_snapshot(cluster, name):
+    node = cluster[name]
+    await stop(node)
+    shutil.copytree(node.data_dir, node.data_dir.with_suffix(".snapshot"))
+    node.start()
+    await cluster.together()
+
+
+async def restore_snapshots(cluster, code):
+    """Restart the cluster with `code`. The nodes that have a snapshot return to it."""
+    await gather(map(stop, cluster.nodes.values()))
+    for node in cluster.nodes.values():
+        if (snapshot := node.data_dir.with_suffix(".snapshot")).exists():
+            shutil.rmtree(node.data_dir)
+            snapshot.rename(node.data_dir)
+        await switch(node, code)
+    await wait_for_recovery(cluster)
+
+
+async def switch_in_turn(cluster, code, files):
+    """Restart each node with `code`, and read `files` through it. Then add to them."""
+    for name, node in cluster.nodes.items():
+        await switch(node, code)
+        await wait_for_recovery(cluster)
+        await check(cluster, name, files)
+    files |= await store(cluster, "n1", f"added-{len(files)}")
+    for name in cluster.nodes:
+        await check(cluster, name, files)
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_restored_cluster_keeps_its_erasure_coded_files(tmp_path, release):
+    async with running(Cluster(tmp_path, settings=SETTINGS), release.code) as cluster:
+        await require(cluster, "PUT", BUCKET, STRICT)
+        files = await store(cluster, "n1", "kept")
+        deleted_files = await store(cluster, "n1", "deleted")
+        await encode(cluster)
+        await require(cluster, "PUT", "/v1/snapshot/hold", b'{"seconds": 3600}')
+        for path in deleted_files:
+            await require(cluster, "DELETE", f"{path}?w=3")
+        for name in cluster.nodes:
+            await take_snapshot(cluster, name)
+            await store(cluster, name, f"after-{name}")
+        await restore_snapshots(cluster, release.code)
+        await require(cluster, "DELETE", "/v1/snapshot/hold")
+
+        for code in (ROOT, release.code):
+            await switch_in_turn(cluster, code, files)
+            for name, path in product(cluster.nodes, deleted_files):
+                assert (await cluster.ask(name, "GET", path)).status == 404
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_merged_cluster_keeps_the_files_of_both_sides(tmp_path, release):
+    cluster = Cluster(tmp_path, settings=SETTINGS)
+    newcomer = cluster.nodes.pop("n3")
+    seeds = [node.cluster for node in cluster.nodes.values()]
+    for node in cluster.nodes.values():
+        node.configure(seeds)
+    files = {}
+
+    async def has_all_files():
+        answers = [await cluster.ask("n1", "HEAD", f"{path}?r=3") for path in files]
+        return all(answer.status == 200 for answer in answers)
+
+    async with running(cluster, release.code):
+        cluster.nodes["n3"] = newcomer
+        newcomer.configure([])
+        await switch(newcomer, release.code)
+        await cluster.ready("n3")
+        for name in ("n1", "n3"):
+            assert (await cluster.ask(name, "PUT", BUCKET, STRICT)).status == 201
+            files |= await store(cluster, name, name)
+        newcomer.configure(seeds)
+        await switch(newcomer, release.code)
+        await wait_for_recovery(cluster)
+        await until(has_all_files, "the buckets have merged")
+        await encode(cluster)
+
+        for code in (ROOT, release.code):
+            await switch_in_turn(cluster, code, files)
+
+
+@pytest_twisted.ensureDeferred
+async def test_set_aside_files_are_restored_after_the_upgrade_or_the_rollback(tmp_path, release):
+    """Release 0.7.0 keeps no journal of its deletes, so a restored node sets those files aside."""
+    async with running(Cluster(tmp_path, settings=SETTINGS), BY_NAME["0.7.0"].code) as cluster:
+        await require(cluster, "PUT", BUCKET, STRICT)
+        files = await store(cluster, "n1", "kept")
+        groups = {label: await store(cluster, "n1", label) for label in ("upgrade", "rollback")}
+        set_aside_paths = {path for group in groups.values() for path in group}
+
+        async def is_replicated():
+            return (await cluster.members("n3"))["n3"]["objects"] == len({*files, *set_aside_paths})
+
+        await until(is_replicated, "n3 has all files")
+        await take_snapshot(cluster, "n3")
+        await delete_and_purge(cluster, set_aside_paths)
+        await restore_snapshots(cluster, release.code)
+        assert await list_set_aside(cluster, "n3") == set_aside_paths
+
+        for label, code in (("upgrade", ROOT), ("rollback", release.code)):
+            await switch_in_turn(cluster, code, files)
+            assert await list_set_aside(cluster, "n3") == set_aside_paths
+            arguments = ("aside", "restore", "n3", "--prefix", f"photos/{label}")
+            result = await deferToThread(run_command, *arguments, url=cluster["n1"].url)
+            assert result.exit_code == 0, result.output
+            files |= groups[label]
+            set_aside_paths -= set(groups[label])
+            await check(cluster, "n2", files)
