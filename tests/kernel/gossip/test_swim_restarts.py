@@ -10,6 +10,9 @@ from functools import partial
 import attrs
 import pytest
 
+from dynamo.kernel.gossip.swim.member import Liveness, MemberId, MemberRecord, Update
+from dynamo.kernel.gossip.swim.messages import GossipMessage
+from dynamo.kernel.gossip.swim.refutation import TAKEOVER_LEAP
 from dynamo.kernel.gossip.swim.settings import LAN, LOCAL
 from tests.support.swim_network import SwimNetwork
 
@@ -137,6 +140,31 @@ def test_a_replacement_wins_over_the_node_that_it_replaced() -> None:
     net.run(10)
     assert (new.stopped, back.stopped) == ("", "name_taken")
     assert net.agreed()
+
+
+@pytest.mark.parametrize("has_secret", [True, False])
+@pytest.mark.parametrize(
+    ("lineage", "address", "takeovers"),
+    [(2, "n1:7000", 1), (2, "other:7000", 1), (2, "n1:7000", 3), (1, "n1:7000", 3)],
+)
+def test_a_node_outranks_a_dead_holder_of_its_name_that_one_member_remembers(
+    has_secret: bool, lineage: int, address: str, takeovers: int
+) -> None:
+    """n1 has run without its volume. With lineage 2, it was part of an interim cluster then."""
+    net = SwimNetwork(strangers=not has_secret)
+    net.cluster(2)
+    holder = MemberRecord(
+        "n1", 7, address, takeovers * TAKEOVER_LEAP, Liveness.DEAD, layout=1, lineage=lineage
+    )
+    member = net.nodes["n0"]
+    member.swim.lineages.admit(lineage)
+    message = GossipMessage(MemberId("n1", 7, holder.incarnation), (Update(holder),))
+    net.obey(member, member.swim.receive(net.now, address, message))
+    for node in net.up:
+        net.obey(node, node.swim.update_description(net.now, layout=1, lineage=1))
+    assert net.view("n0")["n1"] == "dead"
+    net.run(3 * LAN.exchange_interval)
+    assert net.view("n0") == net.view("n1") == {"n0": "alive", "n1": "alive"}
 
 
 def test_a_cluster_recovers_from_a_total_outage() -> None:

@@ -97,9 +97,13 @@ class MemberVerifier:
 
     def apply_update(self, update: Update, cause: str, *, exchange: bool = False) -> None:
         """Apply a trusted record. `exchange` is True if it came from a full state exchange."""
-        if not self._lineages.admit_record(update.member):
+        is_own_name = update.member.name == self._local.me.name
+        # A member may have admitted a lineage that this node has never met. It then ignores this
+        # node until it outranks the name's former holder.
+        is_former_holder = exchange and is_own_name and not update.member.is_running
+        if not (self._lineages.admit_record(update.member) or is_former_holder):
             self._local.increment_counter("other_cluster")
-        elif update.member.name == self._local.me.name:
+        elif is_own_name:
             self._refutation.handle_own_record(update.member, cause)
         else:
             self._liveness.apply_update(update, cause, exchange=exchange)
@@ -151,11 +155,13 @@ class MemberVerifier:
             self._start_challenge(update, cause, from_member=from_member, may_use_tcp=may_use_tcp)
         # A dead or stopped member cannot confirm, so trust the node that was queried. A new node
         # needs its predecessor's incarnation too, which every replacement has raised.
-        # So does a restored directory that had taken its name back since the snapshot.
+        # So does a restored directory that had taken its name back since the snapshot, and a
+        # volume that was missing for several starts.
         is_rival_claim = (
             local_record is self._local.me
             and self._local.has_claimed_name
             and record.identity != local_record.identity
+            and record.address != local_record.address
         )
         return is_response and not record.is_running and not is_rival_claim
 
