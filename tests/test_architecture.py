@@ -111,3 +111,43 @@ def test_no_module_takes_an_unreadable_path_for_an_absent_one() -> None:
         for match in HIDES_ERRORS.finditer(re.sub("`.*?`", "", path.read_text()))
     ]
     assert uses == [], "Use dynamo.runtime.paths."
+
+
+RECORDS = "dynamo/kernel/storage/records/"
+RESTRICTED = {
+    r"\b\w*Receipt\(": ("dynamo/kernel/handover/gate.py", "dynamo/kernel/model/receipts.py"),
+    r"\b(VerifiedCopy|PartialCopy|CopyVerifier)\(": ("dynamo/kernel/handover/",),
+    r"\.countersign\b": ("dynamo/kernel/handover/gate.py", "dynamo/features/aside/service.py"),
+    r"\.synced = ": ("dynamo/kernel/membership/layout/service.py",),
+    r"\bcoded=True": (f"{RECORDS}record_rows.py", "dynamo/kernel/model/record.py"),
+}
+ERASERS = {
+    "delete_record": {
+        *("purge_unowned", "delete_hints", "purge_bucket_records"),  # These take a receipt.
+        *("purge_tombstones", "free_purged_versions", "set_aside"),
+    },
+    "delete_fragments": {"drop_moved_fragments", "FragmentCollector"},
+    "delete_fragment": {"delete_fragments", "put_fragment", "_repair_rows"},
+}
+"""For each function that erases without evidence, the functions and classes that may use it."""
+
+
+def test_only_the_gate_issues_receipts() -> None:
+    sources = {path.relative_to(ROOT).as_posix(): path.read_text() for path in MODULES}
+    uses = [
+        (name, match[0])
+        for pattern, owners in RESTRICTED.items()
+        for name, text in sources.items()
+        if not name.startswith(owners) and (match := re.search(pattern, text))
+    ]
+    assert uses == [], "Use dynamo.kernel.handover.gate."
+
+
+def test_rows_are_erased_only_with_a_receipt_or_other_evidence() -> None:
+    users: dict[str, set[str]] = {name: set() for name in ERASERS}
+    for path in (path for path in MODULES if "delete_" in path.read_text()):
+        for definition in tree_of(path).body:
+            for node in ast.walk(definition):
+                if (name := getattr(node, "attr", None) or getattr(node, "id", None)) in users:
+                    users[name].add(getattr(definition, "name", name_of(path)))
+    assert users == ERASERS, "Take a receipt, or name the evidence in docs/internals/erasing.md."

@@ -15,6 +15,7 @@ from tests.mutants.patch import Edit, Mutant
 CODES = "dynamo.features.erasure_coding"
 HOLDER = f"{CODES}.holder:FragmentHolder"
 REBALANCE = f"{CODES}.rebalance:FragmentRebalance"
+HANDOVER = f"{CODES}.handover:FragmentHandover.verify"
 ROUNDS = "dynamo.kernel.repair.purge_rounds:PurgeRounds.run"
 NO_ROW = Edit(f"{HOLDER}._confirm_rows", "elif is_committed:", "else:")
 
@@ -73,9 +74,7 @@ MUTANTS = (
         "code-frees-for-an-old-yes",
         "A member frees a fragment that has become its own again while it was asking.",
         tests.test_stale_ack_frees_no_replica_after_scheme_reverts,
-        Edit(
-            f"{REBALANCE}._hand_over", "not plans.are_current(plan.bucket_id, plan.terms)", "False"
-        ),
+        Edit(HANDOVER, "not plans.are_current(plan.bucket_id, plan.terms)", "False"),
     ),
     _without(
         "code-purges-alone",
@@ -130,7 +129,7 @@ MUTANTS = (
         "code-trusts-a-joiner",
         "A fragment is freed for the yes of a member that may never be in the ring.",
         tests.test_nothing_is_freed_while_the_holder_is_still_joining,
-        Edit(f"{REBALANCE}._hand_over", " and plans.are_members(plan.holders(file.key))", ""),
+        Edit(HANDOVER, " and plans.are_members(plan.holders(file.key))", ""),
     ),
     _without(
         "code-frees-with-the-bucket",
@@ -147,9 +146,9 @@ MUTANTS = (
         "A fallback drops the last full copy, because the owner has flagged the file as coded.",
         tests.test_a_fallback_keeps_its_copy_while_the_fragments_are_lost,
         Edit(
-            "dynamo.kernel.repair.hinted_handoff:HintedHandoff._confirm_piece",
-            "=self.require_fragments",
-            "=None",
+            "dynamo.kernel.handover.verification:CopyVerifier._verify_content",
+            "await self._require_fragments(record_id, version)",
+            "pass",
         ),
     ),
 )

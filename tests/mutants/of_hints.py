@@ -54,6 +54,11 @@ MUTANTS = (
                 "for hint, (ok, _) in zip(hints, outcomes, strict=True) if ok]",
                 "delivered_hints = hints",
             ),
+            Edit(
+                "dynamo.kernel.storage.records.hints:delete_hints",
+                "not receipt.includes(record_id, fallback.record)",
+                "False",
+            ),
         ),
     ),
     Mutant(
@@ -63,8 +68,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.repair.hinted_handoff:HintedHandoff._send_record",
-                "self._send_to_target(self.view.replica(target)",
-                "self._send_to_target(self.view.replica(min(\n"
+                "self._send_to_target(verifier, self.view.replica(target)",
+                "self._send_to_target(verifier, self.view.replica(min(\n"
                 "        (m.name for m in self.view.ring.members\n"
                 "         if m.name not in (target, self.view.name)), default=target))",
             ),

@@ -18,6 +18,11 @@ MUTANTS = (
                 "return ",
                 "return False and ",
             ),
+            Edit(
+                "dynamo.kernel.handover.gate:HandoverGate.release_member",
+                "layout.is_decommissioning(name)",
+                "False",
+            ),
         ),
     ),
     Mutant(

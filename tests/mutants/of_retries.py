@@ -159,8 +159,8 @@ MUTANTS = (
         "I13",
         lambda: chunks.test_a_handoff_replaces_the_corrupt_chunks_of_its_target(False, None),
         Edit(
-            "dynamo.kernel.repair.hinted_handoff:HintedHandoff._send_to_target",
-            "await self._confirm_piece(replica, row, merge)",
+            "dynamo.kernel.handover.verification:CopyVerifier.deliver_hint",
+            "await self._verify_content(owner, merge, digests[start:stop])",
             "pass",
         ),
     ),
@@ -170,9 +170,9 @@ MUTANTS = (
         "I13",
         lambda: chunks.test_a_node_that_drops_a_file_replaces_the_corrupt_chunks_of_its_owner(None),
         Edit(
-            "dynamo.kernel.rebalance.cleanup:Cleanup._clean_batch",
-            " if await self._confirm_chunks(candidate[:2], chunks, owners)",
-            "",
+            "dynamo.kernel.handover.verification:CopyVerifier.read_back",
+            "for owner in owners)",
+            "for owner in ())",
         ),
     ),
     _without(

@@ -56,13 +56,13 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.rebalance.cleanup:Cleanup._sync_owners",
-                "if stale_owners:",
+                "if listing.get(row) != entry.fingerprint:",
                 "if False:",
             ),
             Edit(
                 "dynamo.kernel.rebalance.cleanup:Cleanup._read_back",
-                "if record.siblings():",
-                "if False:",
+                "await verifier.read_back(merge, owners)",
+                "verifier._confirm(merge)",
             ),
         ),
     ),
@@ -182,9 +182,9 @@ MUTANTS = (
         ("I7", "I1"),
         (
             Edit(
-                "dynamo.kernel.repair.hinted_handoff:HintedHandoff._send_to_owners",
-                "    await deliver_to_owners(",
-                "    return\n    await deliver_to_owners(",
+                "dynamo.kernel.repair.hinted_handoff:HintedHandoff._send_record",
+                "await verifier.deliver_to_owners(merge, None)",
+                "verifier._confirm(merge)",
             ),
         ),
     ),

@@ -14,6 +14,7 @@ from twisted.internet.task import Clock
 from dynamo.errors import NoSuchMember, NotReady, OperationRefused
 from dynamo.http.site import site
 from dynamo.kernel.interfaces import Liveness, MemberStatus, RingChangeStatus
+from dynamo.kernel.model.receipts import TransferReceipt
 from dynamo.kernel.ring.layout.change_plan import DataUsage, ReceiveRates, estimate_change
 from dynamo.kernel.ring.layout.data_requirements import Moving
 from dynamo.kernel.ring.layout.layout import Layout, replace_host_members, without_members
@@ -96,7 +97,7 @@ class Changer:
     def waits_for(self) -> list[str]:
         return [f"{name} is late." for name in self.behind]
 
-    def report_synced(self, version: int) -> None: ...
+    def report_synced(self, receipt: TransferReceipt) -> None: ...
 
     async def leave(self, *, force: bool = False) -> Layout:
         return self._called("leave", force)

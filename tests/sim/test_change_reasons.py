@@ -32,20 +32,20 @@ def test_a_paused_transfer_is_reported_only_while_its_node_is_up() -> None:
 
 
 def test_a_slow_drain_shows_its_progress_and_is_blocked_only_once_it_is_stuck(monkeypatch) -> None:
-    confirm_record = drain.confirm_record
+    read_back = drain.CopyVerifier.read_back
 
     async def confirm_nothing(verifier, owner, records, *, latest):
-        await deferLater(verifier.puller.clock, 10)
+        await deferLater(cluster.world.node("n3").background.transfer.puller.clock, 10)
         return []
 
-    async def refuse_the_first(context, owner, merge, pace):
+    async def refuse_the_first(verifier, merge, owners):
         if merge.key == b"k0":
             raise NotReady("Its disk has failed.")
-        await confirm_record(context, owner, merge, pace)
+        return await read_back(verifier, merge, owners)
 
     monkeypatch.setattr(drain, "RECORDS_MAX", 1)
     monkeypatch.setattr(drain.BulkVerifier, "confirm", confirm_nothing)
-    monkeypatch.setattr(drain, "confirm_record", refuse_the_first)
+    monkeypatch.setattr(drain.CopyVerifier, "read_back", refuse_the_first)
     cluster = Cluster(3, cluster={"partitions": 16})
 
     def blocked() -> list[str]:

@@ -22,6 +22,7 @@ from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.gossip.swim.machine import SwimMachine
 from dynamo.kernel.interfaces import Liveness, MemberStatus, Replica
 from dynamo.kernel.metrics import CORRUPTION_KINDS
+from dynamo.kernel.model.receipts import TransferReceipt
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring
@@ -137,8 +138,8 @@ class ScriptedLayouts:
         view = self._cluster.nodes[self._name].view
         return bool(view.is_healthy(name) or view.is_suspected(name))
 
-    def report_synced(self, version: int) -> None:
-        self.said.append(version)
+    def report_synced(self, receipt: TransferReceipt) -> None:
+        self.said.append(receipt.layout_version)
 
     def handlers(self) -> dict[Any, Any]:
         return {}
@@ -399,7 +400,7 @@ class TestNode(InspectableNode):
         if self.refills and self.node_state.is_refilling and self.view.joined:
             self.node_state.end_refill().addErrback(lambda f: None)
         if self.syncs:
-            self.view.layouts.report_synced(self.view.layout.version)
+            self.view.layouts.report_synced(TransferReceipt(self.view.layout.version))
         self.reactor.callLater(0.1, self.report_transfers)
 
     def with_release(self, info: NodeInfo) -> NodeInfo:

@@ -25,6 +25,7 @@ from dynamo.kernel.storage.records.recount import ReferenceRecounter
 from dynamo.runtime.worker_threads import Executor, run_inline
 from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.support.memory_chunks import MemoryChunks
+from tests.support.receipts import drop_delivered_hints
 
 T = TypeVar("T")
 BUCKET_ID = b"bucket-1"
@@ -144,7 +145,7 @@ class Disk:
     def drop(self, target: str) -> None:
         """Drop all hints for a target, as after their delivery."""
         found = self.records.hints.read_batch(self.engine.view(), target, b"", 1000)
-        now(self.records.drop_hints(target, "me", [hint for _, hint in found]))
+        now(drop_delivered_hints(self.records, target, "me", [hint for _, hint in found]))
 
     def read(self, key: bytes) -> Record:
         return self.records.read(BUCKET_ID, key)

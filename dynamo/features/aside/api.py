@@ -95,7 +95,9 @@ class AsideApi:
     app = ApiRoutes()
 
     def __attrs_post_init__(self) -> None:
-        self._restorer = AsideRestorer(self.kernel.coordinator, self.kernel.env.reactor)
+        self._restorer = AsideRestorer(
+            self.kernel.coordinator, self.kernel.background.gate, self.kernel.env.reactor
+        )
 
     @app.route("/v1/aside", methods=["GET"])
     @describe(

@@ -236,6 +236,7 @@ def _restore_files(
 ) -> Iterator[str]:
     """Restore files of one member, name those that stay set aside, and yield each final state."""
     running_files: list[Json] = []
+    notes: set[str] = set()
     while batch := [*running_files, *islice(files, RESTORE_BATCH - len(running_files))]:
         body = {"member": member, "ids": [file["id"] for file in batch]}
         outcomes = client.request("POST", "/v1/aside/restore", body=body).json()["outcomes"]
@@ -249,6 +250,9 @@ def _restore_files(
             }
             if state in messages:
                 click.echo(escape_control_chars(messages[state]), err=True)
+            elif outcome["reason"] and outcome["reason"] not in notes:
+                notes.add(outcome["reason"])
+                click.echo(escape_control_chars(outcome["reason"]), err=True)
             if state == "running":
                 running_files.append(file)
             elif state != "gone":

@@ -32,6 +32,7 @@ from dynamo.features.object_lock.rules import lock_reason
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ReadResult, Upload
 from dynamo.kernel.coordinator.version_import import VersionImport
+from dynamo.kernel.handover.gate import HandoverGate, HeldForSnapshots
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.formats.versions import NULL, has_versions, version_id_of
@@ -46,6 +47,11 @@ WAIT_S = 5.0
 CONCURRENCY = 8
 JOBS_MAX = 1000
 
+KEPT_FOR_SNAPSHOTS = (
+    "The set-aside copies stay during the hold for snapshots. Repeat the restore after the hold, "
+    "to free them."
+)
+
 _JobId = tuple[str, bytes]
 """A member, and the id of one of its files."""
 
@@ -58,7 +64,7 @@ class AsideOutcome(msgspec.Struct, frozen=True):
     not set aside any more. `running`: repeat the request for this file."""
 
     reason: str = ""
-    """Why it has failed."""
+    """Why it has failed, or why a restored file is still set aside too."""
 
 
 @attrs.define(eq=False)
@@ -66,6 +72,7 @@ class AsideRestorer:
     """Runs the restores that clients have requested from this node."""
 
     _coordinator: Coordinator
+    _gate: HandoverGate
     _clock: IReactorTime
     _slots: Semaphore = attrs.field(factory=lambda: Semaphore(CONCURRENCY))
     _running: set[_JobId] = attrs.field(factory=set)
@@ -109,11 +116,18 @@ class AsideRestorer:
         if reason := _unrestorable_reason(file, bucket):
             return AsideOutcome("failed", reason)
         try:
-            is_restored = await _FileRestore(self._coordinator, bucket, member, file).run()
+            live = await _FileRestore(self._coordinator, bucket, member, file).run()
         except MissingChunks:
             return AsideOutcome("failed", describe_missing_content(file.version))
-        await view.replica(member).call(AsideResolve(file_id, is_restored))
-        return AsideOutcome("restored" if is_restored else "superseded")
+        if live is None:
+            await view.replica(member).call(AsideResolve(file_id, False))
+            return AsideOutcome("superseded")
+        try:
+            receipt = await self._gate.release_restored(file_id, file, live)
+        except HeldForSnapshots:
+            return AsideOutcome("restored", KEPT_FOR_SNAPSHOTS)
+        await view.replica(member).call(AsideResolve(receipt.file_id, True))
+        return AsideOutcome("restored")
 
 
 class _FileRestore:
@@ -131,12 +145,12 @@ class _FileRestore:
         self._options = majority_quorum_options(coordinator, bucket)
         self._keeps_latest = bucket.properties.conflicts == "latest"
 
-    async def run(self) -> bool:
-        """Return True once the version is served, and False if it is superseded."""
+    async def run(self) -> Version | None:
+        """Return the version once it is served, or None if it is superseded."""
         coordinator = self._coordinator
         version = self._file.version
         if (draft := await self._make_draft()) is None:
-            return False
+            return None
         with VersionImport(
             coordinator, self._bucket, self._file.key, self._options, draft.write
         ) as target:
@@ -145,7 +159,7 @@ class _FileRestore:
             # The copy may have taken long. No tombstone is purged between this read and the write.
             with coordinator.replicas.in_flight.track():
                 if (draft := await self._make_draft()) is None:
-                    return False
+                    return None
                 await target.commit(draft, {})
         await coordinator.closer.require_open(self._bucket)
         return await self._verify()
@@ -181,30 +195,17 @@ class _FileRestore:
             for current in newest.record.siblings()
         )
 
-    async def _verify(self) -> bool:
-        """Return True if the version is served, and False if a concurrent write has won."""
+    async def _verify(self) -> Version | None:
+        """Return the version that is served, or None if a concurrent write has won."""
         read_result = await self._read()
         live = rules.find_same_version(self._file.version, read_result.record)
         if live is None:
             if await self._is_superseded(read_result.record):
-                return False
+                return None
             raise NotReady("The file changed during the restore. Try again.")
         if live.coded:  # Its owners have acknowledged it without looking at its content.
             await self._require_readable(read_result, live)
-            await self._require_fragments()
-        return True
-
-    async def _require_fragments(self) -> None:
-        """Keep a full copy unless the fragments suffice. A read may have used that very copy."""
-        file = self._file
-        coded = self._coordinator.extensions.coded
-        if file.version.coded or coded is None:
-            return
-        if not await coded.has_redundancy((file.bucket_id, file.key), file.version):
-            raise NotReady(
-                "The cluster has it erasure-coded, but lacks fragments, so this copy stays. Try "
-                "again when the cluster is healthy, or export the file and upload it."
-            )
+        return live
 
     async def _copy_content(self, target: VersionImport) -> None:
         body = self._coordinator.contents.stored_body(self._source, self._file.version)

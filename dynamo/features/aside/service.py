@@ -86,7 +86,8 @@ class AsideService:
     async def _resolve(self, op: messages.AsideResolve) -> messages.AsideResolveReply:
         submit = partial(self.kernel.storage.records.submit, frees_space=True)
         if op.is_restored:
-            self.fragments.release(await submit(partial(set_aside.remove_file, file_id=op.id)))
+            receipt = self.kernel.background.gate.countersign(op.id)
+            self.fragments.release(await submit(partial(set_aside.remove_file, receipt=receipt)))
         else:
             await submit(lambda txn, _: set_aside.mark_superseded(txn, op.id))
         return messages.AsideResolveReply()

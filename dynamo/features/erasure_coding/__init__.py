@@ -16,6 +16,7 @@ defines the format of fragments (`dynamo.kernel.model.formats.fragments`).
     fragment_builder       builds this member's fragments from `stripes` and `parity`
     reader                 reads chunks for `downloads`; `chunk_lookup` locates them
     conversion             the task that frees replicas; `capacity` decides whether it fits
+    handover               asks the holders on behalf of the kernel's gate, as does `fragment_check`
     low_space_conversion   converts files one by one on nearly full disks
     repair                 the task that rebuilds lost fragments
     rebalance              the task that checks local fragments, and hands over misplaced ones

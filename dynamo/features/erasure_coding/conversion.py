@@ -11,8 +11,8 @@ from functools import partial
 
 import attrs
 
+from dynamo.features.erasure_coding.handover import FragmentHandover
 from dynamo.features.erasure_coding.holder_client import Verdict, blocked_verdict
-from dynamo.features.erasure_coding.low_space_conversion import convert_files
 from dynamo.features.erasure_coding.messages import CodedFile
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.rules.scheme import large_versions
@@ -25,10 +25,14 @@ from dynamo.features.erasure_coding.scanner import (
     read_versions,
     worst_verdict,
 )
+from dynamo.kernel.handover.gate import HeldForSnapshots
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.membership.cluster_clock import AgreedClock
 from dynamo.kernel.model.formats.fragments import content_id
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.receipts import (
+    FragmentReceipt,
+)
 from dynamo.kernel.model.record import Record, Version
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
@@ -124,9 +128,7 @@ class EncodingTask(ScanningTask):
         return verdicts | await self._encode_versions(plan, due_versions)
 
     def _find_blocker(self, plan: CodePlan, key: bytes) -> Verdict | None:
-        """Return why a key cannot be encoded now (a hold, or an absent holder), or None."""
-        if hold_verdict := self.check_hold():
-            return hold_verdict
+        """Return why a key cannot be encoded now, or None."""
         holders = plan.holders(key)
         if down_holders := self.plans.down_members(holders):
             return blocked_verdict(down_holders)
@@ -137,21 +139,17 @@ class EncodingTask(ScanningTask):
     ) -> dict[bytes, Verdict]:
         """Have the holders build these versions' fragments, and free the confirmed replicas."""
         files = [CodedFile(key, content_id(v.chunks), v.chunks) for key, v in due_versions]
+        handover = FragmentHandover(self.client, plan, files)
+        try:
+            receipt = await self.gate.release_encoded(handover)
+        except HeldForSnapshots as error:
+            return {file.key: self.defer_for_hold(error) for file in files}
         verdicts: dict[bytes, list[Verdict]] = {}
-        confirmed_ids: dict[bytes, list[str]] = {}
-        for (key, version), verdict in zip(
-            due_versions, await convert_files(self.client, plan, files), strict=True
-        ):
-            verdicts.setdefault(key, []).append(verdict)
-            if verdict.outcome == "kept":
-                confirmed_ids.setdefault(key, []).append(version.id)
-        if not self.plans.are_current(plan.bucket_id, plan.terms):
-            return {}  # The placement change triggers a scan, which finds them again.
-        if hold_verdict := self.check_hold():
-            return dict.fromkeys(verdicts, hold_verdict)
-        if confirmed_ids:
+        for file, verdict in zip(files, handover.verdicts, strict=False):
+            verdicts.setdefault(file.key, []).append(verdict)
+        if receipt.contents:
             self._is_freeing = True
-            job = partial(_mark_versions_coded, plan.bucket_id, confirmed_ids)
+            job = partial(_mark_versions_coded, receipt)
             for key, old, new in await self.plans.records.submit(job, frees_space=True):
                 self.record_changed(plan, key, old, new)
             self._is_freeing = False
@@ -178,9 +176,9 @@ def _count_bytes(plan: CodePlan, versions: Iterable[Version]) -> Counter[str]:
 
 
 def _mark_versions_coded(
-    bucket_id: bytes, version_ids: dict[bytes, list[str]], txn: Transaction, effects: CommitEffects
+    receipt: FragmentReceipt, txn: Transaction, effects: CommitEffects
 ) -> list[tuple[bytes, Record, Record]]:
     return [
-        (key, *mark_erasure_coded(txn, effects, bucket_id, key, version_ids[key]))
-        for key in version_ids
+        (key, *mark_erasure_coded(txn, effects, bucket_id, key, receipt))
+        for bucket_id, key, _ in sorted(receipt.contents)
     ]

@@ -8,6 +8,7 @@ from contextlib import suppress
 import attrs
 
 from dynamo.errors import MissingChunks
+from dynamo.features.erasure_coding.fragment_check import count_spare_hosts
 from dynamo.features.erasure_coding.reader import FragmentReader, ReaderContext, RecentChunkCache
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.rules.scheme import K_MAX
@@ -56,8 +57,12 @@ class DownloadSourceSelector:
             copies, reader, cut_search, holders[: plan.k], last_stripe
         ), lease_holders
 
-    async def has_redundancy(self, record_id: RecordId, version: Version) -> bool:
-        return await FragmentReader(self.readers, record_id).has_redundancy(version.chunks[0])
+    def has_code(self, bucket_id: bytes) -> bool:
+        return bucket_id in self.readers.plans.watched_buckets
+
+    async def count_spare_hosts(self, record_id: RecordId, version: Version) -> int:
+        readers = self.readers
+        return await count_spare_hosts(readers.plans, readers.clock, record_id, version.chunks[0])
 
 
 @attrs.frozen

@@ -14,19 +14,20 @@ from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.redundancy.locator import REPLY_TIMEOUT_S
 from dynamo.kernel.redundancy.rules.shards import count_tolerable_failures, group_shards
 from dynamo.kernel.replica.fan_out import query_members
-from dynamo.kernel.replica.transfer import ChunkUnavailable
 
 
-async def require_fragments(
+async def count_spare_hosts(
     plans: CodePlanRegistry, clock: IReactorTime, record_id: RecordId, digest: bytes
-) -> None:
-    """Raise `ChunkUnavailable` unless the file with this chunk has enough reachable fragments.
+) -> int:
+    """Return how many hosts the file with this chunk can lose. Negative if it is unreadable.
 
-    Full copies count only on owners, because the other members are about to drop theirs.
+    Full copies count only on other members that remain owners. The rest are about to drop theirs.
     """
     view = plans.view
     copies = plans.records.buckets.copies_of(record_id[0], view.ring.copies)
-    owners = view.ring.owners(view.ring.partition(*record_id), copies)
+    owners = set(plans.all_members()) - {view.name}
+    for ring in filter(None, (view.ring, view.second_ring)):
+        owners.intersection_update(ring.owners(ring.partition(*record_id), copies))
     request = FindChunks(*record_id, digest)
     for names in (plans.likely_holders(*record_id), plans.all_members()):
         live_members = filter(view.is_healthy, names)
@@ -37,6 +38,6 @@ async def require_fragments(
             for k, index in reply.fragments
             if k > 1 or name in owners
         ]
-        if count_tolerable_failures(group_shards(shards), replies) >= 0:
-            return
-    raise ChunkUnavailable("too few of the file's fragments are on the nodes that are up")
+        if (spare := count_tolerable_failures(group_shards(shards), replies)) >= 0:
+            break
+    return spare

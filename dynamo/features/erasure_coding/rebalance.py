@@ -18,13 +18,13 @@ from dynamo.bounds import BoundedMap
 from dynamo.errors import DynamoError, Overloaded, StorageFault
 from dynamo.features.erasure_coding.chunk_lookup import find_fragment_rows
 from dynamo.features.erasure_coding.fragment_builder import FragmentBuild, FragmentBuilder
+from dynamo.features.erasure_coding.handover import FragmentHandover
 from dynamo.features.erasure_coding.holder_client import (
     BATCH_CHUNKS_MAX,
     TOO_FEW_FRAGMENTS,
     Verdict,
     blocked_verdict,
 )
-from dynamo.features.erasure_coding.low_space_conversion import convert_files
 from dynamo.features.erasure_coding.messages import CodedFile, Content, FragmentsLost, NameFragments
 from dynamo.features.erasure_coding.reader import FileLost, FragmentReader
 from dynamo.features.erasure_coding.rules.placement import CodePlan
@@ -36,6 +36,7 @@ from dynamo.features.erasure_coding.scanner import (
 )
 from dynamo.features.erasure_coding.usage import UsageMeter
 from dynamo.features.erasure_coding.work_queue import BATCH
+from dynamo.kernel.handover.gate import HeldForSnapshots
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.redundancy.service import RedundancyService
 from dynamo.kernel.storage.disk.engine import Transaction
@@ -280,8 +281,6 @@ class FragmentRebalance(ScanningTask):
         self, plan: CodePlan, surplus: dict[bytes, Fragment]
     ) -> dict[bytes, Verdict]:
         """Have the planned holders build their fragments, then delete the `surplus` rows."""
-        if hold_verdict := self.check_hold():
-            return dict.fromkeys(surplus, hold_verdict)
         plans = self.plans
         verdicts = {}
         files = {}
@@ -295,21 +294,18 @@ class FragmentRebalance(ScanningTask):
                     fragment.chunks,
                     old_k=fragment.k,
                 )
-        file_verdicts = await convert_files(self.client, plan, list(files.values()))
-        if not plans.are_current(plan.bucket_id, plan.terms):
-            return {}  # Under the new parameters, this member may have confirmed these rows.
-        if hold_verdict := self.check_hold():  # It may have begun meanwhile.
-            return dict.fromkeys(surplus, hold_verdict)
-        freed_rows = []
-        for (row, file), verdict in zip(files.items(), file_verdicts, strict=True):
-            if verdict.outcome == "kept" and plans.are_members(plan.holders(file.key)):
-                freed_rows.append(row)
+        handover = FragmentHandover(self.client, plan, list(files.values()))
+        try:
+            receipt = await self.gate.release_encoded(handover)
+        except HeldForSnapshots as error:
+            return dict.fromkeys(surplus, self.defer_for_hold(error))
+        for (row, file), verdict in zip(files.items(), handover.verdicts, strict=False):
             verdicts[row] = (
                 _unreadable_verdict(plan, file.key) if verdict.outcome == "lost" else verdict
             )
-        if freed_rows:
+        if receipt.contents:
             await plans.records.submit(
-                partial(fragment_rows.delete_fragments, freed_rows), frees_space=True
+                partial(fragment_rows.drop_moved_fragments, files, receipt), frees_space=True
             )
         return verdicts
 

@@ -22,8 +22,8 @@ from dynamo.features.erasure_coding.rules.placement import CodePlan, Terms
 from dynamo.features.erasure_coding.rules.scheme import large_versions
 from dynamo.features.erasure_coding.store_epochs import StoreEpochTracker
 from dynamo.features.erasure_coding.work_queue import WorkItem, WorkQueue
-from dynamo.kernel.background.snapshot_hold import HOLD_REASON, SnapshotHold
 from dynamo.kernel.background.task import Task
+from dynamo.kernel.handover.gate import HandoverGate, HeldForSnapshots
 from dynamo.kernel.model.record import Version
 from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.records import record_rows, row_keys
@@ -108,7 +108,7 @@ class ScanningTask(Task):
     plans: CodePlanRegistry
     clock: IReactorTime
     epochs: StoreEpochTracker
-    hold: SnapshotHold
+    gate: HandoverGate
     done: int = attrs.field(default=0, init=False)
     queue: WorkQueue = attrs.field(factory=WorkQueue, init=False)
     scans: dict[bytes, BucketScan] = attrs.field(factory=dict, init=False)
@@ -280,15 +280,13 @@ class ScanningTask(Task):
     def granted_share(self) -> float:
         return self.client.share
 
-    def check_hold(self) -> Verdict | None:
-        """During a hold for snapshots, return the verdict that defers an item until its end."""
-        if not self.hold.is_active():
-            return None
+    def defer_for_hold(self, error: HeldForSnapshots) -> Verdict:
+        """Return the verdict that defers an item until the hold for snapshots ends."""
         self._awaits_hold = True
-        return Verdict("away", HOLD_REASON)
+        return Verdict("away", str(error))
 
     def _resume_after_hold(self) -> None:
-        if self._awaits_hold and not self.hold.is_active():
+        if self._awaits_hold and not self.gate.wait_reason():
             self._awaits_hold = False
             for scan in self.scans.values():
                 self._resume_deferred(scan)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 
 from twisted.internet.defer import Deferred
 
@@ -15,7 +14,6 @@ from dynamo.features.erasure_coding.conversion import EncodingTask
 from dynamo.features.erasure_coding.downloads import DownloadSourceSelector
 from dynamo.features.erasure_coding.forecasts import CodeForecaster
 from dynamo.features.erasure_coding.fragment_builder import FragmentBuilder
-from dynamo.features.erasure_coding.fragment_check import require_fragments
 from dynamo.features.erasure_coding.garbage_collection import FragmentCollector
 from dynamo.features.erasure_coding.holder import FragmentHolder
 from dynamo.features.erasure_coding.plans import CodePlanRegistry
@@ -61,11 +59,11 @@ class ErasureCodingService:
         meter = UsageMeter(plans, clock)
         capacity = ConversionSpaceChecker(plans, self.builder, kernel.coordinator.bodies)
         epochs = StoreEpochTracker(kernel.redundancy.locator)
-        hold = background.snapshot_hold
-        self.coding = EncodingTask(plans, clock, epochs, hold, kernel.cluster.agreed_clock)
-        self.rebuilding = FragmentRepairTask(plans, clock, epochs, hold)
+        gate = background.gate
+        self.coding = EncodingTask(plans, clock, epochs, gate, kernel.cluster.agreed_clock)
+        self.rebuilding = FragmentRepairTask(plans, clock, epochs, gate)
         self.rebalance = FragmentRebalance(
-            plans, clock, epochs, hold, self.builder, meter, kernel.redundancy
+            plans, clock, epochs, gate, self.builder, meter, kernel.redundancy
         )
         self.freeing = FragmentCollector(
             plans,
@@ -101,9 +99,7 @@ class ErasureCodingService:
         background.add(*self.tasks)
         background.corruption_repair.rebuilders.append(self.rebalance)
         background.bucket_cleanup.isolated.fragments = readers
-        background.transfer.drained_data.append(self.rebalance)
-        for task in (background.hinted_handoff, background.cleanup):
-            task.require_fragments = partial(require_fragments, self.plans, readers.clock)
+        background.gate.drained_data.append(self.rebalance)
 
     def _handlers(self) -> dict[type[AnyRequest], Handler]:
         lookup = ChunkLookup(self.plans.view, self.plans.records, self.rebalance)

@@ -13,8 +13,9 @@ from dynamo.kernel.background.moved_state import PartitionState, StateCopyTracke
 from dynamo.kernel.background.runner import Runner
 from dynamo.kernel.background.snapshot_hold import SnapshotHold
 from dynamo.kernel.background.task import Task
-from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
+from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.quorum_options import Defaults
+from dynamo.kernel.handover.gate import HandoverGate
 from dynamo.kernel.rebalance.cleanup import Cleanup
 from dynamo.kernel.rebalance.disk_recovery import DiskRecovery
 from dynamo.kernel.rebalance.hint_transfer import HintTransfer
@@ -56,7 +57,7 @@ class BackgroundTasks:
         storage: StorageParts,
         cluster: ClusterParts,
         replica: ReplicaParts,
-        bucket_changes: BucketCoordinator,
+        coordinator: Coordinator,
     ) -> None:
         self._clock = env.reactor
         self._storage = storage
@@ -72,33 +73,33 @@ class BackgroundTasks:
         node_state = storage.node_state
         clock = env.reactor
         rng = env.fork_rng()
-        repair = settings.repair
+        interval = settings.repair.interval
+        buckets = coordinator.buckets
+        self.gate = HandoverGate(view, records, hold, coordinator.extensions.coded)
         context = RepairContext(view, records, replica.tree_responder)
         # Poll often enough to meet the anti-entropy interval.
-        poll_s = min(1.0, repair.interval / 4)
+        poll_s = min(1.0, interval / 4)
 
         # Replica convergence and tombstone garbage collection.
-        isolated_files = IsolatedFiles(view, records, cluster.agreed_clock, bucket_changes)
+        isolated = IsolatedFiles(view, records, cluster.agreed_clock, buckets, self.gate)
         self.hinted_handoff = HintedHandoff(
-            view, records, isolated_files, node_state, clock, env.journal.publish, hold
+            view, records, isolated, node_state, clock, env.journal.publish, self.gate
         )
         new_owners = replica.read_dependencies.new_owners
         self.anti_entropy = AntiEntropy(
-            context, repair.interval, poll_s, clock, rng, new_owners, self._make_state_sources()
+            context, interval, poll_s, clock, rng, new_owners, self._make_state_sources()
         )
         self.index_maintenance = IndexMaintenance(records, poll_s)
-        expiry = RetainedBucketPurger(bucket_changes, records, storage.disk.health)
-        self.bucket_cleanup = PurgedBucketCleaner(records, isolated_files, expiry)
+        expiry = RetainedBucketPurger(buckets, records, storage.disk.health)
+        self.bucket_cleanup = PurgedBucketCleaner(records, isolated, expiry)
         self.purge_rounds = PurgeRounds(view, clock, Random(rng.randbytes(16)), hold, view.peers)
         self.tombstone_collector = TombstoneCollector(
             view, records, self.purge_rounds, cluster.agreed_clock, self._tombstone_keepers
         )
         replica.local.handlers[TombstoneCandidates] = self.tombstone_collector.offer_candidates
 
-        self._build_rebalancing(context, replica, isolated_files, poll_s)
-        self._build_disk_repair(settings, env, bucket_changes.defaults)
-        locator = ShardLocator(view, self.corruption_repair, cluster.identity.boot, node_state)
-        self.inventory = Inventory(locator, node_state, self.sweep)
+        self._build_rebalancing(context, replica, isolated, poll_s)
+        self._build_disk_repair(settings, env, buckets.defaults)
 
     def _build_rebalancing(
         self,
@@ -124,15 +125,15 @@ class BackgroundTasks:
         )
         self.transfer = OwnershipTransfer(
             transfer_puller,
-            HintTransfer(context, clock),
+            HintTransfer(context, self.gate, clock),
             view.layouts,
             replica.read_dependencies,
             isolated_files,
-            self.snapshot_hold,
+            self.gate,
         )
         replica.local.handlers[PullAgain] = self.transfer.handle_pull_again
         has_merged = bool(self._storage.standing.merged_at_ms)
-        self.cleanup = Cleanup(context, node_state, clock, self.snapshot_hold, has_merged)
+        self.cleanup = Cleanup(context, node_state, clock, self.gate, has_merged)
 
     def add(
         self,
@@ -221,6 +222,9 @@ class BackgroundTasks:
         self.sweep = OrphanChunkSweeper(records, repair_task)
         schedule = ScrubSchedule(clock, env.wall_clock, interval, rate)
         self.scrub = Scrubber(records, repair_task, clock, env.metrics, schedule)
+        node_state = self._storage.node_state
+        locator = ShardLocator(view, repair_task, self._cluster.identity.boot, node_state)
+        self.inventory = Inventory(locator, node_state, self.sweep)
 
     def _make_state_sources(self) -> StateCopyTracker:
         return StateCopyTracker(self._cluster.view, self._moved_state)

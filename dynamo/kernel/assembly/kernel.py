@@ -60,7 +60,7 @@ class Kernel:
             *common_args, storage, cluster, replica, self.limits.clients
         )
         self.background = BackgroundTasks(
-            settings, env, storage, cluster, replica, self.coordinator.buckets
+            settings, env, storage, cluster, replica, self.coordinator
         )
         self.redundancy = RedundancyService(
             cluster.view,

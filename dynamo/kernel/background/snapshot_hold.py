@@ -1,7 +1,6 @@
 """The hold under which no member frees data that has moved, so that snapshots may be minutes apart.
 
-A task checks it after the destination has confirmed its copy, and before it frees the source. If it
-finds no hold, that copy predates all snapshots. So a hold need not wait for work in flight. See
+`dynamo.kernel.handover.gate` issues no receipt while it lasts. See
 docs/internals/decisions/0025-snapshots-need-a-hold.md.
 """
 

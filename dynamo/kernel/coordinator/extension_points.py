@@ -138,8 +138,14 @@ class ErasureCodedReader(Protocol):
         `copies` reads full replicas. A version that is still replicated has no fragment holders.
         """
 
-    async def has_redundancy(self, record_id: RecordId, version: Version) -> bool:
-        """Return True if a version's reachable fragments would survive another failure."""
+    def has_code(self, bucket_id: bytes) -> bool:
+        """Return True if a bucket is known to have, or to have had, an erasure code."""
+
+    async def count_spare_hosts(self, record_id: RecordId, version: Version) -> int:
+        """Return how many hosts may fail once this member has dropped its full copy of a version.
+
+        The result is negative if the version would be unreadable.
+        """
 
 
 @attrs.frozen(kw_only=True)

@@ -5,8 +5,8 @@
     cleanup             clearing  deletes the records that this node no longer owns
 
 The first two use `partition_pull`, which runs a `pull_pass` per partition. A leaving member also
-runs a `drain`, which begins with a `bulk_verification`. Drain and cleanup verify and complete
-single replicas with `handover`.
+runs a `drain`. Drain and cleanup pass through `dynamo.kernel.handover`, and `blocked_files` names
+what they wait for.
 
 `outdated_recovery` is no task. While the data directory is outdated, it runs a `journal_replay`,
 and then a `record_review` with `witnesses` if the journal has a gap.

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
+from contextlib import suppress
 from itertools import compress
 
 import attrs
@@ -31,21 +32,20 @@ from dynamo.errors import (
     PeerRefused,
     StorageFault,
 )
-from dynamo.kernel.background.snapshot_hold import HOLD_REASON, SnapshotHold
 from dynamo.kernel.background.task import Task
-from dynamo.kernel.merkle import LEAVES_MAX
-from dynamo.kernel.model.record import Record, RecordId
-from dynamo.kernel.rebalance.handover import confirm_record, deliver_damaged_record
+from dynamo.kernel.handover.gate import HandoverGate
+from dynamo.kernel.handover.verification import CopyVerifier, VerifiedCopy
+from dynamo.kernel.merkle import LEAVES_MAX, fingerprint
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.rebalance.blocked_files import describe_file
 from dynamo.kernel.repair.partition_sync import RepairContext
-from dynamo.kernel.replica.chunk_verification import VERIFY_BATCH, FragmentVerifier, confirm_chunks
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.storage.records import purge
 from dynamo.kernel.storage.records.key_index import IndexEntry, index_row
-from dynamo.kernel.storage.records.purge import HandedOverRecord
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire.peer_messages import Inspect, Merge, TreeKeys
 from dynamo.log import make_logger
-from dynamo.runtime.outcomes import gather_outcomes, gather_results
+from dynamo.runtime.outcomes import gather_results
 
 LEAVES_AT_ONCE = 16
 """Initial number of Merkle leaves listed per step. It adapts to the key density."""
@@ -69,10 +69,6 @@ REJOIN_S = 10.0
 """Seconds for which an evicted member keeps its records, to reuse them if it rejoins at once."""
 
 log = make_logger()
-
-
-class CleanupStopped(NotReady):
-    """The ring has changed, so this node may have to keep these records."""
 
 
 @attrs.define(eq=False)
@@ -99,12 +95,10 @@ class Cleanup(Task):
     context: RepairContext
     node_state: NodeState
     clock: IReactorTime
-    hold: SnapshotHold
+    gate: HandoverGate
 
     has_merged: bool
     """True if an earlier process has brought files from another cluster, which may remain."""
-
-    require_fragments: FragmentVerifier | None = None
 
     dropped: int = 0
     """Records deleted by this process."""
@@ -135,6 +129,9 @@ class Cleanup(Task):
 
     _undelivered_count: int = 0
     """Those of them that an owner still lacks. The others only have a damaged chunk."""
+
+    _last_failure: str = ""
+    """A sentence that names one of them and the cause, after a space."""
 
     _leaves_per_step: int = LEAVES_AT_ONCE
 
@@ -177,8 +174,8 @@ class Cleanup(Task):
             return False
         if not self._pending_partitions and not self._find_unowned():
             return False
-        if self.hold.is_active():
-            self._set_wait_reason(HOLD_REASON)
+        if reason := self.gate.wait_reason():
+            self._set_wait_reason(reason)
             return False
         unowned = self._pending_partitions[0]
         self._sent_bytes = 0
@@ -187,7 +184,7 @@ class Cleanup(Task):
         with self.context.records.in_flight.track():
             try:
                 has_more = await self._clean_batch(unowned)
-            except (PeerFault, NotReady, CleanupStopped) as error:
+            except (PeerFault, NotReady) as error:
                 self._back_off(str(error))
                 return False
         if not has_more:
@@ -197,6 +194,7 @@ class Cleanup(Task):
                 self._record_complete_handover()
             self._back_off(
                 f"{self._undeleted_count} records could not be copied to all of their owners."
+                f"{self._last_failure}"
             )
         pause_s = max((self.dropped - dropped_before) / KEYS_PER_S, self._sent_bytes / BYTES_PER_S)
         pause_s = max(pause_s, self._verified_chunks / VERIFIED_PER_S)
@@ -265,6 +263,7 @@ class Cleanup(Task):
                     )
         self._undeleted_count = 0
         self._undelivered_count = 0
+        self._last_failure = ""
         if not self._pending_partitions:
             self._set_wait_reason("")
             self._record_complete_handover()
@@ -286,103 +285,67 @@ class Cleanup(Task):
         )
         owners = self._required_owners(unowned.partition, unowned.copies)
         if not owners:
-            raise CleanupStopped("The ring has changed.")
+            raise NotReady("The ring has changed.")
         if entries:
             self._require_owners_up(owners)
             self._adapt_batch_size(len(entries), len(leaves))
-            chunks = await self._digests_for_batch(list(entries.values())[:KEYS_AT_ONCE])
-            if len(entries) > len(chunks):
-                entries = dict(list(entries.items())[: len(chunks)])
+            verifier = self.gate.begin(self)
+            count = await self._count_batch(list(entries.values())[:KEYS_AT_ONCE])
+            if len(entries) > count:
+                entries = dict(list(entries.items())[:count])
                 horizon = next(reversed(entries))
             listings, end = await self._list_owner_keys(unowned, owners, leaves)
             # An owner may have listed fewer keys than this node. Go only as far as all lists do.
             if end and (not horizon or end < horizon):
                 horizon = end
                 entries = {row: entry for row, entry in entries.items() if row <= end}
-            confirmed_keys = await self._sync_owners(entries, owners, listings)
-            self._undelivered_count += len(entries) - len(confirmed_keys)
-            confirmed_keys = await self._read_back(confirmed_keys, owners[0])
-            confirmed_keys = [
-                candidate
-                for candidate in confirmed_keys
-                if await self._confirm_chunks(candidate[:2], chunks, owners)
-            ]
-            dropped = await self._drop_records(confirmed_keys)
+            synced_entries = await self._sync_owners(verifier, entries, owners, listings)
+            self._undelivered_count += len(entries) - len(synced_entries)
+            copies = await gather_results(
+                self.context.slots.run(self._read_back, verifier, entry, owners)
+                for entry in synced_entries
+            )
+            self._verified_chunks = verifier.chunks_read // len(owners)
+            dropped = await self._drop_records([copy for copy in copies if copy])
             self._undeleted_count += len(entries) - dropped
         unowned.after = horizon
         if not horizon:
             del unowned.leaves[: len(leaves)]
         return bool(unowned.leaves)
 
-    async def _digests_for_batch(
-        self, entries: Sequence[IndexEntry]
-    ) -> dict[RecordId, list[bytes] | None]:
-        """Return the chunk digests of as many keys as fit in one step, None for corrupt records."""
+    async def _count_batch(self, entries: Sequence[IndexEntry]) -> int:
+        """Return how many of these keys the owners can verify in one step."""
         records = self.context.records
         record_ids = [(e.bucket_id, e.key) for e in entries]
         await records.preload(record_ids, bytes_max=BYTES_PER_S)
-        digests: dict[RecordId, list[bytes] | None] = {}
-        count = 0
-        for record_id in record_ids:
-            try:
-                digests[record_id] = sorted(
-                    records.read_owned_and_fallback(*record_id)[0].chunk_digests()
-                )
-            except Corrupt:
-                digests[record_id] = None
-            count += len(digests[record_id] or ())
-            if count >= VERIFIED_PER_S:
-                break
-        return digests
+        chunk_count = 0
+        for count, record_id in enumerate(record_ids, 1):
+            with suppress(Corrupt):
+                chunk_count += len(records.read_owned_and_fallback(*record_id)[0].chunk_digests())
+            if chunk_count >= VERIFIED_PER_S:
+                return count
+        return len(entries)
 
     async def _read_back(
-        self, confirmed_keys: Sequence[HandedOverRecord], owner: str
-    ) -> list[HandedOverRecord]:
-        """Return the records that `owner` can read from disk, which its index does not prove."""
+        self, verifier: CopyVerifier, entry: IndexEntry, owners: Sequence[str]
+    ) -> VerifiedCopy | None:
+        """Verify a record, unless it has changed since all owners had it."""
         records = self.context.records
+        record_id = (entry.bucket_id, entry.key)
+        bucket = records.buckets.by_id.get(entry.bucket_id)
+        try:
+            record = records.read_owned_and_fallback(*record_id)[0]
+            if bucket is None or fingerprint(index_row(*record_id), record) != entry.fingerprint:
+                return None
+            merge = Merge(*record_id, record, bucket.properties.conflicts == "latest")
+            return await verifier.read_back(merge, owners)
+        except (StorageFault, PeerRefused) as error:
+            self._record_failure(entry, error)
+            return None
 
-        async def confirm(bucket_id: bytes, key: bytes) -> bool:
-            bucket = records.buckets.by_id.get(bucket_id)
-            latest = bucket is not None and bucket.properties.conflicts == "latest"
-            try:
-                record = records.read_owned_and_fallback(bucket_id, key)[0]
-                if record.siblings():
-                    merge = Merge(bucket_id, key, record, latest)
-                    await confirm_record(self.context, owner, merge, self)
-            except (StorageFault, PeerRefused):
-                return False
-            return True
-
-        results = await gather_results(
-            self.context.slots.run(confirm, *candidate[:2]) for candidate in confirmed_keys
-        )
-        return list(compress(confirmed_keys, results))
-
-    async def _confirm_chunks(
-        self, record_id: RecordId, chunks: dict[RecordId, list[bytes] | None], owners: Sequence[str]
-    ) -> bool:
-        """Return True once all owners have intact copies of a key's chunks."""
-        view = self.context.view
-        digests = chunks[record_id]
-        if digests is None:
-            return False
-        for start in range(0, len(digests), VERIFY_BATCH):
-            if view.layout != self._layout:
-                raise CleanupStopped("The ring is changing.")
-            batch = digests[start : start + VERIFY_BATCH]
-            self._verified_chunks += len(batch)
-            confirmations = (
-                confirm_chunks(
-                    view, owner, record_id, batch, require_fragments=self.require_fragments
-                )
-                for owner in map(view.replica, owners)
-            )
-            try:
-                await gather_results(confirmations)
-            except (StorageFault, PeerRefused) as error:
-                log.debug("Keeping a record whose replicas are unverified: {why}", why=error)
-                return False
-        return True
+    def _record_failure(self, entry: IndexEntry, error: DynamoError) -> None:
+        name = describe_file(self.context, (entry.bucket_id, entry.key))
+        self._last_failure = f" One is the file {name}: {str(error).rstrip('.')}."
 
     def _adapt_batch_size(self, keys: int, leaves: int) -> None:
         """Adapt the number of leaves per step to the observed key density."""
@@ -412,82 +375,54 @@ class Cleanup(Task):
                     raise PeerProtocolError(owner, "sent the same keys twice")
                 ends.append(reply.last)
             listings.append(
-                {
-                    index_row(bucket_id, key): fingerprint
-                    for bucket_id, key, fingerprint in reply.keys
-                }
+                {index_row(bucket_id, key): digest for bucket_id, key, digest in reply.keys}
             )
         return listings, min(ends, default=b"")
 
     async def _sync_owners(
         self,
+        verifier: CopyVerifier,
         entries: dict[bytes, IndexEntry],
         owners: Sequence[str],
         listings: Sequence[dict[bytes, int]],
-    ) -> list[HandedOverRecord]:
-        """Send records to owners that lack them, and return the keys that all owners now have.
+    ) -> list[IndexEntry]:
+        """Send records to owners that lack them, and return the entries that all owners now have.
 
         `listings` has each owner's fingerprints.
         """
-        confirmed_keys: list[HandedOverRecord] = []
-        calls = []
-        for row, entry in entries.items():
-            fingerprint = entry.fingerprint
-            assert fingerprint is not None
-            stale_owners = [
-                owner
-                for owner, listing in zip(owners, listings, strict=True)
-                if listing.get(row) != fingerprint
-            ]
-            if stale_owners:
-                calls.append(self.context.slots.run(self._hand_over, entry, stale_owners))
-            else:
-                confirmed_keys.append((entry.bucket_id, entry.key, fingerprint))
-        outcomes = await gather_outcomes(calls)
-        for ok, result in outcomes:
-            if ok:
-                confirmed_keys += [] if result is None else [result]
-            elif not result.check(DynamoError):
-                log.failure("A record could not be copied to its owners", failure=result)
-            else:
-                log.debug("An unowned record could not be handed over yet: {why}", why=result.value)
-        return confirmed_keys
 
-    async def _hand_over(
-        self, entry: IndexEntry, stale_owners: Sequence[str]
-    ) -> HandedOverRecord | None:
-        """Send a record to owners that lack it. Return None if one of them still lacks it."""
-        records = self.context.records
-        view = self.context.view
-        bucket_id = entry.bucket_id
-        key = entry.key
-        bucket = records.buckets.by_id.get(bucket_id)
-        if bucket is None:
-            return None
-        latest = bucket.properties.conflicts == "latest"
-        try:
-            record = records.read_owned_and_fallback(bucket_id, key, with_body=False)[0]
-        except Corrupt:
-            return None
-        for owner in stale_owners:
-            if await self._has_record(owner, bucket_id, key, record, latest):
-                continue
-            if view.layout != self._layout:
-                raise CleanupStopped("The ring is changing.")
-            await records.preload([(bucket_id, key)])
+        async def sync(row: bytes, entry: IndexEntry) -> bool:
             try:
-                record = records.read_owned_and_fallback(bucket_id, key)[0]
-            except Corrupt:
-                return None
-            self._has_met_last_copy |= bool(record.siblings())
-            merge = Merge(bucket_id, key, record, latest)
-            await deliver_damaged_record(self.context, owner, merge, self)
-            self._sent_bytes += sum(version.size for version in record.versions)
-            if not await self._has_record(owner, bucket_id, key, record, latest):
-                return None
-        # Return the listed fingerprint, so that a record that has changed since is not deleted.
-        assert entry.fingerprint is not None
-        return bucket_id, key, entry.fingerprint
+                for owner, listing in zip(owners, listings, strict=True):
+                    if listing.get(row) != entry.fingerprint:
+                        await self.context.slots.run(self._send_record, verifier, entry, owner)
+            except DynamoError as error:
+                self._record_failure(entry, error)
+                return False
+            return True
+
+        are_synced = await gather_results(sync(*item) for item in entries.items())
+        return list(compress(entries.values(), are_synced))
+
+    async def _send_record(self, verifier: CopyVerifier, entry: IndexEntry, owner: str) -> None:
+        """Send a record to an owner that lacks it. Raises `DynamoError` if it still does."""
+        records = self.context.records
+        record_id = (entry.bucket_id, entry.key)
+        bucket = records.buckets.by_id.get(entry.bucket_id)
+        if bucket is None:
+            raise NotReady("Its bucket was deleted.")
+        latest = bucket.properties.conflicts == "latest"
+        record = records.read_owned_and_fallback(*record_id, with_body=False)[0]
+        if await self._has_record(owner, *record_id, record, latest):
+            return
+        await verifier.throttle()
+        await records.preload([record_id])
+        record = records.read_owned_and_fallback(*record_id)[0]
+        self._has_met_last_copy |= bool(record.siblings())
+        await verifier.send_surviving(Merge(*record_id, record, latest), owner)
+        self._sent_bytes += sum(version.size for version in record.versions)
+        if not await self._has_record(owner, *record_id, record, latest):
+            raise NotReady(f"{owner} has not stored the record.")
 
     async def _has_record(
         self, owner: str, bucket_id: bytes, key: bytes, record: Record, latest: bool
@@ -498,17 +433,12 @@ class Cleanup(Task):
         merged = owner_record.merge(record.strip(), latest=latest)
         return owner_record.has_history() and merged.has_same_versions(owner_record)
 
-    async def _drop_records(self, confirmed_keys: list[HandedOverRecord]) -> int:
-        """Delete the confirmed records unless they have changed. Return the number deleted."""
-        if not confirmed_keys:
+    async def _drop_records(self, copies: list[VerifiedCopy]) -> int:
+        """Delete the verified records unless they have changed. Return the number deleted."""
+        if not copies:
             return 0
-        if self.context.view.layout != self._layout:
-            raise CleanupStopped("The ring is changing.")
-        if self.hold.is_active():
-            raise NotReady(HOLD_REASON)
-        count = await purge.purge_unowned(
-            self.context.records, self.node_state.actor, confirmed_keys
-        )
+        receipt = self.gate.release_records(copies)
+        count = await purge.purge_unowned(self.context.records, self.node_state.actor, receipt)
         self.dropped += count
         return count
 

@@ -15,16 +15,17 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 
 import attrs
-from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import Corrupt, DynamoError, NotReady
+from dynamo.kernel.handover.bulk_verification import BulkVerifier
+from dynamo.kernel.handover.gate import HandoverGate
+from dynamo.kernel.handover.verification import CopyVerifier, VerifiedCopy
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.record import EMPTY, Record, RecordId
-from dynamo.kernel.rebalance.bulk_verification import BulkVerifier
-from dynamo.kernel.rebalance.handover import BLOCKED_ADVICE, confirm_record, describe_file
+from dynamo.kernel.rebalance.blocked_files import BLOCKED_ADVICE, describe_file
+from dynamo.kernel.rebalance.partition_pull import PartitionPuller
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
 from dynamo.kernel.repair.partition_sync import RepairContext
-from dynamo.kernel.replica.chunk_verification import VERIFY_BATCH, confirm_chunks
 from dynamo.kernel.replica.record_verification import RECORDS_MAX
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.disk.engine import View
@@ -50,11 +51,15 @@ RETRY_S = 5.0
 class DrainScan:
     """One scan of the records of a member that is not in the pending ring."""
 
-    context: RepairContext
-    verifier: BulkVerifier
+    puller: PartitionPuller
+    gate: HandoverGate
     isolated: IsolatedFiles
     pending_ring: Ring
-    clock: IReactorTime
+
+    context: RepairContext = attrs.field(init=False)
+    _verifier: CopyVerifier = attrs.field(init=False)
+    _retry_verifier: CopyVerifier = attrs.field(init=False)
+    """For blocked records, whose repeated reads are no progress."""
 
     _cursors: list[tuple[str, bytes, bytes]] = attrs.field(init=False)
     """The table, bucket id and next key of each remaining range."""
@@ -65,16 +70,18 @@ class DrainScan:
     """The records that could not be handed over, with the reason."""
 
     _queue: deque[RecordId] = attrs.field(factory=deque, init=False)
-    _confirmed: set[RecordId] = attrs.field(factory=set, init=False)
+    _confirmed: dict[RecordId, VerifiedCopy] = attrs.field(factory=dict, init=False)
     """The records of the last page that an owner has confirmed."""
 
     _retry_at: float = attrs.field(default=0.0, init=False)
     _records_verified: int = attrs.field(default=0, init=False)
-    _chunks_verified: int = attrs.field(default=0, init=False)
     _total: int = attrs.field(init=False)
     """An estimate of the number of records."""
 
     def __attrs_post_init__(self) -> None:
+        self.context = self.puller.context
+        self._verifier = self.gate.begin(self.puller.pace, is_departure=True)
+        self._retry_verifier = self.gate.begin(self.puller.pace, is_departure=True)
         records = self.context.records
         self._total = records.totals()[0] + tombstone_index.count_tombstones(records.engine.view())
         deleted_buckets = records.buckets.purged
@@ -106,14 +113,14 @@ class DrainScan:
 
     def work_done(self) -> int:
         """Return a number that rises with each verified record or chunk, but not in retries."""
-        return self._records_verified + self._chunks_verified + self.verifier.chunks_read
+        return self._records_verified + self._verifier.chunks_read
 
     async def step(self) -> bool:
         """Verify or hand over a batch of records. Return True if there may be more to do now."""
         if not self._queue:
             if self._cursors and len(self._blocked) < BLOCKED_MAX:
                 await self._verify_page()
-            elif self._blocked and self.clock.seconds() >= self._retry_at:
+            elif self._blocked and self.puller.clock.seconds() >= self._retry_at:
                 self._queue.extend(self._blocked)
             elif self._is_in_deleted and not self._blocked:
                 self._is_in_deleted = False
@@ -128,7 +135,7 @@ class DrainScan:
             )
             for _ in batch:
                 self._queue.popleft()
-            self._retry_at = self.clock.seconds() + RETRY_S
+            self._retry_at = self.puller.clock.seconds() + RETRY_S
         return True
 
     async def _verify_page(self) -> None:
@@ -138,53 +145,58 @@ class DrainScan:
         page, next_key = await records.preloader.call(
             lambda: _read_page(records.engine.view(), table, bucket_id, start)
         )
-        confirmed_ids = await self._confirm_in_bulk(bucket_id, page)
+        copies = await self._confirm_in_bulk(bucket_id, page)
         # Nothing is awaited from here on, so an interrupted step skips no record.
         self._cursors[-1:] = [] if next_key is None else [(table, bucket_id, next_key)]
-        self._confirmed = confirmed_ids
+        self._confirmed = {copy.record_id: copy for copy in copies}
         is_deleted = bucket_id in records.buckets.purged or bucket_id in records.buckets.retained
         self._queue.extend(
-            record_id for record_id in page if is_deleted or record_id not in confirmed_ids
+            record_id for record_id in page if is_deleted or record_id not in self._confirmed
         )
         self._records_verified += len(page) - len(self._queue)
 
     async def _confirm_in_bulk(
         self, bucket_id: bytes, page: Mapping[RecordId, Record]
-    ) -> set[RecordId]:
+    ) -> list[VerifiedCopy]:
         bucket = self.context.records.buckets.by_id.get(bucket_id)
         if bucket is None:
-            return set()
+            return []
         by_owner: dict[str, dict[RecordId, Record]] = {}
         for record_id, record in page.items():
             owner = next(self._live_owners(record_id), None)
             if owner is not None and record.has_history():
                 by_owner.setdefault(owner, {})[record_id] = record
         latest = bucket.properties.conflicts == "latest"
+        verifier = BulkVerifier(self._verifier, self.context.slots, self.puller)
         requests = (
-            self.verifier.confirm(*owner_records, latest=latest)
-            for owner_records in by_owner.items()
+            verifier.confirm(*owner_records, latest=latest) for owner_records in by_owner.items()
         )
-        return set().union(*await gather_results(requests))
+        return [copy for copies in await gather_results(requests) for copy in copies]
 
     async def _attempt_handover(self, record_id: RecordId) -> None:
-        is_deleted = record_id[0] in self.context.records.buckets.purged
         try:
-            if is_deleted or record_id[0] in self.context.records.buckets.retained:
-                await self._save_isolated(record_id)
-            if not is_deleted and record_id not in self._confirmed:
-                await self._offer_to_owners(record_id)
+            copy = await self._verify_record(record_id)
         except DynamoError as error:
             self._blocked[record_id] = str(error)
         else:
-            self._blocked.pop(record_id, None)
+            self._blocked.pop(copy.record_id, None)
             self._records_verified += 1
+
+    async def _verify_record(self, record_id: RecordId) -> VerifiedCopy:
+        buckets = self.context.records.buckets
+        is_purged = record_id[0] in buckets.purged
+        if is_purged or record_id[0] in buckets.retained:
+            await self._save_isolated(record_id)
+        if is_purged:
+            return self._verifier.confirm_unneeded(record_id, self._read_record(record_id))
+        return self._confirmed.get(record_id) or await self._offer_to_owners(record_id)
 
     async def _save_isolated(self, record_id: RecordId) -> None:
         records = self.context.records
         with records.in_flight.track():
             has_hint = bool(records.hints.targets_of(records.engine.view(), *record_id))
             record = self._read_record(record_id)
-            await self.isolated.save(*record_id, record, self.verifier, missed=has_hint)
+            await self.isolated.save(*record_id, record, self._verifier, missed=has_hint)
 
     def _read_record(self, record_id: RecordId) -> Record:
         try:
@@ -200,34 +212,24 @@ class DrainScan:
         """Iterate over the pending owners that are up, in the order in which they are asked."""
         return filter(self.context.view.is_healthy, reversed(self._owners(record_id)))
 
-    async def _offer_to_owners(self, record_id: RecordId) -> None:
+    async def _offer_to_owners(self, record_id: RecordId) -> VerifiedCopy:
         """Hand a record to the first pending owner that accepts it, or raise `NotReady`."""
         reason = f"{', '.join(hosts_of(self._owners(record_id)))} must be up"
         for owner in self._live_owners(record_id):
             try:
-                await self._hand_over(record_id, owner)
+                return await self._hand_over(record_id, owner)
             except DynamoError as error:
                 reason = str(error)
-            else:
-                return
         raise NotReady(reason)
 
-    async def _hand_over(self, record_id: RecordId, owner: str) -> None:
-        view = self.context.view
-        records = self.context.records
-        with records.in_flight.track():
-            record = self._read_record(record_id)
-            bucket = records.buckets.by_id.get(record_id[0])
-            if bucket is None or not record.has_history():
-                return
-            merge = Merge(*record_id, record, bucket.properties.conflicts == "latest")
-            await confirm_record(self.context, owner, merge, self.verifier)
-        digests = sorted(record.chunk_digests())
-        for start in range(0, len(digests), VERIFY_BATCH):
-            await self.verifier.throttle()
-            batch = digests[start : start + VERIFY_BATCH]
-            await confirm_chunks(view, view.replica(owner), record_id, batch, is_leaving=True)
-            self._chunks_verified += record_id not in self._blocked
+    async def _hand_over(self, record_id: RecordId, owner: str) -> VerifiedCopy:
+        verifier = self._retry_verifier if record_id in self._blocked else self._verifier
+        record = self._read_record(record_id)
+        bucket = self.context.records.buckets.by_id.get(record_id[0])
+        if bucket is None or not record.has_history():
+            return verifier.confirm_unneeded(record_id, record)
+        merge = Merge(*record_id, record, bucket.properties.conflicts == "latest")
+        return await verifier.read_back(merge, [owner])
 
 
 def _read_page(

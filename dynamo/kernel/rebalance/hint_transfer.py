@@ -14,11 +14,11 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, NotReady, PeerRefused
+from dynamo.kernel.handover.gate import HandoverGate
 from dynamo.kernel.hosts import hosts_of
-from dynamo.kernel.rebalance.handover import deliver_damaged_record, describe_file
+from dynamo.kernel.rebalance.blocked_files import describe_file
 from dynamo.kernel.repair.hinted_handoff import BATCH, BATCH_BYTES
 from dynamo.kernel.repair.partition_sync import RepairContext
-from dynamo.kernel.replica.chunk_verification import confirm_chunks
 from dynamo.kernel.replica.transfer import TransferThrottle, deliver_record
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.row_codec import Hint
@@ -35,6 +35,7 @@ log = make_logger()
 @attrs.define(eq=False)
 class HintTransfer:
     context: RepairContext
+    gate: HandoverGate
     clock: IReactorTime
     pace: TransferThrottle | None = None
     """Set by the task that runs this worker."""
@@ -178,12 +179,11 @@ class HintTransfer:
         partition = pending_ring.partition(merge.bucket_id, merge.key)
         owners = pending_ring.owners(partition, merkle_index.copies_of(merge.bucket_id))
         is_leaving = all(member.name != view.name for member in pending_ring.members)
-        record_id = (merge.bucket_id, merge.key)
-        digests = sorted(merge.record.chunk_digests())
+        verifier = self.gate.begin(self.pace, is_departure=True)
         for name in filter(self._recipients.__contains__, owners):
             if is_leaving:
-                await deliver_damaged_record(self.context, name, merge, self.pace)
-                await confirm_chunks(view, view.replica(name), record_id, digests, is_leaving=True)
+                await verifier.send_surviving(merge, name)
+                await verifier.read_back(merge, [name])
             else:
                 await deliver_record(view, view.replica(name), merge, self.pace)
         # A leaving node's hints are lost, so at least one pending owner must have received the

@@ -13,15 +13,17 @@ member comes up with an older layout, since that member may have written to the 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Protocol
 
 import attrs
 
-from dynamo.kernel.background.snapshot_hold import HOLD_REASON, SnapshotHold
+from dynamo.errors import NotReady
 from dynamo.kernel.background.task import Task
+from dynamo.kernel.handover.gate import HandoverGate
 from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.membership.layout.service import LayoutService
-from dynamo.kernel.rebalance.bulk_verification import BulkVerifier
+from dynamo.kernel.model.receipts import (
+    TransferReceipt,
+)
 from dynamo.kernel.rebalance.drain import DrainScan
 from dynamo.kernel.rebalance.hint_transfer import HintTransfer
 from dynamo.kernel.rebalance.partition_pull import DISK_FULL_MESSAGE, PartitionPuller
@@ -49,20 +51,7 @@ NEVER = float("inf")
 
 START_MESSAGE = "The ring is changing. Copying {left} partitions from other members"
 
-OWNERS_COPYING = "The new owners must copy and verify the data of the leaving member."
-
 log = make_logger()
-
-
-class DrainParticipant(Protocol):
-    """Extension point for data besides records, such as fragments, that a leaving member must hand
-    over."""
-
-    done: int
-    """The number of items that are finished."""
-
-    def stay_reason(self) -> str:
-        """Return why this node cannot leave yet, or ""."""
 
 
 @attrs.define(eq=False)
@@ -79,8 +68,7 @@ class OwnershipTransfer(Task):
 
     read_dependencies: ReadDependencies
     isolated: IsolatedFiles
-    hold: SnapshotHold
-    drained_data: list[DrainParticipant] = attrs.field(factory=list)
+    gate: HandoverGate
 
     _layout: Layout = NONE
     """The layout that this node prepares for."""
@@ -154,10 +142,15 @@ class OwnershipTransfer(Task):
                 return True
             reason = self._restart_if_too_early() or self._incomplete_reason(pending_ring)
         if not reason and self._ready_version != layout.version:
-            if self._has_promised_pull:
-                self._restart_transfer(layout)
-                return True
-            self._report_ready()
+            try:
+                receipt = self.gate.release_member(layout, self._drain)
+            except NotReady as error:
+                reason = str(error)
+            else:
+                if self._has_promised_pull:
+                    self._restart_transfer(layout)
+                    return True
+                self._report_ready(receipt)
         self._set_wait_reason(reason if self._ready_version != layout.version else "")
         self._idle_inputs = inputs if not reason else None
         return False
@@ -213,7 +206,7 @@ class OwnershipTransfer(Task):
         """Return `TransferReport.work_done`."""
         counts = [self.puller.work_done, self.puller.state.version, self.hint_transfer.work_done]
         if self._is_leaving():
-            counts += [source.done for source in self.drained_data]
+            counts += [source.done for source in self.gate.drained_data]
         return sum(counts) + (0 if self._drain is None else self._drain.work_done())
 
     def transfers(self, now: float) -> list[Moving]:
@@ -287,19 +280,11 @@ class OwnershipTransfer(Task):
         if self._drain is None:
             if not self._is_leaving() or self._copying_owners(pending_ring):
                 return False
-            verifier = BulkVerifier(self.puller, self._layout)
-            self._drain = DrainScan(
-                self.puller.context, verifier, self.isolated, pending_ring, self.puller.clock
-            )
+            self._drain = DrainScan(self.puller, self.gate, self.isolated, pending_ring)
         has_more = await self._drain.step()
         if has_more and self._ready_version != self._layout.version:
             self._set_wait_reason(self._drain.stay_reason())
         return has_more
-
-    def _undrained_reason(self) -> str:
-        if self._drain is not None:
-            return self._drain.stay_reason()
-        return OWNERS_COPYING if self._is_leaving() else ""
 
     def _check_trees_ready(self) -> bool:
         """Return True if the Merkle trees are ready. Otherwise invalidate the planned pulls."""
@@ -372,18 +357,13 @@ class OwnershipTransfer(Task):
                 "leaving. If that node is down, start it, or remove it if it is permanently "
                 "lost."
             )
-        if not pending_ring.has_member(self.puller.context.view.name):
-            for reason in filter(None, (source.stay_reason() for source in self.drained_data)):
-                return reason
-        if self.hold.is_active():
-            return HOLD_REASON  # After the switch, a leaving member would take its data away.
-        return self.hint_transfer.wait_reason(pending_ring) or self._undrained_reason()
+        return self.hint_transfer.wait_reason(pending_ring)
 
     def _log_progress(self) -> None:
         self.puller.log_progress(START_MESSAGE, "copied")
 
-    def _report_ready(self) -> None:
-        self._ready_version = self._layout.version
+    def _report_ready(self, receipt: TransferReceipt) -> None:
+        self._ready_version = receipt.layout_version
         self._has_reported = True
         progress = self.puller.state.progress(self.puller.clock.seconds())
         emit = log.info if self.puller.check_worth_logging() else log.debug
@@ -394,7 +374,7 @@ class OwnershipTransfer(Task):
             size=progress.bytes,
             passed=self.hint_transfer.hints_sent,
         )
-        self.layouts.report_synced(self._ready_version)
+        self.layouts.report_synced(receipt)
 
     def _set_wait_reason(self, reason: str) -> None:
         """Record why the transfer is blocked, and log the reason if it persists."""

@@ -25,7 +25,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import DynamoError, StorageFull
 from dynamo.kernel.background.moved_state import StateCopyTracker
-from dynamo.kernel.rebalance.handover import BLOCKED_ADVICE
+from dynamo.kernel.rebalance.blocked_files import BLOCKED_ADVICE
 from dynamo.kernel.rebalance.pull_pass import PartitionPull
 from dynamo.kernel.repair.partition_sync import RepairContext
 from dynamo.kernel.replica.chunk_verification import find_unreadable

@@ -11,7 +11,7 @@ import attrs
 
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, PeerProtocolError
 from dynamo.kernel.model.record import Record, RecordId
-from dynamo.kernel.rebalance.handover import describe_file
+from dynamo.kernel.rebalance.blocked_files import describe_file
 from dynamo.kernel.repair.partition_sync import PartitionSync
 from dynamo.kernel.replica.transfer import ChunkUnavailable
 from dynamo.kernel.ring.layout.data_requirements import Moving

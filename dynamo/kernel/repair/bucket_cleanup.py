@@ -9,6 +9,7 @@ import attrs
 
 from dynamo.errors import DynamoError
 from dynamo.kernel.background.task import Task
+from dynamo.kernel.handover.gate import HeldForSnapshots
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.isolated_writes import CLOCK_SKEW_MS
 from dynamo.kernel.repair.bucket_expiry import RetainedBucketPurger
@@ -34,6 +35,9 @@ class DeletedBucket(NamedTuple):
 
     generation: int
     """The retained generation, which is only scanned for isolated files, or 0 once purged."""
+
+    is_scanned: bool = False
+    """True if its files have moved, and only a hold for snapshots keeps it."""
 
     @property
     def is_purged(self) -> bool:
@@ -84,17 +88,24 @@ class PurgedBucketCleaner(Task):
         if not self._queue or not self.records.in_flight.has_passed(self._queue[0].barrier):
             return False
         bucket = self._queue[0]
-        if self._scan_cursor is not None:
+        if self._scan_cursor is not None and not bucket.is_scanned:
             return await self._move_isolated_files(bucket)
         if not bucket.is_purged or bucket.bucket_id not in self.records.buckets.purged:
             self._advance_queue()
             return True
+        try:
+            receipt = self.isolated.gate.release_bucket(bucket.bucket_id)
+        except HeldForSnapshots as error:
+            self._failures[bucket.bucket_id] = b"", str(error)
+            self._queue[0] = bucket._replace(is_scanned=True)
+            return self._postpone()
+        self._failures.pop(bucket.bucket_id, None)
         view = self.isolated.view
         emptied_ms = self.records.buckets.get(bucket.name).last_emptied_at_ms
         peers = [member.name for member in view.ring.members if member.name != view.name]
         since_stamp = (emptied_ms + CLOCK_SKEW_MS) << LOGICAL_BITS
         if await purge_bucket_records(
-            self.records, bucket.bucket_id, since_stamp=since_stamp, other_nodes=peers
+            self.records, receipt, since_stamp=since_stamp, other_nodes=peers
         ):
             self.expiry.shortage.reset()
         else:
@@ -135,6 +146,10 @@ class PurgedBucketCleaner(Task):
                     name=bucket.name,
                     why=error,
                 )
+        return self._postpone()
+
+    def _postpone(self) -> bool:
+        """Move the first generation to the back. Return True if another has yet to be tried."""
         self._queue.rotate(-1)
         self._scan_cursor = b""
         self._postponed_count += 1

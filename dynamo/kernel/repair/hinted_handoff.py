@@ -10,6 +10,7 @@ except for files that belong to its successor (`isolated_files`).
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 import attrs
@@ -18,26 +19,24 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.bounds import BoundedMap
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, NotReady, PeerRefused
-from dynamo.kernel.background.snapshot_hold import SnapshotHold
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.events import Notify, hints_delivered
+from dynamo.kernel.handover.gate import HandoverGate
+from dynamo.kernel.handover.verification import CopyVerifier, PartialCopy, VerifiedCopy
 from dynamo.kernel.interfaces import ClusterView, Replica
+from dynamo.kernel.model.receipts import (
+    NO_RECEIPT,
+)
 from dynamo.kernel.model.record import Context, Record
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
-from dynamo.kernel.replica.chunk_verification import VERIFY_BATCH, FragmentVerifier, confirm_chunks
 from dynamo.kernel.replica.transfer import (
     ChunkUnavailable,
-    deliver_record,
-    deliver_to_owners,
     fetch_chunk,
-    hand_over_record,
     other_members,
     send_missing_chunks,
 )
 from dynamo.kernel.storage.records.hints import hint_row
-from dynamo.kernel.storage.records.record_rows import HELD
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.storage.records.row_keys import row_key
 from dynamo.kernel.storage.row_codec import Hint
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire import peer_messages
@@ -47,9 +46,6 @@ from dynamo.runtime.outcomes import gather_results
 BATCH = 64
 BATCH_BYTES = 8 * 1024 * 1024
 """Approximate bytes sent to one member per batch. Larger files span several batches."""
-
-CONFIRMED_AT_ONCE = 4 * VERIFY_BATCH
-"""Chunks of one file that its target verifies in one batch."""
 
 REPORTED_MIN = 100
 """The minimum number of delivered hints that is published as an event if their target was never
@@ -88,8 +84,7 @@ class HintedHandoff(Task):
     node_state: NodeState
     clock: IReactorTime
     notify: Notify
-    hold: SnapshotHold
-    require_fragments: FragmentVerifier | None = None
+    gate: HandoverGate
     delivered: int = 0
     delivered_at: dict[str, float] = attrs.field(factory=dict)
     """By target, the time when it last received a hint."""
@@ -118,10 +113,10 @@ class HintedHandoff(Task):
     )
     """The context and the number of chunks sent for each partly sent file, by hint row."""
 
-    _confirmed_chunks: BoundedMap[bytes, tuple[Context, int]] = attrs.field(
+    _confirmed_chunks: BoundedMap[bytes, PartialCopy] = attrs.field(
         factory=lambda: BoundedMap(PARTIAL_MAX)
     )
-    """The record's context and the number of chunks that the target has verified, by hint row."""
+    """How far the target has verified each large file, by hint row."""
 
     def undeliverable_counts(self) -> dict[str, int]:
         """Return for each member that is up how many of its hints cannot be delivered."""
@@ -156,7 +151,7 @@ class HintedHandoff(Task):
         # An evicted one may, since it either takes part in a purge or becomes outdated by it.
         if self._is_removed(self.view.name) and not self.view.layout.is_evicted(self.view.name):
             return False
-        if self._retained_rows and not self.hold.is_active():
+        if self._retained_rows and not self.gate.wait_reason():
             self._retained_rows.clear()
         targets = filter(self._can_deliver_to, sorted(self.records.hints.counts))
         return any(await gather_results(map(self._deliver_in_flight, targets)))
@@ -181,6 +176,7 @@ class HintedHandoff(Task):
         is_removed = self._is_removed(target)
         started_at = self.clock.seconds()
         stuck_rows = self._stuck_rows.setdefault(target, {})
+        verifier = self.gate.begin(self)
         calls = []
         rows = []
         hints = []
@@ -194,7 +190,7 @@ class HintedHandoff(Task):
             if stuck_rows.get(row) == record.context or self._is_retained(target, row, hint):
                 continue
             merge = self._make_merge(hint, record)
-            calls.append(Deferred.fromCoroutine(self._send_record(target, merge, row)))
+            calls.append(Deferred.fromCoroutine(self._send_record(verifier, target, merge, row)))
             rows.append(row)
             hints.append(hint)
             size += sum(version.size for version in record.versions if not version.coded)
@@ -209,10 +205,9 @@ class HintedHandoff(Task):
                 self._missing_since.pop(row, None)
             elif result.check(PeerRefused, MissingChunks, ChunkUnavailable, Corrupt):
                 self._record_undeliverable(target, row, hint, result.value)
-        if finished_hints := self._retain_fallbacks(target, delivered_hints):
-            await self.records.drop_hints(target, self.node_state.actor, finished_hints)
-            self.delivered += len(finished_hints)
-            self._report_delivered(target, len(finished_hints), started_at, is_removed)
+        copies = [result for ok, result in outcomes if ok]
+        if delivered_hints and (count := await self._drop_hints(target, delivered_hints, copies)):
+            self._report_delivered(target, count, started_at, is_removed)
         # If every hint of a full batch was skipped, there may be others after them.
         is_skipped = not calls and len(batch) == BATCH and not has_wrapped
         return bool(delivered_hints) or is_partial or is_skipped
@@ -220,24 +215,23 @@ class HintedHandoff(Task):
     def _is_retained(self, target: str, row: bytes, hint: Hint) -> bool:
         return self._retained_rows.get(target, {}).get(row) == hint.sequence
 
-    def _retain_fallbacks(self, target: str, delivered_hints: list[Hint]) -> list[Hint]:
-        """Return the hints to drop. A hold for snapshots keeps those with a fallback replica."""
-        if not delivered_hints or not self.hold.is_active():
-            return delivered_hints
-        view = self.records.engine.view()
-        retained_rows = self._retained_rows.setdefault(target, {})
-        finished_hints = []
-        for hint in delivered_hints:
-            if view.get(HELD, row_key(hint.bucket_id, hint.key)) is None:
-                finished_hints.append(hint)
-            elif len(retained_rows) < RETAINED_MAX:
+    async def _drop_hints(self, target: str, hints: list[Hint], copies: list[VerifiedCopy]) -> int:
+        """Return how many hints are done. Without a receipt, those with a fallback replica stay."""
+        receipt = NO_RECEIPT
+        with suppress(NotReady):
+            receipt = self.gate.release_records(copies)
+        kept_hints = await self.records.drop_hints(target, self.node_state.actor, hints, receipt)
+        for hint in kept_hints:
+            retained_rows = self._retained_rows.setdefault(target, {})
+            if len(retained_rows) < RETAINED_MAX:
                 retained_rows[hint_row(target, hint.bucket_id, hint.key)] = hint.sequence
-        return finished_hints
+        return len(hints) - len(kept_hints)
 
     def _report_delivered(
         self, target: str, count: int, started_at: float, is_removed: bool
     ) -> None:
         """Count delivered hints, and publish an event when the target has received all."""
+        self.delivered += count
         self.delivered_at[target] = self.clock.seconds()
         first_started_at, earlier_count = self._active_handoffs.pop(target, (started_at, 0))
         count += earlier_count
@@ -293,7 +287,9 @@ class HintedHandoff(Task):
             return True
         return now - self._missing_since.setdefault(row, now) >= MISSING_GRACE_S
 
-    async def _send_record(self, target: str, merge: peer_messages.Merge, row: bytes) -> None:
+    async def _send_record(
+        self, verifier: CopyVerifier, target: str, merge: peer_messages.Merge, row: bytes
+    ) -> VerifiedCopy:
         """Deliver a hinted record to its target, or to the current owners if that was removed.
 
         In a deleted bucket, tombstones are still delivered, so that the target does not move the
@@ -302,12 +298,14 @@ class HintedHandoff(Task):
         if merge.bucket_id in self.records.buckets.purged:
             if merge.record.is_tombstone() and not self._is_removed(target):
                 await self.view.replica(target).call(merge)
+            copy = verifier.confirm_unneeded((merge.bucket_id, merge.key), merge.record)
         elif self._is_removed(target):
-            await self._send_to_owners(merge)
+            copy = await verifier.deliver_to_owners(merge, None)
         else:
-            await self._send_to_target(self.view.replica(target), merge, row)
+            copy = await self._send_to_target(verifier, self.view.replica(target), merge, row)
         if self.records.buckets.deleted_name(merge.bucket_id) is not None:
             await self.isolated.save(merge.bucket_id, merge.key, merge.record, self, missed=True)
+        return copy
 
     async def _send_next_chunks(self, replica: Replica, row: bytes, record: Record) -> None:
         """Send the next chunks of a large file. Raise `_PartialDelivery` if there are more."""
@@ -330,34 +328,9 @@ class HintedHandoff(Task):
             self._sent_chunks[row] = record.context, sent_count
             raise _PartialDelivery
 
-    async def _confirm_piece(
-        self, replica: Replica, row: bytes, merge: peer_messages.Merge
-    ) -> None:
-        """Have the target verify a hint's next chunks. Raise `_PartialDelivery` if more remain."""
-        record_id = (merge.bucket_id, merge.key)
-        record = merge.record
-        context, confirmed_count = self._confirmed_chunks.pop(row, (record.context, 0))
-        chunks = [digest for digests in record.chunk_lists() for digest in digests]
-        if (
-            not chunks
-            or not self.records.read_owned_and_fallback(*record_id, with_body=False)[1].versions
-        ):
-            return  # An owner keeps its own copy.
-        confirmed_count = confirmed_count if context == record.context else 0
-        await confirm_chunks(
-            self.view,
-            replica,
-            record_id,
-            chunks[confirmed_count : confirmed_count + CONFIRMED_AT_ONCE],
-            require_fragments=self.require_fragments,
-        )
-        if confirmed_count + CONFIRMED_AT_ONCE < len(chunks):
-            self._confirmed_chunks[row] = record.context, confirmed_count + CONFIRMED_AT_ONCE
-            raise _PartialDelivery
-
     async def _send_to_target(
-        self, replica: Replica, merge: peer_messages.Merge, row: bytes
-    ) -> None:
+        self, verifier: CopyVerifier, replica: Replica, merge: peer_messages.Merge, row: bytes
+    ) -> VerifiedCopy:
         """Send a hinted record to its target and, during a ring change, to the pending owners.
 
         A pending owner may have pulled the partition before the target had the record. Raises
@@ -366,28 +339,28 @@ class HintedHandoff(Task):
         view = self.view
         layout = self.view.layout
         pending_ring = view.second_ring if layout.stage == "coming" else view.ring
-        if row not in self._confirmed_chunks:
+        if (progress := self._confirmed_chunks.pop(row, None)) is None:
             await self._send_next_chunks(replica, row, merge.record)
-        peer_context = await deliver_record(view, replica, merge, self)
-        is_retained = merge.bucket_id in self.records.buckets.retained
-        if merge.record.context and not peer_context and not is_retained:
-            raise NotReady("The bucket was deleted, and this node has not heard of it yet.")
-        await self._confirm_piece(replica, row, merge)
+        copy = await verifier.deliver_hint(merge, replica.name, progress)
+        if isinstance(copy, PartialCopy):
+            self._confirmed_chunks[row] = copy
+            raise _PartialDelivery
         if view.layout != layout:
             raise NotReady("The ring has changed.")
         if layout.stage == "steady" or pending_ring is None:
-            return
+            return copy
         copies = self.records.buckets.copies_of(merge.bucket_id, pending_ring.copies)
         down_owners = []
         for owner in pending_ring.owners(
             pending_ring.partition(merge.bucket_id, merge.key), copies
         ):
             if owner == view.name or view.is_healthy(owner):
-                await hand_over_record(view, view.replica(owner), merge, self)
+                await verifier.deliver(merge, owner)
             else:
                 down_owners.append(owner)
         if down_owners:
             raise NotReady(f"{', '.join(down_owners)} must be up, as a future owner of the key.")
+        return copy
 
     def _can_deliver_to(self, target: str) -> bool:
         """Return True if the target is up, or was removed so that its hints go to other owners."""
@@ -398,11 +371,6 @@ class HintedHandoff(Task):
         """Return True if `target` is no longer in the layout."""
         layout = self.view.layout
         return layout.version > 0 and not layout.has_member(target)
-
-    async def _send_to_owners(self, merge: peer_messages.Merge) -> None:
-        """Store a record on all owners of its key, or a hint for each owner that is down."""
-        copies = self.records.buckets.copies_of(merge.bucket_id, self.view.ring.copies)
-        await deliver_to_owners(self.view, copies, merge, self, None, self.require_fragments)
 
     def _make_merge(self, hint: Hint, record: Record) -> peer_messages.Merge:
         bucket = self.records.buckets.by_id.get(hint.bucket_id)

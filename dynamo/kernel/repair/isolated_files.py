@@ -13,6 +13,7 @@ import attrs
 
 from dynamo.errors import Corrupt, MissingChunks
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
+from dynamo.kernel.handover.gate import HandoverGate
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.membership.cluster_clock import AgreedClock
 from dynamo.kernel.model import isolated_writes
@@ -21,7 +22,7 @@ from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.reconciliation import import_cutoff_ms
 from dynamo.kernel.model.record import Record, RecordId
-from dynamo.kernel.replica.transfer import FetchChunk, TransferThrottle, deliver_to_owners
+from dynamo.kernel.replica.transfer import FetchChunk, TransferThrottle
 from dynamo.kernel.storage.records import record_rows, row_keys
 from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.kernel.storage.records.record_store import RecordStore
@@ -47,6 +48,7 @@ class IsolatedFiles:
     records: RecordStore
     clock: AgreedClock
     bucket_changes: BucketCoordinator
+    gate: HandoverGate
     fragments: FragmentSource | None = None
 
     async def save(
@@ -71,13 +73,12 @@ class IsolatedFiles:
         if not new_record.has_history():
             return
         latest = bucket.properties.conflicts == "latest"
-        copies = self.records.buckets.copies_of(bucket.bucket_id, self.view.ring.copies)
         merge = Merge(bucket.bucket_id, new_key, new_record, latest)
         source = None
         if self.fragments is not None and any(version.coded for version in record.versions):
             source = self.fragments.chunk_fetcher_for((bucket_id, key))
         try:
-            await deliver_to_owners(self.view, copies, merge, pace, source)
+            await self.gate.move_to_successor(bucket_id, merge, pace, source)
         except MissingChunks as error:
             if not all(self.view.is_healthy(member.name) for member in self.view.ring.members):
                 raise  # A node that is down may have the chunks.

@@ -1,25 +1,16 @@
-"""Verifies a peer's chunks before this node drops its own copies.
-
-A merge only checks that chunk files exist. If one is corrupt, the sender may hold the last intact
-copy.
-"""
+"""Has a member read chunks against their digests. A merge only checks that their files exist."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 
-from dynamo.errors import Corrupt, MissingChunks, PeerRefused, StorageFault
-from dynamo.kernel.interfaces import ClusterView, Replica
-from dynamo.kernel.model.record import RecordId
+from dynamo.errors import PeerRefused, StorageFault
+from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.message import PeerReply
-from dynamo.runtime.byte_source import LARGE_READ
 
 VERIFY_BATCH = 8
 """The limit on chunks per verification request."""
-
-FragmentVerifier = Callable[[RecordId, bytes], Awaitable[None]]
-"""Extension point. Raises `StorageFault` unless the file with this chunk has enough fragments."""
 
 
 async def find_unverified(target: Replica, digests: Sequence[bytes]) -> list[bytes]:
@@ -50,44 +41,3 @@ async def find_unreadable(holder: Replica, digests: Sequence[bytes]) -> list[byt
         except StorageFault:
             bad_digests.append(digest)
     return bad_digests
-
-
-async def confirm_chunks(
-    view: ClusterView,
-    target: Replica,
-    record_id: RecordId,
-    digests: Sequence[bytes],
-    *,
-    is_leaving: bool = False,
-    require_fragments: FragmentVerifier | None = None,
-) -> None:
-    """Verify and repair the chunks on `target`, so that this node can drop its copies.
-
-    `target` must have merged the record. Only chunks that it still references are sent. Those that
-    it has replaced by fragments must pass `require_fragments`. Raises the errors of that check, of
-    `target` and of the local disk. That includes `Corrupt` for a quarantined chunk, which may yet
-    prove intact, unless this member `is_leaving` and so keeps its quarantine anyway.
-    """
-    if target.name == view.name:
-        return
-    bad_digests = await find_unverified(target, digests)
-    if not bad_digests:
-        return
-    reply = await target.call(peer_messages.Read(*record_id, True))
-    for version in reply.record.versions:
-        coded_digests = set(bad_digests).intersection(version.chunks if version.coded else ())
-        if coded_digests and require_fragments is not None:
-            await require_fragments(record_id, min(coded_digests))
-    for digest in sorted(reply.record.chunk_digests().intersection(bad_digests)):
-        with await view.transfers.take(LARGE_READ):
-            try:
-                data = await view.replica(view.name).read_chunk(digest)
-            except MissingChunks:
-                continue  # There is no local copy to lose. The target repairs from other nodes.
-            except Corrupt:
-                if is_leaving:
-                    continue
-                raise
-            await target.write_chunk(digest, data)
-        if await find_unverified(target, [digest]):
-            raise StorageFault(f"{target.name} cannot read a chunk that it has just stored.")

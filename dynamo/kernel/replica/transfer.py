@@ -19,7 +19,6 @@ from twisted.python.failure import Failure
 from dynamo.errors import Corrupt, MissingChunks, NotReady, PeerFault, PeerUnreachable, StorageFault
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.record import Context
-from dynamo.kernel.replica.chunk_verification import FragmentVerifier, confirm_chunks
 from dynamo.kernel.replica.read_dependencies import is_abandoned
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.message import AnyRequest
@@ -171,21 +170,6 @@ async def deliver_record(
     return reply.context
 
 
-async def hand_over_record(
-    view: ClusterView,
-    target: Replica,
-    merge: peer_messages.Merge,
-    pace: TransferThrottle | None = None,
-    source: FetchChunk | None = None,
-    require_fragments: FragmentVerifier | None = None,
-) -> None:
-    """Deliver a record and verify its chunks on `target`, so that local copies can be dropped."""
-    await deliver_record(view, target, merge, pace, source)
-    digests = sorted(merge.record.chunk_digests())
-    record_id = (merge.bucket_id, merge.key)
-    await confirm_chunks(view, target, record_id, digests, require_fragments=require_fragments)
-
-
 async def store_sending_chunks(
     view: ClusterView,
     target: Replica,
@@ -212,33 +196,6 @@ async def store_sending_chunks(
                 target, error.digests, fetch, memory=view.transfers, pace=pace
             )
     return await store()
-
-
-async def deliver_to_owners(
-    view: ClusterView,
-    copies: int,
-    merge: peer_messages.Merge,
-    pace: TransferThrottle | None = None,
-    source: FetchChunk | None = None,
-    require_fragments: FragmentVerifier | None = None,
-) -> None:
-    """Store a record on its `copies` owners in both the current and the pending ring.
-
-    Owners that are down get a hint. Raises the errors of the owners, or `MissingChunks`.
-    """
-    owners: dict[str, None] = {}
-    for ring in (view.ring, view.second_ring):
-        if ring is not None:
-            partition = ring.partition(merge.bucket_id, merge.key)
-            owners |= dict.fromkeys(ring.owners(partition, copies))
-    for owner in owners:
-        if owner == view.name or view.is_healthy(owner):
-            await hand_over_record(
-                view, view.replica(owner), merge, pace, source, require_fragments
-            )
-        elif merge.record.has_history():
-            hinted_merge = msgspec.structs.replace(merge, hint_for=owner)
-            await deliver_record(view, view.replica(view.name), hinted_merge, pace, source)
 
 
 def other_members(view: ClusterView, target: str) -> list[Replica]:

@@ -299,7 +299,7 @@ class HealthSnapshotter:
         handoff = self._background.hinted_handoff
         condition = f"hints for {name}"
         count = self._records.hints.counts.get(name, 0)
-        if not count or not peer.is_running or handoff.hold.is_active():
+        if not count or not peer.is_running or handoff.gate.wait_reason():
             self._condition_since.pop(condition, None)
             return 0
         since = max(

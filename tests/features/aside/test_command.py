@@ -8,6 +8,8 @@ from functools import partial
 import pytest
 
 from dynamo.features.aside import service
+from dynamo.kernel.model.formats.fragments import content_id
+from dynamo.kernel.model.receipts import FragmentReceipt
 from dynamo.kernel.storage.records import set_aside
 from dynamo.kernel.storage.records.record_rows import mark_erasure_coded
 from tests.features.aside.conftest import ENCRYPTED, LARGE
@@ -85,8 +87,9 @@ def test_an_erasure_coded_file_without_fragments_is_named(store, tmp_path, is_pu
     store.cluster.pass_time(1)
     records = store.cluster.nodes["n2"].records
     bucket_id = records.buckets.get(BUCKET).bucket_id
-    ids = [version.id for version in records.read(bucket_id, b"coded").versions]
-    encode = partial(mark_erasure_coded, bucket_id=bucket_id, key=b"coded", version_ids=ids)
+    (version,) = records.read(bucket_id, b"coded").versions
+    receipt = FragmentReceipt({(bucket_id, b"coded", content_id(version.chunks))})
+    encode = partial(mark_erasure_coded, bucket_id=bucket_id, key=b"coded", receipt=receipt)
     store.cluster.wait(records.submit(encode, frees_space=True))
     set_all_aside(store.cluster, "n2")
     if is_purged:

@@ -11,6 +11,7 @@ from dynamo.features.aside import messages, rules
 from dynamo.features.aside.restore import AsideRestorer
 from dynamo.kernel.coordinator.version_import import VersionImport
 from dynamo.kernel.model.documents import make_documents
+from dynamo.kernel.model.formats.merge_attributes import RETENTION
 from dynamo.kernel.model.formats.versions import NULL, make_version_id
 from dynamo.kernel.model.record import EMPTY, Record, Version
 from dynamo.kernel.storage.records import set_aside
@@ -26,8 +27,13 @@ def list_ids(cluster: TestCluster, name: str) -> list[bytes]:
     return [file_id for file_id, _ in set_aside.walk_files(cluster.nodes[name].engine.view())]
 
 
+def make_restorer(cluster: TestCluster, name: str) -> AsideRestorer:
+    node = cluster.nodes[name]
+    return AsideRestorer(node.coordinator, node.background.gate, cluster.clock)
+
+
 def restore_all(cluster: TestCluster, name: str) -> list[str]:
-    restorer = AsideRestorer(cluster.nodes[name].coordinator, cluster.clock)
+    restorer = make_restorer(cluster, name)
     return [
         outcome.state for outcome in cluster.run(restorer.restore(name, list_ids(cluster, name)))
     ]
@@ -86,7 +92,7 @@ def test_files_whose_long_keys_begin_alike_return_under_their_own_keys() -> None
 def test_the_id_of_a_restored_file_does_not_select_the_next_file() -> None:
     cluster = with_files_aside("a", "b")
     first, second = list_ids(cluster, "n1")
-    restorer = AsideRestorer(cluster.nodes["n1"].coordinator, cluster.clock)
+    restorer = make_restorer(cluster, "n1")
     states = [cluster.run(restorer.restore("n1", [first]))[0].state for _ in range(2)]
     assert (states, list_ids(cluster, "n1")) == (["restored", "gone"], [second])
 
@@ -137,3 +143,14 @@ def test_a_restore_does_not_give_up_the_last_copy_of_a_file_whose_fragments_are_
     cluster.replace_disks(*cluster.holders()[:2])
     states = restore_all(cluster, name)
     assert (states, len(list_ids(cluster, name))) == (["failed"], 1)
+
+
+def test_a_restore_replaces_no_older_version_under_a_governance_lock() -> None:
+    cluster = with_files_aside("k")
+    lock = make_documents({RETENTION: f"GOVERNANCE {2**50}"})
+    locked = Record({"a": 1}, (replace(OLD, body=b"x", notes=lock),))
+    for node in cluster.up:
+        cluster.wait(node.records.merge(node.buckets.get("b").bucket_id, b"k", locked))
+    (outcome,) = cluster.run(make_restorer(cluster, "n1").restore("n1", list_ids(cluster, "n1")))
+    assert (outcome.state, cluster.bodies("n2", "k")) == ("failed", [b"x"])
+    assert "GOVERNANCE still protects" in outcome.reason

@@ -103,7 +103,7 @@ def test_siblings_return_once_although_the_restore_was_interrupted(store, monkey
         store.ask("PUT", SIBLINGS, body, {"X-Dynamo-Context": context}, port=API_PORT)
     set_all_aside(store.cluster, "n2")
     with monkeypatch.context() as patch:
-        patch.setattr(set_aside, "remove_file", lambda *_, file_id: [])
+        patch.setattr(set_aside, "remove_file", lambda *_, receipt: [])
         assert run_restore(store) == (2, 0, 0)
     assert run_restore(store) == (2, 0, 0)
     assert sorted(v.size for v in read_record(store, "both", "key").versions) == [3, len(LARGE)]
@@ -185,3 +185,15 @@ def test_files_that_cannot_be_restored_are_named_and_stay(store) -> None:
     assert store.get("lost").status == 404
     assert store.api("GET", "/v1/aside?member=n2")[1]["count"] == 3
     assert list_severities(store) == ["warn"]
+
+
+def test_a_restore_during_a_hold_serves_the_file_and_frees_nothing(store) -> None:
+    store.put("k", LARGE)
+    set_all_aside(store.cluster, "n2")
+    store.api("PUT", "/v1/snapshot/hold", b'{"seconds": 600}')
+    result = store.dynamo("aside", "restore", "n2")
+    assert (result.exit_code, store.get("k").body) == (0, LARGE)
+    assert restore.KEPT_FOR_SNAPSHOTS in result.output
+    assert list_severities(store) == ["warn"]
+    store.api("DELETE", "/v1/snapshot/hold")
+    assert (run_restore(store), list_severities(store)) == ((1, 0, 0), [])

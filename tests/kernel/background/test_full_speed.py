@@ -16,6 +16,7 @@ from dynamo.kernel.wire.message import PeerRequest
 from dynamo.kernel.wire.peer_messages import ChunksKeep
 from tests.kernel.rebalance.test_ownership_transfer import count
 from tests.support.cluster import TestCluster, body_of
+from tests.support.receipts import drop_delivered_hints
 
 CHUNKS, CHUNK_BYTES, CHUNK_S = 96, 1024, 0.1
 BODY = body_of(CHUNKS * CHUNK_BYTES)
@@ -42,7 +43,7 @@ def miss_write_and_hint(cluster: TestCluster) -> tuple[str, Task]:
     miss_write(cluster)
     node = cluster.nodes["n1"]
     hints = [hint for _, hint in node.records.hints.read_batch(node.engine.view(), "n3", b"", 10)]
-    cluster.wait(node.records.drop_hints("n3", node.node_state.actor, hints))
+    cluster.wait(drop_delivered_hints(node.records, "n3", node.node_state.actor, hints))
     partition = cluster.ring.partition(hints[0].bucket_id, b"k")
     asker = "n3" if partition % 2 else "n1"
     return asker, cluster.nodes[asker].repair

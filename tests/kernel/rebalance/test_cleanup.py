@@ -10,14 +10,14 @@ from typing import Any
 import pytest
 
 from dynamo.errors import NotReady
+from dynamo.kernel.background.snapshot_hold import SnapshotHold
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
-from dynamo.kernel.merkle import fingerprint
 from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.receipts import Receipt
 from dynamo.kernel.rebalance import cleanup as clearing_module
 from dynamo.kernel.rebalance.cleanup import RETRY_S
 from dynamo.kernel.replica import tree_responder
 from dynamo.kernel.storage.records import actor_epochs, purge
-from dynamo.kernel.storage.records.key_index import index_row
 from dynamo.kernel.wire import peer_messages
 from tests.kernel.rebalance.test_ownership_transfer import cluster_of, count, fill, transfer
 from tests.kernel.repair.test_anti_entropy import write
@@ -200,7 +200,12 @@ def test_a_record_is_kept_if_an_owner_does_not_store_it(fault: str) -> None:
     assert node.owned("k").siblings()
     assert node.cleanup.dropped == 0
     why = "1 records could not be copied to all of their owners."
-    assert node.cleanup.wait_reason == why
+    cause = {
+        "full": f"{b}: This node's disk is full",
+        "refuses": "no",
+        "forgets": f"{b} has not stored the record",
+    }[fault]
+    assert node.cleanup.wait_reason == f"{why} One is the file 'b/k': {cause}."
     cluster.nodes[b].engine.bytes_max = None
     cluster.link(d, b).refuse = lambda op: None
     if fault == "forgets":
@@ -314,13 +319,12 @@ def test_a_corrupt_row_is_not_dropped() -> None:
     node = cluster.nodes["n1"]
     made = write(cluster, "n2", "k")
     bucket_id = node.buckets.get("b").bucket_id
-    mark = fingerprint(index_row(bucket_id, b"k"), made)
     for damaged in (True, False):
         cluster.wait(node.records.merge(bucket_id, b"k", made))
         if damaged:
             node.damage("k")
             cluster.wait(node.records.merge(bucket_id, b"k", made))
-        dropped = purge.purge_unowned(node.records, "n1", [(bucket_id, b"k", mark)])
+        dropped = purge.purge_unowned(node.records, "n1", Receipt({(bucket_id, b"k"): made}))
         assert cluster.wait(dropped) == (0 if damaged else 1)
         if damaged:
             cluster.mend("n1")
@@ -558,9 +562,8 @@ def test_a_node_reports_last_copies_until_their_owner_has_them() -> None:
 
 def test_a_hold_that_begins_during_the_comparison_keeps_the_record(monkeypatch) -> None:
     cluster, _, other, _ = with_spare_copies(1)
-    cleanup = cluster.nodes[other].cleanup
     count(cluster)
     cluster.sent.clear()
-    monkeypatch.setattr(type(cleanup.hold), "is_active", lambda _: bool(cluster.sent))
+    monkeypatch.setattr(SnapshotHold, "is_active", lambda _: bool(cluster.sent))
     assert clear(cluster, other) == 0
     assert cluster.sent

@@ -157,8 +157,8 @@ def test_a_leaving_member_hands_over_every_record_of_a_long_queue(monkeypatch) -
 
 @pytest.mark.parametrize("index", range(4))
 def test_one_corrupt_chunk_among_many_is_replaced_before_a_member_leaves(index, monkeypatch):
-    monkeypatch.setattr("dynamo.kernel.rebalance.bulk_verification.VERIFY_BATCH", 1)
-    monkeypatch.setattr(drain, "VERIFY_BATCH", 1)
+    monkeypatch.setattr("dynamo.kernel.handover.bulk_verification.VERIFY_BATCH", 1)
+    monkeypatch.setattr("dynamo.kernel.handover.verification.VERIFY_BATCH", 1)
     cluster = cluster_of(2, 2, n=2)
     bodies = cluster.nodes["n1"].coordinator.bodies
     bodies.inline_max, bodies.chunk_bytes = 99, 100

@@ -15,6 +15,7 @@ from dynamo.kernel.interfaces import RingChangeStatus
 from dynamo.kernel.membership.layout.ring_changes import HostRemovalService
 from dynamo.kernel.membership.layout.service import MAY_FOLLOW, LayoutBuilder
 from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.receipts import TransferReceipt
 from dynamo.kernel.ring.layout.data_requirements import Moving, TransferReport
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.recovery import Progress
@@ -285,11 +286,11 @@ def test_each_member_reports_the_layout_it_uses_and_the_one_it_has_data_for() ->
     names = "n1", "n2", "n3", "n9"
     assert [seen.acked_layout(name) for name in names] == [version] * 3 + [0]
     assert [seen.synced_layout(name) == version for name in names] == [True, True, False, False]
-    cluster.nodes["n3"].view.layouts.report_synced(version - 1)
+    cluster.nodes["n3"].view.layouts.report_synced(TransferReceipt(version - 1))
     assert cluster.nodes["n3"].view.layouts.synced == 0
     cluster.pass_time(3)
     assert n1.view.layout.version == version, "n3 has the data for an earlier layout only"
-    cluster.nodes["n3"].view.layouts.report_synced(version)
+    cluster.nodes["n3"].view.layouts.report_synced(TransferReceipt(version))
     settle(cluster, "n1", "n2", "n3")
 
 

@@ -526,7 +526,7 @@ def test_a_hold_keeps_a_fallback_copy_and_still_delivers_its_later_writes(monkey
     owner, fallback = cluster.ranking("k")
     with monkeypatch.context() as patch:
         patch.setattr(
-            type(cluster.nodes[fallback].hinted_handoff.hold), "is_active", lambda _: True
+            type(cluster.nodes[fallback].background.snapshot_hold), "is_active", lambda _: True
         )
         for body in (b"old", b"new"):
             cluster.put_without(owner, fallback, "k", body)

@@ -10,6 +10,7 @@ import pytest
 
 from dynamo.errors import NotReady, QuorumNotMet
 from dynamo.features.access.rules.entries import Right, key_entry_name
+from dynamo.kernel.background.snapshot_hold import SnapshotHold
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.buckets.operations import BucketOperations
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
@@ -509,3 +510,25 @@ def test_a_corrupt_record_does_not_keep_the_files_after_it_from_moving() -> None
     rows.set(old_id + b"a", b"rotten")
     clean_up(cluster, "n1")
     assert cluster.nodes["n2"].owned("z", "one").siblings()
+
+
+def test_a_hold_keeps_the_source_of_a_moved_file(purges: bool, monkeypatch) -> None:
+    cluster = made_again()
+    cluster.put("n1", "k")
+    old_id = cluster.nodes["n1"].buckets.get("b").bucket_id
+
+    def count_sources() -> int:
+        return sum(node.records.read(old_id, b"k").has_history() for node in cluster.up)
+
+    cluster.pass_time(1)
+    link(cluster, ALONE, OTHERS, up=True)
+    hear(cluster)
+    with monkeypatch.context() as patch:
+        patch.setattr(SnapshotHold, "is_active", lambda _: True)
+        clean_up(cluster)
+        cluster.hand_off()
+        assert cluster.bodies("n2", "k") == [b"x"]
+        assert all(cluster.nodes[name].records.read(old_id, b"k").versions for name in ALONE)
+    clean_up(cluster)
+    cluster.hand_off()
+    assert count_sources() == (0 if purges else 3)

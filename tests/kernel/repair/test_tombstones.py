@@ -13,6 +13,7 @@ from dynamo.kernel.storage.records import purge_journal, tombstone_index
 from dynamo.kernel.wire import control_messages, peer_messages
 from tests.support.cluster import TestCluster
 from tests.support.cluster_node import TestNode
+from tests.support.receipts import drop_delivered_hints
 
 
 def rows(node: TestNode, table: str) -> int:
@@ -92,7 +93,7 @@ def test_a_tombstone_is_kept_until_an_owner_that_missed_the_delete_has_it() -> N
     cluster.delete("n1", "k")
     for node in cluster.nodes.values():
         for _, hint in node.records.hints.read_batch(node.engine.view(), "n3", b"", 10):
-            cluster.wait(node.records.drop_hints("n3", node.actor, [hint]))
+            cluster.wait(drop_delivered_hints(node.records, "n3", node.actor, [hint]))
     cluster.heal("n3")
     assert cluster.reap() == 2
     assert cluster.nodes["n3"].owned("k").siblings()

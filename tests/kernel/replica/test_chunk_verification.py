@@ -18,7 +18,7 @@ from dynamo.errors import (
 )
 from dynamo.kernel.coordinator.bodies import uploads
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
-from dynamo.kernel.repair.hinted_handoff import CONFIRMED_AT_ONCE
+from dynamo.kernel.handover.verification import CONFIRMED_AT_ONCE
 from dynamo.kernel.replica.chunk_verification import VERIFY_BATCH, handle_verify
 from dynamo.kernel.replica.transfer import ChunkUnavailable, fetch_chunk
 from dynamo.kernel.wire.peer_messages import ChunksVerify
@@ -222,7 +222,7 @@ def test_a_file_that_is_replaced_during_its_verification_is_verified_from_its_st
     monkeypatch,
 ) -> None:
     monkeypatch.setattr(uploads, "CHUNK_BYTES", 70_000)
-    monkeypatch.setattr("dynamo.kernel.repair.hinted_handoff.CONFIRMED_AT_ONCE", 1)
+    monkeypatch.setattr("dynamo.kernel.handover.verification.CONFIRMED_AT_ONCE", 1)
     body = body_of(3 * 70_000)
     cluster, owner, fallback = held_for_an_owner(body, has_record=False)
     assert cluster.run(cluster.nodes[fallback].hinted_handoff.step())
@@ -236,7 +236,7 @@ def test_a_file_that_is_replaced_during_its_verification_is_verified_from_its_st
 
 @pytest.mark.parametrize("rank", [0, 1, 2])
 def test_every_owner_verifies_every_chunk_before_a_spare_copy_goes(rank, monkeypatch) -> None:
-    monkeypatch.setattr("dynamo.kernel.rebalance.cleanup.VERIFY_BATCH", 1)
+    monkeypatch.setattr("dynamo.kernel.handover.verification.VERIFY_BATCH", 1)
     cluster = cluster_of(4, 4)
     *owners, other = cluster.ranking("k")
     cluster.put(other, "k", BODY, options={"n": 4, "w": 4})

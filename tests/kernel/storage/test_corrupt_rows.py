@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from dynamo.errors import Corrupt, MissingChunks
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.receipts import BucketReceipt
 from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records import actor_epochs, bucket_sizes, row_keys
@@ -32,6 +33,7 @@ from tests.support.disk import (
     step_recount,
 )
 from tests.support.examples import examples
+from tests.support.receipts import drop_delivered_hints
 
 
 def damage(disk: Disk, table: str, row: bytes, at: int = -1) -> None:
@@ -320,7 +322,7 @@ def test_a_deleted_bucket_is_freed_together_with_its_corrupt_records() -> None:
     break_record(disk, b"k")
     break_record(disk, b"l")
     judge(disk, b"l")
-    assert now(purge_bucket_records(disk.records, BUCKET_ID)) == 3
+    assert now(purge_bucket_records(disk.records, BucketReceipt(BUCKET_ID))) == 3
     assert disk.rows("records") == 0
 
 
@@ -347,7 +349,7 @@ def test_a_corrupt_hint_is_replaced_when_the_owner_misses_another_write() -> Non
     ((row, before),) = disk.records.hints.read_batch(disk.engine.view(), "n2", b"", 10)
     damage(disk, "hints", row)
     disk.hold("n2", b"k", record("2", "b"))
-    now(disk.records.drop_hints("n2", "me", [before]))
+    now(drop_delivered_hints(disk.records, "n2", "me", [before]))
     assert disk.records.hints.counts == {"n2": 1}
     assert HintStore(disk.engine.view()).counts == {"n2": 1}
 

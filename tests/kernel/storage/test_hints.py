@@ -11,6 +11,7 @@ from dynamo.kernel.storage.records.record_rows import HELD, put_record
 from dynamo.kernel.storage.row_codec import Hint
 from dynamo.sim.world.memory_tables import MemoryTable
 from tests.support.disk import BUCKET_ID, Disk, draft, now, record
+from tests.support.receipts import drop_delivered_hints
 
 
 def hints(disk: Disk, target: str) -> list[Hint]:
@@ -18,7 +19,7 @@ def hints(disk: Disk, target: str) -> list[Hint]:
 
 
 def drop(disk: Disk, target: str, delivered: list[Hint]) -> None:
-    now(disk.records.drop_hints(target, "me", delivered))
+    now(drop_delivered_hints(disk.records, target, "me", delivered))
 
 
 def test_several_writes_to_one_key_make_one_hint() -> None:

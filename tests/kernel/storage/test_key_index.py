@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from twisted.internet.defer import Deferred
 
 from dynamo.kernel.merkle import fingerprint, update_leaf
+from dynamo.kernel.model.receipts import BucketReceipt
 from dynamo.kernel.repair import index_maintenance
 from dynamo.kernel.repair.index_maintenance import IndexMaintenance
 from dynamo.kernel.repair.tree_checks import check_leaves
@@ -132,7 +133,11 @@ class Counted:
         elif kind == "drop":
             disk.drop(target)
         elif kind == "forget":
-            now(purge_bucket_records(self.records, OTHER if number % 2 else BUCKET_ID, limit=2))
+            now(
+                purge_bucket_records(
+                    self.records, BucketReceipt(OTHER if number % 2 else BUCKET_ID), limit=2
+                )
+            )
 
 
 def slow(counted: Counted) -> list[Any]:

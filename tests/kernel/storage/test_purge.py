@@ -7,6 +7,7 @@ import pytest
 from dynamo.kernel.merkle import fingerprint
 from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
+from dynamo.kernel.model.receipts import BucketReceipt, Receipt
 from dynamo.kernel.model.record import CONTEXT_LONG, EMPTY, Record
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records import (
@@ -104,7 +105,7 @@ def test_only_unchanged_records_are_deleted_after_a_handover():
     keys = (b"absent", b"corrupt", b"changed", b"a", b"b")
     for key in keys[1:]:
         disk.put(key, draft("file"))
-    shown = list(map(disk.candidate, keys))
+    shown = Receipt({(BUCKET_ID, key): disk.read(key) for key in keys})
     disk.corrupt(b"corrupt")
     disk.put(b"changed", draft("newer"))
     assert disk.run(purge.purge_unowned, "me", shown) == 2
@@ -119,7 +120,13 @@ def test_a_purged_bucket_leaves_tombstones_for_the_nodes_that_may_have_missed_th
     now(disk.records.store_hint("n2", BUCKET_ID, b"hinted"))
     disk.corrupt(b"corrupt")
     assert (
-        disk.run(purge.purge_bucket_records, BUCKET_ID, since_stamp=STAMP, other_nodes=["n3"]) == 5
+        disk.run(
+            purge.purge_bucket_records,
+            BucketReceipt(BUCKET_ID),
+            since_stamp=STAMP,
+            other_nodes=["n3"],
+        )
+        == 5
     )
     assert (disk.rows(RECORDS), disk.rows(HELD), disk.epoch) == (0, 2, 2)
     assert {key: disk.read(key) for key in kept} == kept
@@ -130,9 +137,11 @@ def test_a_bucket_is_purged_in_bounded_steps(monkeypatch):
     disk = FullDisk()
     for number in range(262):
         disk.merge(b"%03d" % number, Record({"other": 1}, replaced={b"write": 1}))
-    assert disk.run(purge.purge_bucket_records, BUCKET_ID) == 256
+    assert disk.run(purge.purge_bucket_records, BucketReceipt(BUCKET_ID)) == 256
     _, row = next(row_keys.walk_keys(disk.engine.view(), RECORDS, BUCKET_ID))
     monkeypatch.setattr(purge, "PURGE_BATCH_BYTES", 2 * len(row))
     assert (
-        disk.run(purge.purge_bucket_records, BUCKET_ID, other_nodes=["n2"]) == disk.rows(HELD) == 3
+        disk.run(purge.purge_bucket_records, BucketReceipt(BUCKET_ID), other_nodes=["n2"])
+        == disk.rows(HELD)
+        == 3
     )

@@ -15,6 +15,7 @@ from twisted.internet.task import Clock
 from twisted.logger import LogEvent
 
 from dynamo.errors import MissingChunks, NotReady, StorageFull
+from dynamo.kernel.model.receipts import BucketReceipt
 from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.replica.chunk_leases import ChunkLeaseHandler
 from dynamo.kernel.storage.disk import lmdb
@@ -346,7 +347,9 @@ def test_the_records_and_chunks_of_a_deleted_bucket_are_deleted_in_steps() -> No
             b"bucket-2", b"k", draft("x", b"12"), actor="me", stamp=1, context=None
         )
     )
-    assert [now(purge_bucket_records(disk.records, BUCKET_ID, limit=3)) for _ in range(3)] == [
+    assert [
+        now(purge_bucket_records(disk.records, BucketReceipt(BUCKET_ID), limit=3)) for _ in range(3)
+    ] == [
         3,
         2,
         0,

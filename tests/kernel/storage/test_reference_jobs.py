@@ -36,6 +36,7 @@ from tests.support.disk import (
     step_recount,
 )
 from tests.support.examples import examples
+from tests.support.receipts import drop_delivered_hints
 
 KEYS = (b"k", b"l")
 CONTENTS = [bytes([number]) for number in range(12)]
@@ -154,7 +155,7 @@ def begin(disk: Disk, kind: str, key: bytes, name: str, chunks: list[bytes]) -> 
         return records.store_fallback("n2", BUCKET_ID, key, long_record(name, *chunks))
     if kind == "drop":
         found = records.hints.read_batch(disk.engine.view(), "n2", b"", 1000)
-        return records.drop_hints("n2", "me", [hint for _, hint in found])
+        return drop_delivered_hints(records, "n2", "me", [hint for _, hint in found])
     return records.discard_chunks(chunks)
 
 

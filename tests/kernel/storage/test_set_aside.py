@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from dynamo.features.disks.retired_disk import RetiredDisk
 from dynamo.kernel.model.formats.fragments import content_id
 from dynamo.kernel.model.formats.versions import DELETE_MARKER
+from dynamo.kernel.model.receipts import AsideReceipt, BucketReceipt
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.disk.transaction import sole_outcome
 from dynamo.kernel.storage.records import actor_epochs, set_aside
@@ -99,7 +100,7 @@ def test_a_key_can_be_set_aside_twice(cluster: TestCluster) -> None:
 def test_files_survive_the_recount_the_sweep_and_their_bucket(cluster, is_audit) -> None:
     node = cluster.nodes["n1"]
     bucket_id = node.buckets.get("b").bucket_id
-    cluster.wait(purge_bucket_records(node.records, bucket_id))
+    cluster.wait(purge_bucket_records(node.records, BucketReceipt(bucket_id)))
     cluster.wait(
         node.records.submit(lambda txn, _: actor_epochs.request_recount(txn), frees_space=True)
     )
@@ -260,7 +261,7 @@ def test_a_shared_chunk_stays_until_the_last_file_is_restored() -> None:
     for key in (b"a", b"b"):
         put_aside(disk, key, draft("1", b"", disk.chunk(b"shared")))
     for file_id, chunk_count in zip(list_ids(disk), (1, 0), strict=True):
-        commit(disk, partial(set_aside.remove_file, file_id=file_id))
+        commit(disk, partial(set_aside.remove_file, receipt=AsideReceipt(file_id)))
         disk.sweep()
         assert len(disk.chunks.stored) == chunk_count
 
@@ -273,7 +274,7 @@ def test_only_files_that_are_still_superseded_count_as_such() -> None:
     first, second, _ = list_ids(disk)
     for file_id in (first, first, second, b"unknown"):
         commit(disk, lambda txn, _, file_id=file_id: set_aside.mark_superseded(txn, file_id))
-    commit(disk, partial(set_aside.remove_file, file_id=second))
+    commit(disk, partial(set_aside.remove_file, receipt=AsideReceipt(second)))
     totals = set_aside.read_totals(disk.engine.view())
     assert (totals.files, totals.size, totals.superseded) == (2, 2, 1)
 

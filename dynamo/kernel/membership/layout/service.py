@@ -32,6 +32,9 @@ from dynamo.kernel.membership.layout.progress import FOLLOW_S, LayoutProgress, P
 from dynamo.kernel.membership.layout.proposer import BACKOFF_S, Proposer
 from dynamo.kernel.membership.layout.ring_cache import RingCache
 from dynamo.kernel.membership.peer_table import PeerTable
+from dynamo.kernel.model.receipts import (
+    TransferReceipt,
+)
 from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.ring.layout.layout import (
     BIRTH_BITS,
@@ -358,10 +361,10 @@ class LayoutService:
 
     # Progress of this node and of the others.
 
-    def report_synced(self, version: int) -> None:
+    def report_synced(self, receipt: TransferReceipt) -> None:
         """Report that this node holds all the data it needs for the pending ring of this layout."""
-        if version == self.layout.version and self.layout.stage == "coming":
-            self.synced = version
+        if receipt.layout_version == self.layout.version and self.layout.stage == "coming":
+            self.synced = receipt.layout_version
             self._synced_for = self.layout.second_members
             self.check_soon()
 

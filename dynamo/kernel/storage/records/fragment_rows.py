@@ -7,11 +7,14 @@ hash of the file's key, the content id, k and the fragment index.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 from itertools import takewhile
 
 from dynamo.kernel.model.formats.fragments import CONTENT_ID_BYTES, Fragment
+from dynamo.kernel.model.receipts import (
+    FragmentReceipt,
+)
 from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import actor_epochs
@@ -82,3 +85,11 @@ def delete_fragment(txn: Transaction, effects: CommitEffects, row: bytes) -> int
 def delete_fragments(rows: list[bytes], txn: Transaction, effects: CommitEffects) -> int:
     """Delete fragments in a job, and return their number of chunks."""
     return sum(delete_fragment(txn, effects, row) for row in rows)
+
+
+def drop_moved_fragments(
+    rows: Iterable[bytes], receipt: FragmentReceipt, txn: Transaction, effects: CommitEffects
+) -> None:
+    """Delete those of the misplaced fragments whose content the planned holders have verified."""
+    prefixes = tuple(row_key_prefix(*content) for content in receipt.contents)
+    delete_fragments([row for row in rows if row.startswith(prefixes)], txn, effects)

@@ -11,6 +11,9 @@ import hashlib
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 
+from dynamo.kernel.model.receipts import (
+    Receipt,
+)
 from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.records import actor_epochs, record_rows
@@ -132,26 +135,33 @@ def delete_hints(
     target: str,
     actor: str,
     delivered_hints: Iterable[Hint],
-) -> None:
-    """Delete delivered hints whose keys are unchanged, and fallback replicas without hints left."""
+    receipt: Receipt,
+) -> list[Hint]:
+    """Delete delivered hints whose keys are unchanged, and fallback replicas without hints left.
+
+    Return the hints that stay because the receipt does not include their fallback replica.
+    """
     other_targets = list_target_ids(txn, exclude=target)
+    retained_hints = []
     for hint in delivered_hints:
         row = hint_row(target, hint.bucket_id, hint.key)
         stored_hint = HINT.decode_intact(row, txn.get(HINTS, row))
         if stored_hint is None or stored_hint.sequence != hint.sequence:
             continue
-        txn.delete(HINTS, row)
-        effects.hint_deltas.append((target, -1))
-        if has_hint_for(txn, other_targets, hint.bucket_id, hint.key):
-            continue
-        # That was the key's last hint, so the fallback replica is obsolete.
         record_id = hint.bucket_id, hint.key
         fallback = record_rows.read_stored(txn, HELD, *record_id)
-        # Also delete an empty record, which the repair of a corrupt row can leave.
-        if fallback is not record_rows.NO_ROW:
+        # An empty record counts too. The repair of a corrupt row can leave one.
+        has_fallback = fallback is not record_rows.NO_ROW
+        if has_fallback and not receipt.includes(record_id, fallback.record):
+            retained_hints.append(hint)
+            continue
+        txn.delete(HINTS, row)
+        effects.hint_deltas.append((target, -1))
+        if has_fallback and not has_hint_for(txn, other_targets, *record_id):
             record_rows.handle_corrupt_row(txn, effects, HELD, *record_id, fallback)
             actor_epochs.end_epoch_if_dots_leave(txn, actor, fallback.record)
             record_rows.delete_record(txn, effects, HELD, *record_id, fallback)
+    return retained_hints
 
 
 def list_target_ids(view: View, exclude: str = "") -> list[bytes]:

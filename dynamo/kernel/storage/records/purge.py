@@ -14,6 +14,10 @@ from dynamo.errors import StorageFull
 from dynamo.kernel.merkle import fingerprint
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.purge_evidence import JournalRound, make_evidence
+from dynamo.kernel.model.receipts import (
+    BucketReceipt,
+    Receipt,
+)
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import (
@@ -150,23 +154,17 @@ def _is_safe_to_purge(
     return not hints.has_hint_for(txn, targets, bucket_id, key)
 
 
-HandedOverRecord = tuple[bytes, bytes, int]
-"""Bucket id, key and fingerprint of a record that all owners of the key are known to have."""
-
-
-def purge_unowned(
-    records: RecordStore, actor: str, handed_over: Sequence[HandedOverRecord]
-) -> Deferred[int]:
+def purge_unowned(records: RecordStore, actor: str, receipt: Receipt) -> Deferred[int]:
     """Delete handed-over records unless they have changed. Fires with the number deleted."""
 
     def job(txn: Transaction, effects: CommitEffects) -> int:
         purged_count = 0
-        for bucket_id, key, expected_fingerprint in handed_over:
+        for (bucket_id, key), verified in receipt.records.items():
             stored = record_rows.read_stored(txn, RECORDS, bucket_id, key)
             record = stored.record
             if stored.is_corrupt or not record.has_history():
                 continue
-            if fingerprint(key_index.index_row(bucket_id, key), record) != expected_fingerprint:
+            if not record.has_same_versions(verified):
                 continue
             actor_epochs.end_epoch_if_dots_leave(txn, actor, record)
             delete_record(txn, effects, RECORDS, bucket_id, key, stored)
@@ -178,7 +176,7 @@ def purge_unowned(
 
 def purge_bucket_records(
     records: RecordStore,
-    bucket_id: bytes,
+    receipt: BucketReceipt,
     *,
     since_stamp: int = 0,
     other_nodes: Sequence[str] = (),
@@ -189,6 +187,7 @@ def purge_bucket_records(
     No new actor epoch is needed, because the bucket id is never reused. Tombstones are kept as
     hints for existing hint targets, and for `other_nodes` if newer than `since_stamp`.
     """
+    bucket_id = receipt.bucket_id
 
     def job(txn: Transaction, effects: CommitEffects) -> int:
         rows = []

@@ -14,11 +14,13 @@ node starts a new actor epoch. The lost record's chunks stay referenced until th
 
 from __future__ import annotations
 
-from collections.abc import Container
-
 import msgspec
 
 from dynamo.errors import Corrupt
+from dynamo.kernel.model.formats.fragments import content_id
+from dynamo.kernel.model.receipts import (
+    FragmentReceipt,
+)
 from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import (
@@ -179,9 +181,9 @@ def mark_erasure_coded(
     effects: CommitEffects,
     bucket_id: bytes,
     key: bytes,
-    version_ids: Container[str],
+    receipt: FragmentReceipt,
 ) -> tuple[Record, Record]:
-    """Flag versions as erasure-coded and release their chunks. Return the old and new record.
+    """Flag verified versions as erasure-coded and release their chunks. Return both states.
 
     The file is logically unchanged, so indexes and hooks are not updated.
     """
@@ -189,7 +191,10 @@ def mark_erasure_coded(
     old = stored.record
     replace = msgspec.structs.replace
     versions = [
-        replace(v, coded=True) if v.id in version_ids and v.chunks else v for v in old.versions
+        replace(v, coded=True)
+        if v.chunks and (bucket_id, key, content_id(v.chunks)) in receipt.contents
+        else v
+        for v in old.versions
     ]
     new = old if stored.is_corrupt else replace(old, versions=tuple(versions))
     if new != old:

@@ -18,6 +18,9 @@ from twisted.internet.defer import Deferred, DeferredList, maybeDeferred, succee
 from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, DynamoError, StorageFull
+from dynamo.kernel.model.receipts import (
+    Receipt,
+)
 from dynamo.kernel.model.record import EMPTY, Context, Record, RecordId, Version, join_contexts
 from dynamo.kernel.model.size_limits import VERSIONS_MANY
 from dynamo.kernel.quorum.barriers import KeyWatches, WorkInFlight
@@ -304,11 +307,13 @@ class RecordStore(RecordReader):
         )
 
     def drop_hints(
-        self, target: str, actor: str, delivered_hints: Sequence[Hint]
-    ) -> Deferred[None]:
-        """Delete hints that `target` has acknowledged, unless their keys have changed since."""
+        self, target: str, actor: str, delivered_hints: Sequence[Hint], receipt: Receipt
+    ) -> Deferred[list[Hint]]:
+        """Delete hints that `target` has acknowledged. See `hints.delete_hints`."""
         return self.submit(
-            lambda txn, effects: hints.delete_hints(txn, effects, target, actor, delivered_hints),
+            lambda txn, effects: hints.delete_hints(
+                txn, effects, target, actor, delivered_hints, receipt
+            ),
             frees_space=True,
         )
 

@@ -25,6 +25,9 @@ import msgspec
 from dynamo.errors import Corrupt
 from dynamo.kernel.model.formats.fragments import content_id
 from dynamo.kernel.model.formats.versions import is_delete_marker
+from dynamo.kernel.model.receipts import (
+    AsideReceipt,
+)
 from dynamo.kernel.model.record import Record, Version, make_draft
 from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
 from dynamo.kernel.storage.records import actor_epochs, bodies, row_keys
@@ -194,8 +197,11 @@ def discard_rows(txn: Transaction, effects: CommitEffects) -> list[CodedContent]
     return contents
 
 
-def remove_file(txn: Transaction, effects: CommitEffects, file_id: bytes) -> list[CodedContent]:
+def remove_file(
+    txn: Transaction, effects: CommitEffects, receipt: AsideReceipt
+) -> list[CodedContent]:
     """Delete a file that was restored, and return the content whose fragments it has kept."""
+    file_id = receipt.file_id
     row = _FILE + file_id
     file = FILE_ROW.decode_intact(row, txn.get(ASIDE, row))
     if file is None:

@@ -32,6 +32,7 @@ _CAUSES_BY_TASK = {
     "freeing": ("freeing_waits",),
     "handoff": ("hints_stay",),
     "mending": _DAMAGE,
+    "reaper": ("snapshot_hold",),
     "rebuilding": ("conversion_waits", *_DAMAGE),
     "tombstones": ("tombstones_wait",),
 }

@@ -1,0 +1,149 @@
+"""Issues receipts for verified copies, unless the layout has changed or snapshots are being taken.
+
+The hold is checked after the verification. If there is none, the copy predates all snapshots
+(docs/internals/decisions/0025-snapshots-need-a-hold.md).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Set
+from typing import Protocol
+
+import attrs
+
+from dynamo.errors import NotReady
+from dynamo.kernel.background.snapshot_hold import HOLD_REASON, SnapshotHold
+from dynamo.kernel.coordinator.extension_points import ErasureCodedReader
+from dynamo.kernel.handover.verification import CopyVerifier, VerifiedCopy, require_layout
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model.receipts import (
+    AsideReceipt,
+    BucketReceipt,
+    FragmentReceipt,
+    Receipt,
+    TransferReceipt,
+)
+from dynamo.kernel.model.record import Version
+from dynamo.kernel.replica.transfer import FetchChunk, TransferThrottle
+from dynamo.kernel.ring.layout.layout import Layout
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.storage.records.set_aside import CodedContent, SetAsideFile
+from dynamo.kernel.wire.peer_messages import Merge
+
+OWNERS_COPYING = "The new owners must copy and verify the data of the leaving member."
+
+
+class HeldForSnapshots(NotReady):
+    """No moved copy may be dropped until the hold for snapshots ends."""
+
+
+class Drain(Protocol):
+    """The handover of one kind of data by a leaving member."""
+
+    def stay_reason(self) -> str:
+        """Return why this node cannot leave yet, or ""."""
+
+
+class DrainParticipant(Drain, Protocol):
+    """Extension point for data besides records, such as fragments."""
+
+    done: int
+    """The number of items that are finished."""
+
+
+class FragmentHolders(Protocol):
+    """Implemented by `dynamo.features.erasure_coding.handover`."""
+
+    async def verify(self) -> Set[CodedContent]:
+        """Return the contents of which each holder has just written or read its fragment."""
+
+
+@attrs.define(eq=False)
+class HandoverGate:
+    """The source of all receipts. Where it refuses one, it raises `NotReady` with the reason."""
+
+    _view: ClusterView
+    _records: RecordStore
+    _hold: SnapshotHold
+    _coded: ErasureCodedReader | None
+    drained_data: list[DrainParticipant] = attrs.field(factory=list, init=False)
+
+    _source_buckets: set[bytes] = attrs.field(factory=set, init=False)
+    """The deleted buckets out of which this process has moved files."""
+
+    def wait_reason(self) -> str:
+        """Return why no receipt is issued now, or "". It spares tasks work that would be futile."""
+        return HOLD_REASON if self._hold.is_active() else ""
+
+    def begin(self, pace: TransferThrottle | None, *, is_departure: bool = False) -> CopyVerifier:
+        """Return a verifier for the present layout."""
+        view = self._view
+        return CopyVerifier(view, self._records, self._coded, view.layout, pace, is_departure)
+
+    def release_records(self, copies: Iterable[VerifiedCopy]) -> Receipt:
+        """Allow dropping exactly these states of records."""
+        self._require_no_hold()
+        records = {}
+        for copy in copies:
+            require_layout(self._view, copy.layout)
+            records[copy.record_id] = copy.record
+        return Receipt(records)
+
+    async def release_encoded(self, holders: FragmentHolders) -> FragmentReceipt:
+        """Allow dropping the replicas and earlier fragments of what the holders verify."""
+        self._require_no_hold()  # New fragments would only take space.
+        contents = await holders.verify()
+        self._require_no_hold()
+        return FragmentReceipt(contents)
+
+    async def move_to_successor(
+        self, bucket_id: bytes, merge: Merge, pace: TransferThrottle, source: FetchChunk | None
+    ) -> None:
+        """Deliver a file of the deleted `bucket_id` to its owners in the bucket's successor."""
+        self._source_buckets.add(bucket_id)
+        await self.begin(pace).deliver_to_owners(merge, source)
+
+    def release_bucket(self, bucket_id: bytes) -> BucketReceipt:
+        """Allow freeing a purged bucket that this process has searched for files to move."""
+        if bucket_id in self._source_buckets:
+            self._require_no_hold()
+            self._source_buckets.remove(bucket_id)
+        return BucketReceipt(bucket_id)
+
+    async def release_restored(
+        self, file_id: bytes, file: SetAsideFile, live: Version
+    ) -> AsideReceipt:
+        """Allow dropping a set-aside file that a majority read has just returned as `live`."""
+        is_last_full_copy = live.coded and not file.version.coded
+        if is_last_full_copy and (
+            self._coded is None
+            or await self._coded.count_spare_hosts((file.bucket_id, file.key), file.version) < 1
+        ):
+            raise NotReady(
+                "The cluster has it erasure-coded, but lacks fragments, so this copy stays. Try "
+                "again when the cluster is healthy, or export the file and upload it."
+            )
+        return self.countersign(file_id)
+
+    def countersign(self, file_id: bytes) -> AsideReceipt:
+        """Renew the receipt of the member that has restored a file. Release 0.8.0 ignores holds."""
+        self._require_no_hold()
+        return AsideReceipt(file_id)
+
+    def release_member(self, layout: Layout, records: Drain | None) -> TransferReceipt:
+        """Allow the switch to the pending ring. `records` is None until a drain has begun."""
+        require_layout(self._view, layout)
+        self._require_no_hold()  # After the switch, a leaving member would take its data away.
+        name = self._view.name
+        reasons = []
+        if all(member.name != name for member in layout.second_members):
+            reasons += [source.stay_reason() for source in self.drained_data]
+        if layout.is_decommissioning(name):
+            reasons.append(OWNERS_COPYING if records is None else records.stay_reason())
+        for reason in filter(None, reasons):
+            raise NotReady(reason)
+        return TransferReceipt(layout.version)
+
+    def _require_no_hold(self) -> None:
+        if reason := self.wait_reason():
+            raise HeldForSnapshots(reason)

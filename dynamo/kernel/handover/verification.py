@@ -1,0 +1,216 @@
+"""Has other members verify a record and its content, and sends them whatever they lack.
+
+A merge only checks that chunk files exist, and an owner's flag `coded` shows only that fragments
+once existed. In either case this member may have the last readable copy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+import attrs
+from msgspec.structs import replace
+
+from dynamo.errors import Corrupt, MissingChunks, NotReady, StorageFault
+from dynamo.kernel.coordinator.extension_points import ErasureCodedReader
+from dynamo.kernel.interfaces import ClusterView, Replica
+from dynamo.kernel.model.record import Context, Record, RecordId, Version
+from dynamo.kernel.replica.chunk_verification import VERIFY_BATCH, find_unverified
+from dynamo.kernel.replica.transfer import (
+    ChunkUnavailable,
+    FetchChunk,
+    TransferThrottle,
+    deliver_record,
+    send_surviving_chunks,
+)
+from dynamo.kernel.ring.layout.layout import Layout
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.wire.peer_messages import Merge, MergeDamaged, Read
+from dynamo.kernel.wire.protocol import FIRST_RELEASE
+from dynamo.runtime.byte_source import LARGE_READ
+from dynamo.runtime.outcomes import gather_results
+
+CONFIRMED_AT_ONCE = 4 * VERIFY_BATCH
+"""Chunks of a hinted file that its target verifies in one call."""
+
+
+@attrs.frozen
+class VerifiedCopy:
+    """A state of a key that the owners under `layout` have verified, or do not need."""
+
+    record_id: RecordId
+    record: Record
+    layout: Layout
+
+
+@attrs.frozen
+class PartialCopy:
+    """A state of a key whose first chunks an owner has verified."""
+
+    context: Context
+    chunk_count: int
+
+
+def require_layout(view: ClusterView, layout: Layout) -> None:
+    """Raise `NotReady` if `layout` is no longer in use, because the owners may be others."""
+    if view.layout is not layout and view.layout != layout:
+        raise NotReady("The ring has changed.")
+
+
+@attrs.define(eq=False)
+class CopyVerifier:
+    """Verifies copies under one layout. Its methods raise `DynamoError` unless they succeed."""
+
+    view: ClusterView
+    _records: RecordStore
+    _coded: ErasureCodedReader | None
+    layout: Layout
+    _pace: TransferThrottle | None
+
+    _is_departure: bool
+    """True if this member leaves instead of dropping its copies, and so keeps its quarantine."""
+
+    chunks_read: int = attrs.field(default=0, init=False)
+
+    async def throttle(self) -> None:
+        """Pause as throttling requires. Raises `NotReady` if the layout is no longer in use."""
+        if self._pace is not None:
+            await self._pace.throttle()
+        require_layout(self.view, self.layout)
+
+    async def read_back(self, merge: Merge, owners: Sequence[str]) -> VerifiedCopy:
+        """Have the first owner read this record or a newer one from disk, and all its content."""
+        with self._records.in_flight.track():
+            await self._confirm_record(merge, owners[0])
+        if digests := sorted(merge.record.chunk_digests()):
+            await gather_results(self._verify_content(owner, merge, digests) for owner in owners)
+        return self._confirm(merge)
+
+    async def deliver(
+        self, merge: Merge, owner: str, source: FetchChunk | None = None
+    ) -> VerifiedCopy:
+        """Have an owner commit a record and verify its content."""
+        await self._commit(merge, owner, source)
+        if digests := sorted(merge.record.chunk_digests()):
+            await self._verify_content(owner, merge, digests)
+        return self._confirm(merge)
+
+    async def deliver_to_owners(self, merge: Merge, source: FetchChunk | None) -> VerifiedCopy:
+        """Deliver a record to its owners in both rings. Those that are down get a hint."""
+        view = self.view
+        copies = self._records.buckets.copies_of(merge.bucket_id, view.ring.copies)
+        owners: dict[str, None] = {}
+        for ring in filter(None, (view.ring, view.second_ring)):
+            owners |= dict.fromkeys(ring.owners(ring.partition(merge.bucket_id, merge.key), copies))
+        for owner in owners:
+            if owner == view.name or view.is_healthy(owner):
+                await self.deliver(merge, owner, source)
+            elif merge.record.has_history():
+                await self._commit(replace(merge, hint_for=owner), view.name, source)
+        return self._confirm(merge)
+
+    async def deliver_hint(
+        self, merge: Merge, owner: str, progress: PartialCopy | None
+    ) -> VerifiedCopy | PartialCopy:
+        """Like `deliver`, but verify only the next chunks, and only for a fallback replica."""
+        await self._commit(merge, owner, None)
+        # Sorting hundreds of thousands of digests for each piece would take most of the time.
+        digests = [digest for chunks in merge.record.chunk_lists() for digest in chunks]
+        if not digests:
+            return self._confirm(merge)
+        record_id = (merge.bucket_id, merge.key)
+        fallback = self._records.read_owned_and_fallback(*record_id, with_body=False)[1]
+        if not fallback.versions:  # An owner keeps its own copy.
+            return VerifiedCopy(record_id, fallback, self.layout)
+        context = merge.record.context
+        start = progress.chunk_count if progress and progress.context == context else 0
+        stop = start + CONFIRMED_AT_ONCE
+        await self._verify_content(owner, merge, digests[start:stop])
+        return PartialCopy(context, stop) if stop < len(digests) else self._confirm(merge)
+
+    def confirm_unneeded(self, record_id: RecordId, record: Record) -> VerifiedCopy:
+        """Confirm that a record needs no owner, because it is empty or its bucket is gone."""
+        if record.has_history() and record_id[0] in self._records.buckets.by_id:
+            raise NotReady("Its bucket exists again.")
+        return VerifiedCopy(record_id, record, self.layout)
+
+    async def send_surviving(self, merge: Merge, owner: str) -> None:
+        """Send a record with every chunk that still exists. This verifies nothing.
+
+        Raises `ChunkUnavailable` if a member cannot tell whether it has a chunk.
+        """
+        target = self.view.replica(owner)
+        with suppress(MissingChunks):
+            await deliver_record(self.view, target, merge, self)
+            return
+        digests = sorted(merge.record.chunk_digests())
+        lost_chunks = tuple(await send_surviving_chunks(self.view, target, digests, self))
+        record_id = (merge.bucket_id, merge.key)
+        if not self._records.read(*record_id).chunk_digests().issuperset(lost_chunks):
+            raise NotReady("The file changed while it was being copied.")
+        await target.call(MergeDamaged(*record_id, merge.record, merge.latest, lost_chunks))
+
+    def _confirm(self, merge: Merge) -> VerifiedCopy:
+        return VerifiedCopy((merge.bucket_id, merge.key), merge.record, self.layout)
+
+    async def _commit(self, merge: Merge, owner: str, source: FetchChunk | None) -> None:
+        context = await deliver_record(self.view, self.view.replica(owner), merge, self, source)
+        is_ignored = merge.record.context and not context
+        if is_ignored and merge.bucket_id not in self._records.buckets.retained:
+            raise NotReady("The bucket was deleted, and this node has not heard of it yet.")
+
+    async def _confirm_record(self, merge: Merge, owner: str) -> None:
+        with suppress(Corrupt):
+            if await self._has_record(owner, merge):
+                return
+        await self.send_surviving(merge, owner)
+        if not await self._has_record(owner, merge):
+            raise NotReady(f"{owner} has not stored the record.")
+
+    async def _has_record(self, owner: str, merge: Merge) -> bool:
+        read = Read(merge.bucket_id, merge.key, True, is_background=True)
+        reply = await self.view.replica(owner).call(read)
+        record = merge.record
+        if self.view.protocol.version_of(owner) == FIRST_RELEASE:
+            record = record.as_unsettled()  # That release stores the tombstone, but drops the flag.
+        return reply.record.covers(record, latest=merge.latest)
+
+    async def _verify_content(self, owner: str, merge: Merge, digests: Sequence[bytes]) -> None:
+        """Verify and repair chunks on an owner that has the record, or else find fragments."""
+        target = self.view.replica(owner)
+        bad_digests: set[bytes] = set()
+        for start in range(0, len(digests), VERIFY_BATCH) if owner != self.view.name else ():
+            await self.throttle()
+            batch = digests[start : start + VERIFY_BATCH]
+            bad_digests.update(await find_unverified(target, batch))
+            self.chunks_read += len(batch)
+        # An owner that has encoded the file may still have chunks that it is about to free.
+        if not bad_digests and not (self._coded and self._coded.has_code(merge.bucket_id)):
+            return
+        record_id = (merge.bucket_id, merge.key)
+        record = (await target.call(Read(*record_id, True))).record
+        for version in record.versions:
+            if version.coded and not set(digests).isdisjoint(version.chunks):
+                await self._require_fragments(record_id, version)
+        for digest in sorted(record.chunk_digests() & bad_digests):
+            await self._repair_chunk(target, digest)
+
+    async def _require_fragments(self, record_id: RecordId, version: Version) -> None:
+        if self._coded is None or await self._coded.count_spare_hosts(record_id, version) < 0:
+            raise ChunkUnavailable("too few of the file's fragments are on the nodes that are up")
+
+    async def _repair_chunk(self, target: Replica, digest: bytes) -> None:
+        await self.throttle()
+        with await self.view.transfers.take(LARGE_READ):
+            try:
+                data = await self.view.replica(self.view.name).read_chunk(digest)
+            except MissingChunks:
+                return  # There is no local copy to lose. The target repairs from other nodes.
+            except Corrupt:  # A quarantined chunk may yet prove intact.
+                if self._is_departure:
+                    return
+                raise
+            await target.write_chunk(digest, data)
+        if await find_unverified(target, [digest]):
+            raise StorageFault(f"{target.name} cannot read a chunk that it has just stored.")
