@@ -108,7 +108,7 @@ def _classify_record(reviewer, record: Record, owners: Collection[str]) -> str:
         for name, directory in directories.items()
     )
     are_intact = bool(owners) and all(map(panel.is_witness, owners))
-    if has_new_disk or (panel.was_absent and not are_intact):
+    if has_new_disk or (panel.history.was_absent and not are_intact):
         return LATE_VOLUMES
     purge_stamp = max(find_history(view.identity.node_state).purge_stamp, reviewer.gap_stamp)
     if purge_stamp and any(version.stamp > purge_stamp for version in record.versions):

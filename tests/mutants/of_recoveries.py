@@ -35,9 +35,9 @@ def _restore_former_review(fault: str) -> tuple[Edit, ...]:
             "    elif not record.versions",
         ),
         Edit(
-            "dynamo.kernel.rebalance.journal_replay:JournalReplay._replay_round",
-            "    await purge.store_round",
-            f"    {history}.record_purge(journal_round.stamp)\n    await purge.store_round",
+            "dynamo.kernel.membership.journal_replay:JournalReplay._replay_round",
+            "    history = ",
+            f"    {history}.record_purge(journal_round.stamp)\n    history = ",
         ),
         *(
             Edit(f"{NODE_STATE}.{method}", "    return ", f"    {epoch_note}\n    return ")

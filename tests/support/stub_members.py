@@ -17,6 +17,7 @@ from twisted.internet.task import Clock
 
 from dynamo.errors import PeerUnreachable
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord
+from dynamo.kernel.membership.directory_history import DirectoryHistory, read_history
 from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.membership.peer_table import PeerState
 from dynamo.kernel.ring.layout.layout import Layout
@@ -76,6 +77,19 @@ def refuse(request: object) -> None:
     raise PeerUnreachable("member", "refused the connection")
 
 
+class StubReadiness:
+    def __init__(self, view: StubView) -> None:
+        self._view = view
+        self.rollback = SimpleNamespace(is_reset=False)
+
+    @property
+    def history(self) -> DirectoryHistory:
+        view = self._view
+        return read_history(
+            view.identity, is_reset=self.rollback.is_reset, was_evicted=view.layouts.was_evicted
+        )
+
+
 class StubView:
     """The `Membership` of the member `name`, in a ring of healthy `members`."""
 
@@ -88,9 +102,10 @@ class StubView:
         self.peers = SimpleNamespace(by_name={})
         self.protocol = ScriptedVersions()
         self.layouts = SimpleNamespace(was_evicted=False)
-        self.readiness = SimpleNamespace(rollback=SimpleNamespace(is_reset=False))
+        self.readiness = StubReadiness(self)
         standing = SimpleNamespace(current=Standing(BIRTH, PREPARED), merged_at_ms=0)
         self.identity = SimpleNamespace(boot="boot", lost=None, standing=standing)
+        self.identity.node_state = SimpleNamespace(is_refilling=False)
         self.responders: dict[str, Callable[[Any], Any]] = {}
         """For each member, the function that returns its reply to a request."""
         self.sent: list[tuple[str, Any]] = []

@@ -6,6 +6,8 @@
 - `readiness`: when this node serves requests.
 - `admission`: whether a peer is of this cluster, and whether either data directory is outdated.
 - `cluster_merge`: reconciles the bucket tables when two clusters merge.
+- `directory_history`: what has happened to the data directory.
+- `journal_replay`: applies the purges that it has missed.
 - `relocation`: holds a copied data directory whose seeds point away from its cluster.
 - `identity`: what this node reports about itself.
 - `protocol_versions`: version negotiation during rolling upgrades.

@@ -16,11 +16,15 @@ from dynamo.bounds import BoundedMap
 from dynamo.errors import NotReady, PeerProtocolError
 from dynamo.kernel.gossip.swim.liveness_rules import MEMBERS_MAX
 from dynamo.kernel.interfaces import Replica
+from dynamo.kernel.membership.directory_history import DirectoryHistory
 from dynamo.kernel.membership.identity import NodeIdentity
+from dynamo.kernel.membership.journal_replay import (
+    JournalReplay,
+    find_journals,
+)
 from dynamo.kernel.membership.peer_table import PeerTable
 from dynamo.kernel.model.actors import random_epoch
 from dynamo.kernel.model.bucket import PAGE_BUCKETS_MAX, Bucket
-from dynamo.kernel.model.purge_evidence import JournalRound
 from dynamo.kernel.model.table_merge import (
     MERGE_PREFIX,
     ClusterTable,
@@ -29,10 +33,6 @@ from dynamo.kernel.model.table_merge import (
     plan_table_merge,
 )
 from dynamo.kernel.replica.bucket_sync import BucketSync, handle_bucket_list
-from dynamo.kernel.replica.fan_out import gather_replies
-from dynamo.kernel.storage.records.purge import store_round
-from dynamo.kernel.storage.records.purge_journal import position_after
-from dynamo.kernel.storage.records.purged_versions import free_purged_versions
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.control_messages import ForeignBucketList, JournalRead
 from dynamo.kernel.wire.node_info import NodeInfo
@@ -40,13 +40,9 @@ from dynamo.kernel.wire.peer_messages import BucketList
 from dynamo.kernel.wire.protocol import RETAINED_BUCKETS
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Lock
-from dynamo.runtime.outcomes import gather_results
 from dynamo.runtime.steps import yield_to_reactor
 
 NAMES_LOGGED_MAX = 20
-
-COVERAGE_TIMEOUT_S = 5.0
-"""Seconds to wait for the other members to say how far back their journals reach."""
 
 log = make_logger()
 
@@ -115,7 +111,9 @@ class ClusterMerger:
             incoming = keep_missed_changes(local, incoming, self._merge_stamp)
         return self._rules.guard(local, incoming, self._now_ms()) if self._rules.stamp else incoming
 
-    async def reconcile_with(self, peer: Replica, hello: NodeInfo) -> bool:
+    async def reconcile_with(
+        self, peer: Replica, hello: NodeInfo, history: DirectoryHistory
+    ) -> bool:
         """Reconcile a peer's table if that is pending, and return True. Raises `DynamoError`."""
         if hello.standing is None or not self.check_pending(hello):
             return False
@@ -127,7 +125,7 @@ class ClusterMerger:
             if self.check_pending(hello) and self._can_renumber():
                 await self._merge_table(peer, hello, table)
             if self._is_late_for_merge(hello, table):
-                await self._replay_journal(peer, lineage)
+                await self._replay_journal(peer, lineage, history)
         self._reconciled_peers[hello.name] = lineage
         self._lineages[lineage] = True
         return True
@@ -146,44 +144,24 @@ class ClusterMerger:
             and table.has_merged_with(layout.lineage)
         )
 
-    async def _find_longest_journal(self, peer: Replica, lineage: int) -> tuple[Replica, int]:
-        """Return the member of `lineage` whose journal reaches back furthest, and to which
-        generation. That of `peer` is short if it has a new disk."""
-        others = {
+    async def _replay_journal(self, peer: Replica, lineage: int, history: DirectoryHistory) -> None:
+        """Replay the longest journal of `lineage`. That of `peer` is short if it has a new disk."""
+        identity = self._identity
+        members = {peer.name: peer} | {
             name: state.replica
             for name, state in self._peers.by_name.items()
             if name != peer.name
             and state.is_running
             and state.member.lineage == lineage
-            and self._identity.protocol.version_of(name) >= JournalRead.since
+            and identity.protocol.version_of(name) >= JournalRead.since
         }
-        journals = [(peer, (await peer.call(JournalRead())).coverage.after)]
-        calls = {name: replica.call(JournalRead()) for name, replica in others.items()}
-        replies, _ = await gather_replies(self._identity.clock, calls, COVERAGE_TIMEOUT_S)
-        journals += [(others[name], reply.coverage.after) for name, reply in replies.items()]
-        return min(journals, key=lambda journal: journal[1])
-
-    async def _replay_journal(self, peer: Replica, lineage: int) -> None:
-        """Free only the versions that a tombstone has seen. Generations of two clusters differ."""
-        identity = self._identity
-        source, after = await self._find_longest_journal(peer, lineage)
-        if after >= self._replayed_after.get(lineage, inf):
-            return
-        await identity.node_state.start_precautionary_epoch(random_epoch(self._rng))
-        start: bytes | None = position_after(0)
-        while start is not None:
-            page = await source.call(JournalRead(start))
-            await gather_results(map(self._replay_round, page.rounds))
-            start = page.next_start
-        self._replayed_after[lineage] = after
-
-    async def _replay_round(self, journal_round: JournalRound) -> None:
-        """Apply a round, and keep it for the members that return after this one."""
-        identity = self._identity
-        await free_purged_versions(identity.records, journal_round, was_absent=False)
-        # A later round would make the journal claim those before it, which the source may lack.
-        if journal_round.generation <= identity.standing.current.prepared:
-            await store_round(identity.records, journal_round)
+        journals, silent_members = await find_journals(identity.clock, members, 0)
+        if peer.name in silent_members:
+            raise NotReady(f"{peer.name} did not send the purge journal.")
+        if journals[0].coverage.after < self._replayed_after.get(lineage, inf):
+            await identity.node_state.start_precautionary_epoch(random_epoch(self._rng))
+            if coverage := await JournalReplay(identity.records, history, lineage).run(journals):
+                self._replayed_after[lineage] = coverage.after
 
     def _can_renumber(self) -> bool:
         """Return False if a member would free a bucket that keeps its id in a new generation."""

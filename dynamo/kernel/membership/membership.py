@@ -596,7 +596,7 @@ class Membership:
         return self.admission.admit(hello.name, hello.boot, hello.layout, hello.standing)
 
     async def learn_layout(self, replica: Replica, hello: NodeInfo) -> None:
-        if await self.merger.reconcile_with(replica, hello):
+        if await self.merger.reconcile_with(replica, hello, self.readiness.history):
             self.handshakes.repeat_all()
         if (hello.layout, hello.birth) > self.layout.order:
             await self.layouts.fetch(replica)

@@ -17,6 +17,7 @@ from dynamo.kernel.gossip.udp import GossipProtocol
 from dynamo.kernel.hosts import host_of, is_first
 from dynamo.kernel.membership.actor_allocation import ActorAllocator
 from dynamo.kernel.membership.admission import OUTDATED, PeerAdmission
+from dynamo.kernel.membership.directory_history import DirectoryHistory, read_history
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.layout.service import LayoutService
 from dynamo.kernel.membership.local_health import LocalHealth
@@ -100,6 +101,12 @@ class ReadinessTracker:
     def has_started(self) -> bool:
         """True once the first handshakes and the check for a rollback have ended."""
         return self._has_started and not self.rollback.is_renewing
+
+    @property
+    def history(self) -> DirectoryHistory:
+        return read_history(
+            self._identity, is_reset=self.rollback.is_reset, was_evicted=self._layouts.was_evicted
+        )
 
     @property
     def predates_numbered_purges(self) -> bool:

@@ -16,10 +16,14 @@ import attrs
 from dynamo.bounds import backoff
 from dynamo.errors import DynamoError, NotReady
 from dynamo.kernel.membership.admission import OUTDATED
+from dynamo.kernel.membership.journal_replay import (
+    JournalReplay,
+    find_journals,
+    list_journal_keepers,
+)
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.model.actors import random_epoch
 from dynamo.kernel.model.purge_evidence import JournalCoverage
-from dynamo.kernel.rebalance.journal_replay import JournalReplay
 from dynamo.kernel.rebalance.record_review import RecordReviewer, RecordVerdict
 from dynamo.kernel.rebalance.witnesses import WitnessPanel
 from dynamo.kernel.storage.directory.decisions import (
@@ -150,20 +154,21 @@ class OutdatedNodeRecovery:
         """Return the coverage of the replayed journal, and `RecordReviewer.gap_stamp`."""
         view = self._view
         identity = view.identity
-        standing = identity.standing.current
-        was_absent = self._witnesses.was_absent
-        replay = JournalReplay(view, identity.records, identity.clock, standing, was_absent)
+        history = view.readiness.history
+        standing = history.standing
+        replay = JournalReplay(identity.records, history, standing.lineage)
         self._work = replay
         generation = max(view.admission.generation, standing.purged)
-        coverage = await replay.run() or JournalCoverage(generation, generation)
+        search = await find_journals(identity.clock, list_journal_keepers(view), standing.purged)
+        coverage = await replay.run(search.journals) or JournalCoverage(generation, generation)
         self._freed_count += replay.freed_count
         if not view.readiness.predates_numbered_purges:
             if replay.covers(coverage):
                 return coverage, 0
             if standing.purged <= standing.prepared:
                 return JournalCoverage(standing.prepared, standing.prepared), 0
-        if replay.silent_members and is_patient:
-            raise NotReady(f"{format_names(replay.silent_members)} did not send the purge journal.")
+        if search.silent_members and is_patient:
+            raise NotReady(f"{format_names(search.silent_members)} did not send the purge journal.")
         return coverage, coverage.gap_stamp or math.inf
 
     async def _choose_fallbacks(self) -> dict[RecordVerdict, RecordVerdict]:

@@ -150,10 +150,10 @@ class RecordReviewer:
         lagging_names = await self._find_hint_targets(bucket_id, key)
         other_owner_count = copies - 1 if table == record_rows.RECORDS else copies
         if len(lagging_names) >= other_owner_count or (
-            panel.was_absent and has_isolated_write(record)
+            panel.history.was_absent and has_isolated_write(record)
         ):
             return RecordVerdict.UNVERIFIED  # No other owner had received it, as with w=1.
-        if panel.predates_merge(record):
+        if panel.history.predates_merge(record):
             return RecordVerdict.UNVERIFIED
         witnesses = [n for n in replies if n not in lagging_names and panel.is_witness(n)]
         if not witnesses or panel.is_joint_recovery(owners):

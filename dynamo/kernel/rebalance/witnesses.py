@@ -7,10 +7,8 @@ from collections.abc import Collection, Mapping
 import attrs
 
 from dynamo.kernel.hosts import host_of
+from dynamo.kernel.membership.directory_history import DirectoryHistory
 from dynamo.kernel.membership.membership import Membership
-from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.kernel.model.isolated_writes import CLOCK_SKEW_MS
-from dynamo.kernel.model.record import Record
 from dynamo.kernel.replica.read_dependencies import may_be_up
 from dynamo.kernel.wire.node_info import NodeInfo
 
@@ -25,18 +23,9 @@ class WitnessPanel:
     """The id of each member's data directory when this one was last in use."""
 
     @property
-    def was_absent(self) -> bool:
-        """True if the members have run without this directory, not with a later state of it."""
-        view = self._view
-        was_replaced = view.readiness.rollback.is_reset and view.identity.lost is None
-        return was_replaced or view.layouts.was_evicted
-
-    def predates_merge(self, record: Record) -> bool:
-        """Return True if a record may come from another cluster, so that no owner ever had it."""
-        merged_at_ms = self._view.identity.standing.merged_at_ms
-        return bool(merged_at_ms) and any(
-            wall_ms_of(version.stamp) <= merged_at_ms + CLOCK_SKEW_MS for version in record.versions
-        )
+    def history(self) -> DirectoryHistory:
+        """That of the outdated directory itself."""
+        return self._view.readiness.history
 
     def is_witness(self, name: str) -> bool:
         """Return True if a member has lost no data since this directory's last purge."""
@@ -47,7 +36,7 @@ class WitnessPanel:
         if directory != self._former_directories.get(name, directory):
             return False
         if intact_since := hello.standing.intact_since:
-            return intact_since <= self._view.identity.standing.current.prepared
+            return intact_since <= self.history.standing.prepared
         return hello.lost is None  # Release 0.7.0 knows only the rollback of its present process.
 
     def is_recovering(self, name: str) -> bool:
@@ -63,9 +52,7 @@ class WitnessPanel:
         view = self._view
         if view.name in owners and any(map(self.is_recovering, owners)):
             return True
-        # A snapshot's later state has met the others again, and an eviction has repaired them.
-        # A volume that was missing has done neither, so a finished recovery counts too.
-        was_missing = view.identity.lost is None and not view.layouts.was_evicted
+        was_missing = self.history.was_missing  # A finished recovery then counts too.
         return any(
             peer.is_outdated or (was_missing and peer.info and not self.is_witness(name))
             for name, peer in view.peers.by_name.items()

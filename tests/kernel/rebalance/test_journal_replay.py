@@ -2,9 +2,16 @@
 
 from functools import partial
 
+import attrs
 import pytest
 
 from dynamo.errors import NotReady
+from dynamo.kernel.membership.directory_history import DirectoryHistory
+from dynamo.kernel.membership.journal_replay import (
+    JournalReplay,
+    find_journals,
+    list_journal_keepers,
+)
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.purge_evidence import (
@@ -14,7 +21,6 @@ from dynamo.kernel.model.purge_evidence import (
     pack_entries,
 )
 from dynamo.kernel.model.record import EMPTY
-from dynamo.kernel.rebalance.journal_replay import JournalReplay
 from dynamo.kernel.storage.records import proposal_rows, purge_journal, record_rows
 from dynamo.kernel.wire.control_messages import JournalRead, JournalReply
 from dynamo.kernel.wire.standing import Standing
@@ -43,7 +49,10 @@ class OutdatedNode:
         self.view = StubView("n1", "n2", "n3")
         self.disk = Disk()
         standing = Standing(BIRTH, PREPARED, PURGED)
-        self.replay = JournalReplay(self.view, self.disk.records, self.view.clock, standing, False)
+        self.replay = JournalReplay(self.disk.records, DirectoryHistory(standing=standing), BIRTH)
+
+    def set_history(self, **facts):
+        self.replay.history = attrs.evolve(self.replay.history, **facts)
 
     def offer(self, name, coverage, *rounds, first_page_coverage=None):
         """Give a member a journal with one round on each page."""
@@ -60,7 +69,9 @@ class OutdatedNode:
         self.view.responders[name] = respond
 
     def run(self):
-        return self.view.run(self.replay.run())
+        view = self.view
+        self.search = view.run(find_journals(view.clock, list_journal_keepers(view), PURGED))
+        return view.run(self.replay.run(self.search.journals))
 
     def purge(self, *keys, tombstone=TOMBSTONE):
         self.offer("n2", COMPLETE, make_round(PURGED, *keys, tombstone=tombstone))
@@ -122,12 +133,12 @@ def test_a_member_is_silent_only_if_it_is_up_and_keeps_a_journal(node):
     node.view.responders["n2"] = hang
     node.offer("n3", JournalCoverage())
     assert node.run() is None
-    assert node.replay.silent_members == ["n2"]
+    assert node.search.silent_members == ["n2"]
     node.view.mark_down("n2")
     node.view.protocol.older["n3"] = JournalRead.since - 1
     node.view.sent.clear()
     assert node.run() is None
-    assert (node.replay.silent_members, node.view.sent) == ([], [])
+    assert (node.search.silent_members, node.view.sent) == ([], [])
 
 
 def test_a_node_that_stops_ends_its_replay(node):
@@ -169,7 +180,7 @@ def test_an_unseen_older_write_is_freed_only_after_an_absence_if_the_last_write_
     properties = BucketProperties(conflicts=conflicts)
     node.disk.records.buckets.by_id[BUCKET_ID] = Bucket("bucket", 1, False, properties=properties)
     node.disk.merge(KEY, RIVAL)
-    node.replay.was_absent = was_absent
+    node.set_history(was_evicted=was_absent)
     node.purge(KEY, tombstone=FILE.put(None, actor="n1", stamp=20, latest=True))
     assert node.disk.read(KEY) == (EMPTY if is_freed else RIVAL)
 
@@ -194,3 +205,19 @@ def test_a_proposal_from_before_the_purge_is_discarded(node, stamp, is_kept):
     now(node.disk.records.submit(job, frees_space=False))
     node.purge(KEY)
     assert proposal_rows.has_proposal(node.disk.engine.view(), BUCKET_ID, KEY) == is_kept
+
+
+def test_a_node_that_is_late_for_a_merge_replays_every_page_and_frees_only_seen_versions(node):
+    properties = BucketProperties(conflicts="latest")
+    node.disk.records.buckets.by_id[BUCKET_ID] = Bucket("bucket", 1, False, properties=properties)
+    tombstone = FILE.put(None, actor="n1", stamp=20, latest=True)
+    files = [(1, b"a", FILE), (PREPARED, b"unseen", RIVAL), (PREPARED + 1, b"b", FILE)]
+    for _, key, record in files:
+        node.disk.merge(key, record)
+    rounds = [make_round(generation, key, tombstone=tombstone) for generation, key, _ in files]
+    node.offer("n2", JournalCoverage(0, PURGED), *rounds)
+    node.replay.lineage = BIRTH + 1
+    node.set_history(was_evicted=True)
+    node.run()
+    assert node.disk.keys() == [b"unseen"]
+    assert purge_journal.read_page(node.disk.engine.view(), b"")[1] == rounds[:2]

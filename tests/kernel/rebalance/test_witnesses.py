@@ -39,7 +39,7 @@ def test_a_replaced_or_evicted_directory_was_absent(
     view.readiness.rollback.is_reset = is_reset
     view.identity.lost = lost
     view.layouts.was_evicted = was_evicted
-    assert panel.was_absent == was_absent
+    assert panel.history.was_absent == was_absent
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,70 @@
+"""What has happened to a data directory, as far as it decides what the node may conclude or erase.
+
+docs/internals/kernel/directory-history.md says what sets and what clears each fact.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+
+import attrs
+
+from dynamo.kernel.membership.identity import NodeIdentity
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.isolated_writes import CLOCK_SKEW_MS
+from dynamo.kernel.model.record import Record
+from dynamo.kernel.wire.standing import Standing
+
+
+class Rollback(Enum):
+    """What the peers have seen in place of this directory."""
+
+    NONE = auto()
+    RESTORED = auto()
+    """A later state of it."""
+    REPLACED = auto()
+    """Another directory, as when a volume was not mounted."""
+
+
+@attrs.frozen(kw_only=True)
+class DirectoryHistory:
+    """The history of this member's directory at one moment."""
+
+    standing: Standing
+    rollback: Rollback = Rollback.NONE
+    was_evicted: bool = False
+
+    is_recovering: bool = False
+    """True while it lacks data that it should have."""
+
+    merged_at_ms: int = 0
+    """When it took files into another cluster whose owners may still lack them, or 0."""
+
+    @property
+    def was_absent(self) -> bool:
+        """True if the members have run without this directory, not with a later state of it."""
+        return self.rollback is Rollback.REPLACED or self.was_evicted
+
+    @property
+    def was_missing(self) -> bool:
+        """True if neither a later state of it nor an eviction has repaired the other owners."""
+        return self.rollback is not Rollback.RESTORED and not self.was_evicted
+
+    def predates_merge(self, record: Record) -> bool:
+        """Return True if a record may come from another cluster, so that no owner ever had it."""
+        return bool(self.merged_at_ms) and any(
+            wall_ms_of(version.stamp) <= self.merged_at_ms + CLOCK_SKEW_MS
+            for version in record.versions
+        )
+
+
+def read_history(identity: NodeIdentity, *, is_reset: bool, was_evicted: bool) -> DirectoryHistory:
+    """Combine the stored facts with what this process has learned from its peers."""
+    rollback = Rollback.REPLACED if is_reset else Rollback.NONE
+    return DirectoryHistory(
+        standing=identity.standing.current,
+        rollback=rollback if identity.lost is None else Rollback.RESTORED,
+        was_evicted=was_evicted,
+        is_recovering=identity.node_state.is_refilling,
+        merged_at_ms=identity.standing.merged_at_ms,
+    )

@@ -1,0 +1,134 @@
+"""Replays the purges that this directory has missed, from the journal of another member."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Mapping, Sequence
+from typing import NamedTuple
+
+import attrs
+from twisted.internet.interfaces import IReactorTime
+
+from dynamo.errors import NotReady
+from dynamo.kernel.interfaces import ClusterView, Replica
+from dynamo.kernel.membership.directory_history import DirectoryHistory
+from dynamo.kernel.model.purge_evidence import JournalCoverage, JournalRound
+from dynamo.kernel.replica.fan_out import gather_replies
+from dynamo.kernel.replica.read_dependencies import may_be_up
+from dynamo.kernel.storage.records import purge, purge_journal
+from dynamo.kernel.storage.records.purged_versions import free_purged_versions
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.wire.control_messages import JournalRead
+from dynamo.runtime.outcomes import gather_results
+
+REPLY_TIMEOUT_S = 5.0
+"""Seconds to wait for the members to say how far back their journals reach."""
+
+
+@attrs.define(eq=False)
+class PeerJournal:
+    """The journal of another member."""
+
+    _member: Replica
+    coverage: JournalCoverage
+    """It shrinks if a page turns out to be corrupt or expired."""
+
+    async def read_pages(self, after: int) -> AsyncIterator[list[JournalRound]]:
+        """Yield the rounds with a higher generation than `after`. Raises `DynamoError`."""
+        start: bytes | None = purge_journal.position_after(after)
+        while start is not None:
+            page = await self._member.call(JournalRead(start))
+            self.coverage = max(page.coverage, self.coverage, key=lambda coverage: coverage.after)
+            yield page.rounds
+            start = page.next_start
+
+
+class JournalSearch(NamedTuple):
+    journals: list[PeerJournal]
+    """The longest is first."""
+
+    silent_members: list[str]
+
+
+def list_journal_keepers(view: ClusterView) -> dict[str, Replica]:
+    """Return the other members that may be up, and keep a journal."""
+    return {
+        name: view.replica(name)
+        for name in view.layout.names()
+        if name != view.name
+        and may_be_up(view, name)
+        and view.protocol.version_of(name) >= JournalRead.since
+    }
+
+
+async def find_journals(
+    clock: IReactorTime, members: Mapping[str, Replica], generation: int
+) -> JournalSearch:
+    """Ask members for their journals, and return those that reach up to `generation`."""
+    calls = {name: member.call(JournalRead()) for name, member in members.items()}
+    replies, _ = await gather_replies(clock, calls, REPLY_TIMEOUT_S)
+    journals = [
+        PeerJournal(members[name], reply.coverage)
+        for name, reply in replies.items()
+        if reply.coverage.through >= generation
+    ]
+    journals.sort(key=lambda journal: journal.coverage.after)
+    return JournalSearch(journals, [name for name in members if name not in replies])
+
+
+@attrs.define(eq=False)
+class JournalReplay:
+    """Frees the versions that the missed rounds prove deleted, and copies those rounds.
+
+    The node must begin a new actor epoch, because the records' contexts are gone afterwards.
+    """
+
+    records: RecordStore
+    history: DirectoryHistory
+
+    lineage: int
+    """The cluster of the journals. It differs from the directory's if that is late for a merge."""
+
+    freed_count: int = 0
+    is_stopped: bool = False
+
+    async def run(self, journals: Sequence[PeerJournal]) -> JournalCoverage | None:
+        """Replay the first journal, and return its coverage, or None if there is none.
+
+        Raises `DynamoError` if the store or that member fails, or the node stops.
+        """
+        coverage = None
+        for journal in journals:
+            # A second journal helps only if the first has turned out to be corrupt.
+            if coverage is None or (self.covers(journal.coverage) and not self.covers(coverage)):
+                await self._replay_from(journal)
+                coverage = journal.coverage
+        return coverage
+
+    def covers(self, coverage: JournalCoverage) -> bool:
+        """Return True if a journal reaches back to the first round that this node has missed."""
+        return coverage.after <= self._shared_generation
+
+    @property
+    def _is_own_cluster(self) -> bool:
+        return self.lineage == self.history.standing.lineage
+
+    @property
+    def _shared_generation(self) -> int:
+        """The last generation in which the directory took part. Those of two clusters differ."""
+        return self.history.standing.prepared if self._is_own_cluster else 0
+
+    async def _replay_from(self, journal: PeerJournal) -> None:
+        async for rounds in journal.read_pages(self._shared_generation):
+            if self.is_stopped:
+                raise NotReady("This node is stopping.")
+            await gather_results(map(self._replay_round, rounds))
+
+    async def _replay_round(self, journal_round: JournalRound) -> None:
+        history = self.history
+        # A delete in another cluster says nothing about a write that it has not seen.
+        was_absent = self._is_own_cluster and history.was_absent
+        count = await free_purged_versions(self.records, journal_round, was_absent=was_absent)
+        self.freed_count += count
+        # A later round would make the journal claim those before it, which the source may lack.
+        if self._is_own_cluster or journal_round.generation <= history.standing.prepared:
+            await purge.store_round(self.records, journal_round)
