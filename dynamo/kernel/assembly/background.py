@@ -19,6 +19,7 @@ from dynamo.kernel.handover.gate import HandoverGate
 from dynamo.kernel.rebalance.cleanup import Cleanup
 from dynamo.kernel.rebalance.disk_recovery import DiskRecovery
 from dynamo.kernel.rebalance.hint_transfer import HintTransfer
+from dynamo.kernel.rebalance.journal_inheritance import JournalInheritance
 from dynamo.kernel.rebalance.ownership_transfer import OwnershipTransfer
 from dynamo.kernel.rebalance.partition_pull import PartitionPuller
 from dynamo.kernel.redundancy.inventory import Inventory
@@ -117,9 +118,9 @@ class BackgroundTasks:
         recovery_puller = PartitionPuller(
             context, cluster.refilling, clock, self._make_state_sources()
         )
-        self.disk_recovery = DiskRecovery(
-            recovery_puller, node_state, self._storage.standing, poll_s
-        )
+        standing = self._storage.standing
+        journal = JournalInheritance(view, context.records, standing, clock)
+        self.disk_recovery = DiskRecovery(recovery_puller, node_state, standing, journal, poll_s)
         transfer_puller = PartitionPuller(
             context, PartitionPullTracker(view.name), clock, self._make_state_sources(), True
         )
@@ -132,7 +133,7 @@ class BackgroundTasks:
             self.gate,
         )
         replica.local.handlers[PullAgain] = self.transfer.handle_pull_again
-        has_merged = bool(self._storage.standing.merged_at_ms)
+        has_merged = bool(standing.merged_at_ms)
         self.cleanup = Cleanup(context, node_state, clock, self.gate, has_merged)
 
     def add(

@@ -69,6 +69,7 @@ class Kernel:
             storage.disk.health,
             ReplicaComparisonTracker(self.background.anti_entropy, storage.disk.health),
             self.background.cleanup,
+            storage.standing,
         )
         replica.local.handlers.update(self.redundancy.handlers())
         self.shutdown_hooks: list[Callable[[], Awaitable[None]]] = []

@@ -96,8 +96,20 @@ class PeerAdmission:
         if (testimony := old_testimony.with_message(boot, peer_standing)) is not old_testimony:
             self.testimonies[name] = testimony
             self.generation = max(self.generation, peer_standing.prepared)
-        if max(peer_standing.prepared, peer_standing.purged) <= local_standing.prepared:
-            return
+        if max(peer_standing.prepared, peer_standing.purged) > local_standing.prepared:
+            self._handle_later_generation(name, layout, peer_standing)
+            local_standing = store.current
+        # With it, even a new disk recognizes a member that has missed this purge.
+        if (
+            peer_standing.purged > local_standing.purged
+            and peer_standing.lineage == local_standing.lineage
+            and (local_standing.is_outdated or peer_standing.purged <= local_standing.prepared)
+        ):
+            _log_save_failure(store.record_purge(peer_standing.purged))
+
+    def _handle_later_generation(self, name: str, layout: int, peer_standing: Standing) -> None:
+        store = self._identity.standing
+        local_standing = store.current
         if not local_standing.is_outdated and self._is_newcomer(peer_standing):
             # Only a handshake tells a newcomer from a snapshot that predates the node's join.
             if name in self._greeted_peers or not self._identity.node_state.actor:
@@ -106,9 +118,6 @@ class PeerAdmission:
             self.purge_layout = max(self.purge_layout, layout)
             if not local_standing.is_outdated:
                 self.mark_outdated()
-            if peer_standing.purged > local_standing.purged:
-                # A peer that has missed this purge too then learns of it, and confirms no record.
-                _log_save_failure(store.record_purge(peer_standing.purged))
 
     def mark_outdated(self, *, has_lost_tombstones: bool = False) -> None:
         """Stop serving until the records have been verified."""

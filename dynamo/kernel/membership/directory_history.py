@@ -34,11 +34,11 @@ class DirectoryHistory:
     rollback: Rollback = Rollback.NONE
     was_evicted: bool = False
 
-    is_recovering: bool = False
-    """True while it lacks data that it should have."""
-
     merged_at_ms: int = 0
     """When it took files into another cluster whose owners may still lack them, or 0."""
+
+    served_at_ms: float = 0
+    """When a process last began to serve from it. Infinite once this process has."""
 
     @property
     def was_absent(self) -> bool:
@@ -49,6 +49,14 @@ class DirectoryHistory:
     def was_missing(self) -> bool:
         """True if neither a later state of it nor an eviction has repaired the other owners."""
         return self.rollback is not Rollback.RESTORED and not self.was_evicted
+
+    def may_have_undone(self, purge_stamp: int) -> bool:
+        """Return True if it has served since a purge that it lacks, as after a deliberate restore.
+
+        An eviction explains that without a restore.
+        """
+        is_explained = self.was_evicted and self.rollback is Rollback.NONE
+        return self.served_at_ms > wall_ms_of(purge_stamp) and not is_explained
 
     def predates_merge(self, record: Record) -> bool:
         """Return True if a record may come from another cluster, so that no owner ever had it."""
@@ -65,6 +73,6 @@ def read_history(identity: NodeIdentity, *, is_reset: bool, was_evicted: bool) -
         standing=identity.standing.current,
         rollback=rollback if identity.lost is None else Rollback.RESTORED,
         was_evicted=was_evicted,
-        is_recovering=identity.node_state.is_refilling,
         merged_at_ms=identity.standing.merged_at_ms,
+        served_at_ms=identity.standing.served_at_ms,
     )

@@ -18,10 +18,19 @@ from dynamo.kernel.storage.records import purge, purge_journal
 from dynamo.kernel.storage.records.purged_versions import free_purged_versions
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.control_messages import JournalRead
+from dynamo.log import make_logger
 from dynamo.runtime.outcomes import gather_results
 
 REPLY_TIMEOUT_S = 5.0
 """Seconds to wait for the members to say how far back their journals reach."""
+
+SETS_ASIDE = (
+    "This node has served files that another member knows as deleted, as happens if a restore "
+    "misses that member. It sets them aside instead of freeing them. `dynamo status` shows how to "
+    "restore or discard them."
+)
+
+log = make_logger()
 
 
 @attrs.define(eq=False)
@@ -79,7 +88,8 @@ async def find_journals(
 class JournalReplay:
     """Frees the versions that the missed rounds prove deleted, and copies those rounds.
 
-    The node must begin a new actor epoch, because the records' contexts are gone afterwards.
+    It sets them aside instead if a restore may have been meant to undo those deletes. The node must
+    begin a new actor epoch, because the records' contexts are gone afterwards.
     """
 
     records: RecordStore
@@ -89,6 +99,7 @@ class JournalReplay:
     """The cluster of the journals. It differs from the directory's if that is late for a merge."""
 
     freed_count: int = 0
+    aside_count: int = 0
     is_stopped: bool = False
 
     async def run(self, journals: Sequence[PeerJournal]) -> JournalCoverage | None:
@@ -127,8 +138,16 @@ class JournalReplay:
         history = self.history
         # A delete in another cluster says nothing about a write that it has not seen.
         was_absent = self._is_own_cluster and history.was_absent
-        count = await free_purged_versions(self.records, journal_round, was_absent=was_absent)
-        self.freed_count += count
+        sets_aside = history.may_have_undone(journal_round.stamp)
+        count = await free_purged_versions(
+            self.records, journal_round, was_absent=was_absent, sets_aside=sets_aside
+        )
+        if sets_aside:
+            if count and not self.aside_count:
+                log.warn(SETS_ASIDE)
+            self.aside_count += count
+        else:
+            self.freed_count += count
         # A later round would make the journal claim those before it, which the source may lack.
         if self._is_own_cluster or journal_round.generation <= history.standing.prepared:
             await purge.store_round(self.records, journal_round)

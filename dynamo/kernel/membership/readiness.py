@@ -9,6 +9,7 @@
 
 from __future__ import annotations
 
+import math
 from random import Random
 
 from twisted.internet.defer import Deferred
@@ -200,6 +201,7 @@ class ReadinessTracker:
                 self.rollback.renew_epoch_as_precaution()
             if is_ready:
                 self._has_started = True
+                self._record_service()
                 if not had_started or not self._layouts.layout.version:
                     self._layouts.check_soon()
         elif self._swim.joined and not self.stop_reason and self._peers.can_allocate_actor():
@@ -217,6 +219,12 @@ class ReadinessTracker:
                     self._actors.allocate(self._peers.hello_responses(), refill=has_lost_disk)
                 )
                 allocation.addCallback(lambda _: self._update_unless_stopped())
+
+    def _record_service(self) -> None:
+        store = self._identity.standing
+        if not self._admission.is_outdated and store.served_at_ms < math.inf:
+            saving = store.record_service(round(self._identity.wall_clock() * 1000))
+            saving.addErrback(lambda f: log.debug("The start was not stored: {f}", f=f.value))
 
     def _lacks_rollback_witness(self) -> bool:
         """Return True if a member is missing, and no other saw this node's previous process."""

@@ -15,8 +15,10 @@ import itertools
 import attrs
 from twisted.internet.defer import Deferred
 
+from dynamo.errors import DynamoError
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.hosts import hosts_of
+from dynamo.kernel.rebalance.journal_inheritance import JournalInheritance
 from dynamo.kernel.rebalance.partition_pull import DISK_FULL_MESSAGE, PartitionPuller
 from dynamo.kernel.replica.read_dependencies import is_abandoned, may_be_up
 from dynamo.kernel.storage.state.node_state import NodeState
@@ -49,6 +51,7 @@ class DiskRecovery(Task):
     puller: PartitionPuller
     node_state: NodeState
     standing: PurgeStandingStore
+    journal: JournalInheritance
 
     idle_s: float
     _plan_inputs: object = None
@@ -67,12 +70,18 @@ class DiskRecovery(Task):
 
     async def step(self) -> bool:
         puller = self.puller
-        if self.node_state.has_all_data or not puller.context.records.merkle_index.is_complete:
+        if self.node_state.has_all_data:
+            await self._inherit_journal()  # For a node that has joined.
+            return False
+        if not puller.context.records.merkle_index.is_complete:
             return False
         if not self.node_state.actor or not self._plan_pulls():
             return False
         if puller.state.is_done:
-            await self._finish_recovery()
+            if reason := await self._inherit_journal():
+                self._set_wait_reason(reason)
+            elif self._plan_pulls() and puller.state.is_done:  # It may have restarted meanwhile.
+                await self._finish_recovery()
             return False
         has_more = await puller.step()
         if not self.standing.has_lost_partition and self._has_partition_without_source():
@@ -80,6 +89,14 @@ class DiskRecovery(Task):
         self._log_progress()
         self._set_wait_reason("" if has_more else self._describe_pending_sources())
         return has_more
+
+    async def _inherit_journal(self) -> str:
+        """Return why the purge journal could not be copied, or ""."""
+        try:
+            await self.journal.run(self)
+        except DynamoError as error:
+            return f"This node still has to copy the purge journal, and retries shortly: {error}"
+        return ""
 
     def restart(self) -> None:
         """Discard all progress, in preparation for another recovery."""

@@ -62,6 +62,7 @@ class OutdatedNodeRecovery:
     _witnesses: WitnessPanel = attrs.field(init=False)
     _work: JournalReplay | RecordReviewer | None = None
     _freed_count: int = 0
+    _aside_count: int = 0
     _attempts: int = 0
     _retry_at: float = 0.0
     _conditions: object = None
@@ -162,6 +163,7 @@ class OutdatedNodeRecovery:
         search = await find_journals(identity.clock, list_journal_keepers(view), standing.purged)
         coverage = await replay.run(search.journals) or JournalCoverage(generation, generation)
         self._freed_count += replay.freed_count
+        self._aside_count += replay.aside_count
         if not view.readiness.predates_numbered_purges:
             if replay.covers(coverage):
                 return coverage, 0
@@ -189,9 +191,12 @@ class OutdatedNodeRecovery:
             "This node has freed {freed} that clients had deleted, and set aside {aside}. It "
             "serves again, and copies what it has missed from the other members.",
             freed=format_count(self._freed_count, "version"),
-            aside=format_count(review.verdicts[RecordVerdict.SET_ASIDE], "record"),
+            aside=format_count(
+                self._aside_count + review.verdicts[RecordVerdict.SET_ASIDE], "record"
+            ),
         )
         self._freed_count = 0
+        self._aside_count = 0
         if review.verdicts[RecordVerdict.UNVERIFIED]:
             log.warn(
                 "Some files could not be verified, and are served (buckets: {buckets}). Files "

@@ -12,6 +12,7 @@ import attrs
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
+from dynamo.errors import DynamoError
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.redundancy.availability import AvailabilityCache
 from dynamo.kernel.redundancy.comparison import ReplicaComparisonTracker
@@ -23,6 +24,7 @@ from dynamo.kernel.replica.fan_out import query_members
 from dynamo.kernel.replica.local import Handler
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.storage.disk.health import DiskHealthTracker
+from dynamo.kernel.storage.state.standing_store import PurgeStandingStore
 from dynamo.kernel.wire.message import AnyRequest
 from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
 from dynamo.kernel.wire.redundancy_messages import InspectFiles, MemberReport, ReadRedundancy
@@ -50,6 +52,7 @@ class RedundancyService:
     disk: DiskHealthTracker
     comparison: ReplicaComparisonTracker
     unowned: UnownedRecords
+    standing: PurgeStandingStore
 
     def __attrs_post_init__(self) -> None:
         self.locator = self.inventory.locator
@@ -69,6 +72,14 @@ class RedundancyService:
 
     async def survey(self) -> Survey:
         """Collect reports from all running members. Takes at most twice `REPORT_TIMEOUT_S`."""
+        layout = self.view.layout
+        survey = await self._gather_survey()
+        is_steady = layout.stage == "steady" and layout == self.view.layout
+        if self.standing.merged_at_ms and is_steady and survey.proves_handover(self.view.name):
+            self.standing.end_merge().addErrback(lambda failure: failure.trap(DynamoError))
+        return survey
+
+    async def _gather_survey(self) -> Survey:
         requested_at = self._clock.seconds()
         reports = await self._collect_reports(list_members(self.view), ReadRedundancy())
         for report in reports.values():

@@ -1,4 +1,4 @@
-"""Reports members with outdated data directories, and contact with other clusters."""
+"""Reports doubts about data directories, and contact with other clusters."""
 
 from __future__ import annotations
 
@@ -28,10 +28,24 @@ class IdentityProblemSource:
                 yield data_directory_problem(
                     "outdated", host_of(name), peer.outdated_reason, stops=False
                 )
+        if view.readiness.history.merged_at_ms:
+            yield _merge_problem(host_of(view.name))
         now = view.identity.clock.seconds()
         for address, (name, contacted_at) in sorted(view.foreign_nodes.items()):
             if now - contacted_at < CONTACT_S:
                 yield _contact_problem(name, address)
+
+
+def _merge_problem(host: str) -> Problem:
+    return Problem(
+        "merge_unverified",
+        "note",
+        host,
+        f"{host} comes from another cluster, and may have files that their owners still lack.",
+        "They are copied in the background. This ends once all nodes are up, and have compared "
+        "their replicas.",
+        (Remedy(f"Keep the disks of {host} until then.", "dynamo wait"),),
+    )
 
 
 def _contact_problem(name: str, address: str) -> Problem:

@@ -88,7 +88,8 @@ class RedundancyMonitor:
         is_degraded = watches_holders and not all(
             view.is_healthy(m.name) for m in view.ring.members
         )
-        if self._problems or is_degraded or self.redundancy.inventory.last_scan.findings:
+        is_in_doubt = is_degraded or self.redundancy.standing.merged_at_ms
+        if self._problems or is_in_doubt or self.redundancy.inventory.last_scan.findings:
             self.refresh_soon()
         elif self._age_in_intervals() > 5 and self._survey is not None and self._survey.reports:
             self._survey = None  # An old "healthy" must not be shown.

@@ -1,12 +1,13 @@
 """Which journal an outdated node replays, and what that frees."""
 
 from functools import partial
+from unittest.mock import AsyncMock, Mock
 
 import attrs
 import pytest
 
 from dynamo.errors import NotReady
-from dynamo.kernel.membership.directory_history import DirectoryHistory
+from dynamo.kernel.membership.directory_history import DirectoryHistory, Rollback
 from dynamo.kernel.membership.journal_replay import (
     JournalReplay,
     find_journals,
@@ -21,7 +22,14 @@ from dynamo.kernel.model.purge_evidence import (
     pack_entries,
 )
 from dynamo.kernel.model.record import EMPTY
-from dynamo.kernel.storage.records import proposal_rows, purge_journal, record_rows
+from dynamo.kernel.rebalance.journal_inheritance import JournalInheritance
+from dynamo.kernel.storage.records import (
+    proposal_rows,
+    purge,
+    purge_journal,
+    record_rows,
+    set_aside,
+)
 from dynamo.kernel.wire.control_messages import JournalRead, JournalReply
 from dynamo.kernel.wire.standing import Standing
 from tests.support.disk import BUCKET_ID, Disk, draft, now
@@ -221,3 +229,62 @@ def test_a_node_that_is_late_for_a_merge_replays_every_page_and_frees_only_seen_
     node.run()
     assert node.disk.keys() == [b"unseen"]
     assert purge_journal.read_page(node.disk.engine.view(), b"")[1] == rounds[:2]
+
+
+@pytest.mark.parametrize(
+    ("facts", "is_set_aside"),
+    [
+        ({}, False),
+        ({"served_at_ms": 1}, True),
+        ({"served_at_ms": 1, "was_evicted": True}, False),
+        ({"served_at_ms": 1, "was_evicted": True, "rollback": Rollback.RESTORED}, True),
+    ],
+)
+def test_what_a_restored_node_has_served_since_the_purge_is_set_aside(node, facts, is_set_aside):
+    for key in (b"a", b"b"):
+        node.disk.merge(key, FILE.merge(RIVAL))
+    node.set_history(**facts)
+    node.offer("n2", COMPLETE, make_round(PURGED - 1, b"a"), make_round(PURGED, b"b"))
+    node.run()
+    files = [file for _, file in set_aside.walk_files(node.disk.engine.view())]
+    expected_files = [set_aside.SetAsideFile(BUCKET_ID, k, *FILE.versions) for k in (b"a", b"b")]
+    assert files == (expected_files if is_set_aside else [])
+    assert node.disk.read(b"a").versions == RIVAL.versions
+    assert (node.replay.aside_count, node.replay.freed_count) == (len(files), 2 - len(files))
+
+
+@pytest.mark.parametrize(
+    ("fault", "after"),
+    [("", 0), ("expiry", PURGED - 2), ("corrupt", PURGED), ("full", PURGED), ("gap", PURGED + 1)],
+)
+def test_an_inherited_journal_claims_only_what_it_has_and_frees_nothing(
+    node, monkeypatch, fault, after
+):
+    view = node.view
+    records = node.disk.records
+    node.disk.merge(KEY, FILE)
+    now(purge.store_gap(records, PURGED, None))
+    rounds = [make_round(generation, KEY) for generation in range(1, PURGED + 2)]
+    gap = JournalCoverage(PURGED, PURGED) if fault == "corrupt" else None
+    node.offer("n2", PARTIAL)
+    node.offer("n3", JournalCoverage(0, PURGED + 1), *rounds, first_page_coverage=gap)
+    pace = AsyncMock()
+    if fault == "expiry":
+        other_disk = Disk()
+        view.run(purge.store_round(other_disk.records, rounds[0]))
+        size = purge_journal.read_header(other_disk.engine.view()).size
+        monkeypatch.setattr(purge_journal, "JOURNAL_BYTES_MAX", 3 * size)
+    elif fault == "full":
+        node.disk.engine._free_space = lambda: -1
+    elif fault == "gap":
+        pace.throttle.side_effect = lambda: now(purge.store_gap(records, PURGED + 1, None))
+    standing = Mock(current=Standing(BIRTH, PURGED, PURGED))
+    inheritance = JournalInheritance(view, records, standing, view.clock)
+    view.run(inheritance.run(pace))
+    coverage, stored_rounds, _ = purge_journal.read_page(node.disk.engine.view(), b"")
+    assert (coverage.after, coverage.through) == (after, max(after, PURGED))
+    assert [each for each in stored_rounds if each.generation > after] == rounds[after:PURGED]
+    assert node.disk.read(KEY) == FILE
+    view.sent.clear()
+    view.run(inheritance.run(pace))
+    assert view.sent == []

@@ -12,6 +12,7 @@ from dynamo.kernel.wire.control_messages import JournalRead
 from dynamo.kernel.wire.peer_messages import Read
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
+from tests.sim.test_cluster_merge import call, start_interim
 from tests.support.machine_fleet import MachineFleet
 from tests.support.random_seeds import repetition
 from tests.support.recoveries import RECOVERIES, Recovery, RecoveryRun
@@ -246,3 +247,92 @@ def test_every_file_that_the_disks_can_supply_is_served(recovery):
 def test_a_new_disk_is_no_witness_although_its_actor_and_generations_repeat():
     recovery = Recovery(("empty", "empty", "restored"), (2,), "expired", True, True)
     assert RecoveryRun(recovery).find_faults() == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_node_that_a_restore_has_missed_erases_no_restored_file(restarts):
+    fleet = RestoredFleet()
+    paths = fleet.write("f")
+    snapshots = {machine: fleet.copy_disk(machine) for machine in (1, 2)}
+    fleet.purge(paths)
+    fleet.kill(*ALL)
+    for machine, snapshot in snapshots.items():
+        fleet.restore(machine, snapshot)
+        fleet.start(machine)
+    fleet.wait_until(lambda: fleet.get(1, paths[0]).status == 200, "No file was restored")
+    fleet.world.run_for(1)
+    restarted_machines = (1, 2) if restarts else ()
+    fleet.kill(*restarted_machines)
+    for machine in (3, *restarted_machines):
+        fleet.start(machine)
+        fleet.world.run_for(3)
+    assert (fleet.served(paths), fleet.count_set_aside()) == ([], 2 * len(paths))
+    ids = [file["id"] for file in call(fleet, 1, "GET", "/v1/aside")["files"]]
+    call(fleet, 1, "POST", "/v1/aside/restore", {"member": "n1", "ids": ids})
+    assert fleet.served(paths) == paths
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("case", ["both disks", "a later purge", "one disk and one node down"])
+def test_new_disks_tell_a_restored_node_of_the_deletes_before_their_time(case):
+    fleet = RestoredFleet()
+    kept_paths = fleet.write("kept", count=1)
+    paths = fleet.write("deleted")
+    snapshot = fleet.copy_disk(3)
+    fleet.purge(paths)
+    for machine in (1,) if "down" in case else (1, 2):
+        fleet.restore(machine, None)
+        fleet.start(machine)
+        fleet.await_health(ALL)
+    if "purge" in case:
+        fleet.purge(fleet.write("scratch", count=1))
+    fleet.restore(3, snapshot)
+    if "down" in case:
+        fleet.kill(2)
+    fleet.start(3)
+    fleet.wait_until(lambda: fleet.is_serving(3), "The restored node did not serve")
+    if "down" in case:
+        fleet.world.run_for(10)
+        fleet.start(2)
+    assert (fleet.served(kept_paths + paths), fleet.count_set_aside()) == (kept_paths, 0)
+
+
+@pytest.mark.long
+def test_a_node_that_joins_inherits_the_journal():
+    fleet = MachineFleet(1, 2)
+    fleet.form_cluster((1,))
+    fleet.create_bucket(1, "b")
+    fleet.put(1, "b/k", b"text")
+    fleet.delete(1, "b/k")
+    fleet.await_tombstone_purge((1,))
+    fleet.start(2, seeds=(1,))
+    fleet.await_health((1, 2))
+    fleet.world.run_for(2)
+    old, new = (purge_journal.read_page(h.drive.view(), b"") for h in fleet.world.hosts.values())
+    assert old[1]
+    assert new == old
+
+
+@pytest.mark.long
+def test_the_doubt_after_a_merge_is_shown_until_the_owners_have_the_files():
+    fleet = MachineFleet(1, 3)
+    fleet.form_cluster((1,))
+    fleet.create_bucket(1, "b")
+    fleet.put(1, "b/k", b"text")
+    start_interim(fleet)
+
+    def is_shown():
+        problems = call(fleet, 1, "GET", "/v1/problems")["problems"]
+        return "merge_unverified" in [problem["code"] for problem in problems]
+
+    fleet.kill(3)
+    fleet.start(1, seeds=ALL)
+    fleet.world.run_for(20)
+    assert is_shown()
+    fleet.start(3)
+    fleet.wait_until(lambda: not is_shown(), "The doubt did not end")
+    fleet.kill(1)
+    assert fleet.get(2, "b/k").status == 200
+    fleet.start(1)
+    assert not fleet.view(1).readiness.history.merged_at_ms

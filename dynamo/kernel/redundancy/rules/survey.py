@@ -178,6 +178,12 @@ class Survey:
             if (self.schemes or report.findings) and not stores <= report.inspected.items()
         ]
 
+    def proves_handover(self, name: str) -> bool:
+        """Return True if every owner is known to have each record that this member has."""
+        has_gaps = self._incomplete_replicas or self._stale_replicas or self._uncompared_replicas
+        is_complete = name in self.reports and not (self.down or self.older or self.unverified)
+        return is_complete and not has_gaps and not self.reports[name].hints
+
     def describe_loss(self, members: Iterable[str], *, is_strict: bool = False) -> str:
         """Describe the data that removing these members may lose, or return "" if none.
 

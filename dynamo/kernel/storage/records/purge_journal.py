@@ -79,7 +79,7 @@ def append_round(journal_round: JournalRound, txn: Transaction, effects: CommitE
         coverage = replace(coverage, gap_stamp=journal_round.stamp)
     coverage = replace(coverage, through=max(coverage.through, journal_round.generation))
     size = header.size
-    row = _ROUND + journal_round.generation.to_bytes(8) + journal_round.round_id.to_bytes(8)
+    row = _row_of(journal_round)
     if txn.get(PURGES, row) is None:
         data = _ROUND_ROW.encode(row, journal_round)
         txn.put(PURGES, row, data)
@@ -98,10 +98,33 @@ def record_gap(
     _write_header(txn, replace(header, coverage=_with_gap(header.coverage, generation, stamp)))
 
 
+def extend_coverage(
+    after: int,
+    source: JournalCoverage,
+    first_round: JournalRound | None,
+    txn: Transaction,
+    effects: CommitEffects,
+) -> None:
+    """Record that the rounds of `source` were appended, from `first_round` through `after`."""
+    header = read_header(txn)
+    if first_round is not None and txn.get(PURGES, _row_of(first_round)) is None:
+        oldest_rounds = read_page(txn, b"")[1]  # The earlier ones have expired already.
+        if not oldest_rounds:
+            return
+        source = _with_gap(source, oldest_rounds[0].generation, oldest_rounds[0].stamp)
+    if source.after < header.coverage.after == after:  # No other gap has arisen meanwhile.
+        coverage = replace(source, through=header.coverage.through)
+        _write_header(txn, JournalHeader(coverage, header.size))
+
+
 def delete_corrupt_row(row: bytes, txn: Transaction, effects: CommitEffects) -> None:
     """Give up a corrupt row. The other members have the same rounds."""
     header = read_header(txn)
     _write_header(txn, header if row == _HEADER else _delete_round(txn, header, row))
+
+
+def _row_of(journal_round: JournalRound) -> bytes:
+    return _ROUND + journal_round.generation.to_bytes(8) + journal_round.round_id.to_bytes(8)
 
 
 def _delete_round(txn: Transaction, header: JournalHeader, row: bytes) -> JournalHeader:

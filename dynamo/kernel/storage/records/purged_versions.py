@@ -6,15 +6,15 @@ from twisted.internet.defer import Deferred
 
 from dynamo.kernel.model.purge_evidence import JournalRound, apply_evidence, unpack_entries
 from dynamo.kernel.storage.disk.engine import Transaction
-from dynamo.kernel.storage.records import proposal_rows, record_rows
+from dynamo.kernel.storage.records import proposal_rows, record_rows, set_aside
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_store import RecordStore
 
 
 def free_purged_versions(
-    records: RecordStore, journal_round: JournalRound, *, was_absent: bool
+    records: RecordStore, journal_round: JournalRound, *, was_absent: bool, sets_aside: bool
 ) -> Deferred[int]:
-    """Return the number of versions freed. For `was_absent`, see `apply_evidence`.
+    """Return the number of versions freed, or set aside. For `was_absent`, see `apply_evidence`.
 
     The node must begin a new actor epoch afterwards, because the records' contexts are gone.
     """
@@ -35,6 +35,9 @@ def free_purged_versions(
                 if new == old:
                     continue
                 freed_count += len(old.siblings()) - len(new.siblings())
+                if sets_aside:
+                    versions = [version for version in old.versions if version not in new.versions]
+                    set_aside.keep_versions(txn, table, bucket_id, key, versions)
                 if stored.is_corrupt:
                     record_rows.put_corrupted_row(txn, effects, table, bucket_id, key, stored, new)
                 elif new.has_history():

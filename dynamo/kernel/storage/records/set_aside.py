@@ -15,7 +15,7 @@ chunks, so their rows stay until the last file is gone.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from hashlib import blake2b
 from itertools import islice
@@ -97,27 +97,31 @@ def set_aside(
 
     The node forgets dots, so the caller must have begun a new actor epoch.
     """
-    row = row_keys.row_key(bucket_id, key)
-    files = []
     if stored.corrupt_bytes:
         corrupt_version = make_draft(
             write=b"", size=0, etag="", body=stored.corrupt_bytes[:CORRUPT_BYTES_MAX]
         )
-        files.append(SetAsideFile(bucket_id, key, corrupt_version, is_corrupt=True))
+        _add_file(txn, SetAsideFile(bucket_id, key, corrupt_version, is_corrupt=True))
     if stored.is_unmarked:
         actor_epochs.handle_lost_record(txn)
-    for version in stored.record.versions:
+    keep_versions(txn, table, bucket_id, key, stored.record.versions)
+    delete_record(txn, effects, table, bucket_id, key, stored)
+
+
+def keep_versions(
+    txn: Transaction, table: str, bucket_id: bytes, key: bytes, versions: Iterable[Version]
+) -> None:
+    """Copy these versions of a row into the table, unless they are deletes or delete markers."""
+    row = row_keys.row_key(bucket_id, key)
+    for version in versions:
         if version.deleted or is_delete_marker(version):
             continue
         try:
             (full_version,) = bodies.load_bodies(txn, table, row, Record({}, (version,))).versions
         except Corrupt:
-            files.append(SetAsideFile(bucket_id, key, version, is_corrupt=True))
+            _add_file(txn, SetAsideFile(bucket_id, key, version, is_corrupt=True))
         else:
-            files.append(SetAsideFile(bucket_id, key, full_version))
-    for file in files:
-        _add_file(txn, file)
-    delete_record(txn, effects, table, bucket_id, key, stored)
+            _add_file(txn, SetAsideFile(bucket_id, key, full_version))
 
 
 def _add_file(txn: Transaction, file: SetAsideFile) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 import msgspec
@@ -25,6 +26,9 @@ LOST_PARTITION_ROW = b"lost_partition"
 
 MERGED_ROW = b"merged"
 """The `meta` key for `PurgeStandingStore.merged_at_ms`."""
+
+SERVED_ROW = b"served"
+"""The `meta` key for `PurgeStandingStore.served_at_ms`."""
 
 SUCCESSOR_ROW = b"successor"
 """The `meta` key for the address of the directory that has replaced this one."""
@@ -51,7 +55,8 @@ class PurgeStandingStore:
         self.has_lost_partition = bool(read_optional_fact(view, LOST_PARTITION_ROW))
         """True if this directory has ever recovered a partition that no owner had completely."""
         self.merged_at_ms = int.from_bytes(read_optional_fact(view, MERGED_ROW))
-        """When this directory last took its files into another cluster, or 0."""
+        """See `DirectoryHistory`, also for `served_at_ms`."""
+        self.served_at_ms: float = int.from_bytes(read_optional_fact(view, SERVED_ROW))
         self.successor = read_optional_fact(view, SUCCESSOR_ROW).decode()
         """The address of the node that has replaced this directory, or ""."""
 
@@ -90,6 +95,15 @@ class PurgeStandingStore:
     def record_merge(self, now_ms: int) -> Deferred[None]:
         self.merged_at_ms = now_ms
         return self._write(MERGED_ROW, now_ms.to_bytes(8))
+
+    def end_merge(self) -> Deferred[None]:
+        """Record that the owners have all files that this directory has brought."""
+        return self.record_merge(0)
+
+    def record_service(self, now_ms: int) -> Deferred[None]:
+        """Record that this process serves clients. Only later processes need the clock for that."""
+        self.served_at_ms = math.inf
+        return self._write(SERVED_ROW, now_ms.to_bytes(8))
 
     def mark_outdated(self, *, has_lost_tombstones: bool = False) -> Deferred[None]:
         has_lost_tombstones |= self.current.has_lost_tombstones

@@ -1,0 +1,69 @@
+"""Copies the purge rounds that preceded this directory's journal from a member that has them.
+
+A new disk can then inform a restored peer, also after all older disks are gone. Nothing is freed.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+
+import attrs
+from twisted.internet.interfaces import IReactorTime
+
+from dynamo.errors import StorageFull
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.membership.journal_replay import PeerJournal, find_journals, list_journal_keepers
+from dynamo.kernel.replica.transfer import TransferThrottle
+from dynamo.kernel.storage.records import purge_journal
+from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.storage.state.standing_store import PurgeStandingStore
+from dynamo.runtime.outcomes import gather_results
+
+
+@attrs.define(eq=False)
+class JournalInheritance:
+    """Compares this member's journal with that of each other member, once."""
+
+    _view: ClusterView
+    _records: RecordStore
+    _standing: PurgeStandingStore
+    _clock: IReactorTime
+    _asked_members: set[str] = attrs.field(factory=set, init=False)
+
+    async def run(self, pace: TransferThrottle) -> None:
+        """Extend the journal by the longest one that is on offer. Raises `DynamoError`."""
+        if not (purged := self._standing.current.purged):
+            return
+        members = {
+            name: member
+            for name, member in list_journal_keepers(self._view).items()
+            if name not in self._asked_members and self._view.is_healthy(name)
+        }
+        if not members:
+            return
+        records = self._records
+        # A job sees the generation that a handshake has just stored.
+        header = await records.submit(
+            lambda txn, _: purge_journal.read_header(txn), frees_space=True
+        )
+        after = header.coverage.after
+        journals, silent_members = await find_journals(
+            self._clock, members if after else {}, purged
+        )
+        if journals and journals[0].coverage.after < after:
+            with suppress(StorageFull):  # Files need the space more.
+                await self._copy(journals[0], after, pace)
+        self._asked_members |= members.keys() - silent_members
+
+    async def _copy(self, journal: PeerJournal, after: int, pace: TransferThrottle) -> None:
+        submit = partial(self._records.submit, frees_space=False)
+        first_round = None
+        async for page in journal.read_pages(journal.coverage.after):
+            rounds = [journal_round for journal_round in page if journal_round.generation <= after]
+            first_round = first_round or next(iter(rounds), None)
+            await gather_results(submit(partial(purge_journal.append_round, r)) for r in rounds)
+            if len(rounds) < len(page):
+                break
+            await pace.throttle()
+        await submit(partial(purge_journal.extend_coverage, after, journal.coverage, first_round))
