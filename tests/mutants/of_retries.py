@@ -160,7 +160,7 @@ MUTANTS = (
         lambda: chunks.test_a_handoff_replaces_the_corrupt_chunks_of_its_target(False, None),
         Edit(
             "dynamo.kernel.handover.verification:CopyVerifier.deliver_hint",
-            "await self._verify_content(owner, merge, digests[start:stop])",
+            "await self._verify_content(owner, merge, digests[start:])",
             "pass",
         ),
     ),

@@ -149,7 +149,7 @@ class EncodingTask(ScanningTask):
             verdicts.setdefault(file.key, []).append(verdict)
         if receipt.contents:
             self._is_freeing = True
-            job = partial(_mark_versions_coded, receipt)
+            job = partial(_mark_versions_coded, due_versions, receipt)
             for key, old, new in await self.plans.records.submit(job, frees_space=True):
                 self.record_changed(plan, key, old, new)
             self._is_freeing = False
@@ -176,9 +176,15 @@ def _count_bytes(plan: CodePlan, versions: Iterable[Version]) -> Counter[str]:
 
 
 def _mark_versions_coded(
-    receipt: FragmentReceipt, txn: Transaction, effects: CommitEffects
+    versions: list[tuple[bytes, Version]],
+    receipt: FragmentReceipt,
+    txn: Transaction,
+    effects: CommitEffects,
 ) -> list[tuple[bytes, Record, Record]]:
+    ids_by_key: dict[bytes, set[str]] = {}
+    for key, version in versions:
+        ids_by_key.setdefault(key, set()).add(version.id)
     return [
-        (key, *mark_erasure_coded(txn, effects, bucket_id, key, receipt))
+        (key, *mark_erasure_coded(txn, effects, bucket_id, key, ids_by_key[key], receipt))
         for bucket_id, key, _ in sorted(receipt.contents)
     ]

@@ -62,7 +62,7 @@ class DownloadSourceSelector:
 
     async def count_spare_hosts(self, record_id: RecordId, version: Version) -> int:
         readers = self.readers
-        return await count_spare_hosts(readers.plans, readers.clock, record_id, version.chunks[0])
+        return await count_spare_hosts(readers.plans, readers.clock, record_id, version.chunks)
 
 
 @attrs.frozen

@@ -1,25 +1,31 @@
 """Checks that an erasure-coded file is readable, before a member drops a full copy of it.
 
 An owner's flag `coded` shows only that the fragments once existed. After the restore of several
-members, a fallback replica may be all that is left.
+members, a fallback replica may be all that is left. So the holders read their fragments.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence, Set
+
 from twisted.internet.interfaces import IReactorTime
 
-from dynamo.features.erasure_coding.messages import FindChunks
+from dynamo.errors import DynamoError
+from dynamo.features.erasure_coding.chunk_lookup import WINDOW
+from dynamo.features.erasure_coding.messages import FindChunks, FoundReply
 from dynamo.features.erasure_coding.plans import CodePlanRegistry
 from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.redundancy.locator import REPLY_TIMEOUT_S
 from dynamo.kernel.redundancy.rules.shards import count_tolerable_failures, group_shards
+from dynamo.kernel.replica.chunk_verification import find_unverified
 from dynamo.kernel.replica.fan_out import query_members
+from dynamo.runtime.outcomes import gather_results
 
 
 async def count_spare_hosts(
-    plans: CodePlanRegistry, clock: IReactorTime, record_id: RecordId, digest: bytes
+    plans: CodePlanRegistry, clock: IReactorTime, record_id: RecordId, chunks: Sequence[bytes]
 ) -> int:
-    """Return how many hosts the file with this chunk can lose. Negative if it is unreadable.
+    """Return how many hosts the file with these chunks can lose. Negative if it is unreadable.
 
     Full copies count only on other members that remain owners. The rest are about to drop theirs.
     """
@@ -28,16 +34,48 @@ async def count_spare_hosts(
     owners = set(plans.all_members()) - {view.name}
     for ring in filter(None, (view.ring, view.second_ring)):
         owners.intersection_update(ring.owners(ring.partition(*record_id), copies))
-    request = FindChunks(*record_id, digest)
-    for names in (plans.likely_holders(*record_id), plans.all_members()):
-        live_members = filter(view.is_healthy, names)
-        replies, _ = await query_members(view, clock, live_members, request, REPLY_TIMEOUT_S)
-        shards = [
-            (name, k, index)
-            for name, reply in replies.items()
-            for k, index in reply.fragments
-            if k > 1 or name in owners
-        ]
-        if (spare := count_tolerable_failures(group_shards(shards), replies)) >= 0:
+    spares = []
+    for digest in _list_window_starts(chunks):
+        spares.append(await _check_window(plans, clock, FindChunks(*record_id, digest), owners))
+        if spares[-1] < 0:
+            break
+    return min(spares, default=-1)
+
+
+def _list_window_starts(chunks: Sequence[bytes]) -> list[bytes]:
+    """Return chunks whose `FoundReply`s cover the file. A repeated chunk counts only once."""
+    first_indexes: dict[bytes, int] = {}
+    starts: list[bytes] = []
+    for index, digest in enumerate(chunks):
+        is_new = first_indexes.setdefault(digest, index) == index
+        if is_new and (not starts or index > first_indexes[starts[-1]] + WINDOW):
+            starts.append(digest)
+    return starts
+
+
+async def _check_window(
+    plans: CodePlanRegistry, clock: IReactorTime, request: FindChunks, owners: Set[str]
+) -> int:
+    view = plans.view
+
+    async def read_shards(name: str, reply: FoundReply) -> list[tuple[str, int, int]]:
+        shards = [(name, k, index) for k, index in reply.fragments if k > 1 or name in owners]
+        digests = [*reply.chunks, *(stripe.parity for stripe in reply.stripes)]
+        try:
+            return (
+                shards if shards and not await find_unverified(view.replica(name), digests) else []
+            )
+        except DynamoError:
+            return []
+
+    intact_shards: list[tuple[str, int, int]] = []
+    responders: set[str] = set()
+    for names in (plans.likely_holders(request.bucket_id, request.key), plans.all_members()):
+        members = [name for name in names if view.is_healthy(name) and name not in responders]
+        replies, _ = await query_members(view, clock, members, request, REPLY_TIMEOUT_S)
+        responders.update(replies)
+        for shards in await gather_results(read_shards(*item) for item in replies.items()):
+            intact_shards += shards
+        if (spare := count_tolerable_failures(group_shards(intact_shards), responders)) >= 0:
             break
     return spare

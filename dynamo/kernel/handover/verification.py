@@ -126,8 +126,11 @@ class CopyVerifier:
         context = merge.record.context
         start = progress.chunk_count if progress and progress.context == context else 0
         stop = start + CONFIRMED_AT_ONCE
-        await self._verify_content(owner, merge, digests[start:stop])
-        return PartialCopy(context, stop) if stop < len(digests) else self._confirm(merge)
+        if stop < len(digests):
+            await self._verify_chunks(owner, merge, digests[start:stop])
+            return PartialCopy(context, stop)
+        await self._verify_content(owner, merge, digests[start:])
+        return self._confirm(merge)
 
     def confirm_unneeded(self, record_id: RecordId, record: Record) -> VerifiedCopy:
         """Confirm that a record needs no owner, because it is empty or its bucket is gone."""
@@ -177,7 +180,20 @@ class CopyVerifier:
         return reply.record.covers(record, latest=merge.latest)
 
     async def _verify_content(self, owner: str, merge: Merge, digests: Sequence[bytes]) -> None:
-        """Verify and repair chunks on an owner that has the record, or else find fragments."""
+        """Verify a record's remaining chunks, and the fragments of what the owner has encoded."""
+        record_id = (merge.bucket_id, merge.key)
+        record = await self._verify_chunks(owner, merge, digests)
+        # An owner that has encoded the file may still have chunks that it is about to free.
+        if record is None and self._coded and self._coded.has_code(merge.bucket_id):
+            record = (await self.view.replica(owner).call(Read(*record_id, True))).record
+        for version in record.versions if record else ():
+            if version.coded and version.chunks in merge.record.chunk_lists():
+                await self._require_fragments(record_id, version)
+
+    async def _verify_chunks(
+        self, owner: str, merge: Merge, digests: Sequence[bytes]
+    ) -> Record | None:
+        """Have an owner read chunks. If any fail, repair them, and return its record."""
         target = self.view.replica(owner)
         bad_digests: set[bytes] = set()
         for start in range(0, len(digests), VERIFY_BATCH) if owner != self.view.name else ():
@@ -185,16 +201,12 @@ class CopyVerifier:
             batch = digests[start : start + VERIFY_BATCH]
             bad_digests.update(await find_unverified(target, batch))
             self.chunks_read += len(batch)
-        # An owner that has encoded the file may still have chunks that it is about to free.
-        if not bad_digests and not (self._coded and self._coded.has_code(merge.bucket_id)):
-            return
-        record_id = (merge.bucket_id, merge.key)
-        record = (await target.call(Read(*record_id, True))).record
-        for version in record.versions:
-            if version.coded and not set(digests).isdisjoint(version.chunks):
-                await self._require_fragments(record_id, version)
+        if not bad_digests:
+            return None
+        record = (await target.call(Read(merge.bucket_id, merge.key, True))).record
         for digest in sorted(record.chunk_digests() & bad_digests):
             await self._repair_chunk(target, digest)
+        return record
 
     async def _require_fragments(self, record_id: RecordId, version: Version) -> None:
         if self._coded is None or await self._coded.count_spare_hosts(record_id, version) < 0:

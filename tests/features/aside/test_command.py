@@ -89,7 +89,13 @@ def test_an_erasure_coded_file_without_fragments_is_named(store, tmp_path, is_pu
     bucket_id = records.buckets.get(BUCKET).bucket_id
     (version,) = records.read(bucket_id, b"coded").versions
     receipt = FragmentReceipt({(bucket_id, b"coded", content_id(version.chunks))})
-    encode = partial(mark_erasure_coded, bucket_id=bucket_id, key=b"coded", receipt=receipt)
+    encode = partial(
+        mark_erasure_coded,
+        bucket_id=bucket_id,
+        key=b"coded",
+        version_ids=[version.id],
+        receipt=receipt,
+    )
     store.cluster.wait(records.submit(encode, frees_space=True))
     set_all_aside(store.cluster, "n2")
     if is_purged:

@@ -5,11 +5,14 @@ from functools import partial
 import pytest
 from twisted.internet.defer import Deferred, gatherResults
 
+from dynamo.features.erasure_coding import chunk_lookup, fragment_check
+from dynamo.features.erasure_coding.handover import FragmentHandover
 from dynamo.kernel.rebalance import drain
 from dynamo.kernel.replica.transfer import deliver_record
 from dynamo.kernel.storage.records import fragment_rows
 from dynamo.kernel.wire.peer_messages import ChunksReply, ChunksVerify, Merge
 from tests.features.erasure_coding.cluster import BODY, CodedCluster
+from tests.kernel.rebalance.test_cleanup import clear
 from tests.kernel.rebalance.test_ownership_transfer import transfer
 
 
@@ -67,3 +70,38 @@ def test_the_fallback_of_a_removed_member_keeps_the_last_readable_copy():
     cluster.hand_off()
     assert cluster.hints() == {name: {"gone": 1}}
     assert cluster.read_without([]) == [BODY]
+
+
+@pytest.mark.parametrize("stripe", [0, 2, 4])
+def test_a_full_copy_stays_while_one_stripe_of_the_fragments_is_corrupt(monkeypatch, stripe):
+    for module in (chunk_lookup, fragment_check):
+        monkeypatch.setattr(module, "WINDOW", 2)
+    cluster = CodedCluster(4, "2+1")
+    *_, other = cluster.ranking("k")
+    cluster.put(other, "k", BODY, options={"n": 4, "w": 4})
+    cluster.work("coding")
+    for name in cluster.holders()[1:]:
+        cluster.nodes[name].drive.chunks[cluster.fragments(name)[0].own_chunks[stripe]] = b"bad"
+    clear(cluster)
+    assert cluster.nodes[other].cleanup.dropped == 0
+    assert cluster.read_without([]) == [BODY]
+
+
+def test_equal_content_that_arrives_after_the_verification_keeps_its_chunks(monkeypatch):
+    cluster = CodedCluster(3, "2+1")
+    cluster.put("n1", "k", BODY)
+    verify = FragmentHandover.verify
+
+    async def verify_and_overwrite(handover):
+        if contents := await verify(handover):
+            await cluster.put_later("n1", "k", BODY, options={"w": 3})
+            overwrites.append(contents)
+        return contents
+
+    overwrites = []
+    monkeypatch.setattr(FragmentHandover, "verify", verify_and_overwrite)
+    for _ in range(20):
+        cluster.pass_time(1)
+        cluster.run(cluster.nodes["n1"].erasure_coding.coding.step())
+    assert overwrites
+    assert not any(cluster.marks())

@@ -14,6 +14,8 @@ node starts a new actor epoch. The lost record's chunks stay referenced until th
 
 from __future__ import annotations
 
+from collections.abc import Container
+
 import msgspec
 
 from dynamo.errors import Corrupt
@@ -181,18 +183,20 @@ def mark_erasure_coded(
     effects: CommitEffects,
     bucket_id: bytes,
     key: bytes,
+    version_ids: Container[str],
     receipt: FragmentReceipt,
 ) -> tuple[Record, Record]:
     """Flag verified versions as erasure-coded and release their chunks. Return both states.
 
-    The file is logically unchanged, so indexes and hooks are not updated.
+    The file is logically unchanged, so indexes and hooks are not updated. A later version with
+    equal content is not flagged, because the fragments may have been purged in between.
     """
     stored = read_stored(txn, RECORDS, bucket_id, key)
     old = stored.record
     replace = msgspec.structs.replace
     versions = [
         replace(v, coded=True)
-        if v.chunks and (bucket_id, key, content_id(v.chunks)) in receipt.contents
+        if v.id in version_ids and (bucket_id, key, content_id(v.chunks)) in receipt.contents
         else v
         for v in old.versions
     ]
