@@ -20,7 +20,7 @@ SECTIONS = {
     "Events": ("webhook",),
     "Access": ("login", "key", "issuer", "token", "secret"),
     "Nodes": ("init", "start", "invite", "expand", "unit", "demo"),
-    "Maintenance": ("ring", "disk", "rebuild", "scrub", "wait"),
+    "Maintenance": ("ring", "disk", "rebuild", "scrub", "orphans", "wait"),
     "Shell": ("completion",),
 }
 """The subcommands by help section. By default, `ls` is `dynamo.cli.commands.ls.command`."""
@@ -38,6 +38,7 @@ MODULES = {
     "key": "dynamo.features.access.commands.key",
     "link": "dynamo.features.access.commands.link",
     "mirror": "dynamo.features.mirrors.commands.mirror",
+    "orphans": "dynamo.features.erasure_coding.command",
     "rebuild": "dynamo.features.rebuild.command",
     "remote": "dynamo.features.mirrors.commands.remote",
     "restore": "dynamo.features.restore.command",

@@ -41,6 +41,7 @@ SUMMARIES = {
     "disk": "List, add, replace, remove or salvage disks.",
     "rebuild": "Pause or resume automatic rebuilds.",
     "scrub": "Verify all stored data now, repair it, and list damaged files.",
+    "orphans": "List or free erasure-coded fragments that belong to no file.",
     "wait": "Wait until the cluster is healthy.",
     "completion": "Print a shell completion script.",
 }

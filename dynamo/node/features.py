@@ -42,6 +42,7 @@ from dynamo.features.disks.service import DiskService
 from dynamo.features.encryption.sealing_keys import SealingKeyring
 from dynamo.features.encryption.service import Encryption
 from dynamo.features.erasure_coding.api import ErasureCodingApi
+from dynamo.features.erasure_coding.orphans_api import OrphansApi
 from dynamo.features.erasure_coding.service import ErasureCodingService, build_read_path
 from dynamo.features.feed.api import ChangesApi
 from dynamo.features.feed.messages import FeedWake
@@ -250,6 +251,7 @@ class FeatureServices:
             self.erasure_coding.status,
             self.erasure_coding.forecasts,
         ).app
+        yield OrphansApi(self._kernel.background.purge_rounds).app
         yield SettingsApi(coordinator).app
         yield FileTagsApi(coordinator, require_tag_access).app
         yield ZipsApi(coordinator).app

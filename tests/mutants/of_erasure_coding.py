@@ -82,7 +82,7 @@ MUTANTS = (
         tests.test_fragments_stay_while_any_owner_has_the_replaced_version,
         Edit(
             f"{CODES}.garbage_collection:FragmentCollector.handle_check",
-            "_is_unneeded(txn, content)",
+            "is_unneeded(txn, content)",
             "True",
         ),
     ),

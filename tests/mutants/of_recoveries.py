@@ -73,14 +73,14 @@ MUTANTS = (
         (
             *_restore_former_review(LATE_VOLUMES),
             Edit(
-                f"{ERASURE_CODING}.garbage_collection:_is_unneeded",
+                f"{ERASURE_CODING}.evidence:is_unneeded",
                 "set_aside.needs_fragments(view, *content)",
                 "False",
             ),
             Edit(
-                f"{ERASURE_CODING}.set_aside_fragments:SetAsideFragmentTracker.exclude_doubtful",
-                "doubts_all or recovered_names.issuperset(self._list_owners(content))",
-                "skips_evicted",
+                f"{ERASURE_CODING}.garbage_collection:FragmentCollector._run_purge_round",
+                "not state.is_set_aside and (state.is_deleted or",
+                "(True or",
             ),
         ),
     ),

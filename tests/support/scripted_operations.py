@@ -90,6 +90,8 @@ def export_set_aside(send: Send, site: Site) -> None:
     assert send("GET", "/v1/aside/files/{file_id}", b"", file_id=file_id) == CONTENT
     send("POST", "/v1/aside/restore", json.dumps({"ids": [file_id]}).encode())
     send("POST", "/v1/aside/discard", json.dumps({"stamp": page["stamp"]}).encode())
+    send("GET", "/v1/orphans", b"")
+    send("POST", "/v1/orphans/discard", json.dumps({"ids": ["0" * 32]}).encode())
 
 
 def sign_in(send: Send, site: Site) -> None:

@@ -47,6 +47,7 @@ _PROMINENT_CODES = (
     "setting_differs",
     "directory_outdated",
     "files_set_aside",
+    "fragments_orphaned",
     "secret_differs",
     "certificate_differs",
     *MAINTENANCE_PREFIXES,

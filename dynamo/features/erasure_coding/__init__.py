@@ -21,7 +21,9 @@ defines the format of fragments (`dynamo.kernel.model.formats.fragments`).
     repair                 the task that rebuilds lost fragments
     rebalance              the task that checks local fragments, and hands over misplaced ones
     garbage_collection     the task that frees the fragments of replaced and deleted files
-    set_aside_fragments    tells it which fragments set-aside files need
+    evidence               stores and collects the proof of those deletes
+    orphans                fragments without such proof; `orphans_api` and `command` free them
+    set_aside_fragments    reports the fragments that set-aside files no longer need
     scanner                the base of the first three tasks, with its `work_queue`
     store_epochs           detects members that may have lost fragments
     checkpoint             carries the tasks' state across a clean restart

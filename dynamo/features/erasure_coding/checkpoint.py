@@ -12,6 +12,7 @@ import attrs
 import msgspec
 
 from dynamo.features.erasure_coding.conversion import EncodingTask
+from dynamo.features.erasure_coding.evidence import adopt_evidence, withdraw_after_rollback
 from dynamo.features.erasure_coding.garbage_collection import FragmentCollector
 from dynamo.features.erasure_coding.messages import Content
 from dynamo.features.erasure_coding.rebalance import FragmentRebalance
@@ -35,7 +36,11 @@ class _State(msgspec.Struct, forbid_unknown_fields=True):
     store_epochs: dict[str, str]
     candidates: list[Content]
     reminders: list[Content]
+    orphans: list[Content] | None = None
+    """None if a release before 0.9.0 has written the checkpoint."""
+
     superseded: list[Content] = []
+    """The evidence of such a release."""
 
 
 @attrs.define(eq=False, slots=False)
@@ -70,7 +75,7 @@ class CodingCheckpointer:
             self.coding.epochs.by_member,
             list(self.freeing.candidates),
             list(self.rebalance.reminders),
-            list(self.rebalance.superseded),
+            list(self.freeing.orphans),
         )
         data = msgspec.msgpack.encode(state)
 
@@ -91,11 +96,21 @@ class CodingCheckpointer:
         engine = self._records.engine
         if not (data := read_optional_fact(engine.view(), CHECKPOINT)):
             return
-        engine.commit([frees_space(lambda txn: txn.delete("meta", CHECKPOINT))])
+        state = None
         with suppress(msgspec.DecodeError):  # Another release has written it.
             state = msgspec.msgpack.decode(data, type=_State)
-            if state.store == self._store_fingerprint():
-                self._apply_state(state)
+        is_valid = state is not None and state.store == self._store_fingerprint()
+
+        @frees_space
+        def consume(txn: Transaction) -> None:
+            txn.delete("meta", CHECKPOINT)
+            if state is not None and state.orphans is None:
+                withdraw_after_rollback(txn)
+                adopt_evidence(txn, state.superseded if is_valid else ())
+
+        engine.commit([consume])
+        if state is not None and is_valid:
+            self._apply_state(state)
 
     def _apply_state(self, state: _State) -> None:
         downtime_s = max(self.kernel.env.wall_clock() - state.saved_at, 0)
@@ -105,9 +120,11 @@ class CodingCheckpointer:
             bucket_id: Counter(state.totals[bucket_id]) for bucket_id in self.coding.scans
         }
         self.coding.epochs.by_member = state.store_epochs
-        self.freeing.candidates = dict.fromkeys(state.candidates, 0)
+        self.freeing.candidates = dict.fromkeys([*state.candidates, *(state.orphans or ())], 0)
         self.rebalance.reminders.update(dict.fromkeys(state.reminders))
-        self.rebalance.superseded.update(dict.fromkeys(state.superseded))
+        if state.orphans is None:  # Find them, and let the fragments learn their versions.
+            self.rebalance.store_changed()
+            self.rebuilding.store_changed()
 
     def _store_fingerprint(self) -> tuple[str, int, int, int]:
         """Return a value that changes if any release starts on the store, or it is rebuilt."""

@@ -28,7 +28,6 @@ from dynamo.features.erasure_coding.scanner import (
 from dynamo.kernel.handover.gate import HeldForSnapshots
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.membership.cluster_clock import AgreedClock
-from dynamo.kernel.model.formats.fragments import content_id
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.receipts import (
     FragmentReceipt,
@@ -138,7 +137,7 @@ class EncodingTask(ScanningTask):
         self, plan: CodePlan, due_versions: list[tuple[bytes, Version]]
     ) -> dict[bytes, Verdict]:
         """Have the holders build these versions' fragments, and free the confirmed replicas."""
-        files = [CodedFile(key, content_id(v.chunks), v.chunks) for key, v in due_versions]
+        files = [CodedFile.of_version(key, v) for key, v in due_versions]
         handover = FragmentHandover(self.client, plan, files)
         try:
             receipt = await self.gate.release_encoded(handover)

@@ -5,6 +5,9 @@ lost disk. The primary owner therefore runs the tombstone purge protocol with al
 (`dynamo.kernel.repair.purge_rounds`). Candidates come from its own commits and from holders'
 reports. This continues during ring changes, which may need the space.
 
+A candidate enters a round only on `evidence` of its delete, or with the operator's consent. Until
+then it is one of the `orphans`.
+
 A deleted bucket's fragments stay until no member has any of its records, because a file may still
 move to a new bucket of the same name (`dynamo.kernel.repair.isolated_files`).
 
@@ -22,32 +25,39 @@ from twisted.internet.defer import Deferred, succeed
 
 from dynamo.errors import DynamoError, NotReady, Overloaded
 from dynamo.features.erasure_coding.chunk_lookup import find_fragment_rows
+from dynamo.features.erasure_coding.evidence import (
+    ContentSurvey,
+    adopt_evidence,
+    has_version,
+    is_older_member,
+    is_unneeded,
+    list_dropped_contents,
+)
 from dynamo.features.erasure_coding.holder_client import BATCH_CHUNKS_MAX
 from dynamo.features.erasure_coding.messages import (
     BucketsFreed,
     Content,
+    DiscardOrphans,
     FragmentCheck,
     FragmentPurge,
     NameFragments,
     YesReply,
 )
+from dynamo.features.erasure_coding.orphans import OrphanList
 from dynamo.features.erasure_coding.plans import CodePlanRegistry
+from dynamo.features.erasure_coding.rules.evidence import ContentState
 from dynamo.features.erasure_coding.rules.placement import CodePlan
-from dynamo.features.erasure_coding.rules.scheme import large_versions
 from dynamo.features.erasure_coding.scanner import IDLE_POLL_S, QUEUE_MAX
 from dynamo.features.erasure_coding.set_aside_fragments import SetAsideFragmentTracker
 from dynamo.kernel.background.task import Task
-from dynamo.kernel.model.formats.fragments import content_id
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.repair.purge_rounds import PurgeRounds
 from dynamo.kernel.replica.tombstone_responder import TombstonePurgeResponder
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import (
     fragment_rows,
-    proposal_rows,
     record_rows,
     row_keys,
-    set_aside,
 )
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.wire.control_messages import TombstoneCheckReply
@@ -58,6 +68,9 @@ BATCH = 128
 """Candidates per purge round."""
 
 POLL_S = 2.0
+
+REVIEW_INTERVAL_S = 5.0
+"""The pause between checks whether a batch of orphans has gained a record or evidence."""
 
 SWEEP_INTERVAL_S = 30.0
 """The pause between passes over a deleted bucket whose remaining fragments are set aside."""
@@ -84,26 +97,26 @@ class FragmentCollector(Task):
     reminders: MutableMapping[Content, None]
     """Files of recent purge rounds, which this member reports again in case the leader crashes."""
 
-    superseded: MutableMapping[Content, None]
-    """Files whose version an owner's commit has superseded. A round that skips a member purges only
-    these, because that member may have the only record of any other."""
-
     candidates: dict[Content, int] = attrs.field(factory=dict, init=False)
     """Files whose fragments may be garbage, because no local version references them. The value is
     a sequence number, which reveals whether a file was added again during a purge round."""
 
     set_aside: SetAsideFragmentTracker = attrs.field(init=False)
+    survey: ContentSurvey = attrs.field(init=False)
+    orphans: OrphanList = attrs.field(init=False)
     freed_count: int = attrs.field(default=0, init=False)
     _failure: str = attrs.field(default="", init=False)
+    _awaits_removal: bool = attrs.field(default=False, init=False)
+    _review_at: float = attrs.field(default=0.0, init=False)
     _sequence: int = attrs.field(default=0, init=False)
     _drained_buckets: dict[bytes, _BucketSweep] = attrs.field(factory=dict, init=False)
     """Deleted buckets of which no member has a record."""
 
     def __attrs_post_init__(self) -> None:
         self.idle_s = POLL_S  # Poll until the first step has seen the buckets.
-        self.set_aside = SetAsideFragmentTracker(
-            self.plans, self.rounds, self.responder, self.superseded
-        )
+        self.set_aside = SetAsideFragmentTracker(self.plans)
+        self.survey = ContentSurvey(self.plans, self.rounds)
+        self.orphans = OrphanList(self.plans)
         self.plans.watchers.append(self._resume_polling)
 
     def _resume_polling(self) -> None:
@@ -130,11 +143,14 @@ class FragmentCollector(Task):
             reason := self.rounds.wait_reason(self.plans.all_members(), needs_steady_ring=False)
         ):
             return reason
-        return self._round_blocker(self.rounds.participants()) if self.candidates else ""
+        if not self.candidates:
+            return ""
+        members = self.rounds.participants()
+        if self._awaits_removal and self._skips_member(members):
+            return "the removal must end first, because the removed node may still need them"
+        return self._round_blocker(members)
 
     def _round_blocker(self, members: list[str]) -> str:
-        if self._skips_member(members) and self.candidates.keys().isdisjoint(self.superseded):
-            return "the removal must end first, because the removed node may still need them"
         is_mixed = not self.plans.view.protocol.all_support(FULL_CLUSTERS)
         return self.rounds.wait_reason(members, needs_steady_ring=is_mixed)
 
@@ -145,13 +161,8 @@ class FragmentCollector(Task):
 
     def record_changed(self, plan: CodePlan, key: bytes, old: Record, new: Record) -> None:
         """Queue the fragments of deleted or overwritten versions for purging."""
-        remaining_chunks = [version.chunks for version in new.versions]
-        for version in large_versions(key, old):
-            if version.chunks in remaining_chunks:
-                continue
-            content = (plan.bucket_id, key, content_id(version.chunks))
-            if new.context.get(version.actor, 0) >= version.counter:
-                self.superseded[content] = None
+        for content, is_superseded in list_dropped_contents(plan.bucket_id, key, old, new).items():
+            if is_superseded:
                 self.reminders[content] = None
             if self._is_purge_leader(plan.bucket_id, key):
                 self._add_candidate(content)
@@ -161,7 +172,7 @@ class FragmentCollector(Task):
         them."""
         if not all(self._is_purge_leader(bucket_id, key) for bucket_id, key, _ in op.contents):
             raise NotReady(f"{self.plans.view.name} has a different ring or bucket list.")
-        self.superseded.update(dict.fromkeys(op.superseded))
+        await self.survey.adopt(op.superseded)
         for content in await self._find_unreferenced(list(op.contents)):
             if not self._add_candidate(content):
                 raise Overloaded("list of fragments to free")
@@ -171,10 +182,19 @@ class FragmentCollector(Task):
         )
         return YesReply(tuple(map(bool, rows)))
 
+    def handle_discard(self, op: DiscardOrphans) -> YesReply:
+        """Queue the orphans that the operator has given up for purging."""
+        contents = self.orphans.accept_consent(frozenset(op.ids))
+        for content in contents:
+            self._add_candidate(content)
+        self.wake()
+        return YesReply((True,) * len(contents))
+
     async def step(self) -> bool:
         self.idle_s = POLL_S if self.plans.watched_buckets else IDLE_POLL_S
         has_reported = await self.set_aside.report_released()
         try:
+            has_reported |= await self._review_orphans()
             has_freed = await self._purge_deleted_buckets() or await self._run_purge_round()
         except DynamoError as error:
             self._failure = str(error)
@@ -204,7 +224,7 @@ class FragmentCollector(Task):
             return [
                 content
                 for content in contents
-                if not _has_version(view, record_rows.RECORDS, content)
+                if not has_version(view, record_rows.RECORDS, content)
             ]
 
         return records.preloader.call(find)
@@ -219,14 +239,20 @@ class FragmentCollector(Task):
         sequences = dict(islice(self.candidates.items(), BATCH))
         for content in sequences:  # Rotate, so that failing candidates block no others.
             self.candidates[content] = self.candidates.pop(content)
-        unreferenced = await self._find_unreferenced(
-            [content for content in sequences if self._is_purge_leader(*content[:2])]
-        )
-        batch = await self.set_aside.exclude_doubtful(unreferenced)
-        await self._release_leavers(members, [c for c in unreferenced if c not in batch])
-        settled_contents = [content for content in sequences if content not in batch]
-        if self._skips_member(members):
-            batch = [content for content in batch if content in self.superseded]
+        states = await self._survey_contents(list(sequences))
+        batch = [
+            content
+            for content, state in states.items()
+            if not state.is_set_aside and (state.is_deleted or self.orphans.has_consent(content))
+        ]
+        # A set-aside file's member reports it again after the restore or discard.
+        pending_contents = {
+            content
+            for content, state in states.items()
+            if not state.is_set_aside and (state.is_needed or self._skips_member(members))
+        }.union(batch)
+        self._awaits_removal = not batch
+        settled_contents = [content for content in sequences if content not in pending_contents]
         purge_result = batch and await self.rounds.run(members, batch, FragmentCheck, FragmentPurge)
         if purge_result and all(
             len(votes) == len(purge_result.agreed) for votes in purge_result.votes
@@ -235,26 +261,43 @@ class FragmentCollector(Task):
             freed_contents = [batch[index] for index, *votes in outcomes if all(votes)]
             settled_contents = settled_contents + freed_contents
             self.freed_count = self.freed_count + len(freed_contents)
-        agreed_indexes = purge_result.agreed if purge_result else ()
-        refused_contents = [c for index, c in enumerate(batch) if index not in agreed_indexes]
-        # Their members report them again after the restore or discard.
-        settled_contents += await self.set_aside.find_needed(refused_contents)
+            for content in freed_contents:
+                self.orphans.remove(content)
         for content in settled_contents:
             if self.candidates[content] == sequences[content]:
                 del self.candidates[content]
         return bool(settled_contents)
 
-    async def _release_leavers(self, members: list[str], doubtful: list[Content]) -> None:
-        """Let decommissioned members drop fragments that only a missing volume may need.
+    async def _survey_contents(self, contents: list[Content]) -> dict[Content, ContentState]:
+        """Return the states of those that this member may have to purge, and update the orphans."""
+        led_contents = [content for content in contents if self._is_purge_leader(*content[:2])]
+        skips_member = self._skips_member(self.rounds.participants())
+        states = await self.survey.collect(await self._find_unreferenced(led_contents))
+        for content in contents:
+            if content not in states:
+                self.orphans.remove(content)
+            elif content in self.orphans or not skips_member:
+                self.orphans.update(content, states[content])
+        return states
 
-        They could not hand over those of an unreadable file. All other holders keep theirs.
-        """
-        layout = self.plans.view.layout
-        has_leaver = any(map(layout.is_decommissioning, layout.names()))
-        skips_member = self._skips_member(members) or self.set_aside.skips_evicted()
-        if doubtful and has_leaver and not skips_member:
-            purge = partial(FragmentPurge, is_for_leavers=True)
-            await self.rounds.run(members, doubtful, FragmentCheck, purge)
+    async def _review_orphans(self) -> bool:
+        """Ask the members about some orphans again. Return True if any has ceased to be one."""
+        now = self.rounds.clock.seconds()
+        contents = self.orphans.list_stalest(BATCH)
+        if (
+            not contents
+            or now < self._review_at
+            or self.plans.down_members(self.rounds.participants())
+        ):
+            return False
+        self._review_at = now + REVIEW_INTERVAL_S
+        for content in await self._survey_contents(contents):
+            if content not in self.orphans or self.orphans.has_consent(content):
+                self._add_candidate(content)
+        if all(content in self.orphans for content in contents):
+            return False
+        self._review_at = now
+        return True
 
     # The participants' side.
 
@@ -268,7 +311,7 @@ class FragmentCollector(Task):
 
         def job(txn: Transaction, effects: CommitEffects) -> TombstoneCheckReply:
             return TombstoneCheckReply(
-                tuple([_is_unneeded(txn, content) for content in op.contents])
+                tuple([is_unneeded(txn, content) for content in op.contents])
             )
 
         return self.plans.records.submit(job, frees_space=True)
@@ -282,20 +325,19 @@ class FragmentCollector(Task):
         are_untouched = [
             records.watches.is_untouched(op.sender, op.number, c[:2]) for c in op.contents
         ]
-        needs_proof_again = layout.removed or layout.evicted or self.responder.has_lost_data()
-        if not needs_proof_again:  # The round may be repeated.
-            for content in op.contents:
-                self.superseded.pop(content, None)
+        is_older_leader = is_older_member(self.plans, op.sender)
 
         def job(txn: Transaction, effects: CommitEffects) -> TombstoneCheckReply:
             are_purged = []
             chunk_count = 0
             for content, is_untouched in zip(op.contents, are_untouched, strict=True):
+                rows = find_fragment_rows(txn, content)
+                # Another holder may miss this round, and an older leader forgets its evidence.
+                if is_untouched and not op.is_for_leavers and (rows or is_older_leader):
+                    adopt_evidence(txn, [content])
                 are_purged.append(is_untouched and chunk_count <= BATCH_CHUNKS_MAX)
                 if are_purged[-1]:
-                    chunk_count += fragment_rows.delete_fragments(
-                        find_fragment_rows(txn, content), txn, effects
-                    )
+                    chunk_count += fragment_rows.delete_fragments(rows, txn, effects)
             return TombstoneCheckReply(tuple(are_purged))
 
         return records.submit(job, frees_space=True)
@@ -350,7 +392,8 @@ class FragmentCollector(Task):
         page = await records.preloader.call(
             lambda: _read_contents(records.engine.view(), bucket_id, sweep.start)
         )
-        needed_contents = await self.set_aside.find_needed([*filter(None, page.values())])
+        states = await self.survey.collect([*filter(None, page.values())])
+        needed_contents = {content for content, state in states.items() if state.is_set_aside}
         if rows := [row for row, content in page.items() if content not in needed_contents]:
             await records.submit(partial(fragment_rows.delete_fragments, rows), frees_space=True)
         sweep.start = max(page) + b"\0" if page else b""
@@ -370,23 +413,6 @@ def _read_contents(view: View, bucket_id: bytes, start: bytes) -> dict[bytes, Co
         if chunk_count > BATCH_CHUNKS_MAX:
             break
     return page
-
-
-def _has_version(view: View, table: str, content: Content) -> bool:
-    record = record_rows.read_stored(view, table, *content[:2]).record
-    return any(v.chunks and content_id(v.chunks) == content[2] for v in record.versions)
-
-
-def _is_unneeded(view: View, content: Content) -> bool:
-    """Return True if nothing on this disk is, or may become, a version with this content."""
-    if set_aside.needs_fragments(view, *content):
-        return False
-    record_id = content[:2]
-    return not proposal_rows.has_proposal(view, *record_id) and not any(
-        record_rows.read_stored(view, table, *record_id).is_corrupt
-        or _has_version(view, table, content)
-        for table in record_rows.TABLES
-    )
 
 
 def _is_empty(view: View, bucket_id: bytes) -> bool:

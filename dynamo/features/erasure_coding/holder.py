@@ -28,7 +28,8 @@ from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.kernel.background.admission import AdmissionControl
 from dynamo.kernel.hosts import format_member
 from dynamo.kernel.model.formats.fragments import Fragment, content_id
-from dynamo.kernel.storage.records import fragment_rows
+from dynamo.kernel.storage.disk.engine import Transaction
+from dynamo.kernel.storage.records import fragment_rows, superseded_contents
 from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
 from dynamo.kernel.storage.records.row_repair import read_from_device
 from dynamo.kernel.wire.protocol import FULL_CLUSTERS
@@ -81,7 +82,7 @@ class _FileState:
         return [self.file.old_k, *(fragment_rows.parse_row_key(row)[1] for row in self.other_rows)]
 
     def fragment(self, plan: CodePlan) -> Fragment:
-        return Fragment(self.file.key, self.file.chunks, plan.k, self.index)
+        return Fragment(self.file.key, self.file.chunks, plan.k, self.index, dots=self.file.dots)
 
 
 @attrs.define(eq=False)
@@ -314,12 +315,8 @@ class FragmentHolder:
         records = self.plans.records
         for state in states:
             records.watches.record_write(op.bucket_id, state.file.key)
-            if op.frees and not state.file.old_k:  # A newer version may have the same content.
-                self.rebalance.superseded.pop(
-                    (op.bucket_id, state.file.key, state.file.content), None
-                )
         are_committed = await records.submit(
-            lambda txn, _: [fragment_rows.has_row(txn, state.row) for state in states],
+            lambda txn, _: [_claim_row(txn, op, state) for state in states],
             frees_space=True,
         )
         self._require_terms(op)
@@ -332,3 +329,14 @@ class FragmentHolder:
                 # Free the superseded fragments soon, before the disk fills up.
                 for row in state.other_rows if state.build is not None else ():
                     self.rebalance.schedule_repair(op.bucket_id, row)
+
+
+def _claim_row(txn: Transaction, op: KeepFragments, state: _FileState) -> bool:
+    """Protect a fragment from the evidence of earlier deletes. Return True if its row exists."""
+    file = state.file
+    if file.dots:
+        fragment_rows.add_dots(txn, state.row, file.dots)
+    elif op.frees and not file.old_k:  # An owner of an earlier release encodes a new version.
+        prefix = fragment_rows.row_key_prefix(op.bucket_id, file.key, file.content)
+        superseded_contents.withdraw_evidence(txn, prefix)
+    return fragment_rows.has_row(txn, state.row)

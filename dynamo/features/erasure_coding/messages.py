@@ -6,12 +6,19 @@ from typing import Literal
 
 import msgspec
 
+from dynamo.features.erasure_coding.rules.evidence import ContentState
 from dynamo.features.erasure_coding.rules.placement import Terms
-from dynamo.kernel.model.formats.fragments import Cut
+from dynamo.kernel.model.formats.fragments import Cut, Dots, content_id
+from dynamo.kernel.model.record import Version
 from dynamo.kernel.storage.disk.chunks import DIGEST_BYTES
 from dynamo.kernel.wire.control_messages import TOMBSTONES, TombstoneCheckReply
 from dynamo.kernel.wire.message import PeerReply, PeerRequest, RequestLane
-from dynamo.kernel.wire.protocol import ASIDE_FRAGMENTS, CODED_FILES, FULL_CLUSTERS
+from dynamo.kernel.wire.protocol import (
+    ASIDE_FRAGMENTS,
+    CODED_FILES,
+    FRAGMENT_EVIDENCE,
+    FULL_CLUSTERS,
+)
 
 BUILDS = RequestLane(4)
 """The request queue for builds, which occupy the peer for about a second."""
@@ -48,6 +55,14 @@ class CodedFile(msgspec.Struct, frozen=True, array_like=True):
 
     old_k: int = 0
     """The k of the fragment that the sender wants to free, or 0 if it frees none."""
+
+    dots: Dots = ()
+    """The versions for which the sender needs the fragment. Releases before 0.9.0 name none."""
+
+    @classmethod
+    def of_version(cls, key: bytes, version: Version) -> CodedFile:
+        dots = ((version.actor, version.counter),)
+        return cls(key, content_id(version.chunks), version.chunks, dots=dots)
 
 
 class KeepReply(PeerReply, frozen=True, tag=100):
@@ -150,7 +165,7 @@ class NameFragments(PeerRequest[YesReply], frozen=True, tag=102):
 
     contents: tuple[Content, ...]
     superseded: tuple[Content, ...] = ()
-    """Those of the contents whose version a commit of the sender has superseded."""
+    """Those that the sender knows to be deleted. Only sent by and to releases before 0.9.0."""
 
 
 class FragmentCheck(PeerRequest[TombstoneCheckReply], frozen=True, tag=103):
@@ -176,7 +191,7 @@ class FragmentPurge(PeerRequest[TombstoneCheckReply], frozen=True, tag=104):
     contents: tuple[Content, ...]
 
     is_for_leavers: bool = False
-    """True if only members that are being decommissioned may delete theirs."""
+    """True if only members that are leaving may delete theirs. Only release 0.8.0 sets it."""
 
 
 class BucketsFreed(PeerRequest[YesReply], frozen=True, tag=105):
@@ -196,19 +211,65 @@ class FragmentsSetAsideReply(PeerReply, frozen=True, tag=245):
     """For each content, whether the peer remembers a commit that has superseded its version."""
 
     has_lost_data: bool = False
-    """True if the peer has lost data since the ring last changed."""
+    """Only release 0.8.0 sets and reads this."""
 
     has_lost_partition: bool = False
-    """True if the peer has ever recovered a partition whose owners had all lost their data."""
+    """True to make a leader of release 0.8.0 free only superseded contents."""
 
 
 class FragmentsSetAside(PeerRequest[FragmentsSetAsideReply], frozen=True, tag=245):
-    """Ask which contents without a version were set aside, and which were superseded."""
+    """The form of `ReadContentStates` that release 0.8.0 sends and answers."""
 
     lane = CHORES
     since = ASIDE_FRAGMENTS
 
     contents: tuple[Content, ...]
+
+
+class ContentStatesReply(PeerReply, frozen=True, tag=247):
+    states: tuple[ContentState, ...]
+
+
+class ReadContentStates(PeerRequest[ContentStatesReply], frozen=True, tag=247):
+    """Ask for the peer's versions, fragments and evidence of these contents."""
+
+    lane = CHORES
+    since = FRAGMENT_EVIDENCE
+
+    contents: tuple[Content, ...]
+
+
+class OrphanEntry(msgspec.Struct, frozen=True):
+    """A file of which only fragments are left."""
+
+    id: str
+    bucket: str
+    key: str
+    version_id: str | None
+    size: int
+    """The approximate bytes of its fragments on all nodes."""
+
+
+class OrphansReply(PeerReply, frozen=True, tag=248):
+    entries: tuple[OrphanEntry, ...]
+
+
+class ListOrphans(PeerRequest[OrphansReply], frozen=True, tag=248):
+    """Ask for a page of the orphans that the peer has found, with ids above `after`."""
+
+    lane = CHORES
+    since = FRAGMENT_EVIDENCE
+
+    after: str
+
+
+class DiscardOrphans(PeerRequest[YesReply], frozen=True, tag=249):
+    """Pass on the operator's consent. The reply has one item for each id that the peer knows."""
+
+    lane = CHORES
+    since = FRAGMENT_EVIDENCE
+
+    ids: tuple[str, ...]
 
 
 class CodingReply(PeerReply, frozen=True, tag=106):
@@ -357,6 +418,9 @@ MESSAGES = (
     FragmentPurge,
     BucketsFreed,
     FragmentsSetAside,
+    ReadContentStates,
+    ListOrphans,
+    DiscardOrphans,
     ReadCoding,
     ListFragments,
     ComputeChunk,
@@ -369,4 +433,6 @@ MESSAGES = (
     FragmentsReply,
     ComputedReply,
     FragmentsSetAsideReply,
+    ContentStatesReply,
+    OrphansReply,
 )

@@ -17,6 +17,7 @@ import attrs
 from dynamo.bounds import BoundedMap
 from dynamo.errors import DynamoError, Overloaded, StorageFault
 from dynamo.features.erasure_coding.chunk_lookup import find_fragment_rows
+from dynamo.features.erasure_coding.evidence import list_superseded_for
 from dynamo.features.erasure_coding.fragment_builder import FragmentBuild, FragmentBuilder
 from dynamo.features.erasure_coding.handover import FragmentHandover
 from dynamo.features.erasure_coding.holder_client import (
@@ -29,7 +30,6 @@ from dynamo.features.erasure_coding.messages import CodedFile, Content, Fragment
 from dynamo.features.erasure_coding.reader import FileLost, FragmentReader
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.scanner import (
-    QUEUE_MAX,
     BucketScan,
     ScanningTask,
     worst_verdict,
@@ -100,11 +100,6 @@ class FragmentRebalance(ScanningTask):
     """Files whose fragments are reported for garbage collection again after a membership change.
     The purge leader may have crashed, and then rediscovers only files of which it has a
     fragment."""
-
-    superseded: BoundedMap[Content, None] = attrs.field(
-        factory=lambda: BoundedMap(QUEUE_MAX), init=False
-    )
-    """Files whose version an owner's commit has superseded, and that were not encoded since."""
 
     _suspect_rows: BoundedMap[bytes, None] = attrs.field(
         factory=lambda: BoundedMap(LOST_MAX), init=False
@@ -293,6 +288,7 @@ class FragmentRebalance(ScanningTask):
                     fragment_rows.parse_row_key(row)[0],
                     fragment.chunks,
                     old_k=fragment.k,
+                    dots=fragment.dots,
                 )
         handover = FragmentHandover(self.client, plan, list(files.values()))
         try:
@@ -406,7 +402,7 @@ class FragmentRebalance(ScanningTask):
 
         async def report_to_leader(name: str, contents: dict[bytes, Content]) -> None:
             files = tuple(contents.values())
-            superseded = tuple([content for content in files if content in self.superseded])
+            superseded = await list_superseded_for(plans, name, files)
             try:
                 reply = await plans.view.replica(name).call(NameFragments(files, superseded))
             except DynamoError as error:
@@ -427,7 +423,8 @@ def _unreadable_verdict(plan: CodePlan, key: bytes) -> Verdict:
     return Verdict(
         "failed",
         f"Too few fragments are left of {name!r} in bucket {plan.bucket.name!r}. Restore the file "
-        "from a backup, or delete it. If it is set aside, use `dynamo aside discard`.",
+        "from a backup, or delete it. If it is set aside, use `dynamo aside discard`. "
+        "If `dynamo orphans list` shows it, use `dynamo orphans discard`.",
     )
 
 

@@ -18,8 +18,8 @@ from dynamo.features.erasure_coding.scanner import (
     read_versions,
     worst_verdict,
 )
-from dynamo.kernel.model.formats.fragments import content_id
 from dynamo.kernel.model.record import Record
+from dynamo.kernel.wire.protocol import FRAGMENT_EVIDENCE
 
 
 @attrs.define(eq=False, slots=False)
@@ -27,6 +27,16 @@ class FragmentRepairTask(ScanningTask):
     """The task that checks the fragments of the files that this member owns."""
 
     name = "rebuilding"
+
+    _has_older_member: bool = attrs.field(default=False, init=False)
+
+    async def members_changed(self) -> None:
+        """Scan at the end of an upgrade, so that all fragments learn their versions."""
+        await super().members_changed()
+        has_older_member = self.plans.view.protocol.has_member_before(FRAGMENT_EVIDENCE)
+        if self._has_older_member and not has_older_member:
+            self.store_changed()
+        self._has_older_member = has_older_member
 
     def record_changed(self, plan: CodePlan, key: bytes, old: Record, new: Record) -> None:
         """Queue a check of any encoded version that arrived from a peer, as in disk recovery."""
@@ -81,7 +91,7 @@ class FragmentRepairTask(ScanningTask):
             lambda: read_versions(records.engine.view(), plan.bucket_id, keys)
         )
         files = [
-            CodedFile(key, content_id(version.chunks), version.chunks)
+            CodedFile.of_version(key, version)
             for key, versions in versions_by_key.items()
             for version in versions
             if version.coded

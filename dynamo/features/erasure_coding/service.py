@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from twisted.internet.defer import Deferred
 
-from dynamo.features.erasure_coding import messages
+from dynamo.features.erasure_coding import evidence, messages
 from dynamo.features.erasure_coding.capacity import ConversionSpaceChecker
 from dynamo.features.erasure_coding.checkpoint import CodingCheckpointer
 from dynamo.features.erasure_coding.chunk_lookup import ChunkLookup
@@ -70,7 +70,6 @@ class ErasureCodingService:
             background.purge_rounds,
             replica.tombstone_responder,
             self.rebalance.reminders,
-            self.rebalance.superseded,
         )
         self.holder = FragmentHolder(
             plans, self.builder, capacity, self.rebalance, replica.admission
@@ -118,7 +117,10 @@ class ErasureCodingService:
             messages.FragmentCheck: self.freeing.handle_check,
             messages.FragmentPurge: self.freeing.handle_purge,
             messages.BucketsFreed: self.freeing.handle_buckets_freed,
-            messages.FragmentsSetAside: self.freeing.set_aside.handle_query,
+            messages.FragmentsSetAside: self.freeing.survey.handle_older_read,
+            messages.ReadContentStates: self.freeing.survey.handle_read,
+            messages.ListOrphans: self.freeing.orphans.handle_list,
+            messages.DiscardOrphans: self.freeing.handle_discard,
             messages.ReadCoding: lambda op: Deferred.fromCoroutine(self.status.report_progress(op)),
             messages.ListFragments: lookup.list_fragments,
         }
@@ -131,6 +133,9 @@ class ErasureCodingService:
 
     def before_commit(self, txn: Transaction, changes: Sequence[tuple[RecordChange, bool]]) -> None:
         self.checkpoint.invalidate(txn)
+        for (bucket_id, key, old, new), _ in changes if self.plans.watched_buckets else ():
+            if old is not None and bucket_id in self.plans.watched_buckets:
+                evidence.record_change(txn, bucket_id, key, old, new)
 
     def after_commit(self, changes: Sequence[RecordChange]) -> None:
         for bucket_id, key, old, new in changes if self.plans.watched_buckets else ():

@@ -78,6 +78,8 @@ class CodingStatusCollector:
         view = self.plans.view
         if reason := self.freeing.wait_reason():
             yield problems.freeing_waits(host_of(view.name), reason)
+        if sizes := self.freeing.orphans.list_sizes():
+            yield problems.fragments_orphaned(view.name, len(sizes), sum(sizes))
         for plan in filter(None, map(self.plans.plan_for, self.coding.totals)):
             name = plan.bucket.name
             total = self.coding.totals[plan.bucket_id]

@@ -25,6 +25,7 @@ PER_PROCESS_CODES = frozenset(
         "chunks_quarantined",
         "chunks_unclaimed",
         "files_set_aside",
+        "fragments_orphaned",
         "gossip_flooded",
     )
 )

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from dynamo.errors import Corrupt
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
 from dynamo.kernel.storage.disk.engine import View
-from dynamo.kernel.storage.records import key_index, purge_journal, row_keys
+from dynamo.kernel.storage.records import key_index, purge_journal, row_keys, superseded_contents
 from dynamo.kernel.storage.records.row_repair import read_from_device
 from dynamo.kernel.storage.row_codec import FORMAT, META, ROW_FORMAT, SEAL_BYTES, RowSeal
 from dynamo.kernel.storage.salvage.inspection import VITAL_ROWS
@@ -44,6 +44,7 @@ CHECKS: Mapping[str, Callable[[bytes, bytes], object]] = {
     "aside": RowSeal("aside").unseal,
     "bucket_index": RowSeal("bucket_index").unseal,
     "purges": RowSeal("purges").unseal,
+    "superseded": RowSeal("superseded").unseal,
 }
 """For each table, a function that raises `Corrupt` for a damaged row."""
 
@@ -70,6 +71,10 @@ async def check_table(repair: CorruptionRepair, table: str, start: bytes) -> Tab
                 rebuilder.schedule_repair(row[: row_keys.BASE_BYTES], row)
         elif table == "purges":
             await records.submit(partial(purge_journal.delete_corrupt_row, row), frees_space=True)
+        elif table == "superseded":
+            await records.submit(
+                partial(superseded_contents.delete_corrupt_row, row), frees_space=True
+            )
         elif table == "trees":
             records.merkle_index.reset()
         elif table == "bucket_index" and records.buckets.is_indexed:

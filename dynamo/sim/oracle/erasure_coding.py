@@ -64,7 +64,7 @@ class ErasureCodingChecker(FinalCheckerBase):
                 )
         for content, places in fragment_checks.places.items():
             surplus_places = places - allowed_places.get(content, set())
-            if surplus_places and not self._is_set_aside(content):
+            if surplus_places and not (self._is_set_aside(content) or self._is_orphan(content)):
                 label = self.registry.describe_row(content[0])
                 yield f"fragments of {label} are left: {describe_fragment_places(surplus_places)}"
         yield from self._describe_damage()
@@ -78,6 +78,14 @@ class ErasureCodingChecker(FinalCheckerBase):
             self.record_violation("I25", f"At rest, {problem}")
         else:
             self.record_pass("I25", sum(map(len, self.registry.fragment_checks.places.values())))
+
+    def _is_orphan(self, content: RowContent) -> bool:
+        """Return True if it is reported, and a lost disk or member may have had the evidence."""
+        return bool(self.live_checks.data_lost_at or self.live_checks.departed_at) and any(
+            content == (row_keys.row_key(bucket_id, key), digest)
+            for node in self.world.running()
+            for bucket_id, key, digest in self.world.node(node).erasure_coding.freeing.orphans
+        )
 
     def _is_set_aside(self, content: RowContent) -> bool:
         return any(

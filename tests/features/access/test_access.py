@@ -161,6 +161,8 @@ ROWS: dict[str, frozenset[str]] = {
     "GET /v1/problems": NOBODY_ELSE,
     "GET /v1/redundancy": NOBODY_ELSE,
     "GET /v1/rollback": NOBODY_ELSE,
+    "GET /v1/orphans": NOBODY_ELSE,
+    "POST /v1/orphans/discard": NOBODY_ELSE,
     "GET /v1/aside": NOBODY_ELSE,
     "GET /v1/aside/files/<file_id>": NOBODY_ELSE,
     "POST /v1/aside/restore": NOBODY_ELSE,

@@ -119,6 +119,9 @@ def test_fragments_stay_while_the_node_is_evicted(ending, monkeypatch):
     assert "n4 is evicted and down" in cluster.say("aside list n4", 1)
     if ending == "is removed":
         cluster.say("ring remove n4 --yes")
+        cluster.run(10)
+        assert f"b/{cluster.key}" in cluster.say("orphans list")
+        cluster.say("orphans discard --yes")
         cluster.await_freed(cluster.key)
         return
     cluster.revive("n4")

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from dynamo.errors import StorageFull
 from dynamo.features.erasure_coding.rules.scheme import CODE, parse_code_setting
 from dynamo.kernel.model.formats.fragments import Fragment
-from dynamo.kernel.storage.records import fragment_rows
+from dynamo.kernel.storage.records import fragment_rows, superseded_contents
 from tests.support.cluster import TestCluster
 from tests.support.cluster_node import TestNode
 
@@ -88,6 +88,16 @@ class CodedCluster(TestCluster):
             node.view.layout = before.layout
         self.heal()
         self.compare_all()
+
+    def forget_evidence(self, *names: str) -> None:
+        """Let nodes lose their evidence of deletes, as release 0.8.0 does in a crash."""
+
+        def forget(txn: Any, _: object) -> None:
+            for prefix in superseded_contents.list_prefixes(txn):
+                superseded_contents.withdraw_evidence(txn, prefix)
+
+        for name in names:
+            self.wait(self.nodes[name].records.submit(forget, frees_space=True))
 
     @contextmanager
     def filled(self, name: str) -> Iterator[None]:

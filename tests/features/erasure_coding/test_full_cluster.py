@@ -229,6 +229,6 @@ def test_a_delete_from_before_the_removal_frees_fragments_if_any_owner_remembers
     cluster.cut(dead)
     cluster.delete(leader, "k0")
     cluster.pass_time(1)
-    cluster.nodes[leader].erasure_coding.freeing.superseded.clear()
+    cluster.forget_evidence(leader)
     settle(cluster, staying := begin_removal(cluster, dead))
     assert not any(map(cluster.fragments, staying))

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from dynamo.kernel.hosts import format_member, host_of
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
-from dynamo.text.phrases import format_size
+from dynamo.text.phrases import format_count, format_size
 
 
 def coding_waits(bucket: str, size: int, reason: str) -> Problem:
@@ -35,3 +36,20 @@ def freeing_waits(node: str, reason: str) -> Problem:
     return Problem(
         "freeing_waits", "note", node, summary, "The space is freed afterwards.", (remedy,)
     )
+
+
+def fragments_orphaned(member: str, files: int, size: int) -> Problem:
+    """Report fragments that only the operator's consent can free."""
+    summary = (
+        f"{format_member(member)} has found {format_size(size)} of fragments of "
+        f"{format_count(files, 'file')} that no node has a record of."
+    )
+    impact = (
+        "Nothing proves that these files were deleted, so the fragments keep their disk space. "
+        "If a volume or an evicted node is missing, bring it back: it may have the records."
+    )
+    remedies = (
+        Remedy("List the files that all nodes have found.", "dynamo orphans list"),
+        Remedy("If you need none of them, free the space.", "dynamo orphans discard"),
+    )
+    return Problem("fragments_orphaned", "warn", host_of(member), summary, impact, remedies)

@@ -21,6 +21,9 @@ from dynamo.kernel.model.record import Record, make_draft
 
 CONTENT_ID_BYTES = 16
 
+Dots = tuple[tuple[str, int], ...]
+"""Some versions of a key, as the highest counter of each actor."""
+
 
 def content_id(chunks: Sequence[bytes]) -> bytes:
     """Return the id of the content with these chunks. Versions with equal bytes share it."""
@@ -57,6 +60,9 @@ class Fragment(msgspec.Struct, frozen=True, array_like=True):
 
     cut: Cut | None = None
     """Set if the last stripe was re-split into equal tail chunks."""
+
+    dots: Dots = ()
+    """The versions for which it was stored. Releases before 0.9.0 name none."""
 
     @property
     def stripes(self) -> int:

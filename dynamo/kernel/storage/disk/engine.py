@@ -33,6 +33,7 @@ TABLES = (
     "aside",
     "bucket_index",
     "purges",
+    "superseded",
 )
 """The tables of a store:
 
@@ -52,6 +53,7 @@ TABLES = (
 - `proposals`: accepted but undecided conditional writes
 - `feeds`: change feed logs
 - `fragments`: this node's fragments of erasure-coded files
+- `superseded`: the evidence that erasure-coded files were deleted
 - `aside`: the versions that only this node had when it was rolled back
 """
 

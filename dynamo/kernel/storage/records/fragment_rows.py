@@ -11,11 +11,13 @@ from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 from itertools import takewhile
 
-from dynamo.kernel.model.formats.fragments import CONTENT_ID_BYTES, Fragment
+from msgspec.structs import replace
+
+from dynamo.kernel.model.formats.fragments import CONTENT_ID_BYTES, Dots, Fragment
 from dynamo.kernel.model.receipts import (
     FragmentReceipt,
 )
-from dynamo.kernel.model.record import EMPTY
+from dynamo.kernel.model.record import EMPTY, join_contexts
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.records.chunk_references import update_references
@@ -68,6 +70,14 @@ def put_fragment(txn: Transaction, effects: CommitEffects, row: bytes, fragment:
         raise_format_version(txn, CODED_FILES)
         txn.put(FRAGMENTS, row, FRAGMENT.encode(row, fragment))
         update_references(txn, effects, EMPTY, fragment.as_record())
+
+
+def add_dots(txn: Transaction, row: bytes, dots: Dots) -> None:
+    """Record that a fragment is also stored for these versions."""
+    if fragment := read_intact_row(txn, row):
+        all_dots = tuple(join_contexts(dict(fragment.dots), dict(dots)).items())
+        if all_dots != fragment.dots:
+            txn.put(FRAGMENTS, row, FRAGMENT.encode(row, replace(fragment, dots=all_dots)))
 
 
 def delete_fragment(txn: Transaction, effects: CommitEffects, row: bytes) -> int:

@@ -6,7 +6,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.kernel.model.purge_evidence import JournalRound, apply_evidence, unpack_entries
 from dynamo.kernel.storage.disk.engine import Transaction
-from dynamo.kernel.storage.records import proposal_rows, record_rows, set_aside
+from dynamo.kernel.storage.records import proposal_rows, record_rows, set_aside, superseded_contents
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_store import RecordStore
 
@@ -38,6 +38,8 @@ def free_purged_versions(
                 if sets_aside:
                     versions = [version for version in old.versions if version not in new.versions]
                     set_aside.keep_versions(txn, table, bucket_id, key, versions)
+                else:
+                    superseded_contents.record_deleted(txn, bucket_id, key, old, new.versions)
                 if stored.is_corrupt:
                     record_rows.put_corrupted_row(txn, effects, table, bucket_id, key, stored, new)
                 elif new.has_history():

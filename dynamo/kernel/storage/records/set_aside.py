@@ -30,7 +30,7 @@ from dynamo.kernel.model.receipts import (
 )
 from dynamo.kernel.model.record import Record, Version, make_draft
 from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
-from dynamo.kernel.storage.records import actor_epochs, bodies, row_keys
+from dynamo.kernel.storage.records import actor_epochs, bodies, row_keys, superseded_contents
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_rows import CORRUPT_BYTES_MAX, StoredRecord, delete_record
 from dynamo.kernel.storage.row_codec import ROW_FORMAT, STATE, RowCodec
@@ -195,7 +195,7 @@ def discard_rows(txn: Transaction, effects: CommitEffects) -> list[CodedContent]
         if row.startswith(_CHUNK):
             effects.unused_chunks.append(row.removeprefix(_CHUNK))
         elif row.startswith(_FILE):
-            contents += _list_coded_content(FILE_ROW.decode_intact(row, txn.get(ASIDE, row)))
+            contents += _release_fragments(txn, FILE_ROW.decode_intact(row, txn.get(ASIDE, row)))
         txn.delete(ASIDE, row)
     update_downgrade_barrier(txn)
     return contents
@@ -223,6 +223,14 @@ def remove_file(
     _put_totals(txn, new_totals)
     if not has_files(txn):
         discard_rows(txn, effects)
+    return _release_fragments(txn, file)
+
+
+def _release_fragments(txn: Transaction, file: SetAsideFile | None) -> list[CodedContent]:
+    """Store the evidence that a version needs no fragments any more, and return its content."""
+    if file is not None:
+        record = Record({file.version.actor: file.version.counter}, (file.version,))
+        superseded_contents.record_deleted(txn, file.bucket_id, file.key, record, ())
     return _list_coded_content(file)
 
 

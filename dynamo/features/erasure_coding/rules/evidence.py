@@ -1,0 +1,49 @@
+"""Decides from what the members know about a content whether its fragments may be freed."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import reduce
+
+import msgspec
+
+from dynamo.kernel.model.record import join_contexts
+
+
+class ContentState(msgspec.Struct, frozen=True, array_like=True):
+    """What one member, or the whole cluster, knows about one content of a key."""
+
+    is_set_aside: bool = False
+    is_needed: bool = False
+    """True if something is, or may become, a version with this content."""
+
+    fragments: int = 0
+    size: int = 0
+    """The approximate bytes of the fragments on disk."""
+
+    dots: dict[str, int] = {}
+    """The versions for which the fragments were stored. Releases before 0.9.0 name none."""
+
+    evidence: dict[str, int] | None = None
+    """A context that covers the deleted versions with this content. None if no delete is known."""
+
+    @property
+    def is_deleted(self) -> bool:
+        """Return True if every version for which a fragment was stored is known to be deleted."""
+        evidence = self.evidence
+        return evidence is not None and all(
+            counter <= evidence.get(actor, 0) for actor, counter in self.dots.items()
+        )
+
+
+def combine_states(states: Sequence[ContentState]) -> ContentState:
+    """Return what several members know together."""
+    contexts = [state.evidence for state in states if state.evidence is not None]
+    return ContentState(
+        is_set_aside=any(state.is_set_aside for state in states),
+        is_needed=any(state.is_needed for state in states),
+        fragments=sum(state.fragments for state in states),
+        size=sum(state.size for state in states),
+        dots=reduce(join_contexts, [state.dots for state in states], {}),
+        evidence=reduce(join_contexts, contexts) if contexts else None,
+    )

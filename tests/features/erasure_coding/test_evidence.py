@@ -1,0 +1,340 @@
+"""Fragments are freed on evidence of a delete or with consent, and never for a missing record."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import msgspec
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.errors import PeerProtocolError
+from dynamo.features.erasure_coding import evidence, messages, orphans
+from dynamo.features.erasure_coding.checkpoint import CHECKPOINT
+from dynamo.features.erasure_coding.rules.evidence import ContentState, combine_states
+from dynamo.kernel.model.formats.fragments import content_id
+from dynamo.kernel.model.formats.versions import make_version_id, record_key
+from dynamo.kernel.storage.facts import read_optional_fact, write_fact
+from dynamo.kernel.storage.records import fragment_rows, record_rows, set_aside, superseded_contents
+from dynamo.kernel.wire.protocol import RELEASE_0_8
+from tests.features.erasure_coding.cluster import CodedCluster, content
+from tests.support.set_aside import remove_all
+
+BODY = content(500)
+CONTEXTS = st.dictionaries(st.sampled_from("ab"), st.integers(1, 2))
+
+
+class OneFile(CodedCluster):
+    """Has the encoded file "k"."""
+
+    def __init__(self, size: int = 3) -> None:
+        super().__init__(size, "2+1")
+        self.store(body=BODY)
+        self.leader, self.second, self.third, *_ = self.ranking("k")
+        node = self.nodes[self.leader]
+        self.record = node.owned("k")
+        self.bucket_id = node.buckets.get("b").bucket_id
+        self.content = (self.bucket_id, b"k", content_id(self.record.versions[0].chunks))
+        self.prefix = fragment_rows.row_key_prefix(*self.content)
+        self.freeing = node.erasure_coding.freeing
+
+    def commit(self, name, job):
+        return self.wait(self.nodes[name].records.submit(job, frees_space=True))
+
+    def ask(self, name, op):
+        return self.wait(self.nodes[name].local.call(op))
+
+    def lose_records(self) -> None:
+        for name in self.names:
+            self.commit(name, partial(remove_all, record_rows.delete_record))
+
+    def return_record(self, name: str) -> None:
+        self.wait(self.nodes[name].records.merge(self.bucket_id, b"k", self.record))
+
+    def remove(self) -> None:
+        self.delete(self.leader, "k")
+        self.pass_time(1)
+
+    def collect(self) -> int:
+        """Run the garbage collection, and return the number of members with a fragment."""
+        self.pass_time(1)
+        self.work("freeing")
+        return len(self.placed())
+
+    def list_orphans(self, after: str = ""):
+        return self.ask(self.leader, messages.ListOrphans(after)).entries
+
+    def discard(self, entries) -> tuple[bool, ...]:
+        return self.ask(self.leader, messages.DiscardOrphans(tuple(e.id for e in entries))).yes
+
+    def read_evidence(self, name: str):
+        return superseded_contents.read_evidence(self.nodes[name].engine.view(), self.prefix)
+
+    def downgrade(self, name: str) -> None:
+        for node in self.up:
+            if node.name != name:
+                node.view.protocol.older[name] = RELEASE_0_8
+
+
+def with_an_orphan(size: int = 3) -> OneFile:
+    cluster = OneFile(size)
+    cluster.lose_records()
+    assert cluster.collect() == 3
+    return cluster
+
+
+@given(st.lists(st.tuples(CONTEXTS, st.none() | CONTEXTS), max_size=3))
+def test_a_content_is_deleted_if_some_member_has_evidence_for_each_dot(members):
+    contexts = [context for _, context in members if context is not None]
+    is_covered = all(
+        any(context.get(actor, 0) >= counter for context in contexts)
+        for dots, _ in members
+        for actor, counter in dots.items()
+    )
+    states = [ContentState(dots=dots, evidence=context) for dots, context in members]
+    assert combine_states(states).is_deleted == (bool(contexts) and is_covered)
+
+
+def test_the_evidence_of_one_member_frees_an_overwritten_file_after_crashes():
+    cluster = OneFile()
+    cluster.put(cluster.leader, "k", b"small")
+    cluster.pass_time(1)
+    cluster.forget_evidence(cluster.leader, cluster.second)
+    for name in cluster.names:
+        cluster.restart(name)
+    cluster.work()
+    assert not cluster.stored_bytes()
+    assert cluster.read_evidence(cluster.second) == cluster.record.context
+
+
+@pytest.mark.parametrize("was_purged", [False, True])
+def test_an_earlier_delete_does_not_free_equal_content_whose_records_are_missing(was_purged):
+    cluster = OneFile()
+    cluster.remove()
+    if was_purged:
+        assert cluster.collect() == 0
+    cluster.store(body=BODY)
+    cluster.lose_records()
+    assert (cluster.collect(), len(cluster.list_orphans())) == (3, 1)
+    reply = cluster.ask(cluster.second, messages.FragmentsSetAside((cluster.content,)))
+    assert reply.superseded == (False,)
+
+
+def test_a_fragment_that_is_committed_after_the_purge_is_freed():
+    cluster = OneFile()
+    (fragment,) = cluster.fragments(cluster.third)
+    cluster.remove()
+    assert cluster.collect() == 0
+    row = fragment_rows.row_key(*cluster.content, fragment.k, fragment.index)
+    cluster.commit(cluster.third, partial(fragment_rows.put_fragment, row=row, fragment=fragment))
+    assert cluster.ask(cluster.leader, messages.NameFragments((cluster.content,))).yes == (False,)
+    assert (cluster.collect(), cluster.freeing.progress()) == (0, (2, 0))
+
+
+def test_a_set_aside_file_keeps_its_fragments_despite_evidence():
+    cluster = OneFile()
+    cluster.commit(cluster.third, partial(remove_all, set_aside.set_aside))
+    cluster.remove()
+    assert (cluster.collect(), cluster.list_orphans(), cluster.freeing.candidates) == (3, (), {})
+    cluster.forget_evidence(*cluster.names)
+    cluster.freeing.set_aside.release(cluster.commit(cluster.third, set_aside.discard_rows))
+    assert cluster.collect() == 0
+
+
+def test_an_orphan_is_reported_with_its_size_and_freed_on_consent():
+    cluster = with_an_orphan()
+    (entry,) = cluster.list_orphans()
+    assert entry == messages.OrphanEntry(entry.id, "b", "k", None, cluster.stored_bytes())
+    assert (len(entry.id), cluster.freeing.orphans.list_sizes()) == (32, [entry.size])
+    assert (cluster.list_orphans(entry.id), cluster.freeing.candidates) == ((), {})
+    assert (cluster.discard([entry]), cluster.list_orphans()) == ((True,), ())
+    assert cluster.run(cluster.freeing.step())
+    assert (cluster.placed(), list(cluster.freeing.orphans)) == ({}, [])
+
+
+def test_consent_lapses_when_a_record_turns_up():
+    cluster = with_an_orphan()
+    cluster.discard(cluster.list_orphans())
+    cluster.return_record(cluster.third)
+    assert (cluster.collect(), cluster.list_orphans()) == (3, ())
+    cluster.lose_records()
+    assert (cluster.collect(), len(cluster.list_orphans())) == (3, 1)
+
+
+def test_consent_does_not_cover_a_later_upload():
+    cluster = with_an_orphan()
+    entries = cluster.list_orphans()
+    cluster.discard(entries)
+    cluster.put(cluster.second, "k", BODY)
+    cluster.work("coding")
+    cluster.lose_records()
+    assert (cluster.collect(), cluster.discard(entries)) == (3, ())
+
+
+@pytest.mark.parametrize(("news", "holders"), [("record", 3), ("evidence", 0)])
+def test_an_orphan_ends_without_an_operator_when_a_member_learns_more(news, holders):
+    cluster = with_an_orphan()
+    if news == "record":
+        cluster.return_record(cluster.leader)
+    else:
+        cluster.commit(
+            cluster.third, lambda txn, _: evidence.adopt_evidence(txn, [cluster.content])
+        )
+    assert (cluster.collect(), cluster.list_orphans()) == (holders, ())
+
+
+def test_the_list_of_orphans_is_bounded_and_names_versions(monkeypatch):
+    monkeypatch.setattr(orphans, "QUEUE_MAX", 2)
+    cluster = OneFile()
+    version_id = make_version_id(1, 0)
+    key = b"\xff" + record_key("k", version_id).encode()
+    contents = [(cluster.bucket_id, key, b"%d" % number) for number in range(4)]
+    for fragments, each in enumerate(contents):
+        cluster.freeing.orphans.update(each, ContentState(fragments=fragments))
+    assert cluster.freeing.orphans.list_stalest(1) == [contents[1]]
+    assert [(e.key, e.version_id) for e in cluster.list_orphans()] == [("\ufffdk", version_id)] * 2
+
+
+@pytest.mark.long
+def test_a_leaving_member_hands_over_an_orphan_with_its_dots():
+    cluster = with_an_orphan(4)
+    staying = cluster.ranking("k")[1:]
+    cluster.change(*staying)
+    cluster.work()
+    assert not cluster.nodes[cluster.leader].erasure_coding.rebalance.stay_reason()
+    dots = [dict(fragment.dots) for name in staying for fragment in cluster.fragments(name)]
+    assert dots == [cluster.record.context] * 3
+
+
+@pytest.mark.long
+def test_a_leaving_member_waits_for_the_consent_to_an_unreadable_orphan():
+    cluster = with_an_orphan(4)
+    rebalance = cluster.nodes[cluster.leader].erasure_coding.rebalance
+    cluster.replace_disks(cluster.second, cluster.third)
+    cluster.change(*cluster.ranking("k")[1:])
+    for _ in range(3):
+        cluster.work()
+    assert "dynamo orphans discard" in rebalance.stay_reason()
+    cluster.discard(cluster.list_orphans())
+    cluster.work()
+    cluster.pass_time(30)
+    cluster.work()
+    assert (rebalance.stay_reason(), cluster.placed()) == ("", {})
+
+
+def test_an_incomplete_reply_is_an_error():
+    cluster = OneFile()
+    handlers = cluster.nodes[cluster.third].local.handlers
+    handlers[messages.ReadContentStates] = lambda _: messages.ContentStatesReply(())
+    with pytest.raises(PeerProtocolError, match=f"{cluster.third}.*about fragments"):
+        cluster.run(cluster.freeing.survey.collect([cluster.content]))
+
+
+def test_old_evidence_expires_unless_its_fragment_is_still_here(monkeypatch):
+    monkeypatch.setattr(superseded_contents, "ENTRIES_MAX", 3)
+    cluster = OneFile()
+
+    def job(txn, _):
+        def add(*prefixes):
+            for prefix in prefixes:
+                superseded_contents.add_evidence(txn, prefix, {"a": 1})
+            return superseded_contents.list_prefixes(txn)
+
+        assert add(b"1", b"2", b"1", b"3") == [b"1", b"2", b"3"]
+        superseded_contents.delete_corrupt_row(b"n", txn, None)
+        assert txn.get("superseded", b"n") is None
+        assert add(b"4") == [b"1", b"3", b"4"]
+        txn.put("superseded", next(txn.keys("superseded", b"q")), b"corrupt")
+        superseded_contents.withdraw_evidence(txn, b"1")
+        superseded_contents.add_evidence(txn, cluster.prefix, {"b": 1})
+        add(cluster.prefix, *(b"%d" % number for number in range(20)))
+        assert len(list(txn.keys("superseded", b""))) <= 9
+
+    cluster.commit("n1", job)
+    assert cluster.read_evidence("n1") == {"a": 1, "b": 1}
+
+
+def test_a_replayed_delete_is_evidence_for_what_may_have_fragments():
+    cluster = OneFile()
+    (coded,) = cluster.record.versions
+    plain = msgspec.structs.replace(coded, coded=False)
+
+    def replay(key, version, *survivors):
+        old = msgspec.structs.replace(cluster.record, versions=(version,))
+
+        def job(txn, _):
+            superseded_contents.record_deleted(txn, cluster.bucket_id, key, old, survivors)
+            return len(superseded_contents.list_prefixes(txn))
+
+        return cluster.commit("n1", job)
+
+    assert (replay(b"k", coded, plain), replay(b"other", plain)) == (0, 0)
+    assert (replay(b"k", plain), replay(b"other", coded)) == (1, 2)
+    assert cluster.read_evidence("n1") == cluster.record.context
+
+
+# Earlier releases.
+
+
+def test_a_member_of_0_8_is_asked_for_its_evidence_and_its_set_aside_files():
+    cluster = OneFile()
+    cluster.downgrade(cluster.third)
+    handlers = cluster.nodes[cluster.third].local.handlers
+    del handlers[messages.ReadContentStates]
+    cluster.lose_records()
+    assert (cluster.collect(), cluster.list_orphans()) == (3, ())
+    reply = messages.FragmentsSetAsideReply(needed=(True,), superseded=(False,))
+    handlers[messages.FragmentsSetAside] = lambda _: reply
+    state = cluster.run(cluster.freeing.survey.collect([cluster.content]))[cluster.content]
+    assert (state.is_set_aside, state.is_needed, state.is_deleted) == (True, True, False)
+    reply = messages.FragmentsSetAsideReply(needed=(False,), superseded=(True,))
+    assert cluster.collect() == 0
+
+
+def test_a_leader_of_0_8_is_told_to_free_only_what_a_holder_knows_to_be_deleted():
+    cluster = OneFile()
+    contents = (cluster.content,)
+    plans = cluster.nodes[cluster.third].erasure_coding.plans
+    report = partial(evidence.list_superseded_for, plans, cluster.leader, contents)
+
+    def is_superseded():
+        reply = cluster.ask(cluster.third, messages.FragmentsSetAside(contents))
+        assert (reply.needed, reply.has_lost_partition) == ((False,), True)
+        return reply.superseded[0]
+
+    assert not is_superseded()
+    cluster.remove()
+    assert cluster.run(report()) == ()
+    cluster.downgrade(cluster.leader)
+    assert (is_superseded(), cluster.run(report())) == (True, contents)
+    assert (cluster.collect(), is_superseded(), cluster.run(report())) == (0, False, ())
+
+
+def test_an_older_owner_that_encodes_the_content_again_withdraws_the_evidence():
+    cluster = OneFile()
+    cluster.remove()
+    terms = cluster.freeing.plans.plan_for(cluster.bucket_id).terms
+    file = messages.CodedFile(*cluster.content[1:])
+    for frees in (False, True):
+        cluster.ask("n1", messages.KeepFragments(cluster.bucket_id, terms, (file,), frees))
+        assert (cluster.read_evidence("n1") is None) == frees
+
+
+def test_the_checkpoint_of_0_8_adds_its_evidence_and_withdraws_what_may_be_stale():
+    cluster = with_an_orphan()
+    node = cluster.nodes[cluster.leader]
+    cluster.run(node.erasure_coding.checkpoint.save())
+
+    def rewrite(txn, _):
+        state = msgspec.msgpack.decode(read_optional_fact(txn, CHECKPOINT))
+        state["superseded"] = state.pop("orphans")
+        write_fact(txn, CHECKPOINT, msgspec.msgpack.encode(state))
+        for prefix in (b"purged", cluster.prefix):
+            superseded_contents.add_evidence(txn, prefix, {"a": 1})
+
+    cluster.commit(node.name, rewrite)
+    node.erasure_coding.checkpoint.restore()
+    assert superseded_contents.list_prefixes(node.engine.view()) == [cluster.prefix]
+    assert cluster.read_evidence(node.name) == {"a": 1, **cluster.record.context}
+    assert cluster.collect() == 0
