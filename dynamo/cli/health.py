@@ -290,6 +290,8 @@ def check_cluster(
         drained_processes.update(process["name"] for process in processes if not process["hints"])
     pending_work = list_restart_blockers(cluster, drained_processes)
     if pending_work:
+        if cluster.get("change") or any(process["hints"] for process in processes):
+            pending_work += describe_hold(session.client())
         return response, escape_control_chars(" ".join(pending_work))
     for member in cluster["members"]:
         if is_in_ring(member) and member["name"] not in may_be_unready:
@@ -310,6 +312,16 @@ def check_cluster(
             EXIT_CRITICAL,
         )
     return response, f"{reasons} {fragment_work or 'If this persists, run `dynamo doctor`.'}"
+
+
+def describe_hold(client: NodeClient) -> list[str]:
+    """Return the sentences about a hold for snapshots, if the node reports one."""
+    try:
+        report = client.request("GET", "/v1/problems", {"scope": "node"}, repeat=False).json()
+    except Failure:
+        return []
+    holds = [problem for problem in report["problems"] if problem["code"] == "snapshot_hold"]
+    return [f"{hold['says']} {hold['means']}" for hold in holds]
 
 
 def fetch_redundancy(client: NodeClient) -> Json | None:

@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from dynamo.cli.health import describe_ring_change
+from dynamo.cli.health import describe_hold, describe_ring_change
 from dynamo.client.completion import complete_member
 from dynamo.client.failure import EXIT_TEMPFAIL, EXIT_WARNING, Failure
 from dynamo.client.node_client import NodeClient
@@ -199,6 +199,8 @@ def _confirm_plan(
     if plan["why_not"] and not force:
         raise Failure(_reword_error_for_cli(plan["why_not"]))
     click.echo(_describe_plan(action, hosts, plan), err=True)
+    for sentence in describe_hold(session.client()):
+        click.echo(escape_control_chars(sentence), err=True)
     if action == "leave" and not (force or plan.get("fragments_fit", True)):
         raise Failure(
             "The erasure-coded files would not fit. Add a node or a disk first, or use --force."

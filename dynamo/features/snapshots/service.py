@@ -63,7 +63,8 @@ class SnapshotHoldService:
                 "note",
                 "snapshots",
                 f"The hold for snapshots lasts another {format_seconds(remaining_s)}.",
-                "Until then, no data that has moved is freed, and no ring change completes.",
+                "Until then, no data that has moved is freed, some delivered hints stay, and no "
+                "ring change completes.",
                 (Remedy("End it once all snapshots are taken.", "dynamo snapshot release"),),
             )
 

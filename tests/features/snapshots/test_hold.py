@@ -180,3 +180,16 @@ def test_the_command_fails_unless_every_running_member_has_stored_the_hold(monke
     result = cluster.dynamo("snapshot hold 10m", "n1")
     assert result.exit_code
     assert "needs release 0.8.0" in result.output
+
+
+@pytest.mark.long
+def test_commands_that_wait_for_the_hold_name_it():
+    cluster = SnapshotFleet()
+    cluster.hold()
+    cluster.kill(4)
+    cluster.run(10)
+    cluster.store(PATHS)
+    cluster.start(4)
+    cluster.run(5)
+    assert "The hold for snapshots lasts" in cluster.say("wait --timeout 1", 1)
+    assert "The hold for snapshots lasts" in cluster.say("ring leave n4", 2)
