@@ -53,6 +53,8 @@ from dynamo.features.first_release.responder import FirstReleaseResponder
 from dynamo.features.first_release.service import FirstRelease
 from dynamo.features.identity.service import IdentityService
 from dynamo.features.lifecycle.task import LifecycleTask
+from dynamo.features.merge_conflicts.api import MergeConflictsApi
+from dynamo.features.merge_conflicts.service import MergeConflictService
 from dynamo.features.mirrors.api import MirrorsApi
 from dynamo.features.mirrors.remotes_api import RemotesApi
 from dynamo.features.mirrors.service import Mirrors
@@ -176,6 +178,7 @@ class FeatureServices:
         kernel.replica.local.handlers[ObstaclesRead] = obstacles.handle_read
         self.settings = SettingsDriftChecker(kernel, preparation, self.access)
         self.aside = _add_set_aside_service(kernel, self.erasure_coding)
+        self.merge_conflicts = MergeConflictService(coordinator, self.access.keys)
         self.rebuild = AutomaticRebuild(kernel, self.erasure_coding.forecasts, self.audit)
 
     @property
@@ -196,6 +199,7 @@ class FeatureServices:
             self.secret,
             self.settings,
             self.rebuild,
+            self.merge_conflicts,
             SnapshotHoldService(self._kernel),
         )
 
@@ -261,6 +265,7 @@ class FeatureServices:
         yield AsideApi(self._kernel).app
         yield RebuildApi(coordinator).app
         yield SnapshotHoldApi(SnapshotHoldService(self._kernel)).app
+        yield MergeConflictsApi(self.merge_conflicts).app
         yield RollbackApi(self._kernel).app
         yield SharedSettingsApi(self.settings.exchange).app
         yield DisksApi(self.disks, self.salvage).app

@@ -30,6 +30,7 @@ from dynamo.client.session import (
 from dynamo.client.terminal import print_table, print_text
 from dynamo.features.erasure_coding import cli_output as codes
 from dynamo.features.lifecycle.retention import list_earlier_expiries
+from dynamo.features.merge_conflicts.command import settle
 from dynamo.text.bucket_kinds import (
     S3_NAME_RULE,
     S3_PROPERTIES,
@@ -134,6 +135,9 @@ def with_versioning_options(subcommand: Callable[..., Any]) -> Callable[..., Any
 @click.group(cls=AliasGroup)
 def command() -> None:
     """Create, configure, delete, restore and list buckets."""
+
+
+command.add_command(settle)
 
 
 @command.command("make")

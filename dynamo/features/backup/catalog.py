@@ -59,8 +59,8 @@ from dynamo.kernel.model.formats.entries import (
     WEBHOOK_PREFIX,
     bucket_id_of_permission,
 )
+from dynamo.kernel.model.merged_settings import CONFLICT, IMPORTS
 from dynamo.kernel.model.names import check_bucket
-from dynamo.kernel.model.reconciliation import IMPORTS
 from dynamo.kernel.wire.protocol import BACKUP_RESTORES
 
 LOCAL_ENTRIES = (ADMIN, FIRST_KEY_ENTRY, SEALING, SECRET_CHANGE)
@@ -72,7 +72,7 @@ _TARGET_TYPES: dict[str, type[Remote | StoredWebhook]] = {
 }
 """The entry types that contain a `bucket_id`, by name prefix."""
 
-_LOCAL_DOCUMENTS = (CLOSING, DELETION, IMPORTS, LISTENED, RESTORED)
+_LOCAL_DOCUMENTS = (CLOSING, CONFLICT, DELETION, IMPORTS, LISTENED, RESTORED)
 _PROPERTIES = [f for f in fields(BucketProperties) if f.name not in ("documents", "entry")]
 
 

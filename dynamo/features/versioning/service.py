@@ -89,12 +89,15 @@ class VersionedFiles:
         quorum = replicas.quorum_for(bucket, options, "read")
         # A scan yields no vector clocks, and repairs replicas only if it is linearizable.
         with_body = options.brief and quorum.is_exact
+        keeps_siblings = bucket.properties.conflicts == "siblings"  # After a merge of clusters.
         while True:
             newest, nodes = await find_newest(
                 replicas, bucket, quorum, key, full=True, with_body=with_body
             )
-            if newest is not None and _has_needed_data(
-                version := _marker_to_tombstone(newest.version), options
+            if (
+                newest is not None
+                and not keeps_siblings
+                and _has_needed_data(version := _marker_to_tombstone(newest.version), options)
             ):
                 return ReadResult(
                     bucket=bucket,

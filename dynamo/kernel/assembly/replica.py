@@ -17,6 +17,7 @@ from dynamo.kernel.replica.write_barrier import LayoutWriteBarrier
 from dynamo.kernel.ring.recovery import MerkleComparisonHistory
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
+from dynamo.kernel.wire.control_messages import BucketUsageRead
 
 
 class ReplicaParts:
@@ -66,3 +67,4 @@ class ReplicaParts:
         )
         for responder in (self.tombstone_responder, view.layouts, self.tree_responder, leases):
             self.local.handlers.update(responder.handlers())
+        self.local.handlers[BucketUsageRead] = cluster.view.merger.usage.handle_read

@@ -5,6 +5,7 @@
 - `handshake`: metadata sync with a member that has appeared or failed a request.
 - `readiness`: when this node serves requests.
 - `admission`: whether a peer is of this cluster, and whether either data directory is outdated.
+- `bucket_usage`: finds the empty buckets of a cluster that is about to merge.
 - `cluster_merge`: reconciles the bucket tables when two clusters merge.
 - `directory_history`: what has happened to the data directory.
 - `journal_replay`: applies the purges that it has missed.

@@ -16,6 +16,7 @@ from dynamo.bounds import BoundedMap
 from dynamo.errors import NotReady, PeerProtocolError
 from dynamo.kernel.gossip.swim.liveness_rules import MEMBERS_MAX
 from dynamo.kernel.interfaces import Replica
+from dynamo.kernel.membership.bucket_usage import BucketUsageSurvey
 from dynamo.kernel.membership.directory_history import DirectoryHistory
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.journal_replay import (
@@ -69,7 +70,10 @@ class ClusterMerger:
     _merge_stamp: int = 0
     """The timestamp of the latest merge of which this process has received the record."""
 
+    usage: BucketUsageSurvey = attrs.field(init=False)
+
     def __attrs_post_init__(self) -> None:
+        self.usage = BucketUsageSurvey(self._identity, self._peers)
         self._identity.buckets.incoming_filter = self
 
     def check_pending(self, peer: MessageOrigin | NodeInfo) -> bool:
@@ -107,9 +111,12 @@ class ClusterMerger:
         """See `IncomingStateFilter`."""
         if incoming.name.startswith(MERGE_PREFIX):  # It sorts before the states that it concerns.
             self._merge_stamp = max(self._merge_stamp, incoming.stamp)
+        if self._rules.stamp:
+            incoming = self._rules.guard(local, incoming, self._now_ms())
         if self._merge_stamp:
-            incoming = keep_missed_changes(local, incoming, self._merge_stamp)
-        return self._rules.guard(local, incoming, self._now_ms()) if self._rules.stamp else incoming
+            default_n = self._identity.buckets.default_copies
+            incoming = keep_missed_changes(local, incoming, self._merge_stamp, default_n)
+        return incoming
 
     async def reconcile_with(
         self, peer: Replica, hello: NodeInfo, history: DirectoryHistory
@@ -118,12 +125,15 @@ class ClusterMerger:
         if hello.standing is None or not self.check_pending(hello):
             return False
         lineage = hello.standing.lineage
+        # If the merge of other members spoils a survey, the later listings have its result.
+        local_ids = await self.usage.ask_members()
+        remote_ids = await self.usage.ask_peer(peer, hello)
         is_current_release = hello.versions[1] >= ForeignBucketList.since
         states = await _list_peer(peer, ForeignBucketList if is_current_release else BucketList)
-        table = ClusterTable(lineage, states)
+        table = ClusterTable(lineage, states, remote_ids)
         async with self._lock:
             if self.check_pending(hello) and self._can_renumber():
-                await self._merge_table(peer, hello, table)
+                await self._merge_table(peer, hello, table, local_ids)
             if self._is_late_for_merge(hello, table):
                 await self._replay_journal(peer, lineage, history)
         self._reconciled_peers[hello.name] = lineage
@@ -167,11 +177,20 @@ class ClusterMerger:
         """Return False if a member would free a bucket that keeps its id in a new generation."""
         return not self._identity.protocol.has_member_before(RETAINED_BUCKETS)
 
-    async def _merge_table(self, peer: Replica, hello: NodeInfo, remote: ClusterTable) -> None:
+    async def _merge_table(
+        self,
+        peer: Replica,
+        hello: NodeInfo,
+        remote: ClusterTable,
+        local_ids: frozenset[bytes] | None,
+    ) -> None:
         identity = self._identity
-        local = ClusterTable(identity.layout_store.layout.lineage, await self._list_local())
-        plan = plan_table_merge(local, remote, self._now_ms())
-        self._rules = plan.rules
+        local = ClusterTable(
+            identity.layout_store.layout.lineage, await self._list_local(), local_ids
+        )
+        plan = plan_table_merge(local, remote, self._now_ms(), identity.buckets.default_copies)
+        if plan.rules.stamp != self._rules.stamp or plan.rules.interim_used_ids is not None:
+            self._rules = plan.rules
         sync = BucketSync(identity.buckets, peer, identity.clock, False)
         # A node that is still joining may not have received the table of its cluster yet.
         if (local.states or identity.node_state.actor) and (remote.states or hello.actor):
@@ -183,8 +202,8 @@ class ClusterMerger:
             names = [state.name for state in plan.reconciled if not state.is_system_entry]
             log.warn(
                 "{peer} comes from a cluster that was bootstrapped separately, and the two merge. "
-                "Buckets and keys that exist in both keep the settings of the older cluster. "
-                "Repeat any change that you made to them in the younger one. Buckets: {names}.",
+                "Keys, remotes and webhooks that exist in both keep the settings of the older one. "
+                "`dynamo status` reports buckets whose settings differ. Buckets in both: {names}.",
                 peer=hello.name,
                 names=", ".join(names[:NAMES_LOGGED_MAX]) or "none",
             )

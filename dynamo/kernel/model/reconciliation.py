@@ -13,10 +13,13 @@ from msgspec.structs import replace
 
 from dynamo.kernel.model.bucket import Bucket, RetainedBucket
 from dynamo.kernel.model.formats.entries import ACCESS_KEY_PREFIX, PERMISSION_PREFIX
-from dynamo.kernel.model.formats.versions import VERSIONING, has_versions
-
-IMPORTS = "imports"
-"""The configuration entry that lists the former bucket ids whose files belong to this bucket."""
+from dynamo.kernel.model.merge_conflicts import NO_FACTS, MergeFacts, combine_buckets
+from dynamo.kernel.model.merged_settings import (
+    IMPORTS,
+    choose_safe_value,
+    read_settings,
+    write_settings,
+)
 
 RETENTION_MS = 7 * 86_400_000
 """How long the originals of imported files are retained, for members that are down."""
@@ -45,18 +48,22 @@ def _read_cutoffs(bucket: Bucket) -> dict[str, int]:
     return imports.cutoffs_ms if imports.generation == bucket.generation else {}
 
 
-def reconcile(established: Bucket, interim: Bucket, *, after: int, now_ms: int) -> Bucket:
-    """Return a state with the established settings and the files of both.
+def reconcile(
+    established: Bucket, interim: Bucket, *, after: int, now_ms: int, facts: MergeFacts = NO_FACTS
+) -> Bucket:
+    """Return a state with the files of both, and settings that are safe for them.
 
     Its creation timestamp exceeds `after`.
     """
     stamp = max(after, established.last_ballot, interim.last_ballot) + 1
     if established.is_system_entry:
         state = _reconcile_entries(established, interim, stamp)
-    elif established.exists and interim.exists and _have_same_storage(established, interim):
-        state = _expose_versions(established, interim, stamp)
     else:
-        state = _reconcile_generations(established, interim, stamp, now_ms + RETENTION_MS)
+        state = _combine_settings(established, interim, stamp, facts)
+        if not (established.exists and interim.exists and _have_same_storage(state, interim)):
+            state = _reconcile_generations(
+                state, interim, stamp, now_ms + RETENTION_MS, facts.default_n
+            )
     return replace(state, made=stamp).merge(established).merge(interim)
 
 
@@ -69,23 +76,33 @@ def _reconcile_entries(established: Bucket, interim: Bucket, stamp: int) -> Buck
     return replace(established, generation=generation)
 
 
+def _combine_settings(
+    established: Bucket, interim: Bucket, stamp: int, facts: MergeFacts
+) -> Bucket:
+    # The files of a deleted interim bucket reappear if they are stored under the same id.
+    rival = interim if interim.exists else interim.stored_buckets().get(established.bucket_id)
+    if established.deleted or rival is None:
+        return established
+    return combine_buckets(established, rival, stamp, facts)
+
+
 def _have_same_storage(first: Bucket, second: Bucket) -> bool:
     is_same_id = (first.generation, first.bucket_id) == (second.generation, second.bucket_id)
     return is_same_id and not (first.retained or second.retained)
 
 
-def _expose_versions(bucket: Bucket, interim: Bucket, stamp: int) -> Bucket:
-    """Keep the interim bucket's object versions readable, without versioning later writes."""
-    if has_versions(bucket.properties) or not has_versions(interim.properties):
-        return bucket
-    if bucket.properties.conflicts == "siblings":
-        return bucket  # Versioning would hide its siblings.
-    properties = bucket.properties.with_documents(stamp, {VERSIONING: "Suspended"})
-    return replace(bucket, properties=properties)
+def _share_storage(deleted: Bucket, interim: Bucket, default_n: int) -> Bucket:
+    """Keep the replicas and siblings of interim files that have the id of a deleted bucket."""
+    first, second = (read_settings(bucket.properties) for bucket in (deleted, interim))
+    values = {
+        name: choose_safe_value(name, first.get(name), second.get(name), default_n)
+        for name in ("n", "conflicts")
+    }
+    return write_settings(deleted, values, deleted.stamp)
 
 
 def _reconcile_generations(
-    established: Bucket, interim: Bucket, stamp: int, until_ms: int
+    established: Bucket, interim: Bucket, stamp: int, until_ms: int, default_n: int
 ) -> Bucket:
     """Give each stored bucket a generation that neither cluster has deleted. Bucket ids stay."""
     by_id = {old.bucket.bucket_id: old for old in (*interim.retained, *established.retained)}
@@ -96,7 +113,11 @@ def _reconcile_generations(
     )
     if needs_import:
         source = by_id.get(interim.bucket_id, RetainedBucket(interim.without_history(), stamp, 0))
-        by_id[interim.bucket_id] = replace(source, until_ms=max(source.until_ms, until_ms))
+        by_id[interim.bucket_id] = RetainedBucket(
+            _share_storage(source.bucket, interim, default_n),
+            source.stamp,
+            max(source.until_ms, until_ms),
+        )
     generation = max(established.generation, interim.generation)
     retained = tuple(
         replace(old, bucket=_renumber(old.bucket, generation + number))
@@ -118,8 +139,6 @@ def _reconcile_generations(
     if cutoffs_ms:
         text = msgspec.json.encode(_Imports(state.generation, cutoffs_ms)).decode()
         state = replace(state, properties=state.properties.with_documents(stamp, {IMPORTS: text}))
-    if interim.exists:
-        state = _expose_versions(state, interim, stamp)
     return replace(state, retained=retained)
 
 

@@ -6,6 +6,7 @@ that meet store which states were interim, because members that come later find 
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from hashlib import blake2b
 from typing import NamedTuple
@@ -20,9 +21,17 @@ from dynamo.kernel.model.formats.entries import (
     FORMER_ADMIN,
     bucket_id_of_permission,
     holder_of_permission,
+    permissions_prefix,
 )
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.kernel.model.reconciliation import reconcile
+from dynamo.kernel.model.merge_conflicts import (
+    NO_FACTS,
+    BucketFacts,
+    MergeFacts,
+    admit_late_state,
+    has_absorbed,
+)
+from dynamo.kernel.model.reconciliation import import_cutoff_ms, reconcile
 
 MERGE_PREFIX = ADMIN + "/merge/"
 """Name prefix of the entries that record merges, followed by both lineages."""
@@ -37,6 +46,8 @@ class ClusterTable(NamedTuple):
 
     lineage: int
     states: Mapping[str, Bucket]
+    used_ids: frozenset[bytes] | None = None
+    """The buckets of which any member of the cluster has a record. None if that is unknown."""
 
     def has_merged_with(self, lineage: int) -> bool:
         return any(_find_records(self, lineage))
@@ -50,23 +61,41 @@ class MergeRules:
     """The newest timestamp in either table when the clusters met."""
 
     interim_fingerprints: frozenset[bytes] = frozenset()
+    facts: MergeFacts = attrs.field(default=NO_FACTS, eq=False)
+    interim_used_ids: frozenset[bytes] | None = None
+    """`ClusterTable.used_ids` of the interim cluster, for creations that were in flight."""
 
     def is_interim(self, state: Bucket) -> bool:
         return _fingerprint(state) in self.interim_fingerprints
 
     def resolve(self, first: Bucket, second: Bucket, now_ms: int) -> Bucket:
         """Return a state that outranks or equals the states of members of different lineages."""
+        result = self._join(first, second, now_ms)
+        older, newer = sorted((first, second), key=lambda state: state.made)
+        if result.made == newer.made and _is_late(older, newer, self.stamp):
+            return admit_late_state(result, newer, older, self.facts)
+        return result
+
+    def _reconcile(self, established: Bucket, interim: Bucket, now_ms: int) -> Bucket:
+        facts = self.facts
+        creation = (interim.name, interim.made)
+        if self.interim_used_ids is not None and creation not in facts.by_creation:
+            is_empty = interim.bucket_id not in self.interim_used_ids
+            facts = MergeFacts(facts.default_n, {creation: BucketFacts(is_empty)})
+        return reconcile(established, interim, after=self.stamp, now_ms=now_ms, facts=facts)
+
+    def _join(self, first: Bucket, second: Bucket, now_ms: int) -> Bucket:
         merged_state = first.merge(second)
         for state, rival in ((first, second), (second, first)):
             if self.is_interim(rival) and not self.is_interim(state):
                 if state.made > self.stamp and merged_state.made == state.made:
                     return merged_state  # It was reconciled, or has been recreated since.
-                return reconcile(state, rival, after=self.stamp, now_ms=now_ms)
+                return self._reconcile(state, rival, now_ms)
         older, newer = sorted((first, second), key=lambda state: state.made)
         if older.made <= self.stamp < newer.made and older.generation <= newer.generation:
             # `newer` may derive from a member that lagged behind the one that has `older`.
             if older.since > newer.since:
-                return reconcile(older, newer, after=self.stamp, now_ms=now_ms)
+                return self._reconcile(older, newer, now_ms)
             if (older.created_ms, older.since) == (newer.created_ms, newer.since):
                 return merged_state.merge(_rebase_changes(older, newer))
         return merged_state.merge(self.guard(first, second, now_ms))
@@ -83,8 +112,8 @@ class MergeRules:
             and state.created_ms <= wall_ms_of(self.stamp)
             and (rival.made > state.made or state.merge(rival).created_ms == rival.created_ms)
         )
-        if is_duplicate:
-            return reconcile(state, rival, after=self.stamp, now_ms=now_ms)
+        if is_duplicate and not has_absorbed(rival, state):
+            return self._reconcile(state, rival, now_ms)
         return incoming
 
 
@@ -97,7 +126,9 @@ class TableMergePlan(NamedTuple):
     """The new system entries, which must be committed with them."""
 
 
-def plan_table_merge(local: ClusterTable, remote: ClusterTable, now_ms: int) -> TableMergePlan:
+def plan_table_merge(
+    local: ClusterTable, remote: ClusterTable, now_ms: int, default_n: int = NO_FACTS.default_n
+) -> TableMergePlan:
     """Return the updates after which the tables can merge state by state.
 
     The order of the tables does not matter.
@@ -116,6 +147,9 @@ def plan_table_merge(local: ClusterTable, remote: ClusterTable, now_ms: int) -> 
     else:
         rules = MergeRules(stamp, frozenset(map(_fingerprint, interim.states.values())))
         is_first_contact = True
+    facts = MergeFacts(default_n, _collect_facts(established) | _collect_facts(interim))
+    used_ids = None if interim.has_merged_with(established.lineage) else interim.used_ids
+    rules = attrs.evolve(rules, facts=facts, interim_used_ids=used_ids)
     reconciled = [
         state
         for first, second in pairs
@@ -132,7 +166,9 @@ def plan_table_merge(local: ClusterTable, remote: ClusterTable, now_ms: int) -> 
     return TableMergePlan(rules, reconciled, entries)
 
 
-def keep_missed_changes(local: Bucket, incoming: Bucket, merge_stamp: int) -> Bucket:
+def keep_missed_changes(
+    local: Bucket, incoming: Bucket, merge_stamp: int, default_n: int
+) -> Bucket:
     """Return `incoming` with the changes of `local` that a merge at this timestamp has missed.
 
     The member that met the other cluster may have lagged behind those that were absent.
@@ -142,9 +178,42 @@ def keep_missed_changes(local: Bucket, incoming: Bucket, merge_stamp: int) -> Bu
         and 0 < local.generation <= incoming.generation
         and (local.created_ms, local.since) == (incoming.created_ms, incoming.since)
     )
+    result = incoming
     if is_reconciled and incoming.exists and (local.exists or local.is_system_entry):
-        return incoming.merge(_rebase_changes(local, incoming))
-    return incoming
+        result = incoming.merge(_rebase_changes(local, incoming))
+    if _is_late(local, incoming, merge_stamp):
+        return admit_late_state(result, incoming, local, MergeFacts(default_n))
+    return result
+
+
+def _is_late(state: Bucket, merged: Bucket, merge_stamp: int) -> bool:
+    """Return True if `state` is a bucket from before the merge whose files are in `merged`."""
+    return (
+        state.made <= merge_stamp < merged.made
+        and state.exists
+        and merged.exists
+        and not state.is_system_entry
+        and (
+            state.bucket_id == merged.bucket_id
+            or import_cutoff_ms(merged, state.bucket_id) is not None
+        )
+    )
+
+
+def _collect_facts(table: ClusterTable) -> dict[tuple[str, int], BucketFacts]:
+    grants = defaultdict(set)
+    for name, state in table.states.items():
+        if state.exists and (bucket_id := bucket_id_of_permission(name)):
+            grants[bucket_id].add(name.removeprefix(permissions_prefix(bucket_id)))
+    return {
+        (bucket.name, bucket.made): BucketFacts(
+            table.used_ids is not None and bucket_id not in table.used_ids,
+            frozenset(grants[bucket_id]),
+        )
+        for state in table.states.values()
+        if not state.is_system_entry
+        for bucket_id, bucket in state.stored_buckets().items()
+    }
 
 
 def _seniority(table: ClusterTable) -> tuple[float, int]:

@@ -47,7 +47,7 @@ from dynamo.kernel.wire.chunk_batches import (
     read_batch_header,
 )
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
-from dynamo.kernel.wire.control_messages import ForeignBucketList, JournalRead
+from dynamo.kernel.wire.control_messages import BucketUsageRead, ForeignBucketList, JournalRead
 from dynamo.kernel.wire.error_codec import encode_error
 from dynamo.kernel.wire.message import AnyRequest, PeerReply
 from dynamo.kernel.wire.request_signing import ANNOUNCED, HEADER, TIME, Signer
@@ -203,7 +203,7 @@ class PeerApi:
             origin, has_records=has_records, reaches_outdated=reaches_outdated
         ):
             return reason
-        is_merging = op_types in ({ForeignBucketList}, {JournalRead})
+        is_merging = op_types in ({BucketUsageRead}, {ForeignBucketList}, {JournalRead})
         if not is_merging and (reason := self._local_member.merge_blocker(origin)):
             return reason
         if has_records and not self._fences.admit(origin):

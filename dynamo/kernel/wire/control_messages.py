@@ -15,7 +15,12 @@ from dynamo.kernel.ring.layout.paxos import AcceptorState, Ballot
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.message import VOTES, PeerReply, PeerRequest, RequestLane
 from dynamo.kernel.wire.peer_messages import BucketsReply
-from dynamo.kernel.wire.protocol import PURGE_JOURNALS, RECONCILED_MERGES, TOMBSTONE_CANDIDATES
+from dynamo.kernel.wire.protocol import (
+    BUCKET_USAGE,
+    PURGE_JOURNALS,
+    RECONCILED_MERGES,
+    TOMBSTONE_CANDIDATES,
+)
 
 TOMBSTONES = RequestLane(1)
 
@@ -184,6 +189,21 @@ class ForeignBucketList(PeerRequest[BucketsReply], frozen=True, tag=250):
     after: str = ""
 
 
+class BucketUsageReply(PeerReply, frozen=True, tag=251):
+    ids: list[bytes] | None
+    """The buckets that may have records. None if a member cannot tell, or has another lineage."""
+
+
+class BucketUsageRead(PeerRequest[BucketUsageReply], frozen=True, tag=251):
+    """Ask which buckets have records on the peer, or on any member of its cluster."""
+
+    lane = RequestLane(4)  # Its own, as for `ForeignBucketList`.
+    since = BUCKET_USAGE
+
+    lineage: int
+    asks_members: bool = False
+
+
 class JournalReply(PeerReply, frozen=True, tag=240):
     coverage: JournalCoverage
     rounds: list[JournalRound] = msgspec.field(default_factory=list)
@@ -201,6 +221,8 @@ class JournalRead(PeerRequest[JournalReply], frozen=True, tag=240):
 
 
 MESSAGES = (
+    BucketUsageRead,
+    BucketUsageReply,
     ForeignBucketList,
     LayoutRead,
     LayoutPrepare,

@@ -72,7 +72,7 @@ class _BucketChangeJson(msgspec.Struct, forbid_unknown_fields=True):
             for name, value in msgspec.structs.asdict(self).items()
             if value is not UNSET
         }
-        if has_versions(current) and self.conflicts == "siblings":
+        if has_versions(current) and self.conflicts == "siblings" != current.conflicts:
             raise BadRequest(
                 "bad_properties",
                 "A bucket with versioning cannot keep siblings.",

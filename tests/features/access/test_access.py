@@ -168,6 +168,8 @@ ROWS: dict[str, frozenset[str]] = {
     "POST /v1/aside/restore": NOBODY_ELSE,
     "POST /v1/aside/discard": NOBODY_ELSE,
     "PUT /v1/rebuild/pause": NOBODY_ELSE,
+    "GET /v1/merge-conflicts/<bucket>": NOBODY_ELSE,
+    "POST /v1/merge-conflicts/<bucket>": NOBODY_ELSE,
     "PUT /v1/snapshot/hold": NOBODY_ELSE,
     "DELETE /v1/snapshot/hold": NOBODY_ELSE,
     "GET /v1/scrub": NOBODY_ELSE,

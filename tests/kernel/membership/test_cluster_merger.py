@@ -2,6 +2,7 @@
 
 from random import Random
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 from msgspec.structs import replace
@@ -57,11 +58,14 @@ class MergingNode:
             wall_clock=lambda: NOW_MS / 1000,
         )
         self.merger = ClusterMerger(self.identity, self.view.peers, Random(1))
+        self.merger.usage = AsyncMock(
+            **{f"{m}.return_value": None for m in ("ask_members", "ask_peer")}
+        )
         remote_table = make_table(remote)
         self.view.responders["n2"] = lambda request: handle_bucket_list(remote_table, request.after)
 
     def reconcile(self, hello=STRANGER):
-        return self.view.run(self.merger.reconcile_with(self.view.replica("n2"), hello))
+        return self.view.run(self.merger.reconcile_with(self.view.replica("n2"), hello, None))
 
     def list_names(self):
         return [state.name for state in self.table.scan(self.table.engine.view())]
@@ -161,7 +165,9 @@ def test_an_empty_page_ends_the_listing(node):
 def test_a_listing_is_dropped_if_the_node_has_joined_that_cluster_meanwhile(node):
     reply = Deferred()
     node.view.responders["n2"] = lambda request: reply
-    done = Deferred.fromCoroutine(node.merger.reconcile_with(node.view.replica("n2"), STRANGER))
+    done = Deferred.fromCoroutine(
+        node.merger.reconcile_with(node.view.replica("n2"), STRANGER, None)
+    )
     node.view.layout = replace(node.view.layout, birth=OTHER_LINEAGE)
     reply.callback(BucketsReply((INTERIM,), True))
     assert now(done)

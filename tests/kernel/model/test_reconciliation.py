@@ -55,19 +55,20 @@ def test_an_interim_deletion_removes_no_established_webhook(
 @pytest.mark.parametrize(
     ("conflicts", "real_status", "interim_status", "status"),
     [
-        ("latest", "", "Enabled", "Suspended"),
+        ("latest", "", "Enabled", "Enabled"),
         ("latest", "", "", ""),
         ("latest", "Enabled", "Suspended", "Enabled"),
-        ("siblings", "", "Enabled", ""),
+        ("siblings", "", "Enabled", "Enabled"),
     ],
 )
-def test_interim_versions_stay_readable_unless_that_would_hide_siblings(
+def test_interim_versions_stay_readable_and_siblings_are_kept(
     interim_history, conflicts, real_status, interim_status, status
 ):
     real = configure(play("b", "c", REAL_MS), conflicts, **{VERSIONING: real_status})
     interim = configure(play("b", interim_history, INTERIM_MS), **{VERSIONING: interim_status})
     result = reconcile(real, interim, after=AFTER, now_ms=NOW_MS)
     assert result.properties.document(VERSIONING) == status
+    assert result.properties.conflicts == conflicts
     assert result.bucket_id == real.bucket_id
 
 

@@ -52,6 +52,7 @@ from dynamo.kernel.model.formats.entries import (
     holder_of_permission,
 )
 from dynamo.kernel.model.hybrid_clock import StampClock, wall_ms_of
+from dynamo.kernel.model.merged_settings import Settings, write_settings
 from dynamo.kernel.replica.local import Handler
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.message import AnyRequest
@@ -259,6 +260,22 @@ class BucketCoordinator:
             return new_state
 
         return await self._change_by_ballot(bucket, derive, deadline, client_left)
+
+    async def change_settings(
+        self, name: str, edit: Callable[[BucketProperties], Settings]
+    ) -> None:
+        """Update properties and documents together. Raises `NoSuchBucket` and `QuorumNotMet`."""
+        deadline = self._make_deadline()
+        bucket = await self._read_for_change(name, deadline, never_disconnects)
+        if not bucket.exists:
+            raise NoSuchBucket(name)
+
+        async def derive(state: Bucket, stamp: int) -> Bucket:
+            edited = write_settings(state, edit(state.properties), stamp)
+            await self._guard_replication_drop(state, edited.properties)
+            return state.change(edited.stamp, edited.properties)
+
+        await self._change_by_ballot(bucket, derive, deadline, never_disconnects)
 
     async def delete(
         self,

@@ -1,0 +1,232 @@
+"""Combines the settings of a bucket that two clusters have, and records their differences.
+
+Age cannot tell a trial node from the cluster that it joins. So the older cluster's settings stay as
+a whole only if the younger cluster's bucket is known to be empty.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+import attrs
+import msgspec
+from msgspec.structs import replace
+
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.merged_settings import (
+    CONFLICT,
+    HARMLESS,
+    PROPERTY_DEFAULTS,
+    Settings,
+    Value,
+    choose_safe_value,
+    list_differing,
+    read_settings,
+    stamp_of_setting,
+    write_settings,
+)
+
+GRANTS = "grants"
+"""The name of the difference in grants. Its values are JSON lists of those that one side has."""
+
+GRANTS_MAX = 200
+"""How many grants of each side a conflict records."""
+
+
+class SettingDifference(msgspec.Struct, frozen=True):
+    """A setting's values in the two clusters and after their merge. Null means the default."""
+
+    setting: str
+    older: Value
+    younger: Value
+    current: Value
+
+
+class MergeConflict(msgspec.Struct, frozen=True):
+    """The content of the entry `CONFLICT`. Pairs have the older cluster first."""
+
+    stamp: int
+    """The timestamp of the settings that the merge has chosen."""
+
+    created_ms: tuple[int, int]
+    revisions: tuple[int, int]
+    """The revisions that were compared. A member that has no later one reopens nothing."""
+
+    differences: tuple[SettingDifference, ...] = ()
+
+
+class BucketFacts(NamedTuple):
+    """What a cluster knows about a bucket beyond its state."""
+
+    is_empty: bool = False
+    grants: frozenset[str] = frozenset()
+
+
+@attrs.frozen
+class MergeFacts:
+    """The facts of both clusters. A bucket without any counts as having files."""
+
+    default_n: int
+    by_creation: Mapping[tuple[str, int], BucketFacts] = attrs.Factory(dict)
+    """The keys are `Bucket.name` and `Bucket.made`."""
+
+    def of(self, bucket: Bucket) -> BucketFacts:
+        return self.by_creation.get((bucket.name, bucket.made), BucketFacts())
+
+
+NO_FACTS = MergeFacts(3)
+
+
+class _Side(NamedTuple):
+    created_ms: int
+    revision: int
+    settings: Settings
+    facts: BucketFacts = BucketFacts()
+
+
+def read_conflict(properties: BucketProperties) -> MergeConflict | None:
+    text = properties.document(CONFLICT)
+    try:
+        return msgspec.json.decode(text, type=MergeConflict) if text else None
+    except msgspec.MsgspecError:
+        return None
+
+
+def list_open_differences(properties: BucketProperties) -> list[SettingDifference]:
+    """Return the differences in the settings that nobody has changed since the merge."""
+    if (conflict := read_conflict(properties)) is None:
+        return []
+    settings = read_settings(properties)
+    return [
+        difference
+        for difference in conflict.differences
+        if difference.setting == GRANTS or settings.get(difference.setting) == difference.current
+    ]
+
+
+def encode_settled(conflict: MergeConflict) -> str:
+    return msgspec.json.encode(replace(conflict, differences=())).decode()
+
+
+def has_absorbed(merged: Bucket, bucket: Bucket) -> bool:
+    """Return True if `merged` records that `bucket` was its younger side."""
+    conflict = read_conflict(merged.properties)
+    return conflict is not None and conflict.created_ms == (merged.created_ms, bucket.created_ms)
+
+
+def combine_buckets(older: Bucket, younger: Bucket, stamp: int, facts: MergeFacts) -> Bucket:
+    """Return `older` with settings for the files of both. They are stamped after `stamp`."""
+    if older == younger:
+        return older
+    first, second = (_make_side(bucket, facts) for bucket in (older, younger))
+    names = set(list_differing(first.settings, second.settings))
+    earlier = [*list_open_differences(younger.properties), *list_open_differences(older.properties)]
+    if names <= HARMLESS and first.facts.grants == second.facts.grants and not earlier:
+        return older
+    return _combine_sides(older, first, second, earlier, stamp, facts.default_n)
+
+
+def admit_late_state(result: Bucket, merged: Bucket, late: Bucket, facts: MergeFacts) -> Bucket:
+    """Return `result` with the settings of `late` that the merge has not compared.
+
+    `late` is a state from before the merge that produced `merged`, and `result` is their join.
+    Either a lagging member took part in the merge, or release 0.8.0, which compares nothing.
+    """
+    index = int(late.created_ms != merged.created_ms)
+    differences = list_open_differences(merged.properties)
+    conflict = read_conflict(merged.properties)
+    if conflict is None or conflict.created_ms[index] != late.created_ms:
+        conflict = None
+        sides = [_make_side(merged, facts)] * 2
+    elif late.revision <= conflict.revisions[index] or _is_result_of(conflict, late):
+        return result
+    else:
+        sides = _restore_sides(merged, conflict, differences)
+    late_side = _make_side(late, facts)
+    missed = {
+        name: late_side.settings.get(name)
+        for name in list_differing(late_side.settings, sides[index].settings)
+        if not _is_superseded(name, late, merged, conflict)
+    }
+    if not missed or (conflict is None and missed.keys() <= HARMLESS):
+        return result
+    sides[index] = late_side._replace(settings={**sides[index].settings, **missed})
+    if conflict is not None or not index:  # The facts no longer describe two separate buckets.
+        sides = [side._replace(facts=BucketFacts()) for side in sides]
+    earlier = [difference for difference in differences if difference.setting not in missed]
+    return _combine_sides(result, sides[0], sides[1], earlier, result.last_ballot, facts.default_n)
+
+
+def _make_side(bucket: Bucket, facts: MergeFacts) -> _Side:
+    settings = read_settings(bucket.properties)
+    return _Side(bucket.created_ms, bucket.revision, settings, facts.of(bucket))
+
+
+def _restore_sides(
+    merged: Bucket, conflict: MergeConflict, differences: list[SettingDifference]
+) -> list[_Side]:
+    current = read_settings(merged.properties)
+    older = current | {d.setting: d.older for d in differences if d.setting != GRANTS}
+    younger = current | {d.setting: d.younger for d in differences if d.setting != GRANTS}
+    return list(map(_Side, conflict.created_ms, conflict.revisions, (older, younger)))
+
+
+def _is_result_of(conflict: MergeConflict, bucket: Bucket) -> bool:
+    """Return True if other members have merged the same two buckets into this one."""
+    other = read_conflict(bucket.properties)
+    return other is not None and other.created_ms == conflict.created_ms
+
+
+def _is_superseded(name: str, late: Bucket, merged: Bucket, conflict: MergeConflict | None) -> bool:
+    """Return True if a client has changed a setting after it got the value that `late` has."""
+    stamp = stamp_of_setting(merged, name)
+    is_by_merge = conflict is not None and stamp == conflict.stamp
+    is_same_history = late.created_ms == merged.created_ms or stamp > merged.made
+    return is_same_history and not is_by_merge and stamp >= stamp_of_setting(late, name)
+
+
+def _combine_sides(
+    state: Bucket,
+    older: _Side,
+    younger: _Side,
+    earlier: list[SettingDifference],
+    after: int,
+    default_n: int,
+) -> Bucket:
+    names = list_differing(older.settings, younger.settings)
+    is_plain = not any(map(younger.settings.get, {*names} - {*PROPERTY_DEFAULTS, *HARMLESS}))
+    keeps_older = younger.facts.is_empty and (is_plain or not older.facts.is_empty)
+    values = {}
+    differences = []
+    for name in sorted({*names, *list_differing(older.settings, read_settings(state.properties))}):
+        pair = (older.settings.get(name), younger.settings.get(name))
+        if keeps_older:
+            values[name] = pair[0]
+        elif name == "conflicts" and older.facts.is_empty:
+            values[name] = pair[1]
+        else:
+            values[name] = choose_safe_value(name, *pair, default_n)
+        if name in names and name not in HARMLESS:
+            differences.append(SettingDifference(name, *pair, values[name]))
+    if older.facts.grants != younger.facts.grants:
+        kept = _encode_own_grants(older, younger)
+        differences.append(
+            SettingDifference(GRANTS, kept, _encode_own_grants(younger, older), kept)
+        )
+    if keeps_older and is_plain and younger.facts.grants <= older.facts.grants:
+        differences = []
+    # Several members merge at once. The one that knows least is the most careful, and wins.
+    stamp = after + (1 if keeps_older else 2 if older.facts.is_empty else 3)
+    conflict = MergeConflict(
+        stamp,
+        (older.created_ms, younger.created_ms),
+        (older.revision, younger.revision),
+        tuple({d.setting: d for d in (*earlier, *differences)}.values()),
+    )
+    return write_settings(state, values | {CONFLICT: msgspec.json.encode(conflict).decode()}, stamp)
+
+
+def _encode_own_grants(side: _Side, other: _Side) -> Value:
+    grants = sorted(side.facts.grants - other.facts.grants)[:GRANTS_MAX]
+    return msgspec.json.encode(grants).decode() if grants else None
