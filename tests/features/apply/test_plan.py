@@ -9,7 +9,7 @@ from typing import Any
 from urllib.parse import parse_qsl, unquote
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from dynamo.features.apply.rules.declaration import Declaration, parse_declaration
@@ -18,6 +18,7 @@ from dynamo.features.apply.rules.plan import State, Step, make_plan
 BUCKETS = ("one", "two")
 KEYS = ("ann", "bob")
 FOLDERS = ("a", "b")
+DENY = {"Effect": "Deny", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::one/a"}
 
 
 def _policies(bucket: str, **principal: Any) -> st.SearchStrategy[Any]:
@@ -43,6 +44,10 @@ def _buckets(name: str) -> st.SearchStrategy[Any]:
     return st.fixed_dictionaries({}, optional=options)
 
 
+def _declare(file: Any) -> Declaration:
+    return parse_declaration(json.dumps(file), {"SECRET": "12345678"}, lambda _: b"")
+
+
 _grants = st.lists(st.sampled_from(["*", "one", "one/a", "two/b"]), max_size=2)
 _keys = st.fixed_dictionaries(
     {"secret_env": st.just("SECRET")}, optional={"read": _grants, "policy": _policies("one")}
@@ -52,7 +57,7 @@ declarations = st.fixed_dictionaries(
         "buckets": st.fixed_dictionaries({name: _buckets(name) for name in BUCKETS}),
         "keys": st.fixed_dictionaries(dict.fromkeys(KEYS, _keys)),
     }
-).map(lambda file: parse_declaration(json.dumps(file), {"SECRET": "12345678"}, lambda _: b""))
+).map(_declare)
 
 
 class Model:
@@ -128,6 +133,12 @@ def _statements(text: str | None) -> list[Any]:
 
 @settings(max_examples=150)
 @given(st.none() | declarations, declarations)
+@example(
+    _declare({"buckets": {"one": {}}, "keys": {"ann": {"secret_env": "SECRET"}}}),
+    _declare(
+        {"buckets": {"one": {"public": "read"}}, "keys": {"ann": {"policy": {"Statement": [DENY]}}}}
+    ),
+)
 def test_every_prefix_of_a_plan_is_safe_and_resumable(earlier, declaration) -> None:
     model = Model().apply(earlier) if earlier else Model()
     final = deepcopy(model).apply(declaration)
@@ -161,13 +172,12 @@ def test_composed_policy_denies_everything_until_its_replacement_is_stored(minio
     def parse(text: str) -> Declaration:
         return parse_declaration(text, {"SECRET": "12345678"}, bytes)
 
-    deny = {"Effect": "Deny", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::one/a"}
     plain_file = parse("{buckets: {one: }, keys: {ann: {secret_env: SECRET, read: [one]}}}")
     model = Model().apply(plain_file)
-    documents = {name: json.dumps({"Statement": [deny]})}
+    documents = {name: json.dumps({"Statement": [DENY]})}
     model.keys["ann"]["policy"] = {"minio_user": minio_user, "documents": documents}
     assert model.plan(plain_file) == []
-    policy = {"Statement": [{**deny, "Principal": {"AWS": "ann"}}]}
+    policy = {"Statement": [{**DENY, "Principal": {"AWS": "ann"}}]}
     file = parse(
         json.dumps({"buckets": {"one": {"policy": policy}}, "keys": {"ann": {"policy": "none"}}})
     )

@@ -71,6 +71,9 @@ class Phase(IntEnum):
     """These follow the creation of keys, because a policy can name only keys that exist."""
 
     PERMISSIONS = auto()
+    PUBLIC_ACCESS = auto()
+    """This applies to keys too, so it follows their policies, which may deny it."""
+
     CODES = auto()
     """These come last, because only the node can tell whether a scheme needs --force."""
 
@@ -223,7 +226,7 @@ def _plan_bucket(bucket: Entry, existing: Json | None, force: bool) -> Iterator[
     changes, body = compare("public")
     if changes:
         old_level, new_level = (_PUBLIC_LEVELS.index(s.get("public")) for s in (current, body))
-        phase = Phase.PERMISSIONS if new_level > old_level else Phase.BUCKETS
+        phase = Phase.PUBLIC_ACCESS if new_level > old_level else Phase.BUCKETS
         yield Step(phase, subject, changes, "PUT", path, body)
     changes, body = compare("code", "code_after")
     if changes:
