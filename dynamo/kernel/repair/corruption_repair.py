@@ -6,7 +6,8 @@ members with hints for it have replied too.
 
 An owner is not awaited if its replica is corrupt, if it is down and being removed, or if it has
 itself been waiting for this node for `MUTUAL_WAIT_S`. Shorter mutual waits are normal after a
-restart.
+restart. If no owner is left, a copy on any present or future owner still counts if the corrupt row
+proves that it is the same record.
 
 Local reads of a record fail until it is repaired. If no owner has it, it stays corrupt until a
 client overwrites or deletes it. Each attempt first reads the device, which may only have misread
@@ -36,6 +37,7 @@ from dynamo.kernel.replica.read_dependencies import is_abandoned
 from dynamo.kernel.replica.transfer import fetch_chunk, other_members, send_surviving_chunks
 from dynamo.kernel.storage.records import chunk_references, verdicts
 from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.storage.records.row_originals import is_original
 from dynamo.kernel.storage.records.row_repair import CorruptRowRepairer, verify_record
 from dynamo.kernel.storage.state.known_damage import ChunkFault, KnownDamage
 from dynamo.kernel.wire import peer_messages
@@ -278,9 +280,11 @@ class CorruptionRepair(Task):
         if self._track_mutual_wait((bucket_id, key), bool(waiting_peers)):
             lost_peers += waiting_peers
         if len(lost_peers) == len(peers):
-            await self._rows.store_verdict(bucket_id, key, verdicts.UNRECOVERABLE)
-            self._unrecoverable[bucket_id, key] = self.clock.seconds() + UNRECOVERABLE_RETRY_S
-            return True
+            tally = await self._find_originals(bucket_id, key, waiting_peers)
+            if not tally.records:
+                await self._rows.store_verdict(bucket_id, key, verdicts.UNRECOVERABLE)
+                self._unrecoverable[bucket_id, key] = self.clock.seconds() + UNRECOVERABLE_RETRY_S
+                return True
         reply_count = len(tally.counted_nodes())
         try:
             if reply_count < tally.needed and not (
@@ -294,6 +298,27 @@ class CorruptionRepair(Task):
         self.repaired += 1
         log.info("The record of {key} is repaired", key=repr(key))
         return True
+
+    async def _find_originals(
+        self, bucket_id: bytes, key: bytes, waiting_peers: Sequence[str]
+    ) -> ReadTally:
+        """Read a record from the members that wait for it. Keep only the proven copies.
+
+        A restored or returning member may have the very record, but also an outdated one.
+        """
+        names = set(waiting_peers)
+        if (ring := self.view.second_ring) is not None:
+            copies = self.records.merkle_index.copies_of(bucket_id)
+            names.update(ring.owners(ring.partition(bucket_id, key), copies))
+        read = peer_messages.Read(bucket_id, key, True, is_background=True)
+        replies, _ = await query_members(
+            self.view, self.clock, sorted(names - {self.view.name}), read, REPLY_TIMEOUT_S
+        )
+        tally = ReadTally(1)
+        for name, reply in replies.items():
+            if is_original(self.records.engine.view(), bucket_id, key, reply.record):
+                tally.add_response(name, reply.record, ())
+        return tally
 
     def _track_mutual_wait(self, record_id: RecordId, is_mutual: bool) -> bool:
         """Track a mutual wait between owners. Return True once it has lasted `MUTUAL_WAIT_S`."""

@@ -14,6 +14,7 @@ from dynamo.kernel.events import Notice
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.repair import corruption_repair
+from dynamo.kernel.replica.transfer import deliver_record
 from dynamo.kernel.wire import peer_messages
 from tests.kernel.repair.test_anti_entropy import write
 from tests.support.cluster import TestCluster, body_of
@@ -455,6 +456,31 @@ def test_owners_that_never_had_a_file_do_not_prove_that_it_does_not_exist() -> N
     cluster.spread()
     assert [cluster.bodies(name, "k", r=3) for name in cluster.names] == [[b"new"]] * 3
     assert [node.buckets.previous_copies for node in cluster.nodes.values()] == [{}] * 3
+
+
+@pytest.mark.parametrize("is_outdated", [False, True])
+@pytest.mark.parametrize(("size", "at"), [(10, -1), (10, 2), (5000, -1), (CHUNK_BYTES, -1)])
+def test_a_future_owner_repairs_the_only_replica_if_it_has_the_same_record(
+    size: int, at: int, is_outdated: bool
+) -> None:
+    """It has the copy from an earlier ring, and its transfer waits for the corrupt record."""
+    cluster = TestCluster(2)
+    cluster.run(cluster.nodes["n1"].coordinator.put_bucket("b", BucketProperties(n=1)))
+    cluster.spread()
+    owner, future_owner = cluster.ranking("k")
+    node = cluster.nodes[owner]
+    cluster.put(owner, "k", body_of(size))
+    merge = peer_messages.Merge(node.buckets.get("b").bucket_id, b"k", node.owned("k"))
+    cluster.run(deliver_record(node.view, node.view.replica(future_owner), merge, None))
+    if is_outdated:
+        cluster.put(owner, "k", b"newer")
+    cluster.change(future_owner)
+    node.damage("k", at=at)
+    assert unread(cluster, owner)
+    cluster.mend()
+    assert unread(cluster, owner) == is_outdated
+    if not is_outdated:
+        assert node.owned("k") == merge.record
 
 
 @pytest.mark.parametrize("at", range(4))

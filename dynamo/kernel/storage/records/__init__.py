@@ -4,7 +4,7 @@
 - Commit jobs: `record_jobs`, `purge`, `row_repair`. `commit_effects` collects
   the side effects of a job, and `commit_summary` those of a commit.
 - Row formats: `record_rows`, `bodies`, `hints`, `proposal_rows`, `fragment_rows`, `row_keys`,
-  `verdicts`, `set_aside`, `purge_journal`.
+  `verdicts`, `row_originals`, `set_aside`, `purge_journal`.
 - Indexes: `key_index`, `merkle_index`, `stored_trees`, `tombstone_index`, `dead_ranges`.
 - Counters: `actor_epochs`, `bucket_sizes`, `recount`.
 - Chunk lifetime: `chunk_references`, `reference_jobs`, `chunk_pins`, `unused_chunks`,

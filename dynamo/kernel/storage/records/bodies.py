@@ -77,14 +77,22 @@ def store_bodies_separately(
         elif version.stripped:
             raise ValueError(f"The content of version {version.id} is missing.")
         elif len(version.body) > INLINE_BYTES_MAX:
-            head_bytes = _inline_body_bytes(len(version.body))
+            body = version.body
+            version = strip_long_body(version)
             body_row = _body_row_key(table, row, version)
-            txn.put(BODIES, body_row, BODY.seal(body_row, version.body[head_bytes:]))
-            version = replace(version, body=version.body[:head_bytes], stripped=True)
+            txn.put(BODIES, body_row, BODY.seal(body_row, body[len(version.body) :]))
         versions.append(version)
     for version in old_versions.values():
         txn.delete(BODIES, _body_row_key(table, row, version))
     return Record(new.context, tuple(versions), new.replaced)
+
+
+def strip_long_body(version: Version) -> Version:
+    """Return a version as its record's row stores it."""
+    size = len(version.body)
+    if size <= INLINE_BYTES_MAX:
+        return version
+    return replace(version, body=version.body[: _inline_body_bytes(size)], stripped=True)
 
 
 def load_bodies(view: View, table: str, row: bytes, record: Record) -> Record:
