@@ -33,7 +33,7 @@ from dynamo.kernel.storage.records.record_rows import HELD, RECORDS, TABLES, loa
 from dynamo.kernel.storage.row_codec import RECORD_ROWS, SEAL_BYTES, ScannedRow
 
 CORRUPT_ROW = b"\x00"
-"""Sent in place of a record whose body is corrupt. No row has this format."""
+"""Sent in place of a record whose row or body is corrupt. No row has this format."""
 
 SCANNED_ROW_BYTES_MAX = 768
 """A longer row is mostly content, which a scan leaves out rather than sending the row as it is."""
@@ -408,10 +408,10 @@ class RecordReader:
     def _row_to_send(self, row: bytes) -> bytes:
         view = self.engine.view()
         data = view.get(RECORDS, row) or b""
-        record = record_rows.decode_owned(row, data)
-        if not bodies.has_body_rows(record):
-            return data
         try:
+            record = RECORD_ROWS[RECORDS].decode(row, data) if data else EMPTY
+            if not bodies.has_body_rows(record):
+                return data
             return RECORD_ROWS[RECORDS].encode_to_send(
                 row, bodies.load_bodies(view, RECORDS, row, record)
             )
