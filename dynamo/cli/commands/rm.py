@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from contextlib import suppress
 from itertools import islice
 from threading import Lock
 from typing import Any
@@ -128,13 +129,21 @@ def _is_listed_file(client: NodeClient, file: StoredPath) -> bool:
 
 
 def _is_existing_file(client: NodeClient, file: StoredPath) -> bool:
-    """Return True if there is such a file, even if its content is lost."""
+    """Return True if there is such a file, even if its content or its record is lost."""
     try:
         return is_file(client, file)
     except Failure as failure:
-        if failure.code != "missing_chunks":
+        has_lost_record = failure.code == "quorum_not_met" and _is_listed_unreadable(client, file)
+        if failure.code != "missing_chunks" and not has_lost_record:
             raise
         return True
+
+
+def _is_listed_unreadable(client: NodeClient, file: StoredPath) -> bool:
+    with suppress(Failure):  # The error of the read says more.
+        if listing := find_file(client, file):
+            return bool(listing.json()["objects"][0].get("unreadable"))
+    return False
 
 
 def _confirm_sibling_delete(client: NodeClient, file: StoredPath, yes: bool) -> None:
