@@ -38,6 +38,7 @@ from dynamo.features.erasure_coding.usage import UsageMeter
 from dynamo.features.erasure_coding.work_queue import BATCH
 from dynamo.kernel.handover.gate import HeldForSnapshots
 from dynamo.kernel.model.formats.fragments import Fragment
+from dynamo.kernel.rebalance.blocked_files import advise_unblocking
 from dynamo.kernel.redundancy.service import RedundancyService
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import chunk_references, fragment_rows
@@ -297,7 +298,7 @@ class FragmentRebalance(ScanningTask):
             return dict.fromkeys(surplus, self.defer_for_hold(error))
         for (row, file), verdict in zip(files.items(), handover.verdicts, strict=False):
             verdicts[row] = (
-                _unreadable_verdict(plan, file.key) if verdict.outcome == "lost" else verdict
+                self._unreadable_verdict(plan, file.key) if verdict.outcome == "lost" else verdict
             )
         if receipt.contents:
             await plans.records.submit(
@@ -416,16 +417,17 @@ class FragmentRebalance(ScanningTask):
         await gather_results(report_to_leader(*report) for report in contents_by_leader.items())
         return verdicts
 
-
-def _unreadable_verdict(plan: CodePlan, key: bytes) -> Verdict:
-    """Return the verdict for a fragment that cannot move because its file is unreadable."""
-    name = key.partition(b"\0")[0].decode(errors="replace")
-    return Verdict(
-        "failed",
-        f"Too few fragments are left of {name!r} in bucket {plan.bucket.name!r}. Restore the file "
-        "from a backup, or delete it. If it is set aside, use `dynamo aside discard`. "
-        "If `dynamo orphans list` shows it, use `dynamo orphans discard`.",
-    )
+    def _unreadable_verdict(self, plan: CodePlan, key: bytes) -> Verdict:
+        """Return the verdict for a fragment that cannot move because its file is unreadable."""
+        plans = self.plans
+        name = key.partition(b"\0")[0].decode(errors="replace")
+        advice = advise_unblocking(plans.records.buckets, (plan.bucket_id, key), plans.view.name)
+        return Verdict(
+            "failed",
+            f"Too few fragments are left of {name!r} in bucket {plan.bucket.name!r}. {advice} "
+            "If the file is set aside, use `dynamo aside discard`. "
+            "If `dynamo orphans list` shows it, use `dynamo orphans discard`.",
+        )
 
 
 def _repair_rows(

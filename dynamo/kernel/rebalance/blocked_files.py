@@ -1,16 +1,15 @@
-"""Names the file that a transfer or a handover waits for."""
+"""Names the file that a transfer or a handover waits for, and the commands that end the wait."""
 
 from __future__ import annotations
 
-from dynamo.kernel.model.formats.versions import NULL, version_id_of
+from shlex import quote
+
+from dynamo.kernel.hosts import host_of, is_first
+from dynamo.kernel.model.formats.upload_names import parse_upload_key
+from dynamo.kernel.model.formats.versions import NULL, has_versions, version_id_of
 from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.repair.partition_sync import RepairContext
-
-BLOCKED_ADVICE = (
-    "The transfer resumes once that is fixed. If the file is permanently unreadable, "
-    "restore it from a backup, store it again or delete it. To abandon a failed disk or node, "
-    "take it offline and then remove it."
-)
+from dynamo.kernel.storage.bucket_table import BucketTable
 
 
 def describe_file(context: RepairContext, record_id: RecordId) -> str:
@@ -21,3 +20,45 @@ def describe_file(context: RepairContext, record_id: RecordId) -> str:
     version = version_id_of(key)
     path = repr(name if bucket is None else f"{bucket.name}/{name}")
     return path if version in ("", NULL) else f"{path} (version {version})"
+
+
+def advise_unblocking(buckets: BucketTable, record_id: RecordId, holder: str) -> str:
+    """Say how a ring change gets past a file that the member `holder` cannot pass on."""
+    host = host_of(holder)
+    removal = f"stop {host} and run `dynamo ring remove {quote(host)}`"
+    if not is_first(holder):
+        removal += f", or unmount its disk and run `dynamo disk remove {quote(host)} FOLDER`"
+    return (
+        "If the file stays unreadable, restore it from a backup"
+        f"{_advise_deletion(buckets, record_id)}. If that is impossible, as under an object lock, "
+        f"{removal}. This leaves the data on its disk."
+    )
+
+
+def _advise_deletion(buckets: BucketTable, record_id: RecordId) -> str:
+    """Return a clause with the command that deletes this very record, or "" if there is none."""
+    if (bucket := buckets.by_id.get(record_id[0])) is None:
+        return ""
+    bucket_name = _quote_name(bucket.name)
+    if retained := buckets.retained.get(record_id[0]):
+        command = f"dynamo bucket purge {bucket_name} --id {retained.generation}"
+        return f", or erase its whole deleted bucket with `{command}`"
+    key = record_id[1].decode(errors="replace")
+    upload = parse_upload_key(key)
+    name = upload[0] if upload else key.partition("\0")[0]
+    options = f"--bucket={bucket_name} --key={_quote_name(name)}"
+    if upload:
+        command = f"aws s3api abort-multipart-upload {options} --upload-id={_quote_name(upload[1])}"
+    elif not (version := version_id_of(key)):
+        return ""
+    elif has_versions(bucket.properties) or name.endswith("/"):
+        # `dynamo rm` would only add a delete marker, or take the name for a folder.
+        command = f"aws s3api delete-object {options} --version-id={version}"
+    else:
+        command = f"dynamo rm {bucket_name}/{_quote_name(name)}"
+    return f", or delete it with `{command}`"
+
+
+def _quote_name(name: str) -> str:
+    """Quote a client's name for a shell, or replace one that could disguise the command's end."""
+    return quote(name) if name.isprintable() and "`" not in name else "NAME"

@@ -22,7 +22,7 @@ from dynamo.kernel.handover.gate import HandoverGate
 from dynamo.kernel.handover.verification import CopyVerifier, VerifiedCopy
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.record import EMPTY, Record, RecordId
-from dynamo.kernel.rebalance.blocked_files import BLOCKED_ADVICE, describe_file
+from dynamo.kernel.rebalance.blocked_files import advise_unblocking, describe_file
 from dynamo.kernel.rebalance.partition_pull import PartitionPuller
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
 from dynamo.kernel.repair.partition_sync import RepairContext
@@ -99,7 +99,10 @@ class DrainScan:
         """Return why this member cannot leave yet, or "" if every record is verified."""
         for record_id, reason in self._blocked.items():
             name = describe_file(self.context, record_id)
-            return f"The file {name} cannot be handed over: {reason.rstrip('.')}. {BLOCKED_ADVICE}"
+            advice = advise_unblocking(
+                self.context.records.buckets, record_id, self.context.view.name
+            )
+            return f"The file {name} cannot be handed over: {reason.rstrip('.')}. {advice}"
         is_scanning = self._is_in_deleted or self._cursors or self._queue
         return "The new owners are verifying their copies." if is_scanning else ""
 

@@ -16,10 +16,11 @@ from twisted.internet.interfaces import IReactorTime
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, NotReady, PeerRefused
 from dynamo.kernel.handover.gate import HandoverGate
 from dynamo.kernel.hosts import hosts_of
-from dynamo.kernel.rebalance.blocked_files import describe_file
+from dynamo.kernel.model.record import RecordId
+from dynamo.kernel.rebalance.blocked_files import advise_unblocking, describe_file
 from dynamo.kernel.repair.hinted_handoff import BATCH, BATCH_BYTES
 from dynamo.kernel.repair.partition_sync import RepairContext
-from dynamo.kernel.replica.transfer import TransferThrottle, deliver_record
+from dynamo.kernel.replica.transfer import ChunkUnavailable, TransferThrottle, deliver_record
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.row_codec import Hint
 from dynamo.kernel.wire import peer_messages
@@ -167,10 +168,18 @@ class HintTransfer:
                     "{key} could not be sent to its future owners: {why}", key=key, why=result.value
                 )
             else:
-                name = describe_file(self.context, (hint.bucket_id, hint.key))
-                self._last_error = f"{result.value} (file {name})"
+                self._last_error = self._describe_failure((hint.bucket_id, hint.key), result.value)
                 if not result.check(DynamoError):
                     log.failure("A hint could not be sent to the future owners", failure=result)
+
+    def _describe_failure(self, record_id: RecordId, error: BaseException | None) -> str:
+        context = self.context
+        message = f"{error} (file {describe_file(context, record_id)})"
+        if isinstance(error, ChunkUnavailable | Corrupt | MissingChunks):
+            message += (
+                f". {advise_unblocking(context.records.buckets, record_id, context.view.name)}"
+            )
+        return message
 
     async def _send_record(self, pending_ring: Ring, merge: peer_messages.Merge) -> None:
         """Send a record to its pending owners among the recipients of this pass."""

@@ -25,7 +25,6 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import DynamoError, StorageFull
 from dynamo.kernel.background.moved_state import StateCopyTracker
-from dynamo.kernel.rebalance.blocked_files import BLOCKED_ADVICE
 from dynamo.kernel.rebalance.pull_pass import PartitionPull
 from dynamo.kernel.repair.partition_sync import RepairContext
 from dynamo.kernel.replica.chunk_verification import find_unreadable
@@ -236,8 +235,7 @@ class PartitionPuller:
     def blocked_reason(self) -> str:
         """Name a file that cannot be copied, with the reason and the remedy, or return ""."""
         pairs = (pair for group in self.state.incomplete_pairs() for pair in group)
-        blocker = next(filter(None, map(self._blockers.get, pairs)), "")
-        return blocker and f"{blocker} {BLOCKED_ADVICE}"
+        return next(filter(None, map(self._blockers.get, pairs)), "")
 
     def active_pull_progress(self, now: float) -> list[Moving]:
         """Return the progress of up to `TRANSFERS_MAX` active pulls, for status output."""

@@ -11,7 +11,7 @@ import attrs
 
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, PeerProtocolError
 from dynamo.kernel.model.record import Record, RecordId
-from dynamo.kernel.rebalance.blocked_files import describe_file
+from dynamo.kernel.rebalance.blocked_files import advise_unblocking, describe_file
 from dynamo.kernel.repair.partition_sync import PartitionSync
 from dynamo.kernel.replica.transfer import ChunkUnavailable
 from dynamo.kernel.ring.layout.data_requirements import Moving
@@ -117,11 +117,9 @@ class PartitionPull(PartitionSync):
                 continue
             try:
                 record = RECORD_ROWS[RECORDS].decode(row_keys.row_key(bucket_id, key), data)
-            except Corrupt as error:
+            except Corrupt:
                 # The peer may still repair the record, so the partition must be pulled again.
-                self._record_failure(
-                    (bucket_id, key), f"its record on {self.peer} is corrupt ({error})"
-                )
+                self._record_failure((bucket_id, key), f"its record on {self.peer} is corrupt")
                 continue
             merges.append((bucket_id, key, record, bucket.properties.conflicts == "latest"))
         await self._merge_all(merges)
@@ -186,7 +184,8 @@ class PartitionPull(PartitionSync):
         self.failed += 1
         if not self.blocker:
             name = describe_file(self.context, record_id)
-            self.blocker = f"The file {name} cannot be copied: {reason.rstrip('.')}."
+            advice = advise_unblocking(self.context.records.buckets, record_id, self.peer)
+            self.blocker = f"The file {name} cannot be copied: {reason.rstrip('.')}. {advice}"
 
     async def _fetch_chunks(self, record: Record) -> list[bytes]:
         """Fetch a record's missing or corrupt chunks, before the source drops its replica.
