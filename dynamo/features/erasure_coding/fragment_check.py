@@ -7,13 +7,16 @@ members, a fallback replica may be all that is left. So the holders read their f
 from __future__ import annotations
 
 from collections.abc import Sequence, Set
+from contextlib import suppress
 
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import DynamoError
 from dynamo.features.erasure_coding.chunk_lookup import WINDOW
-from dynamo.features.erasure_coding.messages import FindChunks, FoundReply
+from dynamo.features.erasure_coding.messages import FindChunks, FoundReply, ListFragments
 from dynamo.features.erasure_coding.plans import CodePlanRegistry
+from dynamo.kernel.interfaces import Replica
+from dynamo.kernel.model.formats.fragments import content_id
 from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.redundancy.locator import REPLY_TIMEOUT_S
 from dynamo.kernel.redundancy.rules.shards import count_tolerable_failures, group_shards
@@ -34,9 +37,11 @@ async def count_spare_hosts(
     owners = set(plans.all_members()) - {view.name}
     for ring in filter(None, (view.ring, view.second_ring)):
         owners.intersection_update(ring.owners(ring.partition(*record_id), copies))
+    content = content_id(chunks)
     spares = []
     for digest in _list_window_starts(chunks):
-        spares.append(await _check_window(plans, clock, FindChunks(*record_id, digest), owners))
+        request = FindChunks(*record_id, digest)
+        spares.append(await _check_window(plans, clock, request, content, owners))
         if spares[-1] < 0:
             break
     return min(spares, default=-1)
@@ -54,19 +59,23 @@ def _list_window_starts(chunks: Sequence[bytes]) -> list[bytes]:
 
 
 async def _check_window(
-    plans: CodePlanRegistry, clock: IReactorTime, request: FindChunks, owners: Set[str]
+    plans: CodePlanRegistry,
+    clock: IReactorTime,
+    request: FindChunks,
+    content: bytes,
+    owners: Set[str],
 ) -> int:
     view = plans.view
 
     async def read_shards(name: str, reply: FoundReply) -> list[tuple[str, int, int]]:
-        shards = [(name, k, index) for k, index in reply.fragments if k > 1 or name in owners]
+        holder = view.replica(name)
+        shards = {(k, index) for k, index in reply.fragments if k > 1 or name in owners}
         digests = [*reply.chunks, *(stripe.parity for stripe in reply.stripes)]
-        try:
-            return (
-                shards if shards and not await find_unverified(view.replica(name), digests) else []
-            )
-        except DynamoError:
-            return []
+        with suppress(DynamoError):
+            if shards and not await find_unverified(holder, digests):
+                shards &= await _list_shards(holder, request, content)
+                return [(name, *shard) for shard in shards]
+        return []
 
     intact_shards: list[tuple[str, int, int]] = []
     responders: set[str] = set()
@@ -79,3 +88,12 @@ async def _check_window(
         if (spare := count_tolerable_failures(group_shards(intact_shards), responders)) >= 0:
             break
     return spare
+
+
+async def _list_shards(
+    holder: Replica, request: FindChunks, content: bytes
+) -> set[tuple[int, int]]:
+    """Return k and index of a content's shards. A search also finds versions that share a chunk."""
+    reply = await holder.call(ListFragments(request.bucket_id, request.key))
+    replicas = [(stored, 1, 0) for _, stored, is_coded in reply.versions if not is_coded]
+    return {(k, index) for stored, k, index in (*reply.fragments, *replicas) if stored == content}

@@ -105,3 +105,20 @@ def test_equal_content_that_arrives_after_the_verification_keeps_its_chunks(monk
         cluster.run(cluster.nodes["n1"].erasure_coding.coding.step())
     assert overwrites
     assert not any(cluster.marks())
+
+
+def test_the_fragments_of_an_earlier_version_with_the_same_start_do_not_count():
+    cluster = CodedCluster(4, "2+1")
+    *_, other = cluster.ranking("k")
+    cluster.store(body=BODY[:300])
+    views = {name: cluster.nodes[name].engine.view for name in cluster.holders()}
+    old_rows = {row for view in views.values() for row in view().keys(fragment_rows.FRAGMENTS, b"")}
+    cluster.put(other, "k", BODY, options={"n": 4, "w": 4})
+    cluster.work("coding")
+    for name, view in views.items():
+        rows = set(view().keys(fragment_rows.FRAGMENTS, b"")) - old_rows
+        job = partial(fragment_rows.delete_fragments, rows)
+        cluster.wait(cluster.nodes[name].records.submit(job, frees_space=True))
+    clear(cluster)
+    assert cluster.nodes[other].cleanup.dropped == 0
+    assert cluster.read_without([]) == [BODY]
