@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import multiprocessing
 import os
 import resource
@@ -48,6 +49,7 @@ class Runner:
 
     def pytest_runtestloop(self, session: pytest.Session) -> bool:
         self._items = session.items
+        gc.freeze()  # Otherwise the first collection of each child would copy the whole heap.
         callers = defaultdict[str, list[int]](list)
         for index, (cpu_s, called) in enumerate(run_forked(self._trace_tests)):
             self._cpu_s.append(cpu_s)
