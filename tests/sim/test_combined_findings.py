@@ -348,3 +348,35 @@ def test_fragments_outlast_a_merge_for_which_their_owners_are_late():
     fleet.await_health((1, *members[3:]))
     fleet.world.run_for(15)
     assert len(list(drive.view().scan(FRAGMENTS, b""))) == len(rows)
+
+
+@pytest.mark.long
+def test_a_late_node_replays_every_page_and_keeps_a_write_that_no_delete_has_seen(monkeypatch):
+    monkeypatch.setattr(purge_journal, "PAGE_BYTES", 1)
+    members = (1, 2, 3, 4, 5)
+    early_members = (1, 3, 4, 5)
+    paths = ("b/first", "b/second", "b/unseen")
+    fleet = MachineFleet(1, 5)
+    fleet.form_cluster((1, 2))
+    fleet.create_bucket(1, "b", conflicts="latest")
+    for path in paths[:2]:
+        fleet.put(1, path, b"text")
+    fleet.kill(1)
+    fleet.world.run_for(10)
+    fleet.put(2, "b/unseen", b"text", w="1", r="1")
+    start_interim(fleet, (3, 4, 5), members)
+    fleet.start(1, seeds=members)
+    fleet.await_health(early_members)
+    fleet.put(3, "b/unseen", b"other")
+
+    def read_statuses():
+        return [fleet.get(3, path, r="3").status for path in paths]
+
+    fleet.wait_until(lambda: read_statuses() == [200] * 3, "The files have not moved")
+    for path in paths:
+        fleet.delete(3, path)
+        fleet.await_tombstone_purge(early_members)
+    fleet.start(2, seeds=members)
+    fleet.await_health(members)
+    fleet.world.run_for(10)
+    assert read_statuses() == [404, 404, 200]
