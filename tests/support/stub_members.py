@@ -107,6 +107,7 @@ class StubView:
             current=Standing(BIRTH, PREPARED), merged_at_ms=0, served_at_ms=0
         )
         self.identity = SimpleNamespace(boot="boot", lost=None, standing=standing)
+        self.identity.node_state = SimpleNamespace(is_refilling=False)
         self.responders: dict[str, Callable[[Any], Any]] = {}
         """For each member, the function that returns its reply to a request."""
         self.sent: list[tuple[str, Any]] = []

@@ -34,6 +34,9 @@ class DirectoryHistory:
     rollback: Rollback = Rollback.NONE
     was_evicted: bool = False
 
+    is_recovering: bool = False
+    """True while it lacks data that it should have."""
+
     merged_at_ms: int = 0
     """When it took files into another cluster whose owners may still lack them, or 0."""
 
@@ -73,6 +76,7 @@ def read_history(identity: NodeIdentity, *, is_reset: bool, was_evicted: bool) -
         standing=identity.standing.current,
         rollback=rollback if identity.lost is None else Rollback.RESTORED,
         was_evicted=was_evicted,
+        is_recovering=identity.node_state.is_refilling,
         merged_at_ms=identity.standing.merged_at_ms,
         served_at_ms=identity.standing.served_at_ms,
     )

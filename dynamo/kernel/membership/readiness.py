@@ -65,14 +65,14 @@ class ReadinessTracker:
         self._peers = local_health.peers
         self._name = local_health.name
         self._admission = admission
-        self._initial_generation = identity.standing.current.prepared
+        self._initial_history = read_history(identity, is_reset=False, was_evicted=False)
         self._was_unnumbered = (
-            identity.node_state.has_unnumbered_purges and not self._initial_generation
+            identity.node_state.has_unnumbered_purges
+            and not self._initial_history.standing.prepared
         ) or any(
             UNKNOWN < identity.protocol.version_of(name) < NUMBERED_PURGES
             for name in layouts.layout.names()
         )
-        self._was_recovering = identity.node_state.is_refilling
         self._actors = ActorAllocator(self._node_state, identity.config, identity.clock, rng)
         initial_origin = identity.origin(layouts.acked_version)
         self.rollback = RollbackDetector(initial_origin, identity, gossip, rng)
@@ -113,7 +113,7 @@ class ReadinessTracker:
     def predates_numbered_purges(self) -> bool:
         """True if the directory was last current when purges may have had no generation."""
         generation = self._identity.standing.current.prepared
-        return self._was_unnumbered and generation == self._initial_generation
+        return self._was_unnumbered and generation == self._initial_history.standing.prepared
 
     def outdated_reason(self) -> str:
         """Return what an outdated data directory means for this node, or ""."""
@@ -245,7 +245,7 @@ class ReadinessTracker:
         A rebuilt store has lost commits too, but has no older records.
         """
         identity = self._identity
-        if self._has_checked_deletes or self._was_recovering:
+        if self._has_checked_deletes or self._initial_history.is_recovering:
             return
         self._has_checked_deletes = True
         if not identity.protocol.all_support(NUMBERED_PURGES):

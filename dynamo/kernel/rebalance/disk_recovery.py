@@ -84,8 +84,6 @@ class DiskRecovery(Task):
                 await self._finish_recovery()
             return False
         has_more = await puller.step()
-        if not self.standing.has_lost_partition and self._has_partition_without_source():
-            await self.standing.record_lost_partition()
         self._log_progress()
         self._set_wait_reason("" if has_more else self._describe_pending_sources())
         return has_more
@@ -137,23 +135,6 @@ class DiskRecovery(Task):
             self._log_progress()
         return True
 
-    def _has_partition_without_source(self) -> bool:
-        """Return True if all other owners of some bucket's partition have lost their data too."""
-        context = self.puller.context
-        lost_pairs = set(self.puller.incomplete_sources)
-        if context.view.layout.removed:
-            pairs = itertools.chain.from_iterable(self.puller.state.incomplete_pairs())
-            lost_pairs.update(pair for pair in pairs if is_abandoned(context.view, pair[1]))
-        if not lost_pairs:
-            return False
-        buckets = context.records.buckets.by_id.values()
-        copy_counts = {bucket.properties.n or context.view.ring.copies for bucket in buckets}
-        return any(
-            lost_pairs.issuperset(context.co_owner_pairs(partition, [copies]))
-            for partition, _, copies in lost_pairs
-            if copies in copy_counts
-        )
-
     def _log_progress(self) -> None:
         self.puller.log_progress(START_MESSAGE, "complete")
 
@@ -203,8 +184,7 @@ class DiskRecovery(Task):
         state = self.puller.state
         progress = state.progress(self.puller.clock.seconds())
         self._set_wait_reason("")
-        ring = self.puller.context.view.ring
-        recovery_saved = Deferred.fromCoroutine(self.standing.record_recovery(ring.version))
+        recovery_saved = Deferred.fromCoroutine(self.standing.record_recovery())
         await gather_results([recovery_saved, self.node_state.end_refill()])
         self.restart()
         self.puller.restart_log()

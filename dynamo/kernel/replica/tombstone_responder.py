@@ -77,11 +77,6 @@ class TombstonePurgeResponder:
         self._require_same_ring(ring, len(keys))
         self.records.watches.watch(sender, round_number, keys)
 
-    def has_lost_data(self) -> bool:
-        """Return True if this node has lost data in the present ring. Its sources may have too."""
-        has_recovered = self.standing.recovered_ring == self.view.ring.version
-        return has_recovered or not self.node_state.has_all_data
-
     def _check_tombstones(self, op: control_messages.TombstoneCheck) -> Deferred[PeerReply]:
         if self.view.layout.stage != "steady":
             raise NotReady("The ring is changing.")

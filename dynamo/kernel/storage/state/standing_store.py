@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 from twisted.internet.defer import Deferred, succeed
 
-from dynamo.kernel.storage.disk.engine import View
+from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.row_codec import STANDING
@@ -18,11 +18,9 @@ from dynamo.runtime.outcomes import gather_results
 
 STANDING_ROW = b"standing"
 
-RECOVERED_RING_ROW = b"recovered"
-"""The `meta` key for `PurgeStandingStore.recovered_ring`."""
-
-LOST_PARTITION_ROW = b"lost_partition"
-"""The `meta` key for `PurgeStandingStore.has_lost_partition`."""
+ROLLBACK_GUARD_ROW = b"lost_partition"
+"""Only release 0.8.0 reads this `meta` key. Without it, that release would take a missing record
+for a delete, and free the fragments that a late volume needs."""
 
 MERGED_ROW = b"merged"
 """The `meta` key for `PurgeStandingStore.merged_at_ms`."""
@@ -50,10 +48,6 @@ class PurgeStandingStore:
         self._layout_store = layout_store
         view = layout_store.engine.view()
         self._standing = read_standing(view)
-        self.recovered_ring = read_optional_fact(view, RECOVERED_RING_ROW).decode()
-        """The version of the ring in which this directory last recovered data, or ""."""
-        self.has_lost_partition = bool(read_optional_fact(view, LOST_PARTITION_ROW))
-        """True if this directory has ever recovered a partition that no owner had completely."""
         self.merged_at_ms = int.from_bytes(read_optional_fact(view, MERGED_ROW))
         """See `DirectoryHistory`, also for `served_at_ms`."""
         self.served_at_ms: float = int.from_bytes(read_optional_fact(view, SERVED_ROW))
@@ -82,15 +76,10 @@ class PurgeStandingStore:
             return succeed(None)
         return self._save(purged=max(self.current.purged, generation))
 
-    async def record_recovery(self, ring_version: str) -> None:
+    async def record_recovery(self) -> None:
         """Record that the directory may have lacked data until now."""
-        self.recovered_ring = ring_version
-        ring_saved = self._write(RECOVERED_RING_ROW, ring_version.encode())
-        await gather_results([ring_saved, self._save(intact_since=self.current.prepared + 1)])
-
-    async def record_lost_partition(self) -> None:
-        await self._write(LOST_PARTITION_ROW, b"1")
-        self.has_lost_partition = True
+        guard_saved = self._write(ROLLBACK_GUARD_ROW, b"1")
+        await gather_results([guard_saved, self._save(intact_since=self.current.prepared + 1)])
 
     def record_merge(self, now_ms: int) -> Deferred[None]:
         self.merged_at_ms = now_ms
@@ -98,7 +87,13 @@ class PurgeStandingStore:
 
     def end_merge(self) -> Deferred[None]:
         """Record that the owners have all files that this directory has brought."""
-        return self.record_merge(0)
+        self.merged_at_ms = 0
+
+        def job(txn: Transaction) -> None:
+            write_fact(txn, ROLLBACK_GUARD_ROW, b"1")
+            txn.delete("meta", MERGED_ROW)
+
+        return self._layout_store.committer.submit(frees_space(job))
 
     def record_service(self, now_ms: int) -> Deferred[None]:
         """Record that this process serves clients. Only later processes need the clock for that."""
