@@ -91,7 +91,7 @@ def _describe_difference(difference: SettingDifference) -> str:
     values = (difference.older, difference.younger, difference.current)
     labels: dict[Value, str] = {}
     if name not in _QUOTED:
-        labels[difference.current] = "the stricter parts"
+        labels[difference.current] = "combined"
         labels[difference.younger] = "set differently" if difference.older else "set"
         labels[difference.older] = "set"
     labels[None] = "siblings" if name == "conflicts" else "unset"

@@ -55,7 +55,10 @@ class MergeConflictService:
     async def settle(self, bucket: Bucket, choice: Choice) -> None:
         """End the conflict last, so that a request that fails can be repeated."""
         for difference in list_open_differences(bucket.properties):
-            if difference.setting == GRANTS and choice == "younger":
+            if difference.setting == GRANTS and choice == "older":
+                for right in _decode_grants(bucket, difference.younger):
+                    await self._keys.disallow(right)
+            elif difference.setting == GRANTS and choice == "younger":
                 for right in _decode_grants(bucket, difference.older):
                     await self._keys.disallow(right)
                 for right in _decode_grants(bucket, difference.younger):

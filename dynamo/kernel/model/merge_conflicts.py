@@ -62,6 +62,10 @@ class BucketFacts(NamedTuple):
     is_empty: bool = False
     grants: frozenset[str] = frozenset()
 
+    def admits_grants_of(self, younger: BucketFacts) -> bool:
+        """Return True if the younger bucket's grants stay, because they open only its own files."""
+        return self.is_empty and not younger.is_empty
+
 
 @attrs.frozen
 class MergeFacts:
@@ -210,10 +214,7 @@ def _combine_sides(
         if name in names and name not in HARMLESS:
             differences.append(SettingDifference(name, *pair, values[name]))
     if older.facts.grants != younger.facts.grants:
-        kept = _encode_own_grants(older, younger)
-        differences.append(
-            SettingDifference(GRANTS, kept, _encode_own_grants(younger, older), kept)
-        )
+        differences.append(_compare_grants(older.facts, younger.facts))
     if keeps_older and is_plain and younger.facts.grants <= older.facts.grants:
         differences = []
     # Several members merge at once. The one that knows least is the most careful, and wins.
@@ -227,6 +228,13 @@ def _combine_sides(
     return write_settings(state, values | {CONFLICT: msgspec.json.encode(conflict).decode()}, stamp)
 
 
-def _encode_own_grants(side: _Side, other: _Side) -> Value:
-    grants = sorted(side.facts.grants - other.facts.grants)[:GRANTS_MAX]
+def _compare_grants(older: BucketFacts, younger: BucketFacts) -> SettingDifference:
+    first = older.grants - younger.grants
+    second = younger.grants - older.grants
+    kept = first | second if older.admits_grants_of(younger) else first
+    return SettingDifference(GRANTS, *map(_encode_grants, (first, second, kept)))
+
+
+def _encode_grants(names: frozenset[str]) -> Value:
+    grants = sorted(names)[:GRANTS_MAX]
     return msgspec.json.encode(grants).decode() if grants else None

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 from msgspec.structs import asdict, replace
@@ -92,8 +93,8 @@ def _keep_either(older: Value, younger: Value) -> Value:
     return older or younger
 
 
-def _prefer(safest: str) -> Callable[[Value, Value], Value]:
-    return lambda older, younger: safest if younger == safest else older or younger
+def _prefer(safest: str, older: Value, younger: Value) -> Value:
+    return safest if younger == safest else older or younger
 
 
 def _keep_stricter_quorum(older: Value, younger: Value) -> Value:
@@ -149,9 +150,9 @@ _RULES: Mapping[str, Callable[[Any, Any], Value]] = {
     **dict.fromkeys((*HARMLESS, "r", "w", "owner", "cors"), _keep_older),
     **dict.fromkeys((ENCRYPTION, "blocked encryption", "mfa delete", "code"), _keep_either),
     "quorum": _keep_stricter_quorum,
-    VERSIONING: _prefer("Enabled"),
+    VERSIONING: partial(_prefer, "Enabled"),
     LOCK: _keep_longer_lock,
-    "ownership": _prefer("BucketOwnerEnforced"),
+    "ownership": partial(_prefer, "BucketOwnerEnforced"),
     "public-access": _join_blocks,
     "policy": _intersect_policies,
 }

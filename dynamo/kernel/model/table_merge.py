@@ -161,7 +161,7 @@ def plan_table_merge(
     entries = [
         _make_record(established, interim, stamp),
         *_retire_admin_token(established, interim, stamp + 1),
-        *_adjust_permissions(established, interim, reconciled, stamp + 1),
+        *_adjust_permissions(established, interim, reconciled, stamp + 1, facts),
     ]
     return TableMergePlan(rules, reconciled, entries)
 
@@ -274,7 +274,11 @@ def _retire_admin_token(
 
 
 def _adjust_permissions(
-    established: ClusterTable, interim: ClusterTable, reconciled: Iterable[Bucket], stamp: int
+    established: ClusterTable,
+    interim: ClusterTable,
+    reconciled: Iterable[Bucket],
+    stamp: int,
+    facts: MergeFacts,
 ) -> Iterator[Bucket]:
     """Revoke interim permissions that would open established buckets or widen established keys.
 
@@ -284,9 +288,15 @@ def _adjust_permissions(
     new_ids = {}
     for state in reconciled:
         if not state.is_system_entry:
-            established_ids |= established.states[state.name].stored_buckets().keys()
-            if state.exists and established.states[state.name].deleted:
-                new_ids[interim.states[state.name].bucket_id] = state.bucket_id
+            older = established.states[state.name]
+            younger = interim.states[state.name]
+            established_ids |= older.stored_buckets().keys()
+            if younger.exists and (
+                older.deleted or facts.of(older).admits_grants_of(facts.of(younger))
+            ):
+                established_ids.discard(state.bucket_id)
+                if younger.bucket_id != state.bucket_id:
+                    new_ids[younger.bucket_id] = state.bucket_id
     for name, permission in interim.states.items():
         bucket_id = bucket_id_of_permission(name)
         if bucket_id is None or permission.deleted:

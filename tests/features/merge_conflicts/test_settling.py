@@ -1,15 +1,21 @@
 """What the operator is told about a merge conflict, and what each choice does."""
 
+from unittest.mock import AsyncMock, Mock
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
+from twisted.internet.defer import Deferred
 
 from dynamo.features.merge_conflicts.rules import choose_settings, describe_conflict
+from dynamo.features.merge_conflicts.service import MergeConflictService
 from dynamo.features.mirrors.rules.configuration import mirrors_of
+from dynamo.kernel.model.formats.entries import permissions_prefix
 from dynamo.kernel.model.merged_settings import read_settings
-from tests.kernel.model.test_merge_conflicts import SETTINGS, create, edit, merge
-from tests.kernel.model.test_table_merge import INTERIM_MS, NOW_MS, REAL_MS
+from tests.kernel.model.test_merge_conflicts import SETTINGS, create, edit, merge, plan
+from tests.kernel.model.test_table_merge import INTERIM_MS, NOW_MS, REAL_MS, play
+from tests.support.disk import now
 
 
 def merge_settings(older, younger):
@@ -31,6 +37,26 @@ def test_each_choice_ends_the_problem_and_keeps_locks_and_versions(older, younge
     settled = settle(merged, choice)
     assert read_settings(settled.properties) == kept | chosen
     assert describe_conflict(settled) is None
+
+
+@pytest.mark.parametrize(
+    ("choice", "changes"),
+    [
+        ("older", [("disallow", "b")]),
+        ("younger", [("disallow", "a"), ("allow", "b")]),
+        ("current", []),
+    ],
+)
+def test_the_choice_covers_the_grants(choice, changes):
+    prefix = permissions_prefix(create(REAL_MS).bucket_id)
+    tables = (
+        [create(ms), play(f"{prefix}{key}/read/", "c", ms)]
+        for key, ms in (("a", REAL_MS), ("b", INTERIM_MS))
+    )
+    keys = AsyncMock()
+    service = MergeConflictService(Mock(buckets=AsyncMock()), keys)
+    now(Deferred.fromCoroutine(service.settle(plan(*tables).reconciled[0], choice)))
+    assert [(method, args[0].key_id) for method, args, _ in keys.mock_calls] == changes
 
 
 def test_a_mirror_that_was_withheld_starts_with_a_full_scan():

@@ -2,7 +2,7 @@
 
 from random import Random
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec.structs import replace
@@ -10,25 +10,29 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import NotReady, PeerProtocolError
 from dynamo.kernel.membership import cluster_merge
+from dynamo.kernel.membership.bucket_usage import BucketUsageSurvey
 from dynamo.kernel.membership.cluster_merge import ClusterMerger
 from dynamo.kernel.model import bucket
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.purge_evidence import JournalCoverage
 from dynamo.kernel.model.reconciliation import RETENTION_MS
 from dynamo.kernel.model.table_merge import MERGE_PREFIX
 from dynamo.kernel.replica.bucket_sync import handle_bucket_list
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
-from dynamo.kernel.wire.control_messages import ForeignBucketList
+from dynamo.kernel.wire.control_messages import ForeignBucketList, JournalRead, JournalReply
 from dynamo.kernel.wire.peer_messages import BucketList, BucketsReply
 from dynamo.kernel.wire.protocol import RETAINED_BUCKETS, UNKNOWN
 from dynamo.kernel.wire.standing import Standing
 from dynamo.runtime.worker_threads import run_inline
 from dynamo.sim.world.memory_engine import MemoryEngine
+from tests.kernel.model.test_merge_conflicts import create, describe, edit, plan
 from tests.kernel.model.test_table_merge import INTERIM_MS, KEY, NOW_MS, REAL_MS, play
 from tests.support.disk import now
 from tests.support.logs import hearing
 from tests.support.stub_members import BIRTH, StubView, make_hello
 
+HISTORY = object()
 OTHER_LINEAGE = 1
 STRANGER = make_hello("n2", standing=Standing(OTHER_LINEAGE))
 RECORD = f"{MERGE_PREFIX}{BIRTH}/{OTHER_LINEAGE}"
@@ -58,6 +62,7 @@ class MergingNode:
             wall_clock=lambda: NOW_MS / 1000,
         )
         self.merger = ClusterMerger(self.identity, self.view.peers, Random(1))
+        assert self.merger.usage == BucketUsageSurvey(self.identity, self.view.peers)
         self.merger.usage = AsyncMock(
             **{f"{m}.return_value": None for m in ("ask_members", "ask_peer")}
         )
@@ -65,7 +70,7 @@ class MergingNode:
         self.view.responders["n2"] = lambda request: handle_bucket_list(remote_table, request.after)
 
     def reconcile(self, hello=STRANGER):
-        return self.view.run(self.merger.reconcile_with(self.view.replica("n2"), hello, None))
+        return self.view.run(self.merger.reconcile_with(self.view.replica("n2"), hello, HISTORY))
 
     def list_names(self):
         return [state.name for state in self.table.scan(self.table.engine.view())]
@@ -166,7 +171,7 @@ def test_a_listing_is_dropped_if_the_node_has_joined_that_cluster_meanwhile(node
     reply = Deferred()
     node.view.responders["n2"] = lambda request: reply
     done = Deferred.fromCoroutine(
-        node.merger.reconcile_with(node.view.replica("n2"), STRANGER, None)
+        node.merger.reconcile_with(node.view.replica("n2"), STRANGER, HISTORY)
     )
     node.view.layout = replace(node.view.layout, birth=OTHER_LINEAGE)
     reply.callback(BucketsReply((INTERIM,), True))
@@ -211,3 +216,120 @@ def test_the_warning_names_some_buckets_and_no_key(monkeypatch, names, logged_na
         ("n2", text) for text in logged_names
     ]
     assert all("bootstrapped separately" in event["log_format"] for event in events)
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+@pytest.mark.parametrize("used_ids", [None, frozenset()])
+def test_the_survey_of_the_younger_cluster_decides_whether_a_rule_stays(is_older, used_ids):
+    tables = [create(REAL_MS, lifecycle="a", n=4)], [create(INTERIM_MS)]
+    node = MergingNode(*(tables if is_older else reversed(tables)))
+    node.table.default_copies = 5
+    usage = node.merger.usage
+    (usage.ask_peer if is_older else usage.ask_members).return_value = used_ids
+    node.reconcile()
+    peer, hello = usage.ask_peer.call_args.args
+    assert (peer.name, hello) == ("n2", STRANGER)
+    assert describe(node.table.get("b"))[0] == (
+        {} if used_ids is None else {"lifecycle": "a", "n": 4}
+    )
+
+
+@pytest.mark.parametrize(
+    ("used_ids", "settings"), [(None, {"lifecycle": "a"}), ({REAL.bucket_id}, {})]
+)
+def test_the_last_complete_survey_counts_for_a_creation_in_flight(used_ids, settings):
+    node = MergingNode([create(REAL_MS, lifecycle="a")], [])
+    node.merger.usage.ask_peer.side_effect = [frozenset(), used_ids]
+    node.reconcile()
+    node.reconcile(replace(STRANGER, name="n3"))
+    now(node.table.merge([create(NOW_MS)]))
+    assert describe(node.table.get("b"))[0] == settings
+
+
+def test_a_member_that_only_receives_the_merge_adds_what_it_has_missed():
+    older = create(REAL_MS)
+    node = MergingNode([edit(older, REAL_MS + 1, n=9)])
+    result = plan([older], [create(INTERIM_MS)])
+    now(node.table.merge([*result.entries, play(MERGE_PREFIX + "8/9", "c", 1), *result.reconciled]))
+    assert describe(node.table.get("b")) == ({"n": 9}, [("n", 9, None, 9)])
+
+
+@pytest.mark.parametrize(("birth", "times"), [(0, []), (OTHER_LINEAGE, []), (BIRTH, [NOW_MS])])
+def test_only_the_layout_of_another_cluster_counts_as_a_merge(node, birth, times):
+    saving = Deferred()
+    node.identity.standing = Mock(**{"record_merge.return_value": saving})
+    node.view.layout = replace(node.view.layout, birth=birth)
+    node.merger.record_adoption(OTHER_LINEAGE)
+    assert [call.args[0] for call in node.identity.standing.record_merge.mock_calls] == times
+    if times:
+        saving.errback(OSError())
+        assert now(saving) is None
+
+
+class LateNode(MergingNode):
+    """The cluster of n2 has merged with this node's. Its replay is a mock."""
+
+    def __init__(self, monkeypatch, record=RECORD):
+        super().__init__(remote=[play(record, "c", INTERIM_MS)])
+        self.identity.records = object()
+        self.identity.node_state.start_precautionary_epoch = AsyncMock()
+        self.run = AsyncMock(side_effect=lambda journals: journals[0].coverage)
+        self.replay = Mock(return_value=SimpleNamespace(run=self.run))
+        monkeypatch.setattr(cluster_merge, "JournalReplay", self.replay)
+        self.list_table = self.view.responders["n2"]
+        self.add_member("n2", 5)
+
+    def add_member(self, name, after, lineage=OTHER_LINEAGE, version=JournalRead.since):
+        self.view.peers.by_name[name] = SimpleNamespace(
+            replica=self.view.replica(name),
+            is_running=True,
+            member=SimpleNamespace(lineage=lineage),
+        )
+        self.view.protocol.older[name] = version
+        reply = JournalReply(JournalCoverage(after, 9))
+        self.view.responders[name] = lambda request: (
+            reply if isinstance(request, JournalRead) else self.list_table(request)
+        )
+
+    def meet(self, **changes):
+        hello = replace(
+            STRANGER, standing=Standing(OTHER_LINEAGE, 1), layout=9, speaks=(1, JournalRead.since)
+        )
+        self.reconcile(replace(hello, **changes))
+        return [call.args[0][0].coverage.after for call in self.run.call_args_list]
+
+
+def test_a_late_node_replays_the_longest_journal_of_the_other_cluster_once(monkeypatch):
+    node = LateNode(monkeypatch)
+    node.add_member("longer", 1)
+    node.add_member("own", 0, lineage=BIRTH)
+    node.add_member("old", 0, version=JournalRead.since - 1)
+    node.add_member("down", 0)
+    node.view.peers.by_name["down"].is_running = False
+    assert node.meet() == node.meet(name="n3") == [1]
+    node.replay.assert_called_once_with(node.identity.records, HISTORY, OTHER_LINEAGE)
+    assert node.identity.node_state.start_precautionary_epoch.call_args.args[0]
+    node.add_member("down", 0)
+    assert node.meet(name="n4") == [1, 0]
+
+
+@pytest.mark.parametrize(
+    ("record", "changes"),
+    [
+        ("no record", {}),
+        (RECORD, {"standing": Standing(OTHER_LINEAGE)}),
+        (RECORD, {"speaks": (1, JournalRead.since - 1)}),
+        (RECORD, {"layout": 1}),
+    ],
+)
+def test_a_node_that_has_missed_no_purge_replays_nothing(monkeypatch, record, changes):
+    assert LateNode(monkeypatch, record).meet(**changes) == []
+
+
+def test_a_late_node_waits_for_the_journal_of_its_peer(monkeypatch):
+    node = LateNode(monkeypatch)
+    node.view.responders["n2"] = lambda request: (
+        Deferred() if isinstance(request, JournalRead) else node.list_table(request)
+    )
+    with pytest.raises(NotReady, match="n2 did not send"):
+        node.meet()

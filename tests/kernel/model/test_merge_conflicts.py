@@ -8,12 +8,17 @@ from hypothesis import strategies as st
 from msgspec.structs import astuple, replace
 
 from dynamo.kernel.model import merge_conflicts, retention
-from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import permissions_prefix
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.merge_conflicts import encode_settled, list_open_differences, read_conflict
 from dynamo.kernel.model.merged_settings import CONFLICT, read_settings, write_settings
-from dynamo.kernel.model.table_merge import ClusterTable, keep_missed_changes, plan_table_merge
+from dynamo.kernel.model.table_merge import (
+    ClusterTable,
+    MergeRules,
+    keep_missed_changes,
+    plan_table_merge,
+)
 from tests.kernel.model.test_table_merge import INTERIM_MS, NOW_MS, REAL_MS, play
 
 DEFAULT_N = 5
@@ -205,6 +210,7 @@ def test_a_deleted_bucket_does_not_thin_out_the_files_that_await_their_import(de
     [
         (("abe", "bc"), (1,), ('["a"]', '["c"]', '["a"]')),
         (("a", ""), (), ('["a"]', None, '["a"]')),
+        (("c", "a"), (0,), ('["c"]', '["a"]', '["a"]')),
         (("a", ""), (1,), None),
         (("a", "a"), (), None),
     ],
@@ -234,6 +240,55 @@ def test_a_creation_in_flight_yields_if_its_cluster_had_no_such_files(is_used, h
     rules = plan_table_merge(ClusterTable(1, {"b": older}), younger, NOW_MS, DEFAULT_N).rules
     settings, _ = describe(rules.guard(older, create(NOW_MS), NOW_MS))
     assert settings == ({} if is_used or has_merged else read_settings(older.properties))
+
+
+@pytest.mark.parametrize("history", ["", "cp"])
+@pytest.mark.parametrize("empty", [(), (0,), (1,), (0, 1)])
+def test_younger_grants_stay_only_if_they_open_no_older_file(history, empty):
+    older = create(REAL_MS)
+    younger = create(INTERIM_MS, history)
+    grant = play(permissions_prefix(younger.bucket_id) + "a", "c", INTERIM_MS)
+    entries = plan([older], [younger, grant], empty).entries
+    exists = {state.name: state.exists for state in (grant, *entries)}
+    assert exists.get(permissions_prefix(older.bucket_id) + "a", False) == (empty == (0,))
+
+
+def test_a_purged_bucket_has_no_say():
+    older = create(REAL_MS, public="read")
+    assert merge(older, play("b", "cp", INTERIM_MS)).properties == older.properties
+
+
+@pytest.mark.parametrize(("stamp", "is_late"), [(9, False), (10, True), (19, True), (20, False)])
+def test_only_a_state_from_before_the_merge_is_late(stamp, is_late):
+    created = Bucket("b").create(10, 1, BucketProperties())
+    merged = replace(created, made=20)
+    for name in ("max_bytes", "n"):
+        late = write_settings(created, {name: 9}, 30)
+        for result in (
+            keep_missed_changes(late, merged, stamp, 3),
+            MergeRules(stamp).resolve(late, merged, 0),
+        ):
+            assert (result != merged) == is_late
+
+
+@pytest.mark.parametrize(
+    ("late_fields", "merged_fields"),
+    [
+        ({"deleted": True}, {}),
+        ({}, {"deleted": True}),
+        ({}, {"generation": 2}),
+        ({"name": "\0entry"}, {"name": "\0entry"}),
+    ],
+)
+def test_a_state_without_files_in_the_merged_bucket_is_not_compared(late_fields, merged_fields):
+    late = replace(create(INTERIM_MS, n=9), **late_fields)
+    merged = replace(create(REAL_MS), made=late.made + 1, **merged_fields)
+    assert keep_missed_changes(late, merged, late.made, DEFAULT_N) == merged
+
+
+def test_an_unknown_entry_revokes_nothing():
+    entry = Bucket("\0entry").create(20, 0, BucketProperties())
+    assert keep_missed_changes(Bucket(entry.name), entry, 10, DEFAULT_N) == entry
 
 
 def test_a_damaged_record_is_no_conflict():

@@ -20,6 +20,7 @@ from dynamo.kernel.model.formats.encryption import ENCRYPTION
 from dynamo.kernel.model.formats.versions import LOCK, VERSIONING
 from dynamo.kernel.model.merged_settings import (
     choose_safe_value,
+    list_differing,
     read_settings,
     stamp_of_setting,
     write_settings,
@@ -55,6 +56,12 @@ def make_policy(statements, version="2012-10-17"):
         (OWNERSHIP, "ObjectWriter", "BucketOwnerEnforced", "BucketOwnerEnforced"),
         (BLOCK, '{"a":true,"b":false}', '{"a":false,"b":true}', '{"a":true,"b":true}'),
         (BLOCK, '{"a":true,"b":false}', None, '{"a":true,"b":false}'),
+        (
+            POLICY,
+            make_policy(STATEMENTS[:2]),
+            make_policy(STATEMENTS[:1]),
+            make_policy(STATEMENTS[:1]),
+        ),
         (POLICY, "damaged", "1", None),
         (POLICY, make_policy(STATEMENTS[0]), None, None),
         (
@@ -88,6 +95,10 @@ def test_a_policy_loses_no_deny_and_gains_no_allow(first, second):
     for statement in STATEMENTS:
         rule = any if statement["Effect"] == "Deny" else all
         assert statements.count(statement) == rule(statement in side for side in (first, second))
+
+
+def test_an_absent_setting_equals_its_default():
+    assert list_differing({"a": 1, "b": 1, "c": None}, {"a": 1, "d": 1}) == ["b", "d"]
 
 
 def test_only_the_settings_that_are_written_get_a_new_timestamp():

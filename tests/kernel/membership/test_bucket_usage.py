@@ -1,0 +1,76 @@
+"""A bucket counts as empty only if every member of its cluster says so."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from dynamo.kernel.membership.bucket_usage import BucketUsageSurvey
+from dynamo.kernel.wire.control_messages import BucketUsageRead, BucketUsageReply
+from tests.kernel.membership.test_cluster_merger import make_table
+from tests.kernel.model.test_table_merge import REAL_MS, play
+from tests.support.disk import now
+from tests.support.stub_members import BIRTH, StubView, hang, make_hello, refuse
+
+USED = play("used", "c", REAL_MS)
+RECREATED = play("recreated", "cdc", REAL_MS)
+LOCAL_IDS = {USED.bucket_id, RECREATED.bucket_id}
+
+
+def make_survey(has_hints=False):
+    view = StubView("n1", "n2")
+    view.add_peer("stranger")
+    view.protocol.older["n2"] = BucketUsageRead.since
+    view.responders["n2"] = lambda request: BucketUsageReply([b"remote"])
+    table = make_table([USED, RECREATED, play("empty", "c", REAL_MS)])
+    now(table.committer.submit(lambda txn: txn.put("records", USED.bucket_id + b"key", b"row")))
+    identity = SimpleNamespace(
+        layout_store=view,
+        config=SimpleNamespace(node=view),
+        protocol=view.protocol,
+        clock=view.clock,
+        buckets=table,
+        records=SimpleNamespace(hints=SimpleNamespace(has_any=lambda: has_hints)),
+    )
+    return view, BucketUsageSurvey(identity, view.peers)
+
+
+def test_a_node_answers_for_itself_or_for_its_whole_cluster():
+    view, survey = make_survey()
+    assert now(survey.handle_read(BucketUsageRead(BIRTH + 1))).ids is None
+    assert set(now(survey.handle_read(BucketUsageRead(BIRTH))).ids) == LOCAL_IDS
+    assert set(now(survey.handle_read(BucketUsageRead(BIRTH, True))).ids) == {*LOCAL_IDS, b"remote"}
+    assert view.sent == [("n2", BucketUsageRead(BIRTH))]
+
+
+@pytest.mark.parametrize(
+    "spoil",
+    [
+        lambda view: view.mark_down("n2"),
+        lambda view: view.peers.by_name.clear(),
+        lambda view: view.protocol.older.update(n2=BucketUsageRead.since - 1),
+        lambda view: view.responders.update(n2=hang),
+        lambda view: view.responders.update(n2=refuse),
+        lambda view: view.responders.update(n2=lambda request: BucketUsageReply(None)),
+    ],
+)
+def test_one_member_that_cannot_tell_leaves_the_usage_unknown(spoil):
+    view, survey = make_survey()
+    spoil(view)
+    assert view.run(survey.ask_members()) is None
+
+
+def test_a_node_with_hints_cannot_tell():
+    _, survey = make_survey(has_hints=True)
+    assert now(survey.handle_read(BucketUsageRead(BIRTH, True))).ids is None
+
+
+@pytest.mark.parametrize(("ids", "result"), [(None, None), ([b"a"], {b"a"})])
+def test_only_a_peer_that_knows_the_request_is_asked(ids, result):
+    view, survey = make_survey()
+    view.responders["n2"] = lambda request: BucketUsageReply(ids)
+    hellos = [make_hello("n2", speaks=(1, BucketUsageRead.since - age)) for age in (0, 1)]
+    assert [view.run(survey.ask_peer(view.replica("n2"), hello)) for hello in hellos] == [
+        result,
+        None,
+    ]
+    assert view.sent == [("n2", BucketUsageRead(BIRTH, True))]
