@@ -6,6 +6,7 @@ from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.storage import StorageParts
 from dynamo.kernel.background.admission import AdmissionControl
+from dynamo.kernel.membership.bucket_usage import BucketUsageSurvey
 from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.replica.chunk_leases import ChunkLeaseHandler
 from dynamo.kernel.replica.local import LocalReplica
@@ -67,4 +68,5 @@ class ReplicaParts:
         )
         for responder in (self.tombstone_responder, view.layouts, self.tree_responder, leases):
             self.local.handlers.update(responder.handlers())
-        self.local.handlers[BucketUsageRead] = cluster.view.merger.usage.handle_read
+        usage = BucketUsageSurvey(cluster.identity, view.peers)
+        self.local.handlers[BucketUsageRead] = usage.handle_read
