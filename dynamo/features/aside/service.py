@@ -117,8 +117,8 @@ def _undecided_problem(host: str, summary: str) -> Problem:
         host,
         f"{summary} that clients cannot read, and that may exist nowhere else.",
         "It was evicted, or its data directory was rolled back. Either nothing proves that these "
-        "files were deleted, or it has served them since, and the restore may have been meant to "
-        "undo the deletes. They are not replicated, so decide before you remove the node or a "
+        "files were deleted, or the restore may have been meant to undo the deletes. "
+        "They are not replicated, so decide before you remove the node or a "
         f"disk. Only if you know that none is needed, `dynamo aside discard {host}` destroys them.",
         (
             Remedy("List them.", f"dynamo aside list {host}"),

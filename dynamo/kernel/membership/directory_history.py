@@ -12,6 +12,7 @@ import attrs
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.isolated_writes import CLOCK_SKEW_MS
+from dynamo.kernel.model.purge_evidence import JournalRound
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.wire.standing import Standing
 
@@ -53,13 +54,15 @@ class DirectoryHistory:
         """True if neither a later state of it nor an eviction has repaired the other owners."""
         return self.rollback is not Rollback.RESTORED and not self.was_evicted
 
-    def may_have_undone(self, purge_stamp: int) -> bool:
-        """Return True if it has served since a purge that it lacks, as after a deliberate restore.
+    def may_have_undone(self, missed_round: JournalRound) -> bool:
+        """Return True if a restore may have been meant to undo a purge that it lacks.
 
-        An eviction explains that without a restore.
+        Either it has served since, or the round is known only from a newer disk, which had no
+        snapshot to restore. An eviction explains a missed purge without a restore.
         """
         is_explained = self.was_evicted and self.rollback is Rollback.NONE
-        return self.served_at_ms > wall_ms_of(purge_stamp) and not is_explained
+        has_served = self.served_at_ms > wall_ms_of(missed_round.stamp)
+        return (has_served or missed_round.is_inherited) and not is_explained
 
     def predates_merge(self, record: Record) -> bool:
         """Return True if a record may come from another cluster, so that no owner ever had it."""

@@ -8,7 +8,7 @@ from typing import NamedTuple
 import attrs
 from twisted.internet.interfaces import IReactorTime
 
-from dynamo.errors import NotReady
+from dynamo.errors import DynamoError, NotReady
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.membership.directory_history import DirectoryHistory
 from dynamo.kernel.model.purge_evidence import JournalCoverage, JournalRound
@@ -25,9 +25,9 @@ REPLY_TIMEOUT_S = 5.0
 """Seconds to wait for the members to say how far back their journals reach."""
 
 SETS_ASIDE = (
-    "This node has served files that another member knows as deleted, as happens if a restore "
-    "misses that member. It sets them aside instead of freeing them. `dynamo status` shows how to "
-    "restore or discard them."
+    "This node has files that another member knows as deleted. A restore may have been meant to "
+    "bring them back, and have missed that member, so they are set aside instead of freed. "
+    "`dynamo status` shows how to restore or discard them."
 )
 
 log = make_logger()
@@ -49,6 +49,14 @@ class PeerJournal:
             self.coverage = max(page.coverage, self.coverage, key=lambda coverage: coverage.after)
             yield page.rounds
             start = page.next_start
+
+    async def is_first_hand(self, after: int) -> bool:
+        """Return True if the member confirms that the first rounds after `after` are its own."""
+        try:
+            page = await self._member.call(JournalRead(purge_journal.position_after(after)))
+        except DynamoError:
+            return False
+        return not any(journal_round.is_inherited for journal_round in page.rounds)
 
 
 class JournalSearch(NamedTuple):
@@ -103,12 +111,12 @@ class JournalReplay:
     is_stopped: bool = False
 
     async def run(self, journals: Sequence[PeerJournal]) -> JournalCoverage | None:
-        """Replay the first journal, and return its coverage, or None if there is none.
+        """Replay the best journal, and return its coverage, or None if there is none.
 
         Raises `DynamoError` if the store or that member fails, or the node stops.
         """
         coverage = None
-        for journal in journals:
+        for journal in await self._prefer_first_hand(journals):
             # A second journal helps only if the first has turned out to be corrupt.
             if coverage is None or (self.covers(journal.coverage) and not self.covers(coverage)):
                 await self._replay_from(journal)
@@ -128,6 +136,14 @@ class JournalReplay:
         """The last generation in which the directory took part. Those of two clusters differ."""
         return self.history.standing.prepared if self._is_own_cluster else 0
 
+    async def _prefer_first_hand(self, journals: Sequence[PeerJournal]) -> Sequence[PeerJournal]:
+        """Put a journal first whose rounds can free space, unless it has fewer missed rounds."""
+        for journal in journals:
+            after = max(self._shared_generation, journals[0].coverage.after)
+            if journal.coverage.after <= after and await journal.is_first_hand(after):
+                return sorted(journals, key=lambda other: other is not journal)
+        return journals
+
     async def _replay_from(self, journal: PeerJournal) -> None:
         async for rounds in journal.read_pages(self._shared_generation):
             if self.is_stopped:
@@ -138,7 +154,7 @@ class JournalReplay:
         history = self.history
         # A delete in another cluster says nothing about a write that it has not seen.
         was_absent = self._is_own_cluster and history.was_absent
-        sets_aside = history.may_have_undone(journal_round.stamp)
+        sets_aside = history.may_have_undone(journal_round)
         count = await free_purged_versions(
             self.records, journal_round, was_absent=was_absent, sets_aside=sets_aside
         )

@@ -36,6 +36,9 @@ class JournalRound(msgspec.Struct, frozen=True, array_like=True):
     entries: bytes
     """The result of `pack_entries`."""
 
+    is_inherited: bool = False
+    """True if it has come through a directory that took no part in it. 0.8.0 drops this field."""
+
 
 class JournalCoverage(msgspec.Struct, frozen=True, array_like=True):
     """The generations of which a journal has every round."""

@@ -1,6 +1,7 @@
 """Copies the purge rounds that preceded this directory's journal from a member that has them.
 
-A new disk can then inform a restored peer, also after all older disks are gone. Nothing is freed.
+A new disk can then inform a restored peer, also after all older disks are gone. Nothing is freed,
+and the rounds are marked, so that this peer only sets their versions aside.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from contextlib import suppress
 from functools import partial
 
 import attrs
+from msgspec.structs import replace
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import StorageFull
@@ -42,25 +44,32 @@ class JournalInheritance:
         }
         if not members:
             return
-        records = self._records
-        # A job sees the generation that a handshake has just stored.
-        header = await records.submit(
+        after = await self._read_gap()
+        journals, silent_members = await find_journals(
+            self._clock, members if after else {}, max(purged, after)
+        )
+        with suppress(StorageFull):  # Files need the space more.
+            for journal in journals:
+                offered_after = journal.coverage.after
+                if offered_after < after:
+                    await self._copy(journal, after, pace)
+                if journal.coverage.after == offered_after:  # No page was corrupt.
+                    break
+                after = min(after, journal.coverage.after)
+        self._asked_members |= members.keys() - silent_members
+
+    async def _read_gap(self) -> int:
+        """Return the last incomplete generation. A job sees what a handshake has just stored."""
+        header = await self._records.submit(
             lambda txn, _: purge_journal.read_header(txn), frees_space=True
         )
-        after = header.coverage.after
-        journals, silent_members = await find_journals(
-            self._clock, members if after else {}, purged
-        )
-        if journals and journals[0].coverage.after < after:
-            with suppress(StorageFull):  # Files need the space more.
-                await self._copy(journals[0], after, pace)
-        self._asked_members |= members.keys() - silent_members
+        return header.coverage.after
 
     async def _copy(self, journal: PeerJournal, after: int, pace: TransferThrottle) -> None:
         submit = partial(self._records.submit, frees_space=False)
         first_round = None
         async for page in journal.read_pages(journal.coverage.after):
-            rounds = [journal_round for journal_round in page if journal_round.generation <= after]
+            rounds = [replace(r, is_inherited=True) for r in page if r.generation <= after]
             first_round = first_round or next(iter(rounds), None)
             await gather_results(submit(partial(purge_journal.append_round, r)) for r in rounds)
             if len(rounds) < len(page):

@@ -5,10 +5,13 @@ from unittest.mock import AsyncMock, Mock
 
 import attrs
 import pytest
+from msgspec.structs import replace
+from twisted.logger import capturedLogs
 
 from dynamo.errors import NotReady
 from dynamo.kernel.membership.directory_history import DirectoryHistory, Rollback
 from dynamo.kernel.membership.journal_replay import (
+    SETS_ASIDE,
     JournalReplay,
     find_journals,
     list_journal_keepers,
@@ -33,7 +36,7 @@ from dynamo.kernel.storage.records import (
 from dynamo.kernel.wire.control_messages import JournalRead, JournalReply
 from dynamo.kernel.wire.standing import Standing
 from tests.support.disk import BUCKET_ID, Disk, draft, now
-from tests.support.stub_members import BIRTH, PREPARED, StubView, hang
+from tests.support.stub_members import BIRTH, PREPARED, StubView, hang, refuse
 
 KEY = b"key"
 PURGED = PREPARED + 3
@@ -50,6 +53,10 @@ def make_round(generation, *keys, tombstone=TOMBSTONE):
     return JournalRound(generation, 1, PURGE_STAMP, pack_entries(entries))
 
 
+def as_inherited(rounds):
+    return [replace(each, is_inherited=True) for each in rounds]
+
+
 class OutdatedNode:
     """A node that has missed the purges after `PREPARED`."""
 
@@ -58,6 +65,15 @@ class OutdatedNode:
         self.disk = Disk()
         standing = Standing(BIRTH, PREPARED, PURGED)
         self.replay = JournalReplay(self.disk.records, DirectoryHistory(standing=standing), BIRTH)
+        self.inheritance = JournalInheritance(
+            self.view, self.disk.records, Mock(current=standing), self.view.clock
+        )
+
+    def inherit(self):
+        """Return the generation after which the journal is then complete."""
+        self.view.sent.clear()
+        self.view.run(self.inheritance.run(AsyncMock()))
+        return purge_journal.read_header(self.disk.engine.view()).coverage.after
 
     def set_history(self, **facts):
         self.replay.history = attrs.evolve(self.replay.history, **facts)
@@ -139,6 +155,7 @@ def test_a_corrupt_page_is_a_gap_that_only_a_complete_journal_closes(node, secon
 
 def test_a_member_is_silent_only_if_it_is_up_and_keeps_a_journal(node):
     node.view.responders["n2"] = hang
+    node.view.protocol.older["n2"] = JournalRead.since
     node.offer("n3", JournalCoverage())
     assert node.run() is None
     assert node.search.silent_members == ["n2"]
@@ -266,7 +283,7 @@ def test_an_inherited_journal_claims_only_what_it_has_and_frees_nothing(
     now(purge.store_gap(records, PURGED, None))
     rounds = [make_round(generation, KEY) for generation in range(1, PURGED + 2)]
     gap = JournalCoverage(PURGED, PURGED) if fault == "corrupt" else None
-    node.offer("n2", PARTIAL)
+    node.offer("n2", JournalCoverage(PURGED, PURGED))
     node.offer("n3", JournalCoverage(0, PURGED + 1), *rounds, first_page_coverage=gap)
     pace = AsyncMock()
     if fault == "expiry":
@@ -283,8 +300,91 @@ def test_an_inherited_journal_claims_only_what_it_has_and_frees_nothing(
     view.run(inheritance.run(pace))
     coverage, stored_rounds, _ = purge_journal.read_page(node.disk.engine.view(), b"")
     assert (coverage.after, coverage.through) == (after, max(after, PURGED))
-    assert [each for each in stored_rounds if each.generation > after] == rounds[after:PURGED]
+    claimed_rounds = [each for each in stored_rounds if each.generation > after]
+    assert claimed_rounds == as_inherited(rounds[after:PURGED])
     assert node.disk.read(KEY) == FILE
     view.sent.clear()
     view.run(inheritance.run(pace))
     assert view.sent == []
+
+
+@pytest.mark.parametrize("first_page_gap", [2, PURGED])
+def test_a_corrupt_journal_is_completed_from_the_next(node, first_page_gap):
+    now(purge.store_gap(node.disk.records, PURGED, None))
+    rounds = [make_round(generation) for generation in range(1, PURGED + 1)]
+    gap = JournalCoverage(first_page_gap, PURGED)
+    node.offer("n2", JournalCoverage(0, PURGED), *rounds[2:], first_page_coverage=gap)
+    node.offer("n3", JournalCoverage(1, PURGED), *rounds[1:])
+    assert node.inherit() == 1
+    assert purge_journal.read_page(node.disk.engine.view(), b"")[1] == as_inherited(rounds[1:])
+
+
+@pytest.mark.parametrize(
+    ("after", "offer", "sources"),
+    [
+        (PURGED, COMPLETE, ["n2"]),
+        (PREPARED, COMPLETE, []),
+        (PURGED + 1, COMPLETE, []),
+        (PREPARED, JournalCoverage(0, PURGED - 1), []),
+    ],
+)
+def test_only_one_current_journal_is_inherited_and_only_if_it_adjoins(node, after, offer, sources):
+    now(purge.store_gap(node.disk.records, after, None))
+    for name in ("n2", "n3"):
+        node.offer(name, offer)
+    assert node.inherit() == (offer.after if sources else after)
+    assert node.list_sources() == sources
+
+
+def test_a_complete_journal_asks_for_no_other(node):
+    assert (node.inherit(), node.view.sent) == (0, [])
+
+
+def test_a_member_is_asked_for_its_journal_until_it_has_answered(node):
+    now(purge.store_gap(node.disk.records, PURGED, None))
+    node.offer("n2", PARTIAL)
+    node.view.responders["n3"] = hang
+    assert node.inherit() == PARTIAL.after
+    node.offer("n3", COMPLETE)
+    assert node.inherit() == COMPLETE.after
+    assert (node.inherit(), node.view.sent) == (COMPLETE.after, [])
+
+
+@pytest.mark.parametrize("was_evicted", [False, True])
+def test_an_inherited_round_frees_nothing_unless_the_node_was_evicted(node, was_evicted):
+    file = EMPTY.put(draft("file", bytes(20_000)), actor="n1", stamp=10)
+    keys = (b"absent", b"a", b"b", b"c")
+    for key in keys[1:]:
+        node.disk.merge(key, file)
+    rounds = as_inherited(make_round(number, key) for number, key in enumerate(keys, PREPARED + 1))
+    node.set_history(was_evicted=was_evicted)
+    node.offer("n2", COMPLETE, *rounds)
+    with capturedLogs() as events:
+        node.run()
+    view = node.disk.engine.view()
+    versions = tuple(each.version for _, each in set_aside.walk_files(view))
+    assert (node.disk.keys(), versions) == ([], () if was_evicted else 3 * file.versions)
+    assert [event["log_format"] for event in events] == ([] if was_evicted else [SETS_ASIDE])
+    assert purge_journal.read_page(view, b"")[1] == rounds
+
+
+@pytest.mark.parametrize(
+    ("inherited_coverage", "coverage", "is_freed"),
+    [
+        (JournalCoverage(0, PURGED), COMPLETE, True),
+        (PARTIAL, PARTIAL, True),
+        (COMPLETE, PARTIAL, False),
+        (COMPLETE, None, False),
+    ],
+)
+def test_a_first_hand_journal_is_preferred_if_it_is_as_long_and_can_be_read(
+    node, inherited_coverage, coverage, is_freed
+):
+    node.disk.merge(KEY, FILE)
+    rounds = [make_round(PURGED, KEY)]
+    node.offer("n2", inherited_coverage, *as_inherited(rounds))
+    node.offer("n3", coverage, *as_inherited([make_round(PREPARED)]), *rounds)
+    if coverage is None:
+        node.view.responders["n3"] = lambda op: refuse(op) if op.start else JournalReply(COMPLETE)
+    node.run()
+    assert (node.replay.freed_count, node.replay.aside_count) == (is_freed, not is_freed)

@@ -3,6 +3,7 @@
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from dynamo.errors import NotReady
 from dynamo.kernel.rebalance import record_review
@@ -295,7 +296,27 @@ def test_new_disks_tell_a_restored_node_of_the_deletes_before_their_time(case):
     if "down" in case:
         fleet.world.run_for(10)
         fleet.start(2)
-    assert (fleet.served(kept_paths + paths), fleet.count_set_aside()) == (kept_paths, 0)
+    assert (fleet.served(kept_paths + paths), fleet.count_set_aside()) == (kept_paths, len(paths))
+
+
+@pytest.mark.long
+def test_a_new_disk_that_runs_during_a_restore_erases_no_restored_file():
+    fleet = RestoredFleet()
+    paths = fleet.write("f")
+    snapshots = {machine: fleet.copy_disk(machine) for machine in (1, 2)}
+    fleet.purge(paths)
+    fleet.restore(3, None)
+    fleet.start(3)
+    fleet.await_health(ALL)
+    fleet.kill(1, 2)
+    for machine, snapshot in snapshots.items():
+        fleet.restore(machine, snapshot)
+        fleet.start(machine)
+        fleet.world.run_for(3)
+    assert (fleet.served(paths), fleet.count_set_aside()) == ([], 2 * len(paths))
+    ids = [file["id"] for file in call(fleet, 1, "GET", "/v1/aside")["files"]]
+    call(fleet, 1, "POST", "/v1/aside/restore", {"member": "n1", "ids": ids})
+    assert fleet.served(paths) == paths
 
 
 @pytest.mark.long
@@ -311,7 +332,7 @@ def test_a_node_that_joins_inherits_the_journal():
     fleet.world.run_for(2)
     old, new = (purge_journal.read_page(h.drive.view(), b"") for h in fleet.world.hosts.values())
     assert old[1]
-    assert new == old
+    assert new == (old[0], [replace(each, is_inherited=True) for each in old[1]], old[2])
 
 
 @pytest.mark.long
