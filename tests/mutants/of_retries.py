@@ -160,7 +160,7 @@ MUTANTS = (
         lambda: chunks.test_a_handoff_replaces_the_corrupt_chunks_of_its_target(False, None),
         Edit(
             "dynamo.kernel.handover.verification:CopyVerifier.deliver_hint",
-            "await self._verify_content(owner, merge, digests[start:])",
+            "await self._verify_content([owner], merge, digests[start:])",
             "pass",
         ),
     ),
@@ -171,8 +171,8 @@ MUTANTS = (
         lambda: chunks.test_a_node_that_drops_a_file_replaces_the_corrupt_chunks_of_its_owner(None),
         Edit(
             "dynamo.kernel.handover.verification:CopyVerifier.read_back",
-            "for owner in owners)",
-            "for owner in ())",
+            "_verify_content(owners,",
+            "_verify_content((),",
         ),
     ),
     _without(

@@ -14,6 +14,7 @@ from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.rules.scheme import K_MAX
 from dynamo.features.erasure_coding.rules.tail_split import STRIPES_MAX, locate_pieces
 from dynamo.kernel.coordinator.bodies.downloads import CHUNK_HEDGE_DELAY_S, ChunkOrigin
+from dynamo.kernel.coordinator.extension_points import ReadMeter
 from dynamo.kernel.model.chunk_spans import ChunkSpan
 from dynamo.kernel.model.formats.fragments import Cut
 from dynamo.kernel.model.record import RecordId, Version
@@ -60,9 +61,13 @@ class DownloadSourceSelector:
     def has_code(self, bucket_id: bytes) -> bool:
         return bucket_id in self.readers.plans.watched_buckets
 
-    async def count_spare_hosts(self, record_id: RecordId, version: Version) -> int:
+    async def count_spare_hosts(
+        self, record_id: RecordId, version: Version, meter: ReadMeter
+    ) -> int:
         readers = self.readers
-        return await count_spare_hosts(readers.plans, readers.clock, record_id, version.chunks)
+        return await count_spare_hosts(
+            readers.plans, readers.clock, record_id, version.chunks, meter
+        )
 
 
 @attrs.frozen

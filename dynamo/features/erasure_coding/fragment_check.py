@@ -15,6 +15,7 @@ from dynamo.errors import DynamoError
 from dynamo.features.erasure_coding.chunk_lookup import WINDOW
 from dynamo.features.erasure_coding.messages import FindChunks, FoundReply, ListFragments
 from dynamo.features.erasure_coding.plans import CodePlanRegistry
+from dynamo.kernel.coordinator.extension_points import ReadMeter
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.model.formats.fragments import content_id
 from dynamo.kernel.model.record import RecordId
@@ -26,7 +27,11 @@ from dynamo.runtime.outcomes import gather_results
 
 
 async def count_spare_hosts(
-    plans: CodePlanRegistry, clock: IReactorTime, record_id: RecordId, chunks: Sequence[bytes]
+    plans: CodePlanRegistry,
+    clock: IReactorTime,
+    record_id: RecordId,
+    chunks: Sequence[bytes],
+    meter: ReadMeter,
 ) -> int:
     """Return how many hosts the file with these chunks can lose. Negative if it is unreadable.
 
@@ -40,8 +45,10 @@ async def count_spare_hosts(
     content = content_id(chunks)
     spares = []
     for digest in _list_window_starts(chunks):
+        await meter.throttle()
         request = FindChunks(*record_id, digest)
         spares.append(await _check_window(plans, clock, request, content, owners))
+        meter.chunks_read += min(len(chunks), WINDOW)  # An estimate suffices.
         if spares[-1] < 0:
             break
     return min(spares, default=-1)

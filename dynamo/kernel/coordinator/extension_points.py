@@ -127,6 +127,14 @@ class Cipher(Protocol):
         """Return a function that decrypts consecutive bytes of a file from offset `start`."""
 
 
+class ReadMeter(Protocol):
+    """Paces and counts the reads of a verification. `CopyVerifier` implements it."""
+
+    chunks_read: int
+
+    async def throttle(self) -> None: ...
+
+
 class ErasureCodedReader(Protocol):
     """Reads erasure-coded content. Implemented by `dynamo.features.erasure_coding`."""
 
@@ -141,7 +149,9 @@ class ErasureCodedReader(Protocol):
     def has_code(self, bucket_id: bytes) -> bool:
         """Return True if a bucket is known to have, or to have had, an erasure code."""
 
-    async def count_spare_hosts(self, record_id: RecordId, version: Version) -> int:
+    async def count_spare_hosts(
+        self, record_id: RecordId, version: Version, meter: ReadMeter
+    ) -> int:
         """Return how many hosts may fail once this member has dropped its full copy of a version.
 
         The result is negative if the version would be unreadable.

@@ -114,10 +114,11 @@ class HandoverGate:
         self, file_id: bytes, file: SetAsideFile, live: Version
     ) -> AsideReceipt:
         """Allow dropping a set-aside file that a majority read has just returned as `live`."""
+        record_id = (file.bucket_id, file.key)
         is_last_full_copy = live.coded and not file.version.coded
         if is_last_full_copy and (
             self._coded is None
-            or await self._coded.count_spare_hosts((file.bucket_id, file.key), file.version) < 1
+            or await self._coded.count_spare_hosts(record_id, file.version, self.begin(None)) < 1
         ):
             raise NotReady(
                 "The cluster has it erasure-coded, but lacks fragments, so this copy stays. Try "

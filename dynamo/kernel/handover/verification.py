@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import chain
 
 import attrs
 from msgspec.structs import replace
@@ -84,16 +85,17 @@ class CopyVerifier:
         with self._records.in_flight.track():
             await self._confirm_record(merge, owners[0])
         if digests := sorted(merge.record.chunk_digests()):
-            await gather_results(self._verify_content(owner, merge, digests) for owner in owners)
+            await self._verify_content(owners, merge, digests)
         return self._confirm(merge)
 
     async def deliver(
-        self, merge: Merge, owner: str, source: FetchChunk | None = None
+        self, merge: Merge, *owners: str, source: FetchChunk | None = None
     ) -> VerifiedCopy:
-        """Have an owner commit a record and verify its content."""
-        await self._commit(merge, owner, source)
+        """Have owners commit a record and verify its content."""
+        for owner in owners:
+            await self._commit(merge, owner, source)
         if digests := sorted(merge.record.chunk_digests()):
-            await self._verify_content(owner, merge, digests)
+            await self._verify_content(owners, merge, digests)
         return self._confirm(merge)
 
     async def deliver_to_owners(self, merge: Merge, source: FetchChunk | None) -> VerifiedCopy:
@@ -103,12 +105,12 @@ class CopyVerifier:
         owners: dict[str, None] = {}
         for ring in filter(None, (view.ring, view.second_ring)):
             owners |= dict.fromkeys(ring.owners(ring.partition(merge.bucket_id, merge.key), copies))
+        live_owners = [owner for owner in owners if owner == view.name or view.is_healthy(owner)]
+        copy = await self.deliver(merge, *live_owners, source=source)
         for owner in owners:
-            if owner == view.name or view.is_healthy(owner):
-                await self.deliver(merge, owner, source)
-            elif merge.record.has_history():
+            if owner not in live_owners and merge.record.has_history():
                 await self._commit(replace(merge, hint_for=owner), view.name, source)
-        return self._confirm(merge)
+        return copy
 
     async def deliver_hint(
         self, merge: Merge, owner: str, progress: PartialCopy | None
@@ -129,7 +131,7 @@ class CopyVerifier:
         if stop < len(digests):
             await self._verify_chunks(owner, merge, digests[start:stop])
             return PartialCopy(context, stop)
-        await self._verify_content(owner, merge, digests[start:])
+        await self._verify_content([owner], merge, digests[start:])
         return self._confirm(merge)
 
     def confirm_unneeded(self, record_id: RecordId, record: Record) -> VerifiedCopy:
@@ -179,15 +181,23 @@ class CopyVerifier:
             record = record.as_unsettled()  # That release stores the tombstone, but drops the flag.
         return reply.record.covers(record, latest=merge.latest)
 
-    async def _verify_content(self, owner: str, merge: Merge, digests: Sequence[bytes]) -> None:
-        """Verify a record's remaining chunks, and the fragments of what the owner has encoded."""
+    async def _verify_content(
+        self, owners: Sequence[str], merge: Merge, digests: Sequence[bytes]
+    ) -> None:
+        """Verify a record's remaining chunks, and the fragments of what any owner has encoded."""
         record_id = (merge.bucket_id, merge.key)
-        record = await self._verify_chunks(owner, merge, digests)
-        # An owner that has encoded the file may still have chunks that it is about to free.
-        if record is None and self._coded and self._coded.has_code(merge.bucket_id):
-            record = (await self.view.replica(owner).call(Read(*record_id, True))).record
-        for version in record.versions if record else ():
-            if version.coded and version.chunks in merge.record.chunk_lists():
+
+        async def verify(owner: str) -> Sequence[Version]:
+            record = await self._verify_chunks(owner, merge, digests)
+            # An owner that has encoded the file may still have chunks that it is about to free.
+            if record is None and self._coded and self._coded.has_code(merge.bucket_id):
+                record = (await self.view.replica(owner).call(Read(*record_id, True))).record
+            return record.versions if record else ()
+
+        full_copies = merge.record.chunk_lists()
+        for version in chain.from_iterable(await gather_results(map(verify, owners))):
+            if version.coded and version.chunks in full_copies:
+                full_copies.remove(version.chunks)
                 await self._require_fragments(record_id, version)
 
     async def _verify_chunks(
@@ -209,7 +219,7 @@ class CopyVerifier:
         return record
 
     async def _require_fragments(self, record_id: RecordId, version: Version) -> None:
-        if self._coded is None or await self._coded.count_spare_hosts(record_id, version) < 0:
+        if self._coded is None or await self._coded.count_spare_hosts(record_id, version, self) < 0:
             raise ChunkUnavailable("too few of the file's fragments are on the nodes that are up")
 
     async def _repair_chunk(self, target: Replica, digest: bytes) -> None:

@@ -1,7 +1,7 @@
 """Which fragments and replicas count before a copy of an erasure-coded file is dropped."""
 
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -37,6 +37,7 @@ class Holders:
         self.view = StubView(*NAMES)
         self.view.second_ring = None
         self.copies = {}
+        self.meter = AsyncMock(chunks_read=0)
         self.records = SimpleNamespace(buckets=SimpleNamespace(copies_of=self.copies.get))
 
     def all_members(self):
@@ -46,10 +47,10 @@ class Holders:
         assert record_id == KEY
         return NAMES[:4]
 
-    def store(self, name, shard, *, content=CONTENT, is_coded=False, bad_chunks=(), faults=()):
+    def store(self, name, shard, *, content=CONTENT, is_coded=False, bad_chunks=(), responders=()):
         def respond(op):
-            if type(op) in faults:
-                return faults[type(op)](op)
+            if type(op) in responders:
+                return responders[type(op)](op)
             if isinstance(op, ChunksVerify):
                 return ChunksReply([digest for digest in op.digests if digest in bad_chunks])
             assert (op.bucket_id, op.key) == KEY
@@ -68,7 +69,9 @@ class Holders:
             self.store(name, (2, index))
 
     def count_spare_hosts(self, chunks=CHUNKS):
-        return self.view.run(fragment_check.count_spare_hosts(self, self.view.clock, KEY, chunks))
+        return self.view.run(
+            fragment_check.count_spare_hosts(self, self.view.clock, KEY, chunks, self.meter)
+        )
 
     def list_searches(self, member):
         requests = [op for name, op in self.view.sent if name == member]
@@ -84,6 +87,8 @@ def holders(monkeypatch):
 def test_the_likely_holders_suffice_if_they_can_read_every_window(holders):
     holders.encode()
     assert holders.count_spare_hosts() == 1
+    assert holders.meter.throttle.await_count == len(WINDOW_STARTS)
+    assert holders.meter.chunks_read == len(WINDOW_STARTS) * fragment_check.WINDOW
     holders.view.mark_down("n4")
     assert holders.count_spare_hosts() == 0
     searches = list(map(holders.list_searches, ("n3", "n4", "n5")))
@@ -104,9 +109,9 @@ def test_the_other_members_are_asked_for_what_the_likely_holders_lack(holders):
     [
         *({"bad_chunks": [digest]} for digest in WINDOW_STARTS),
         {"content": content_id((*CHUNKS, b"appended"))},
-        {"faults": {FindChunks: hang}},
-        {"faults": {ListFragments: refuse}},
-        {"faults": {ChunksVerify: refuse}},
+        {"responders": {FindChunks: hang}},
+        {"responders": {ListFragments: refuse}},
+        {"responders": {ChunksVerify: refuse}},
     ],
 )
 def test_a_fragment_counts_only_if_it_is_of_this_content_and_has_been_read(holders, defect):
@@ -129,6 +134,18 @@ def test_a_replica_counts_only_on_another_member_that_remains_an_owner(holders, 
     view.sent.clear()
     assert holders.count_spare_hosts() == -1
     assert not any(isinstance(op, ChunksVerify) for _, op in view.sent)
+
+
+def test_a_members_own_replica_does_not_count_beside_its_fragment(holders):
+    holders.store(
+        "n1",
+        (2, 0),
+        responders={
+            FindChunks: lambda op: FoundReply(1, [REPLICA, (2, 0)], [op.digest], []),
+            ListFragments: lambda op: FragmentsReply([("id", CONTENT, False)], [(CONTENT, 2, 0)]),
+        },
+    )
+    assert holders.count_spare_hosts() == -1
 
 
 @pytest.mark.parametrize("record", [{"content": b"other"}, {"is_coded": True}])

@@ -108,7 +108,8 @@ def test_a_full_copy_stays_set_aside_unless_the_fragments_survive_a_failure(
 ):
     file = SetAsideFile(*KEY, replace(FILE.versions[0], coded=is_copy_coded))
 
-    async def count_spare_hosts(record_id, version):
+    async def count_spare_hosts(record_id, version, meter):
+        await meter.throttle()
         assert (record_id, version) == (KEY, file.version)
         return spare
 

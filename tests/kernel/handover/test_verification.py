@@ -118,6 +118,7 @@ class Sender:
         self.pause_count = 0
         self.coded_buckets = set()
         self.spare_hosts = -1
+        self.fragment_meters = []
         self.budgets = Mock()
         self.gate = HandoverGate(self.view, self.disk.records, Mock(), self)
         self.verifier = self.gate.begin(self)
@@ -128,7 +129,8 @@ class Sender:
     def has_code(self, bucket_id):
         return bucket_id in self.coded_buckets
 
-    async def count_spare_hosts(self, record_id, version):
+    async def count_spare_hosts(self, record_id, version, meter):
+        self.fragment_meters.append(meter)
         assert (record_id, version.chunks) == (KEY, tuple(DIGESTS))
         return self.spare_hosts
 
@@ -218,6 +220,15 @@ def test_an_owner_that_has_encoded_the_file_needs_fragments(
     sender.spare_hosts = 0
     assert hand_over() == sender.copy_of(FILE)
     assert owner.chunks == unused_chunks
+
+
+def test_the_fragments_are_read_once_for_all_owners(sender):
+    sender.spare_hosts = 0
+    for name in ("n2", "n3"):
+        sender.replicas[name].store(as_coded(FILE), {})
+    sender.read_back(owners=["n2", "n3"])
+    sender.deliver_to_owners()
+    assert sender.fragment_meters == [sender.verifier] * 2
 
 
 def test_a_node_without_erasure_coding_relies_on_no_fragments(sender, owner):
