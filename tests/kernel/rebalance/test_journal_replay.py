@@ -388,3 +388,11 @@ def test_a_first_hand_journal_is_preferred_if_it_is_as_long_and_can_be_read(
         node.view.responders["n3"] = lambda op: refuse(op) if op.start else JournalReply(COMPLETE)
     node.run()
     assert (node.replay.freed_count, node.replay.aside_count) == (is_freed, not is_freed)
+
+
+def test_the_history_has_the_stored_facts(node):
+    node.view.identity.standing.served_at_ms = 1
+    node.view.identity.node_state.is_refilling = True
+    history = node.view.readiness.history
+    assert history.may_have_undone(make_round(PURGED))
+    assert history.is_recovering

@@ -10,7 +10,8 @@ from dynamo.errors import NotReady
 from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.proposals import Proposal
-from dynamo.kernel.model.isolated_writes import mark_isolated
+from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
+from dynamo.kernel.model.isolated_writes import CLOCK_SKEW_MS, mark_isolated
 from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.rebalance import record_review
 from dynamo.kernel.rebalance.record_review import RecordReviewer, RecordVerdict
@@ -316,3 +317,9 @@ def test_a_node_that_stops_ends_its_review(node):
     with pytest.raises(NotReady, match="stopping"):
         node.review()
     assert node.disk.read(KEY) == FILE
+
+
+@pytest.mark.parametrize(("later_ms", "verdict"), [(0, UNVERIFIED), (1, SET_ASIDE)])
+def test_a_file_that_may_predate_an_unverified_merge_stays(node, later_ms, verdict):
+    node.view.identity.standing.merged_at_ms = 1000
+    assert node.judge(make_rival((1000 + CLOCK_SKEW_MS + later_ms) << LOGICAL_BITS)) is verdict

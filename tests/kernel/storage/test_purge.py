@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from twisted.internet.defer import Deferred
 
 from dynamo.kernel.merkle import fingerprint
 from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
+from dynamo.kernel.model.purge_evidence import JournalCoverage, JournalRound, make_evidence
 from dynamo.kernel.model.receipts import BucketReceipt, Receipt
 from dynamo.kernel.model.record import CONTEXT_LONG, EMPTY, Record
 from dynamo.kernel.storage.bucket_table import BucketTable
@@ -15,6 +17,7 @@ from dynamo.kernel.storage.records import (
     key_index,
     proposal_rows,
     purge,
+    purge_journal,
     record_rows,
     row_keys,
 )
@@ -145,3 +148,23 @@ def test_a_bucket_is_purged_in_bounded_steps(monkeypatch):
         == disk.rows(HELD)
         == 3
     )
+
+
+def test_only_a_purgeable_record_is_evidence():
+    disk = FullDisk()
+    disk.put(b"live", draft("file"))
+    tombstone = disk.delete(b"deleted")
+    candidates = list(map(disk.candidate, (b"absent", b"live", b"deleted")))
+    assert disk.run(purge.collect_evidence, candidates) == {2: make_evidence(tombstone)}
+
+
+def test_a_full_disk_records_a_gap_in_place_of_a_round():
+    def store(records, journal_round):
+        return Deferred.fromCoroutine(purge.store_round(records, journal_round))
+
+    disk = FullDisk()
+    first_round = JournalRound(1, 1, 10, b"entries")
+    now(store(disk.records, first_round))
+    disk.run(store, JournalRound(2, 1, 20, b"entries"))
+    page = purge_journal.read_page(disk.engine.view(), b"")
+    assert page == (JournalCoverage(2, 2, 20), [first_round], None)

@@ -72,3 +72,71 @@ def test_a_corrupt_row_is_a_gap_before_and_after_its_removal(index):
     commit(engine, purge_journal.delete_corrupt_row, row)
     commit(engine, purge_journal.append_round, JournalRound(2, 2, 7, b"entries"))
     assert read_all(engine)[0] == JournalCoverage(1, 2, 7)
+
+
+def make_round(generation):
+    return JournalRound(generation, 1, 10 * generation, b"entries")
+
+
+def append(engine, *generations):
+    """Store a round of each generation, and return the header."""
+    for generation in generations:
+        commit(engine, purge_journal.append_round, make_round(generation))
+    return purge_journal.read_header(engine.view())
+
+
+@pytest.fixture
+def round_bytes():
+    return append(MemoryEngine(), 1).size
+
+
+def test_pages_have_a_bounded_size_and_the_positions_of_earlier_releases(monkeypatch):
+    engine = MemoryEngine()
+    append(engine, 1, 2, 3, 4, 5)
+    _, data = next(engine.view().scan(PURGES, b"r"))
+    for excess, stop in ((0, 4), (1, 5)):
+        monkeypatch.setattr(purge_journal, "PAGE_BYTES", 2 * len(data) + excess)
+        _, rounds, start = purge_journal.read_page(engine.view(), purge_journal.position_after(1))
+        assert rounds == list(map(make_round, range(2, stop)))
+        assert start == stop.to_bytes(8) + (1).to_bytes(8)
+
+
+@pytest.mark.parametrize(("index", "count"), [(0, 2), (1, 1)], ids=["header", "round"])
+def test_the_size_stays_exact_after_a_repeated_round_and_a_corrupt_row(round_bytes, index, count):
+    engine = MemoryEngine()
+    assert append(engine, 1, 2, 2).size == 2 * round_bytes
+    row, data = list(engine.view().scan(PURGES, b""))[index]
+    engine.commit([lambda txn: txn.put(PURGES, row, data[::-1])])
+    commit(engine, purge_journal.delete_corrupt_row, row)
+    assert append(engine).size == count * round_bytes
+    assert append(engine).coverage.after == (2 if index else 0)
+
+
+def test_a_gap_has_the_stamp_of_its_last_round_or_else_of_the_next(monkeypatch, round_bytes):
+    monkeypatch.setattr(purge_journal, "JOURNAL_BYTES_MAX", 2 * round_bytes)
+    engine = MemoryEngine()
+    assert append(engine, 1, 2, 3, 4).coverage == JournalCoverage(2, 4, 20)
+    commit(engine, purge_journal.record_gap, 3, 25)
+    assert append(engine).coverage == JournalCoverage(3, 4, 25)
+    assert append(engine, 5).coverage == JournalCoverage(3, 5, 30)
+    commit(engine, purge_journal.record_gap, 6, None)
+    monkeypatch.setattr(purge_journal, "JOURNAL_BYTES_MAX", 0)
+    assert append(engine, 6).coverage == JournalCoverage(6, 6, None)
+
+
+@pytest.mark.parametrize(
+    ("source_after", "stored", "expected"),
+    [
+        (1, (2, 3, 4), JournalCoverage(1, 4, 15)),
+        (1, (3, 4), JournalCoverage(3, 4, 30)),
+        (1, (), JournalCoverage(4, 4, 45)),
+        (4, (2, 3, 4), JournalCoverage(4, 4, 45)),
+    ],
+)
+def test_a_journal_is_extended_only_by_copies_that_have_not_expired(source_after, stored, expected):
+    engine = MemoryEngine()
+    commit(engine, purge_journal.record_gap, 4, 45)
+    append(engine, *stored)
+    source = JournalCoverage(source_after, 9, 15)
+    commit(engine, purge_journal.extend_coverage, 4, source, make_round(2))
+    assert append(engine).coverage == expected
