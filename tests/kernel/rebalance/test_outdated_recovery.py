@@ -353,6 +353,7 @@ def test_the_doubt_after_a_merge_is_shown_until_the_owners_have_the_files():
     assert is_shown()
     fleet.start(3)
     fleet.wait_until(lambda: not is_shown(), "The doubt did not end")
+    fleet.world.run_for(1)  # The end is stored in the background.
     fleet.kill(1)
     assert fleet.get(2, "b/k").status == 200
     fleet.start(1)
