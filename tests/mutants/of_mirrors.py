@@ -1,6 +1,6 @@
 """Mutants of mirrors: each leaves out one rule of docs/internals/features/mirrors.md.
 
-`tests.sim.test_mirrors` has a seed of `dynamo.sim.mirrors` that finds each.
+`tests.sim.test_mirrors` searches for a seed of `dynamo.sim.mirrors` that finds each.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ MUTANTS = (
     Mutant(
         "merge-drops-a-side",
         "A merge takes no new versions from the other record.",
-        ("I1", "I6"),
+        ("I1", "I6", "I9"),
         (
             Edit(
                 f"{RECORD}.merge",

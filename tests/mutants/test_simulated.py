@@ -1,47 +1,49 @@
-"""A short version of `make mutants` for each run of the tests, with mutants that are found fast."""
+"""The simulator's oracle notices mutants. No test here needs a particular seed."""
 
 from __future__ import annotations
 
+import re
+
+import attrs
 import pytest
 
-from tests.mutants.hunt import SOUND, Hunt, hunt_all
-from tests.mutants.registry import MUTANTS
+from dynamo.sim.run import run
+from tests.mutants.hunt import SOUND, Hunt, Kill, hunt_all
+from tests.mutants.patch import applied
+from tests.mutants.recovery_scripts import SCRIPTS, SYMPTOMS
+from tests.mutants.registry import MUTANTS, PRESETS
+from tests.sim.test_seeds import SAMPLE
+from tests.support.random_seeds import find_seed
 
 pytestmark = pytest.mark.long
 
-QUICK = ("dot-counted-from-context", "merge-drops-a-side")
 
-
-def test_the_first_seed_finds_some_mutants() -> None:
-    """`make mutants` tries all mutants, and also the unchanged program."""
-    hunts = [Hunt(name, (1,)) for name in QUICK]
-    kills = {kill.name: kill for kill in hunt_all(hunts, jobs=2, cpu_per_seed=60)}
-    for name in QUICK:
-        assert kills[name].word == "caught", (name, kills[name].text)
-
-
-def test_a_random_operator_finds_a_mutant() -> None:
-    """If a change of timing spoils the known seed, another one finds the mutant."""
-    name = "unreadable-counts-as-absent"
-    seeds = (4, *range(1, 61))
-    (kill,) = hunt_all([Hunt(name, seeds, "operator")], jobs=1, cpu_per_seed=60)
-    assert kill.word == "caught", kill.text
-    assert kill.invariant in MUTANTS[name].invariants, kill.text
-    (sound,) = hunt_all([Hunt(SOUND, (kill.seed,), "operator")], jobs=1, cpu_per_seed=120)
-    assert sound.word == "survived", sound.text
+def run_seed(mutant: str, seed: int, preset: str | None) -> Kill:
+    (kill,) = hunt_all([Hunt(mutant, (seed,), preset)], jobs=1, cpu_per_seed=120)
+    assert kill.word != "failed", kill.text
+    return kill
 
 
 @pytest.mark.parametrize(
-    ("name", "seed"),
-    [
-        ("bootstrap-hides-bucket", 4),
-        ("late-volumes-lose-files", 47),
-        ("late-node-hides-new-writes", 23608),
-        ("cluster-restore-hides-files", 79),
-        ("eviction-hides-offline-writes", 221),
-    ],
+    "name", ["dot-counted-from-context", "merge-drops-a-side", "unreadable-counts-as-absent"]
 )
-def test_a_combined_run_finds_a_former_fault(name: str, seed: int) -> None:
-    """`make mutants ARGS="--only NAME --seeds 300"` finds a new seed after a change of timing."""
-    (kill,) = hunt_all([Hunt(name, (seed,), "")], jobs=1, cpu_per_seed=120)
-    assert kill.word == "caught", kill.text
+def test_a_random_run_finds_a_mutant(name: str) -> None:
+    """`make mutants` tries all mutants."""
+    preset = PRESETS.get(name)
+    seed = find_seed(
+        lambda seed: run_seed(name, seed, preset).invariant in MUTANTS[name].invariants
+    )
+    if preset is not None or seed not in SAMPLE:  # `test_seeds` runs those without a mutant.
+        sound = run_seed(SOUND, seed, preset)
+        assert sound.word == "survived", sound.text
+
+
+@pytest.mark.parametrize("name", SCRIPTS)
+def test_a_combined_run_finds_a_former_fault(name: str) -> None:
+    def describe_violations(seed: int) -> str:
+        violations = run(attrs.evolve(SCRIPTS[name], seed=seed)).tally.violations
+        return "\n".join(f"{each.invariant}: {each.message}" for each in violations)
+
+    with applied(MUTANTS[name]):
+        seed = find_seed(lambda seed: re.search(SYMPTOMS[name], describe_violations(seed)), 10)
+    assert describe_violations(seed) == ""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 
 import pytest
 
@@ -14,6 +15,7 @@ from dynamo.sim.combined.plan import draw
 from dynamo.sim.run import run
 from tests.mutants.first_violation import Found, stopping_at_the_first
 from tests.support.commanded_cluster import CommandedCluster
+from tests.support.random_seeds import find_seed
 
 pytestmark = pytest.mark.long
 
@@ -29,10 +31,15 @@ def test_the_diagnosis_agrees_with_requests(seed: int) -> None:
 
 
 def test_a_run_notices_a_wrong_diagnosis(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(AvailableOwnerCount, "spare_for_read", lambda self, quorum: 1)
-    with pytest.raises(Found), stopping_at_the_first() as violations:
-        run(draw(1, "diagnosis"))
-    assert "but the diagnosis is" in violations[0][1]
+    def describe_violation(seed: int) -> str:
+        with suppress(Found), stopping_at_the_first() as violations:
+            run(draw(seed, "diagnosis"))
+        return violations[0][1] if violations else ""
+
+    with monkeypatch.context() as patch:
+        patch.setattr(AvailableOwnerCount, "spare_for_read", lambda self, quorum: 1)
+        seed = find_seed(lambda seed: "but the diagnosis is" in describe_violation(seed))
+    assert describe_violation(seed) == ""
 
 
 def count_readable(cluster: CommandedCluster) -> int:

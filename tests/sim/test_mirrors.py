@@ -8,16 +8,16 @@ from dynamo.sim.mirrors.scenario import MirrorScenario
 from dynamo.sim.mirrors.sites import MirrorViolation
 from tests.mutants.of_mirrors import MUTANTS
 from tests.mutants.patch import applied
-from tests.support.random_seeds import limit_seeds
+from tests.support.random_seeds import find_seed, limit_seeds
 
 pytestmark = pytest.mark.long
 
-FINDING = {
-    "mirror-has-no-blind-spots": (1, "is at neither site"),
-    "mirror-overwrites-foreign-copies": (1, "is at neither site"),
-    "mirror-announces-nothing": (4, "without a reason"),
+SYMPTOMS = {
+    "mirror-has-no-blind-spots": "is at neither site",
+    "mirror-overwrites-foreign-copies": "is at neither site",
+    "mirror-announces-nothing": "without a reason",
 }
-"""For each mutant a seed that finds it, and words of the complaint."""
+"""Words of the violation that each mutant causes."""
 
 
 @pytest.mark.parametrize("seed", limit_seeds([1, 2, 4, 19, *range(20, 50)], in_ci=8))
@@ -27,8 +27,16 @@ def test_no_content_is_lost_under_faults(seed):
     assert days.event_counts["changes"] >= 10
 
 
+def describe_violation(seed):
+    try:
+        MirrorScenario(seed).play()
+    except MirrorViolation as violation:
+        return str(violation)
+    return ""
+
+
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_seed_detects_an_unsafe_mirror(mutant):
-    seed, words = FINDING[mutant.name]
-    with applied(mutant), pytest.raises(MirrorViolation, match=words):
-        MirrorScenario(seed).play()
+    with applied(mutant):
+        seed = find_seed(lambda seed: SYMPTOMS[mutant.name] in describe_violation(seed))
+    assert describe_violation(seed) == ""

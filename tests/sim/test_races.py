@@ -58,3 +58,4 @@ def test_the_oracle_notices_several_winners():
     with applied(MUTANTS["conditional-write-ignored"]):
         violations = short_run(creates).tally.violations
     assert any("no order explains" in violation.message for violation in violations)
+    assert not short_run(creates).tally.violations

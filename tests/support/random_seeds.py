@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import random
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import pytest
@@ -17,6 +17,14 @@ NEW_SEED = "NEW_SEED"
 def draw_new_seed() -> None:
     """Draw the seed for this run, unless one is given. The workers of pytest inherit it."""
     os.environ.setdefault(NEW_SEED, str(random.randrange(10**6, 10**9)))
+
+
+def find_seed(has_symptom: Callable[[int], object], count: int = 60) -> int:
+    """Return the first seed that shows a planted fault. Any change of timing may alter which."""
+    seed = next(filter(has_symptom, range(1, count + 1)), None)
+    assert seed is not None, f"None of {count} seeds shows the fault."
+    print(f"Seed {seed} shows the fault.")
+    return seed
 
 
 def repetition(*values: Any, id: str | None = None) -> Any:
