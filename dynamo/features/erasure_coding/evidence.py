@@ -116,7 +116,7 @@ class ContentSurvey:
         measure = self.plans.records.chunks.measure
         if not (chunks := fragment.own_chunks):
             return 0
-        return measure(chunks[0])[0] * (len(chunks) - 1) + measure(chunks[-1])[0]
+        return measure(chunks[0]).stored * (len(chunks) - 1) + measure(chunks[-1]).stored
 
 
 def is_older_member(plans: CodePlanRegistry, name: str) -> bool:

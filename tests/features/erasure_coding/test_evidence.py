@@ -10,15 +10,18 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.errors import PeerProtocolError
-from dynamo.features.erasure_coding import evidence, messages, orphans
+from dynamo.features.erasure_coding import evidence, garbage_collection, messages, orphans
 from dynamo.features.erasure_coding.checkpoint import CHECKPOINT
 from dynamo.features.erasure_coding.rules.evidence import ContentState, combine_states
-from dynamo.kernel.model.formats.fragments import content_id
+from dynamo.kernel.model.formats.fragments import Fragment, content_id
 from dynamo.kernel.model.formats.versions import make_version_id, record_key
+from dynamo.kernel.model.record import EMPTY, Record, Version
+from dynamo.kernel.replica.tombstone_responder import ring_id
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.records import fragment_rows, record_rows, set_aside, superseded_contents
-from dynamo.kernel.wire.protocol import RELEASE_0_8
+from dynamo.kernel.wire.protocol import RELEASE_0_7, RELEASE_0_8, UNKNOWN
 from tests.features.erasure_coding.cluster import CodedCluster, content
+from tests.features.erasure_coding.test_full_cluster import begin_removal
 from tests.support.set_aside import remove_all
 
 BODY = content(500)
@@ -71,6 +74,10 @@ class OneFile(CodedCluster):
     def read_evidence(self, name: str):
         return superseded_contents.read_evidence(self.nodes[name].engine.view(), self.prefix)
 
+    def fill_stores(self) -> None:
+        for node in self.up:
+            node.engine._free_space = lambda: -1
+
     def downgrade(self, name: str) -> None:
         for node in self.up:
             if node.name != name:
@@ -119,6 +126,14 @@ def test_an_earlier_delete_does_not_free_equal_content_whose_records_are_missing
     assert (cluster.collect(), len(cluster.list_orphans())) == (3, 1)
     reply = cluster.ask(cluster.second, messages.FragmentsSetAside((cluster.content,)))
     assert reply.superseded == (False,)
+
+
+def test_full_stores_keep_the_evidence_and_free_the_fragments():
+    cluster = OneFile()
+    cluster.fill_stores()
+    cluster.remove()
+    assert cluster.collect() == 0
+    assert cluster.ask("n1", messages.BucketsFreed((cluster.bucket_id,))).yes == (False,)
 
 
 def test_a_fragment_that_is_committed_after_the_purge_is_freed():
@@ -223,6 +238,23 @@ def test_a_leaving_member_waits_for_the_consent_to_an_unreadable_orphan():
     assert (rebalance.stay_reason(), cluster.placed()) == ("", {})
 
 
+def test_another_content_of_the_key_has_its_own_state():
+    cluster = OneFile()
+    other = (cluster.bucket_id, b"k", bytes(16))
+    row = fragment_rows.row_key(*other, 4, 3)
+    empty_fragment = Fragment(b"k", (b"a", b"b"), 4, 3)
+    cluster.commit("n1", partial(fragment_rows.put_fragment, row=row, fragment=empty_fragment))
+    assert cluster.run(cluster.freeing.survey.collect([other])) == {
+        other: ContentState(fragments=1)
+    }
+
+
+def test_a_record_that_only_leaves_a_member_is_no_evidence():
+    version = Version("a", 1, 1, b"", 2, "", chunk_size=1, chunks=(b"x", b"y"))
+    dropped = evidence.list_dropped_contents(b"b", b"k", Record({"a": 1}, (version,)), EMPTY)
+    assert list(dropped.values()) == [False]
+
+
 def test_an_incomplete_reply_is_an_error():
     cluster = OneFile()
     handlers = cluster.nodes[cluster.third].local.handlers
@@ -242,6 +274,7 @@ def test_old_evidence_expires_unless_its_fragment_is_still_here(monkeypatch):
             return superseded_contents.list_prefixes(txn)
 
         assert add(b"1", b"2", b"1", b"3") == [b"1", b"2", b"3"]
+        assert next(txn.keys("superseded", b"q")) == b"q" + (2).to_bytes(8)
         superseded_contents.delete_corrupt_row(b"n", txn, None)
         assert txn.get("superseded", b"n") is None
         assert add(b"4") == [b"1", b"3", b"4"]
@@ -274,13 +307,73 @@ def test_a_replayed_delete_is_evidence_for_what_may_have_fragments():
     assert cluster.read_evidence("n1") == cluster.record.context
 
 
+def begin_round(cluster: OneFile, name: str, contents) -> None:
+    ring = ring_id(cluster.nodes[name].view)
+    cluster.ask(name, messages.FragmentCheck(cluster.leader, ring, 1, contents))
+
+
+def test_a_purge_spares_a_key_that_was_written_since_the_check():
+    cluster = OneFile()
+    contents = (cluster.content,)
+    begin_round(cluster, "n1", contents)
+    assert cluster.content in cluster.nodes["n1"].erasure_coding.freeing.reminders
+    cluster.return_record("n1")
+    assert cluster.ask("n1", messages.FragmentPurge(cluster.leader, 1, contents)).yes == (False,)
+    assert (len(cluster.placed()), cluster.read_evidence("n1")) == (3, None)
+
+
+def test_a_purge_that_a_holder_cuts_short_is_repeated(monkeypatch):
+    monkeypatch.setattr(garbage_collection, "BATCH_CHUNKS_MAX", 1)
+    monkeypatch.setattr(garbage_collection, "BATCH", 3)
+    cluster = CodedCluster(3, "2+1")
+    for seed in "abcd":
+        cluster.put("n1", "k", content(200, seed), context={})
+    cluster.work("coding")
+    cluster.delete("n1", "k")
+    cluster.pass_time(1)
+    freeing = cluster.nodes[cluster.ranking("k")[0]].erasure_coding.freeing
+    *_, third, fourth = freeing.candidates
+    assert cluster.run(freeing.step())
+    assert (list(freeing.candidates), len(cluster.fragments("n1"))) == ([fourth, third], 2)
+    assert cluster.run(freeing.step())
+    assert cluster.placed() == {}
+
+
+def test_no_orphan_is_reported_while_a_member_that_may_have_the_record_is_down():
+    cluster = OneFile()
+    cluster.lose_records()
+    cluster.cut(cluster.third)
+    assert cluster.collect() == 3
+    assert f"{cluster.third} must be up" in cluster.freeing.failure_reason()
+    begin_removal(cluster, cluster.third)
+    cluster.run(cluster.freeing.step())
+    assert "removal must end" in cluster.freeing.wait_reason()
+    assert cluster.list_orphans() == ()
+
+
 # Earlier releases.
+
+
+def test_a_purge_by_a_leader_of_0_8_is_evidence_unless_it_is_only_for_leavers():
+    cluster = OneFile()
+    name = cluster.third
+    contents = (cluster.content,)
+    cluster.downgrade(cluster.leader)
+    begin_round(cluster, name, contents)
+    purge = partial(messages.FragmentPurge, cluster.leader, 1, contents)
+    assert cluster.ask(name, purge(is_for_leavers=True)).yes == (False,)
+    cluster.change(cluster.leader, cluster.second)
+    assert cluster.ask(name, purge(is_for_leavers=True)).yes == (True,)
+    assert (cluster.fragments(name), cluster.read_evidence(name)) == ([], None)
+    cluster.ask(name, purge())
+    assert cluster.read_evidence(name) == {}
 
 
 def test_a_member_of_0_8_is_asked_for_its_evidence_and_its_set_aside_files():
     cluster = OneFile()
     cluster.downgrade(cluster.third)
     handlers = cluster.nodes[cluster.third].local.handlers
+    cluster.fill_stores()
     del handlers[messages.ReadContentStates]
     cluster.lose_records()
     assert (cluster.collect(), cluster.list_orphans()) == (3, ())
@@ -290,6 +383,16 @@ def test_a_member_of_0_8_is_asked_for_its_evidence_and_its_set_aside_files():
     assert (state.is_set_aside, state.is_needed, state.is_deleted) == (True, True, False)
     reply = messages.FragmentsSetAsideReply(needed=(False,), superseded=(True,))
     assert cluster.collect() == 0
+
+
+@pytest.mark.parametrize(("version", "fragments"), [(RELEASE_0_7, 2), (UNKNOWN, 3)])
+def test_only_a_member_that_is_known_to_be_too_old_is_not_asked(version, fragments):
+    cluster = OneFile()
+    cluster.nodes[cluster.leader].view.protocol.older[cluster.third] = version
+    for node in cluster.up:
+        del node.local.handlers[messages.FragmentsSetAside]
+    states = cluster.run(cluster.freeing.survey.collect([cluster.content]))
+    assert states[cluster.content].fragments == fragments
 
 
 def test_a_leader_of_0_8_is_told_to_free_only_what_a_holder_knows_to_be_deleted():

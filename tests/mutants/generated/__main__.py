@@ -28,6 +28,10 @@ def name_of(mutant: Mutant) -> str:
 def check_module(module: str, entry: dict, only_survivors: bool) -> Counter[str]:
     """Test a module's mutants, print the findings, and return their counts."""
     mutants = list(generate_mutants(module))
+    if functions := entry.get("functions"):
+        mutants = [mutant for mutant in mutants if mutant.function.__name__ in functions]
+        if missing := set(functions).difference(mutant.function.__name__ for mutant in mutants):
+            raise SystemExit(f"{module} has no function {min(missing)}.")
     saved = CAUGHT / f"{module}.json"
     caught = set(json.loads(saved.read_text()) if only_survivors and saved.exists() else ())
     runner = Runner([mutant for mutant in mutants if name_of(mutant) not in caught])
