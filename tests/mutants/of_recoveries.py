@@ -23,7 +23,7 @@ ERASURE_CODING = "dynamo.features.erasure_coding"
 def _restore_former_review(fault: str) -> tuple[Edit, ...]:
     """Return the edits after which an owner's lack of a record counts in a fault's situation."""
     epoch_note = f"{FORMER_REVIEW}.find_history(self).record_epoch(actor_epoch)"
-    history = f"{FORMER_REVIEW}.find_history(self.view.identity.node_state)"
+    history = f"{FORMER_REVIEW}.find_history(self.records)"
     review = f"{FORMER_REVIEW}.review_record({fault!r}, self, bucket_id, key, record)"
     return (
         Edit(f"{REVIEWER}.run", "if self.gap_stamp or", "if True or"),
