@@ -255,15 +255,16 @@ def test_a_member_that_only_receives_the_merge_adds_what_it_has_missed():
 
 
 @pytest.mark.parametrize(("birth", "times"), [(0, []), (OTHER_LINEAGE, []), (BIRTH, [NOW_MS])])
-def test_only_the_layout_of_another_cluster_counts_as_a_merge(node, birth, times):
+def test_only_the_layout_of_another_cluster_counts_as_a_merge(node, monkeypatch, birth, times):
+    monkeypatch.setattr(cluster_merge, "log", log := Mock())
     saving = Deferred()
     node.identity.standing = Mock(**{"record_merge.return_value": saving})
     node.view.layout = replace(node.view.layout, birth=birth)
     node.merger.record_adoption(OTHER_LINEAGE)
     assert [call.args[0] for call in node.identity.standing.record_merge.mock_calls] == times
     if times:
-        saving.errback(OSError())
-        assert now(saving) is None
+        saving.errback(error := OSError())
+        log.debug.assert_called_once_with("The merge was not stored: {f}", f=error)
 
 
 class LateNode(MergingNode):
@@ -286,7 +287,7 @@ class LateNode(MergingNode):
             member=SimpleNamespace(lineage=lineage),
         )
         self.view.protocol.older[name] = version
-        reply = JournalReply(JournalCoverage(after, 9))
+        reply = JournalReply(JournalCoverage(after, after))
         self.view.responders[name] = lambda request: (
             reply if isinstance(request, JournalRead) else self.list_table(request)
         )
@@ -304,12 +305,12 @@ def test_a_late_node_replays_the_longest_journal_of_the_other_cluster_once(monke
     node.add_member("longer", 1)
     node.add_member("own", 0, lineage=BIRTH)
     node.add_member("old", 0, version=JournalRead.since - 1)
-    node.add_member("down", 0)
-    node.view.peers.by_name["down"].is_running = False
+    node.add_member("stopped", 0)
+    node.view.peers.by_name["stopped"].is_running = False
     assert node.meet() == node.meet(name="n3") == [1]
     node.replay.assert_called_once_with(node.identity.records, HISTORY, OTHER_LINEAGE)
     assert node.identity.node_state.start_precautionary_epoch.call_args.args[0]
-    node.add_member("down", 0)
+    node.add_member("stopped", 0)
     assert node.meet(name="n4") == [1, 0]
 
 

@@ -12,7 +12,7 @@ from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import permissions_prefix
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.merge_conflicts import encode_settled, list_open_differences, read_conflict
-from dynamo.kernel.model.merged_settings import CONFLICT, read_settings, write_settings
+from dynamo.kernel.model.merged_settings import CONFLICT, HARMLESS, read_settings, write_settings
 from dynamo.kernel.model.table_merge import (
     ClusterTable,
     MergeRules,
@@ -211,6 +211,7 @@ def test_a_deleted_bucket_does_not_thin_out_the_files_that_await_their_import(de
         (("abe", "bc"), (1,), ('["a"]', '["c"]', '["a"]')),
         (("a", ""), (), ('["a"]', None, '["a"]')),
         (("c", "a"), (0,), ('["c"]', '["a"]', '["a"]')),
+        (("c", "a"), (), ('["c"]', '["a"]', '["c"]')),
         (("a", ""), (1,), None),
         (("a", "a"), (), None),
     ],
@@ -289,6 +290,40 @@ def test_a_state_without_files_in_the_merged_bucket_is_not_compared(late_fields,
 def test_an_unknown_entry_revokes_nothing():
     entry = Bucket("\0entry").create(20, 0, BucketProperties())
     assert keep_missed_changes(Bucket(entry.name), entry, 10, DEFAULT_N) == entry
+
+
+def test_settings_that_were_waived_or_settled_are_not_compared_again():
+    older = create(REAL_MS, lifecycle="a")
+    younger = create(INTERIM_MS)
+    merged = merge(older, younger, (1,))
+    assert meet_late(older, younger, younger, merged) == merged
+    assert encode_settled(read_conflict(merged.properties)) == merged.properties.document(CONFLICT)
+
+
+def test_harmless_differences_leave_no_record():
+    older = create(REAL_MS)
+    changed = edit(older, REAL_MS + 1, **dict.fromkeys(HARMLESS, 1))
+    younger = create(INTERIM_MS)
+    for result in (merge(changed, younger), meet_late(older, younger, changed)):
+        assert result.properties == changed.properties
+
+
+def test_versioning_that_an_earlier_release_has_suspended_is_enabled_again():
+    older = create(REAL_MS)
+    younger = create(INTERIM_MS, versioning="Enabled")
+    stamp = younger.made + 1
+    unchecked = write_settings(replace(older, made=stamp), {"versioning": "Suspended"}, stamp)
+    assert describe(meet_late(older, younger, younger, unchecked))[0] == {"versioning": "Enabled"}
+
+
+def test_an_empty_late_bucket_yields_only_to_a_merge_that_has_compared_nothing():
+    older = create(REAL_MS, lifecycle="a")
+    younger = create(INTERIM_MS)
+    rules = plan([older], [younger], (1,)).rules
+    unchecked = replace(older, made=rules.stamp + 1)
+    assert describe(rules.resolve(younger, unchecked, NOW_MS)) == ({"lifecycle": "a"}, [])
+    late = edit(younger, NOW_MS, n=9)
+    assert describe(rules.resolve(late, merge(older, younger), NOW_MS))[0] == {"n": 9}
 
 
 def test_a_damaged_record_is_no_conflict():
