@@ -105,7 +105,7 @@ class ContentSurvey:
         return ContentState(
             is_set_aside=set_aside.needs_fragments(view, *content),
             is_needed=not is_unneeded(view, content),
-            fragments=len(fragments),
+            fragments=tuple([(fragment.k, fragment.index) for fragment in fragments]),
             size=sum(map(self._estimate_bytes, fragments)),
             dots=_join_dots(fragments),
             evidence=superseded_contents.read_evidence(view, prefix),

@@ -240,6 +240,7 @@ class FragmentCollector(Task):
         for content in sequences:  # Rotate, so that failing candidates block no others.
             self.candidates[content] = self.candidates.pop(content)
         states = await self._survey_contents(list(sequences))
+        await self._release_leavers(members, states)
         batch = [
             content
             for content, state in states.items()
@@ -267,6 +268,21 @@ class FragmentCollector(Task):
             if self.candidates[content] == sequences[content]:
                 del self.candidates[content]
         return bool(settled_contents)
+
+    async def _release_leavers(
+        self, members: list[str], states: dict[Content, ContentState]
+    ) -> None:
+        """Let decommissioned members drop their fragments of unreadable orphans.
+
+        Nobody can take those over. All other holders keep theirs.
+        """
+        layout = self.plans.view.layout
+        contents = [c for c, state in states.items() if c in self.orphans and not state.is_readable]
+        has_leaver = any(map(layout.is_decommissioning, layout.names()))
+        asks_everyone = set(members).issuperset([*layout.removed, *layout.list_fully_evicted()])
+        if contents and has_leaver and asks_everyone:
+            purge = partial(FragmentPurge, is_for_leavers=True)
+            await self.rounds.run(members, contents, FragmentCheck, purge)
 
     async def _survey_contents(self, contents: list[Content]) -> dict[Content, ContentState]:
         """Return the states of those that this member may have to purge, and update the orphans."""

@@ -191,7 +191,7 @@ class FragmentPurge(PeerRequest[TombstoneCheckReply], frozen=True, tag=104):
     contents: tuple[Content, ...]
 
     is_for_leavers: bool = False
-    """True if only members that are leaving may delete theirs. Only release 0.8.0 sets it."""
+    """True if only members that are leaving may delete theirs."""
 
 
 class BucketsFreed(PeerRequest[YesReply], frozen=True, tag=105):

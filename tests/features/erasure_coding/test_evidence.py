@@ -206,7 +206,7 @@ def test_the_list_of_orphans_is_bounded_and_names_versions(monkeypatch):
     key = b"\xff" + record_key("k", version_id).encode()
     contents = [(cluster.bucket_id, key, b"%d" % number) for number in range(4)]
     for fragments, each in enumerate(contents):
-        cluster.freeing.orphans.update(each, ContentState(fragments=fragments))
+        cluster.freeing.orphans.update(each, ContentState(fragments=((2, 0),) * fragments))
     assert cluster.freeing.orphans.list_stalest(1) == [contents[1]]
     assert [(e.key, e.version_id) for e in cluster.list_orphans()] == [("\ufffdk", version_id)] * 2
 
@@ -222,20 +222,20 @@ def test_a_leaving_member_hands_over_an_orphan_with_its_dots():
     assert dots == [cluster.record.context] * 3
 
 
-@pytest.mark.long
-def test_a_leaving_member_waits_for_the_consent_to_an_unreadable_orphan():
-    cluster = with_an_orphan(4)
-    rebalance = cluster.nodes[cluster.leader].erasure_coding.rebalance
-    cluster.replace_disks(cluster.second, cluster.third)
-    cluster.change(*cluster.ranking("k")[1:])
-    for _ in range(3):
-        cluster.work()
-    assert "dynamo orphans discard" in rebalance.stay_reason()
-    cluster.discard(cluster.list_orphans())
-    cluster.work()
-    cluster.pass_time(30)
-    cluster.work()
-    assert (rebalance.stay_reason(), cluster.placed()) == ("", {})
+@pytest.mark.parametrize("is_readable", [False, True])
+def test_only_a_leaving_member_drops_its_fragment_and_only_of_an_unreadable_orphan(is_readable):
+    cluster = OneFile()
+    lost = [cluster.second] if is_readable else [cluster.second, cluster.leader]
+    for name in lost:
+        rows = list(cluster.nodes[name].engine.view().keys(fragment_rows.FRAGMENTS, b""))
+        cluster.commit(name, partial(fragment_rows.delete_fragments, rows))
+    row = fragment_rows.row_key(*cluster.content, 9, 8)
+    stray = Fragment(b"k", (b"a", b"b"), 9, 8)
+    cluster.commit(cluster.second, partial(fragment_rows.put_fragment, row=row, fragment=stray))
+    cluster.lose_records()
+    cluster.change(cluster.leader, cluster.second)
+    assert cluster.collect() == (3 if is_readable else 1)
+    assert cluster.fragments(cluster.second) == [stray]
 
 
 def test_another_content_of_the_key_has_its_own_state():
@@ -245,7 +245,7 @@ def test_another_content_of_the_key_has_its_own_state():
     empty_fragment = Fragment(b"k", (b"a", b"b"), 4, 3)
     cluster.commit("n1", partial(fragment_rows.put_fragment, row=row, fragment=empty_fragment))
     assert cluster.run(cluster.freeing.survey.collect([other])) == {
-        other: ContentState(fragments=1)
+        other: ContentState(fragments=((4, 3),))
     }
 
 
@@ -392,7 +392,7 @@ def test_only_a_member_that_is_known_to_be_too_old_is_not_asked(version, fragmen
     for node in cluster.up:
         del node.local.handlers[messages.FragmentsSetAside]
     states = cluster.run(cluster.freeing.survey.collect([cluster.content]))
-    assert states[cluster.content].fragments == fragments
+    assert len(states[cluster.content].fragments) == fragments
 
 
 def test_a_leader_of_0_8_is_told_to_free_only_what_a_holder_knows_to_be_deleted():

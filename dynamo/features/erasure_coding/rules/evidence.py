@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from functools import reduce
 
@@ -17,7 +18,9 @@ class ContentState(msgspec.Struct, frozen=True, array_like=True):
     is_needed: bool = False
     """True if something is, or may become, a version with this content."""
 
-    fragments: int = 0
+    fragments: tuple[tuple[int, int], ...] = ()
+    """(k, index) of each fragment."""
+
     size: int = 0
     """The approximate bytes of the fragments on disk."""
 
@@ -26,6 +29,12 @@ class ContentState(msgspec.Struct, frozen=True, array_like=True):
 
     evidence: dict[str, int] | None = None
     """A context that covers the deleted versions with this content. None if no delete is known."""
+
+    @property
+    def is_readable(self) -> bool:
+        """Return True if there are enough different fragments of some scheme."""
+        counts = Counter(k for k, _ in set(self.fragments))
+        return any(count >= k for k, count in counts.items())
 
     @property
     def is_deleted(self) -> bool:
@@ -42,7 +51,7 @@ def combine_states(states: Sequence[ContentState]) -> ContentState:
     return ContentState(
         is_set_aside=any(state.is_set_aside for state in states),
         is_needed=any(state.is_needed for state in states),
-        fragments=sum(state.fragments for state in states),
+        fragments=tuple([fragment for state in states for fragment in state.fragments]),
         size=sum(state.size for state in states),
         dots=reduce(join_contexts, [state.dots for state in states], {}),
         evidence=reduce(join_contexts, contexts) if contexts else None,
