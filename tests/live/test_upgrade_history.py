@@ -63,13 +63,13 @@ async def take_snapshot(cluster, name):
     await cluster.together()
 
 
-async def restore_snapshots(cluster, code):
-    """Restart the cluster with `code`. The nodes that have a snapshot return to it."""
-    await gather(map(stop, cluster.nodes.values()))
-    for node in cluster.nodes.values():
-        if (snapshot := node.data_dir.with_suffix(".snapshot")).exists():
-            shutil.rmtree(node.data_dir)
-            snapshot.rename(node.data_dir)
+async def restore_snapshots(cluster, code, *names):
+    """Return these nodes to their snapshots, and start them with `code`."""
+    nodes = [cluster[name] for name in names]
+    await gather(map(stop, nodes))
+    for node in nodes:
+        shutil.rmtree(node.data_dir)
+        node.data_dir.with_suffix(".snapshot").rename(node.data_dir)
         await switch(node, code)
     await wait_for_recovery(cluster)
 
@@ -98,7 +98,7 @@ async def test_a_restored_cluster_keeps_its_erasure_coded_files(tmp_path, releas
         for name in cluster.nodes:
             await take_snapshot(cluster, name)
             await store(cluster, name, f"after-{name}")
-        await restore_snapshots(cluster, release.code)
+        await restore_snapshots(cluster, release.code, *cluster.nodes)
         await require(cluster, "DELETE", "/v1/snapshot/hold")
 
         for code in (ROOT, release.code):
@@ -150,11 +150,18 @@ async def test_set_aside_files_are_restored_after_the_upgrade_or_the_rollback(tm
         async def is_replicated():
             return (await cluster.members("n3"))["n3"]["objects"] == len({*files, *set_aside_paths})
 
+        async def is_set_aside():
+            return await list_set_aside(cluster, "n3") == set_aside_paths
+
         await until(is_replicated, "n3 has all files")
         await take_snapshot(cluster, "n3")
         await delete_and_purge(cluster, set_aside_paths)
-        await restore_snapshots(cluster, release.code)
-        assert await list_set_aside(cluster, "n3") == set_aside_paths
+        for name in ("n1", "n2"):
+            await switch(cluster[name], release.code)
+            await cluster.together()
+        await restore_snapshots(cluster, release.code, "n3")
+        await until(is_set_aside, "n3 has set the deleted files aside")
+        await wait_for_recovery(cluster)
 
         for label, code in (("upgrade", ROOT), ("rollback", release.code)):
             await switch_in_turn(cluster, code, files)
