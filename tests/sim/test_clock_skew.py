@@ -56,3 +56,15 @@ def test_an_attempt_from_a_clock_that_is_far_ahead_replaces_no_newer_write(
     cut_off(world, "n3", False)
     world.run_for(30)
     assert [read(world, name, "k") for name in world.names] == [{b"new"}] * 3
+
+
+def test_the_correction_of_all_clocks_is_noticed_within_seconds() -> None:
+    world = start_world(1, 3, cluster={"partitions": 8})
+    for host in world.hosts.values():
+        host.wall_clock.jump(-HOUR_S)
+    world.run_for(20)
+    for name, host in world.hosts.items():
+        cluster = world.node(name).kernel.cluster
+        for peer in cluster.view.peers.by_name.values():
+            assert abs(peer.clock_offset(host.wall_clock(), world.schedule.now)) < 1
+        assert cluster.agreed_clock() == pytest.approx(host.wall_clock(), abs=1)

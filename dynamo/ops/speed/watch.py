@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of
+from dynamo.kernel.membership.cluster_clock import RECOMPUTE_S, TOLERATED_S
 from dynamo.kernel.membership.peer_table import PeerState
 from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.wire.speed import SpeedReport
@@ -73,6 +74,7 @@ class SlownessMonitor:
             for name, peer in peers.items()
             if peer.info is not None
         }
+        self._probe_clocks()
         suspects = [name for name, peer in peers.items() if self._seems_slow(peer)]
         if len(suspects) > 2 and view.silence_grace_s() > SLOW_RESPONSE_S:
             # The whole cluster is busy, and more probes would only add to its load.
@@ -83,6 +85,20 @@ class SlownessMonitor:
                 peers.keys() - suspects, key=lambda name: (peers[name].hello_times, name)
             )
             for name in (*suspects[:PROBES_MAX], *baseline[:2]):
+                view.poll_member(name)
+
+    def _probe_clocks(self) -> None:
+        """Read the clocks again that seem wrong, so that their correction is noticed."""
+        view = self.kernel.cluster.view
+        wall_time = self.kernel.env.wall_clock()
+        now = self._now()
+        samples = sorted(
+            (peer.hello_times[1], name)
+            for name, peer in view.peers.by_name.items()
+            if peer.is_running and abs(peer.clock_offset(wall_time, now)) > TOLERATED_S
+        )
+        for received_at, name in samples[:PROBES_MAX]:
+            if now - received_at >= RECOMPUTE_S:
                 view.poll_member(name)
 
     def peer_speed_report(self, peer: PeerState) -> SpeedReport:
