@@ -34,6 +34,12 @@ class Outcome:
     settle_time_s: float
     """Time from the end of the last fault until convergence."""
 
+    covered: Counter[str] = attrs.field(factory=Counter)
+    """The checks that each excuse has covered in a combined run, whether or not they needed it."""
+
+    writes: Counter[str] = attrs.field(factory=Counter)
+    """The writes at the end of a combined run, such as "stored" and "exempt stored"."""
+
     overlaps: frozenset[tuple[str, str]] = frozenset()
     """The pairs of steps and features that were in effect together, in a combined run."""
 

@@ -44,6 +44,8 @@ class SeedBatchReport:
         """Error messages of the seeds that crashed or hung."""
         self.excused: Counter[str] = Counter()
         """Number of exempted anomalies over all seeds, by reason."""
+        self._covered: Counter[str] = Counter()
+        self._writes: Counter[str] = Counter()
         self._overlaps: set[Pair] = set()
         self._operations = 0
         self._virtual_s = 0.0
@@ -59,6 +61,8 @@ class SeedBatchReport:
         self.tally.violations += outcome.tally.violations
         self.fault_counts.update(outcome.faults)
         self.excused.update(outcome.excused)
+        self._covered.update(outcome.covered)
+        self._writes.update(outcome.writes)
         self._overlaps |= outcome.overlaps
         self._operations += outcome.operations.total()
         self._virtual_s += outcome.seconds
@@ -98,8 +102,7 @@ class SeedBatchReport:
             yield f"fault {kind} injected={self.fault_counts[kind]}"
         if self.seeds >= ENOUGH_SEEDS and not self._flag:
             yield from self._format_missing_overlaps()
-        for reason, count in sorted(self.excused.items()):
-            yield f"excused, {reason}: {count}"
+        yield from _format_excuses(self.excused, self._covered, self._writes)
         yield (
             f"{self.seeds} seeds, {self._virtual_s / 3600:.2f} simulated hours "
             f"({self._node_seconds / 3600:.1f} of nodes), {self._operations} requests, "
@@ -148,8 +151,19 @@ def format_summary(outcome: Outcome, flag: str = "") -> Iterable[str]:
     for kind, count in sorted(outcome.faults.items()):
         yield f"fault {kind} injected={count}"
     yield from _format_counts(outcome.tally, flag)
+    yield from _format_excuses(outcome.excused, outcome.covered, outcome.writes)
     if outcome.tally.violations:
         yield from format_failure(outcome.seed, tuple(outcome.tally.violations), flag)
+
+
+def _format_excuses(
+    needed: Counter[str], covered: Counter[str], writes: Counter[str]
+) -> Iterable[str]:
+    for reason, count in sorted(needed.items()):
+        yield f"excused, {reason}: {count}" + f" needed, {covered[reason]} covered" * bool(covered)
+    for state in filter(writes.get, ("stored", "removed")):
+        exempt = writes[f"exempt {state}"]
+        yield f"{state} writes: {writes[state]}, exempt: {exempt} ({exempt / writes[state]:.1%})"
 
 
 def _format_counts(tally: InvariantTally, flag: str) -> Iterable[str]:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import attrs
 import pytest
 
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.rebalance import record_review
 from dynamo.sim.combined import sizes
-from dynamo.sim.combined.ledger import Ledger, SettingChange
+from dynamo.sim.combined.ledger import Excuse, Ledger, SettingChange
 from dynamo.sim.combined.overlaps import OverlapRecorder, list_missing_partners
 from dynamo.sim.combined.plan import INCIDENTS, OPTIONS, draw
 from dynamo.sim.combined.run import KINDS
@@ -17,28 +19,26 @@ from dynamo.sim.run import run
 from dynamo.sim.shrink import plan_from_json, plan_to_json
 from dynamo.sim.world.plan import PlannedFault
 
-QUICK = (4, 20)
+QUICK = (36, 46)
 SAMPLE = (
-    150,
-    151,
-    156,
-    157,
-    165,
-    172,
-    176,
-    188,
-    198,
-    204,
-    207,
-    208,
-    637,
-    1004,
-    1016,
-    1024,
-    1028,
-    1032,
-    1033,
-    3033,
+    180,
+    237,
+    277,
+    585,
+    592,
+    610,
+    1065,
+    1070,
+    1203,
+    1226,
+    1240,
+    1304,
+    1484,
+    80,
+    183,
+    486,
+    557,
+    1029,
 )
 """Seeds whose plans together have every kind of step and every feature."""
 
@@ -57,7 +57,7 @@ SEEDS = [
 def test_a_seed_violates_no_invariant(preset: str, seed: int) -> None:
     tally = run(draw(seed, preset)).tally
     assert [violation.message for violation in tally.violations] == []
-    assert all(tally.exercised[name] for name in ("I1", "I15", "I26", "I27", "I28", "I29"))
+    assert all(tally.exercised[name] for name in ("I1", "I15", "I26", "I27", "I28", "I29", "I31"))
 
 
 @pytest.mark.long
@@ -73,6 +73,12 @@ def test_the_plans_have_every_step_feature_and_size_of_cluster() -> None:
     plans = list(map(draw, range(100)))
     assert {plan.founders for plan in plans} == {1, 2, 3, 4, 5}
     assert {bucket.n for plan in plans for bucket in plan.operator_buckets} == {1, 2, 3}
+
+
+@pytest.mark.parametrize("excuse", Excuse)
+def test_an_excuse_quotes_the_manual(excuse: Excuse) -> None:
+    page = Path(__file__).parents[2] / "docs/reference/consistency.md"
+    assert excuse.value in " ".join(page.read_text().split())
 
 
 def test_every_size_names_a_constant_of_the_product() -> None:

@@ -10,10 +10,12 @@ client       the requests for files
 faults       injects faults of processes, links and disks
 directories  restores, unmounts, copies and moves data directories
 commands     sends the operator's commands
+mistakes     deletes too much, renews disks, and relies on a restore
 truth        reads from the drives which files can be recovered
 durability   notices each loss when it happens, and decides if a fault has caused it (I26, I27)
 remedies     follows the cluster's advice (I28)
-final_check  compares what the API serves with the ledger
+final_check  compares what the API serves and the drives store with the ledger
+access_check sends the requests that the settings forbid (I32)
 overlaps     records which faults and features have met
 run          executes one run
 """

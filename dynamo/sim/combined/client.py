@@ -18,7 +18,7 @@ from twisted.internet.task import deferLater
 from dynamo.sim.clients.http_client import Response, request_bytes
 from dynamo.sim.clients.requests import Headers
 from dynamo.sim.combined.cluster import OperatedCluster
-from dynamo.sim.combined.ledger import WRITE_META, ClientFile, Ledger, Write
+from dynamo.sim.combined.ledger import WRITE_META, ClientFile, Excuse, Ledger, Write
 from dynamo.sim.combined.plan import CHUNK_BYTES
 from dynamo.sim.world.plan import Plan, PlannedBucket
 from dynamo.text.xml_tree import parse_xml_tree
@@ -31,6 +31,7 @@ TRANSIENT_PREFIX = "expiring/transient/"
 """Below it, noncurrent versions and incomplete uploads expire too."""
 
 PART_PAUSE_MAX_S = 4.0
+HOLD_OFF = b"<LegalHold><Status>OFF</Status></LegalHold>"
 
 
 def list_served(file: ClientFile, response: Response) -> list[Write]:
@@ -57,11 +58,7 @@ class FileClient:
         rng = self._rng
         ledger = self._ledger
         buckets = [bucket for bucket in ledger.buckets if bucket.name not in ledger.closed_buckets]
-        writes = [
-            write
-            for write in ledger.writes("stored")
-            if write.file.is_changeable and write.file.bucket in buckets
-        ]
+        writes = ledger.list_changeable()
         choice = rng.random()
         self.pending_count += 1
         if choice < 0.55 or not writes:
@@ -77,9 +74,9 @@ class FileClient:
         is_expiring = "lifecycle" in self._features and rng.random() < 0.2
         number = len(self._ledger.files)
         is_transient = is_expiring and number % 2 == 0
-        key = f"{TRANSIENT_PREFIX if is_transient else EXPIRING_PREFIX * is_expiring}f{number:03}"
-        file = ClientFile(bucket, key, has_marker=is_expiring)
-        self._ledger.files.append(file)
+        prefix = TRANSIENT_PREFIX if is_transient else EXPIRING_PREFIX * is_expiring
+        file = self._ledger.add_file(bucket, prefix)
+        file.has_marker = is_expiring
         write = self._add_write(file)
         if "multipart" in self._features and rng.random() < 0.3:
             response = await self._upload_parts(write)
@@ -87,9 +84,14 @@ class FileClient:
             response = await self._put(self._cluster.pick_host(), write, "")
         if not is_expiring or bucket.is_versioned:
             self._record_upload(write, response)
-        if (is_expiring and not write.version_id) or (is_transient and not write.is_held):
+        if is_transient and not write.is_held:
             write.state = "uncertain"
         file.is_changeable &= not is_transient
+
+    async def upload(self, host: str, file: ClientFile, query: str = "") -> None:
+        """Write a file that has no content."""
+        write = self._add_write(file)
+        self._record_upload(write, await self._put(host, write, "", query))
 
     async def delete(self, write: Write) -> None:
         """Delete a write. In a versioned bucket, sometimes add a delete marker instead."""
@@ -99,7 +101,8 @@ class FileClient:
             return
         if write.version_id and self._rng.random() < 0.3:
             file.has_marker = True
-            await self._request(host, "DELETE", file)
+            if (await self._request(host, "DELETE", file)).status != 204:
+                return  # Without versioning, a late marker would replace the next write.
         elif write.is_held:
             await self._request(host, "DELETE", file, f"versionId={write.version_id}")
         else:
@@ -116,14 +119,17 @@ class FileClient:
         file = damaged_write.file
         host = self._cluster.pick_host()
         file.is_changeable = False
-        if damaged_write.version_id and not damaged_write.is_held:
-            damaged_write.state = "uncertain"
+        if damaged_write.version_id:
+            damaged_write.loss_excuse = Excuse.DELETED_ON_ADVICE
             query = f"versionId={damaged_write.version_id}"
+            if damaged_write.is_held:
+                damaged_write.is_held = False
+                await self._request(host, "PUT", file, f"legal-hold&{query}", body=HOLD_OFF)
             return (await self._request(host, "DELETE", file, query)).status == 204
         file.has_marker = True
         for write in file.writes:
             if write.state == "stored" and not write.version_id:
-                write.state = "uncertain"
+                write.loss_excuse = Excuse.DELETED_ON_ADVICE
         context = (await self._request(host, "HEAD", file)).context
         query = "versionId=null" * file.bucket.is_versioned
         response = await self._request(host, "DELETE", file, query, _with_context(context))
@@ -172,17 +178,19 @@ class FileClient:
             write.state = "stored"
             write.stored_at = self._cluster.world.elapsed()
             write.version_id = response.header(b"x-amz-version-id").removeprefix("null")
+            if file.key.startswith(EXPIRING_PREFIX) and not write.version_id:
+                write.state = "uncertain"
             # An interim cluster has no versioning.
             file.is_changeable = bool(write.version_id) == file.bucket.is_versioned
 
-    async def _put(self, host: str, write: Write, context: str) -> Response:
+    async def _put(self, host: str, write: Write, context: str, query: str = "") -> Response:
         bucket = write.file.bucket
         headers = [_describe_write(write, is_s3=bucket.is_versioned), *_with_context(context)]
         if bucket.has_locks and self._rng.random() < 0.4:
             write.is_held = True
             headers.append((b"x-amz-object-lock-legal-hold", b"ON"))
             headers.append((b"Content-MD5", b64encode(md5(write.body).digest())))
-        return await self._request(host, "PUT", write.file, "", headers, write.body)
+        return await self._request(host, "PUT", write.file, query, headers, write.body)
 
     async def _upload_parts(self, write: Write) -> Response:
         """Upload two parts through different hosts, with pauses in which faults can strike."""

@@ -22,6 +22,7 @@ from dynamo.config.rotated_secrets import RotatedSecrets
 from dynamo.features.secret_rotation.rules import DROP
 from dynamo.kernel.hosts import host_of, hosts_of, is_first, member_name
 from dynamo.kernel.ring.layout.layout import NONE
+from dynamo.kernel.storage.records import chunk_pins
 from dynamo.kernel.storage.state.layout_store import OUT_ROW, read_layout
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
 from dynamo.sim.combined.folders import SimulatedFolders
@@ -35,6 +36,10 @@ RESTART_DELAY_S = 5.0
 """The pause after a node has refused to start."""
 
 REQUEST_TIMEOUT_S = 12.0
+
+ADMIN_TOKEN = "the-admin-token-of-every-simulated-cluster"
+KEY_SECRET = "the-secret-of-every-key"
+OWNER_KEY = "owner"
 
 Cause = Literal["fault", "corruption", "removal", "departure"]
 """Why data is destroyed. The cluster has permitted a removal or a departure."""
@@ -94,6 +99,7 @@ class OperatedCluster:
         """The hosts that the operator has told to leave."""
         self.configured_secrets = world.hosts["n1"].config.cluster.secrets
         """The operator adds each new secret, and keeps the earlier ones for snapshots."""
+        self.requires_keys = world.hosts["n1"].config.access == "keys"
         self.observer: DamageObserver | None = None
         self.reactor = Reactor(world.client_machine("operator", 1))
         self._joined_members: set[str] = set()
@@ -126,9 +132,14 @@ class OperatedCluster:
 
     # Requests.
 
-    def send(self, host: str, request: bytes) -> Deferred[Response]:
+    def send(self, host: str, request: bytes, key_id: str = OWNER_KEY) -> Deferred[Response]:
         """Send a request. Paths outside `/v1` go to the S3 API."""
         method, target, _ = request.split(b" ", 2)
+        if key_id and self.requires_keys:
+            is_command = target.startswith(b"/v1/") and b"/objects" not in target
+            token = ADMIN_TOKEN if is_command else f"{key_id}.{KEY_SECRET}"
+            header = f"\r\nAuthorization: Bearer {token}\r\n"
+            request = request.replace(b"\r\n", header.encode(), 1)
         address = self.world.address(host, API_PORT if target.startswith(b"/v1/") else S3_PORT)
         return self._http.send(
             address, request, head=method == b"HEAD", timeout_s=REQUEST_TIMEOUT_S
@@ -260,6 +271,9 @@ class OperatedCluster:
         preparation = Preparation(replace(config, cluster=cluster_config), rotated=rotated)
         if is_up := world.start(name, preparation):
             directory.last_node = world.node(name)
+            pins = directory.last_node.kernel.storage.records.pins  # Its defaults predate `sizes`.
+            pins.retained_max = chunk_pins.RETAINED_MAX
+            pins.uploads_max = chunk_pins.UPLOAD_PINS_MAX
         return is_up
 
     def _follow_nodes(self) -> None:

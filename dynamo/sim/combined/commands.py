@@ -7,7 +7,7 @@ import msgspec
 from dynamo.kernel.hosts import hosts_of
 from dynamo.sim.clients.http_client import Response
 from dynamo.sim.combined.client import EXPIRING_PREFIX, TRANSIENT_PREFIX
-from dynamo.sim.combined.cluster import OperatedCluster
+from dynamo.sim.combined.cluster import KEY_SECRET, OperatedCluster
 from dynamo.sim.combined.episodes import DISK_SIZES
 from dynamo.sim.combined.faults import StepRunner
 from dynamo.sim.combined.ledger import Ledger, Setting, SettingChange, existence_of
@@ -16,8 +16,8 @@ from dynamo.sim.world.plan import PlannedBucket, PlannedFault
 
 KINDS = (
     *("pause_tasks", "scrub", "disk_add", "disk_remove", "disk_replace", "disk_keep"),
-    *("join", "leave", "cancel", "remove", "rotate_secret"),
-    *("set_code", "set_n", "set_quota", "set_cors", "revoke_key"),
+    *("pause_cleanup", "join", "leave", "cancel", "remove", "rotate_secret"),
+    *("set_code", "set_n", "set_quota", "set_cors", "revoke_key", "suspend_versioning"),
     *("delete_bucket", "undelete", "purge"),
 )
 
@@ -30,6 +30,7 @@ PAUSE_ODDS = {
 
 CODES = ("off", "2+1", "4+1", "2+2", "4+2")
 KEY_COUNT = 3
+READ_POLICY = '{"Statement": [{"Effect": "Allow", "Action": "s3:GetObject", "Resource": "*"}]}'
 LOCK_CONFIGURATION = (
     b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>"
     b"</ObjectLockConfiguration>"
@@ -73,6 +74,8 @@ class CommandRunner(StepRunner):
         }
         if bucket.r:
             properties["r"] = bucket.r
+        if bucket.name == "branch":  # It may be deleted, and recreated by the cluster.
+            return self._send_command("n1", path, {"w": 1}, "PUT")
         settings: dict[str, object] = {"encryption": bucket.is_encrypted}
         if bucket.is_versioned:
             settings["versioning"] = "on"
@@ -95,7 +98,8 @@ class CommandRunner(StepRunner):
 
     def create_keys(self) -> bool:
         while len(self._key_ids) < KEY_COUNT:
-            response = self.cluster.request("n1", "POST", "/v1/keys", {"name": "application"})
+            key = {"name": "application", "secret": KEY_SECRET, "policy": READ_POLICY}
+            response = self.cluster.request("n1", "POST", "/v1/keys", key)
             if response.status != 201:
                 return False
             self._key_ids.append(key_id := msgspec.json.decode(response.body)["id"])
@@ -108,6 +112,9 @@ class CommandRunner(StepRunner):
         rng = self._step_rng(step)
         tasks = [task for task, odds in PAUSE_ODDS.items() if rng.random() < odds]
         return sum(self._send_command(host, f"/v1/background/{task}/pause") for task in tasks) > 0
+
+    def _pause_cleanup(self, host: str, step: PlannedFault) -> bool:
+        return self._send_command(host, "/v1/background/clearing/pause")
 
     def _scrub(self, host: str, step: PlannedFault) -> bool:
         return self._send_command(host, "/v1/background/scrub/hurry")
@@ -182,6 +189,9 @@ class CommandRunner(StepRunner):
         rules = [{"origins": [origin], "methods": ["GET"], "max_age_s": 60}]
         return self.set_fields(host, f"{self._select_bucket(step)}/settings", {"cors": rules})
 
+    def _suspend_versioning(self, host: str, step: PlannedFault) -> bool:
+        return self.set_fields(host, "/v1/buckets/versions/settings", {"versioning": "paused"})
+
     def _revoke_key(self, host: str, step: PlannedFault) -> bool:
         key_id = self._step_rng(step).choice(self._key_ids)
         return self._change({("/v1/keys", key_id): None}, host, "DELETE", f"/v1/keys/{key_id}")
@@ -225,7 +235,7 @@ class CommandRunner(StepRunner):
 
     def _select_bucket(self, step: PlannedFault) -> str:
         """Return the path of a bucket that is never deleted, since a PUT would recreate it."""
-        names = [bucket.name for bucket in self._ledger.buckets if bucket.name != "deletable"]
+        names = [b.name for b in self._ledger.buckets if b.name not in ("deletable", "branch")]
         return f"/v1/buckets/{self._step_rng(step).choice(names)}"
 
     def set_fields(self, host: str, path: str, fields: dict[str, object]) -> bool:

@@ -20,11 +20,16 @@ from dynamo.sim.world.world import Host
 
 KINDS = (
     *("snapshot_hold", "snapshot_release", "snapshot", "restore", "unmount"),
-    *("clone", "replace", "move", "reuse_address"),
+    *("clone", "replace", "move", "reuse_address", "join_unwiped"),
 )
 
 HOLD_S = 600
 FOREIGN_BUCKET = "foreign"
+TRIAL_SETTINGS = (
+    ("", {"public": "read"}),
+    ("", {"conflicts": "latest", "quorum": "strict"}),
+    ("/settings", {"expiry": [{"prefix": "", "days": 1}]}),
+)
 
 
 @attrs.frozen
@@ -55,6 +60,8 @@ class DirectoryRunner(StepRunner):
     def run_step(self, step: PlannedFault) -> bool:
         if step.kind == "restore":
             return self._restore_hosts(step)
+        if step.kind == "join_unwiped":
+            return self._join_unwiped(step.targets[0], step)
         if step.kind not in ("snapshot_hold", "snapshot_release", "snapshot"):
             hosts = [host for host in step.targets if self._is_movable(host)]
             step = attrs.evolve(step, targets=tuple(hosts))
@@ -134,7 +141,8 @@ class DirectoryRunner(StepRunner):
         held_since = starts.pop()
         if starts or held_since is None or set(hosts) != set(hosts_of(self.cluster.members())):
             return -inf
-        return held_since if self._checks.last_damage_at == -inf else -inf
+        is_intact = self._checks.last_damage_at == -inf and not self._checks.has_wrong_clocks
+        return held_since if is_intact else -inf
 
     def _is_restorable(self, host: str, targets: Sequence[str]) -> bool:
         """Refuse a restore that could bring back the ring of members that no longer exist."""
@@ -232,6 +240,27 @@ class DirectoryRunner(StepRunner):
         self._discard_stranger(names[0])
         world.schedule.callLater(step.seconds, self._discard_stranger, names[1])
         return self._is_movable(host) and self._move(host, step, machines[0])
+
+    def _join_unwiped(self, host: str, step: PlannedFault) -> bool:
+        """Add a machine that ran alone `amount` seconds ago, with buckets of the same names."""
+        cluster = self.cluster
+        world = cluster.world
+        if host not in world.absent:
+            return False
+        name = self._add_stranger(self._make_machine(host))
+        world.hosts[name].wall_clock.jump(-step.amount)
+        cluster.launch(name, [name])
+        world.run_until(lambda: world.node(name).view.joined, 0.5, 10.0)
+        rng = self._step_rng(step)
+        for number, bucket in enumerate(self._ledger.buckets, rng.randrange(4)):
+            for path, body in (("", {}), *rng.sample(TRIAL_SETTINGS, number % 4)):
+                if bucket.name not in ("deletable", "branch"):
+                    cluster.request(name, "PUT", f"/v1/buckets/{bucket.name}{path}", body)
+        cluster.kill(name)
+        del world.hosts[name]
+        world.admit(host)
+        cluster.drives[host].roll_back(cluster.drives.pop(name).snapshot())
+        return True
 
     def _make_machine(self, host: str) -> Host:
         return self.cluster.world.make_host(host, f"10.2.0.{next(self._machine_numbers)}")

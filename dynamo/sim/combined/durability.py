@@ -10,15 +10,19 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from math import inf
 
+import attrs
+
 from dynamo.kernel.hosts import host_of
 from dynamo.sim.combined.cluster import Cause, OperatedCluster
-from dynamo.sim.combined.ledger import Ledger, Write
+from dynamo.sim.combined.ledger import Excuse, Ledger, Write
+from dynamo.sim.combined.sizes import JOURNAL
 from dynamo.sim.combined.truth import (
     DriveContents,
     DriveInspector,
     can_survive_host_failures,
     is_recoverable,
 )
+from dynamo.sim.world.plan import Plan
 from dynamo.sim.world.tally import InvariantTally
 
 CHECK_INTERVAL_S = 1.0
@@ -29,29 +33,40 @@ REPLICATION_S = 5.0
 CONFIRMATION_S = 5.0
 """How long a node may act on the confirmation of a copy that a fault has since destroyed."""
 
-EXCUSES: dict[Cause, str] = {
-    "fault": "disk lost",
-    "corruption": "last copy corrupt",
-    "removal": "removed while down",
+EXCUSES: dict[Cause, Excuse] = {
+    "fault": Excuse.LAST_COPY_LOST,
+    "corruption": Excuse.LAST_COPY_CORRUPT,
+    "removal": Excuse.REMOVED_WHILE_DOWN,
 }
 
 
 class DurabilityChecker:
     """Compares the drives with the ledger and with the cluster's reports."""
 
-    def __init__(self, cluster: OperatedCluster, ledger: Ledger, tally: InvariantTally) -> None:
+    def __init__(
+        self, cluster: OperatedCluster, ledger: Ledger, tally: InvariantTally, plan: Plan
+    ) -> None:
+        self._plan = plan
         self._cluster = cluster
         self._world = cluster.world
         self._ledger = ledger
         self._tally = tally
         self.inspector = DriveInspector()
         self.excused: Counter[str] = Counter()
+        self.covered: Counter[str] = Counter()
+        """How many checks each excuse has covered. `excused` counts those that needed it."""
+        self.has_wrong_clocks = any(step.kind.startswith("clock") for step in plan.faults)
         self.damaged_hosts: set[str] = set()
         """The hosts that a fault has rolled back or emptied."""
         self.last_damage_at = -inf
         self.has_restores = False
         self.purged_writes: dict[Write, None] = {}
         """The removed writes that had disappeared from all drives before a fault."""
+        self.revived_writes: dict[Write, None] = {}
+        """Those of them that restored nodes have served. They may be set aside, but not erased."""
+        self._lost_removals: dict[Write, Excuse] = {}
+        self._first_writes: set[Write] = set()
+        self._first_layout = cluster.layout
         self._checked_revisions: object = None
         cluster.observer = self
 
@@ -62,6 +77,47 @@ class DurabilityChecker:
             self._tally.record_violation(invariant, self._world.elapsed(), violation)
         else:
             self._tally.record_pass(invariant)
+
+    def judge(
+        self, invariant: str, is_violated: bool, excuse: Excuse | None, write: Write, symptom: str
+    ) -> None:
+        """Record one check of a write, or count its excuse."""
+        if excuse:
+            self.count_excuse(excuse, is_needed=is_violated)
+        elif is_violated:
+            copies = self.inspector.describe_copies(write.number, self.read_drives())
+            self.record_check(invariant, f"The {write.state} {write} {symptom}. {copies}")
+        else:
+            self.record_check(invariant, "")
+
+    def count_excuse(self, excuse: Excuse, *, is_needed: bool) -> None:
+        label = excuse.name.lower().replace("_", " ")
+        self.covered[label] += 1
+        self.excused[label] += is_needed
+
+    def record_first_writes(self) -> None:
+        """Note the writes that have reached all owners before the first step."""
+        self._first_writes = set(self._ledger.writes("stored"))
+        self._first_layout = self._cluster.layout
+
+    def record_revival(self, write: Write) -> None:
+        """Protect a removed write that was served again, unless a record or a rule removes it."""
+        drives = [attrs.evolve(drive, journal={}) for drive in self.read_drives()]
+        file = write.file
+        is_replaced = write is not file.writes[-1] or file.has_marker
+        if not (is_replaced or self.inspector.has_removal(write.number, drives)):
+            self.revived_writes[write] = None
+
+    def record_recovery(self, host: str) -> None:
+        """Expect a host that has recovered to know of the removals that all others know of."""
+        drives = [drive for drive in self.read_drives() if host_of(drive.member) != host]
+        for write in self._ledger.writes("removed") if JOURNAL not in self._plan.sizes else ():
+            if all(
+                drive.member in write.informed_hosts
+                or self.inspector.has_removal(write.number, [drive])
+                for drive in drives
+            ):
+                write.informed_hosts.add(host)
 
     def start(self) -> None:
         """Check the drives for data loss now, and periodically whenever their contents change."""
@@ -83,13 +139,19 @@ class DurabilityChecker:
             elif self._world.elapsed() - write.damaged_at < CONFIRMATION_S or (
                 write.damaged_at == inf
             ):
-                write.loss_excuse = "confirmed copy lost"
+                write.loss_excuse = Excuse.CONFIRMED_COPY_LOST
             elif not self._is_being_purged(write):
                 copies = self.inspector.describe_copies(write.number, drives)
                 self.record_check("I26", f"{event} the last copy of {write}. {copies}")
                 write.state = "uncertain"
             if write.damaged_at == inf:
                 write.damaged_at = self._world.elapsed()
+        for write in list(self.revived_writes):
+            if not (_survives(write, drives) or self._is_being_purged(write)):
+                self.judge("I26", True, None, write, "was restored and served, and then erased")
+                del self.revived_writes[write]
+        for write in self._ledger.writes("removed"):
+            write.return_excuse = write.return_excuse or self._find_return_excuse(write, drives)
 
     @contextmanager
     def watch_damage(self, members: Collection[str], cause: Cause, since: float) -> Iterator[None]:
@@ -106,7 +168,7 @@ class DurabilityChecker:
             for change in self._ledger.changes():
                 change.damaged_hosts |= hosts if since < change.acknowledged_at else set()
         for write in self._ledger.writes() if cause != "departure" else ():
-            self._assess_damage(write, cause, drives_before, drives)
+            self._assess_damage(write, cause, hosts, drives_before, drives)
         event = "has left with" if cause == "departure" else "was removed without consent, and had"
         self.check_recoverable(f"{', '.join(members)} {event}")
 
@@ -114,6 +176,7 @@ class DurabilityChecker:
         self,
         write: Write,
         cause: Cause,
+        hosts: set[str],
         drives_before: Sequence[DriveContents],
         drives: Sequence[DriveContents],
     ) -> None:
@@ -123,7 +186,10 @@ class DurabilityChecker:
             self.purged_writes[write] = None
         if write.stored_at == inf:  # Its acknowledgment may still arrive.
             write.damaged_at = inf
-        if inspector.has_removal(number, drives_before):
+        if inspector.count_parts(number, drives) < inspector.count_parts(number, drives_before):
+            self.revived_writes.pop(write, None)
+        if write.informed_hosts or inspector.has_removal(number, drives_before):
+            write.informed_hosts -= hosts
             self._assess_removal(write, drives)
         # The check of a removal knows neither of a write that has one replica, nor of other faults.
         is_excusable = cause != "removal" or write.file.bucket.w == 1 or write.damaged_at > -inf
@@ -141,17 +207,35 @@ class DurabilityChecker:
                 write.loss_excuse = EXCUSES[cause]
 
     def _assess_removal(self, write: Write, drives: Sequence[DriveContents]) -> None:
-        """Excuse the return of a write if the ring has lost the evidence of its removal."""
+        """Note if a fault has taken the evidence of a write's removal from the ring."""
         current_drives = [
             drive
             for drive in drives
             if self._cluster.layout.has_member(drive.member)
             and host_of(drive.member) not in self.damaged_hosts
         ]
+        if any(map(self._cluster.layout.has_member, write.informed_hosts)):
+            return
         if not self.inspector.has_removal(write.number, drives):
-            write.return_excuse = "delete lost"
+            self._lost_removals[write] = Excuse.DELETE_LOST
         elif self.has_restores and not self.inspector.has_removal(write.number, current_drives):
-            write.return_excuse = "delete only on restored or late disks"
+            self._lost_removals[write] = Excuse.DELETE_ON_LATE_DISK
+
+    def _find_return_excuse(self, write: Write, drives: Sequence[DriveContents]) -> Excuse | None:
+        """Excuse a removed write only while a drive has it, and the ring cannot know better."""
+        if not any(write.number in drive.writes for drive in drives):
+            return None
+        if write in self._lost_removals or JOURNAL not in self._plan.sizes:
+            return self._lost_removals.get(write)
+        has_same_owners = self._cluster.layout.order == self._first_layout.order and all(
+            step.kind != "set_n" for step in self._plan.faults
+        )
+        has_witness = len(self.damaged_hosts) < 2 <= write.file.bucket.n and (
+            write in self._first_writes or not self.damaged_hosts
+        )
+        if (has_same_owners and has_witness) or self.inspector.has_removal(write.number, drives):
+            return None
+        return Excuse.JOURNAL_EXPIRED
 
     def _is_being_purged(self, write: Write) -> bool:
         return write.file.bucket.name == "deletable" and bool(self._ledger.purges)
@@ -175,7 +259,7 @@ class DurabilityChecker:
         corrupt_keys = {key.decode() for drive in drives_before for key in drive.corrupt_keys}
         for write in self._ledger.writes("stored"):
             bucket = buckets.get(write.file.bucket.name)
-            is_known = write.loss_excuse in ("", EXCUSES["corruption"]) and not (
+            is_known = write.loss_excuse in (None, Excuse.LAST_COPY_CORRUPT) and not (
                 write.successor or write.file.key in corrupt_keys
             )
             if write.stored_at > started_at - REPLICATION_S or bucket is None or not is_known:

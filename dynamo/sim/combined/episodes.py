@@ -24,6 +24,9 @@ DETECTION_S = 9.0
 START_MAX_S = 15.0
 """An episode begins within this time."""
 
+PURGE_S = 8.0
+"""The time within which a healthy cluster usually purges a tombstone."""
+
 SETTLE_S = 15.0
 """Delay between a fault and its diagnosis."""
 
@@ -124,6 +127,9 @@ class EpisodeBuilder:
             elif choice < 0.8:
                 kind = rng.choice(("corrupt_record", "damage_store"))
                 self._add(kind, self._pick_one(), amount=rng.random())
+                if "codes" in self.features:
+                    self._add("corrupt_fragment_row", self._pick_one(), amount=rng.random())
+                    self._add("scrub", self.hosts)
             else:
                 self._add_obstacle(rng.choice(self.hosts), rng.random())
 
@@ -166,12 +172,16 @@ class EpisodeBuilder:
         if rng.random() < 0.3:
             self._add("kill", self._pick_one(), rng.uniform(3, 15))
             self._wait(8)
+        if has_deletes := rng.random() < 0.5:
+            self._add("mass_delete", self._pick_one())
         for host in hosts:
             self._add("snapshot", [host])
             self._wait(rng.choice((0, 0, 5)))
-        if has_hold:
+        if has_hold and rng.random() < 0.8:
             self._add("snapshot_release", self._pick_one())
         self._wait(12)
+        if has_deletes and "missed_node" not in self.features:
+            self._add("upload_again", self._pick_one())
         restore_time = self.now
         other_hosts = [host for host in self.hosts if host not in hosts]
         if other_hosts and rng.random() < 0.5:  # It starts late, with its newer state.
@@ -228,9 +238,62 @@ class EpisodeBuilder:
             self._add("purge", self._pick_one())
 
     def _add_settings(self) -> None:
+        if {"versioning", "lifecycle"} <= set(self.features) and "locks" not in self.features:
+            self._add("suspend_versioning", self._pick_one())
         for _ in range(self.rng.randint(2, 5)):
             self._add(self.rng.choice(("set_quota", "set_cors", "revoke_key")), self._pick_one())
             self._wait(8)
+
+    def _add_trial_machine(self) -> None:
+        age_s = self.rng.choice((0, 3600, 3600))
+        self._add("join_unwiped", [f"n{len(self.hosts) + 1}"], 10.0, age_s)
+
+    def _add_missed_node(self) -> None:
+        """Undo deletes by a restore of all hosts but one, which starts late."""
+        missed_host, *hosts = self.rng.sample(self.hosts, len(self.hosts))
+        self._delete_after_snapshots(hosts)
+        self._add("kill", [missed_host], self.rng.uniform(14, 20))
+        self._add("restore", hosts, 0.5)
+        self.now += DETECTION_S
+        self._add("read_restored", hosts[:1])
+
+    def _add_renewals(self) -> None:
+        """Renew the disks of all hosts but one in turn, and then restore that one."""
+        restored_host, *hosts = self.rng.sample(self.hosts, len(self.hosts))
+        self._delete_after_snapshots([restored_host])
+        self._add("renew_disk", hosts)
+        self._add("restore", [restored_host], 0.5)
+
+    def _delete_after_snapshots(self, hosts: Sequence[str]) -> None:
+        self.now /= 3
+        self._add("snapshot", hosts)
+        self._add("mass_delete", self._pick_one())
+        self.now += PURGE_S
+
+    def _add_wrong_clocks(self) -> None:
+        """Let any hosts have the same wrong time, until the operator corrects it."""
+        rng = self.rng
+        hosts = self._pick_some()
+        self._add("clock_jump", hosts, rng.uniform(5, FAULT_MAX_S), rng.choice((-3600, -90, 3600)))
+        if rng.random() < 0.5:
+            self._add(rng.choice(("kill", "unmount")), hosts, rng.uniform(1, 15))
+
+    def _add_hasty_leave(self) -> None:
+        """Let a host leave that has surplus replicas, while their fragments are damaged."""
+        host = self._pick_one()
+        self._add("pause_cleanup", host)
+        self._add("upload_everywhere", self._pick_one())
+        self.now += 5
+        self._add("corrupt_fragments", host)
+        self._add("scrub", self._pick_some())
+        self.now += 5
+        self._add("leave", host)
+
+    def _add_used_bucket(self) -> None:
+        host = self._pick_one()
+        self._add("partition", host if len(self.hosts) > 1 else [], DETECTION_S + 10)
+        self.now += DETECTION_S
+        self._add("delete_used_bucket", host, 3.0)
 
     # Commands and their obstacles.
 

@@ -10,8 +10,10 @@ import attrs
 
 from dynamo.features.disks.rules.disk_list import ListedDisk
 from dynamo.kernel.hosts import member_name
+from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
 from dynamo.sim.combined.cluster import OperatedCluster
 from dynamo.sim.combined.episodes import PROCESS_STATE_KINDS
+from dynamo.sim.combined.truth import DriveInspector
 from dynamo.sim.faults.disks import DISK_STATE_KINDS, damage_and_rebuild, set_drive_state
 from dynamo.sim.faults.faults import PAIR_KINDS
 from dynamo.sim.faults.network import LINK_KINDS, LinkFaultInjector
@@ -24,6 +26,7 @@ KINDS = (
     *DISK_STATE_KINDS,
     *("host_down", "kill", "stop", "disk_down", "empty_disk", "damage_store"),
     *("read_errors", "misread", "corrupt", "corrupt_record", "fill"),
+    *("corrupt_fragment_row", "corrupt_fragments"),
 )
 
 
@@ -159,6 +162,26 @@ class FaultRunner(StepRunner):
         name = self._select_member(host, step)
         with self.cluster.destroying([name]):
             return self.cluster.drives[name].flip_record_bit(self._step_rng(step)) is not None
+
+    def _corrupt_fragment_row(self, host: str, step: PlannedFault) -> bool:
+        drive = self.cluster.drives[self._select_member(host, step)]
+        with self.cluster.destroying([drive.name], "corruption"):
+            return drive.flip_record_bit(self._step_rng(step), table_names=[FRAGMENTS]) is not None
+
+    def _corrupt_fragments(self, host: str, step: PlannedFault) -> bool:
+        """Corrupt all fragments of a file of which this host still has a full copy."""
+        cluster = self.cluster
+        drives = {d.member: d for d in DriveInspector().intact_contents(cluster.drives)}
+        own_drive = drives.pop(host)
+        for content in filter(set(own_drive.chunks).issuperset, own_drive.writes.values()):
+            holders = [name for name in drives if content in drives[name].fragments]
+            if holders and content not in own_drive.fragments:
+                with cluster.destroying(holders, "corruption"):
+                    for name in holders:
+                        for digest in sorted(drives[name].chunks_of(content)):
+                            cluster.drives[name].flip_chunk_bit(self._step_rng(step), digest.__eq__)
+                return True
+        return False
 
     def _damage_store(self, host: str, step: PlannedFault) -> bool:
         """Lose random ranges of rows, and rebuild the store from the rest."""

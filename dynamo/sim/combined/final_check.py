@@ -1,7 +1,8 @@
-"""Compares what a healthy cluster serves with what it has acknowledged, through the public API."""
+"""Compares what a healthy cluster serves and stores with what it has acknowledged."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from urllib.parse import quote
 
@@ -13,11 +14,14 @@ from dynamo.sim.combined.client import FileClient, list_served
 from dynamo.sim.combined.cluster import OperatedCluster
 from dynamo.sim.combined.directories import FOREIGN_BUCKET
 from dynamo.sim.combined.durability import DurabilityChecker
-from dynamo.sim.combined.ledger import ClientFile, Ledger, Setting, Write, existence_of
+from dynamo.sim.combined.ledger import ClientFile, Excuse, Ledger, Setting, Write, existence_of
+from dynamo.sim.combined.remedies import SimulatedOperator
 from dynamo.sim.world.plan import PlannedBucket
 
 LISTING_PAGE_SIZE = 7
-FREEING_TIMEOUT_S = 120.0
+FREEING_WAITS_S = (6.0, 10.0, 20.0, 70.0, 70.0)
+SLOW_TASKS = ("sweep", "fragments", "antientropy")
+"""The tasks whose next pass may be hours away."""
 
 
 @attrs.define(eq=False)
@@ -27,8 +31,11 @@ class FinalCheck:
     client: FileClient
     checks: DurabilityChecker
 
-    common_return_excuse: str
-    """Why any deleted file may be back in this run, or ""."""
+    gone_writes: list[Write] = attrs.field(factory=list)
+    """The writes that were removed, or purged with their bucket, and have not returned."""
+
+    write_counts: Counter[str] = attrs.field(factory=Counter)
+    """The checked writes by their state, and the exempt ones among them."""
 
     _documents: dict[tuple[str, str], Response] = attrs.field(factory=dict)
     """The responses with settings, by host and path."""
@@ -52,12 +59,6 @@ class FinalCheck:
         """Undelete a bucket if necessary. Return False if it was purged."""
         if bucket.name != "deletable":
             return True
-        numbers = {write.number for write in self.ledger.writes() if write.file.bucket is bucket}
-
-        def is_freed() -> bool:
-            drives = self.checks.read_drives()
-            return all(numbers.isdisjoint(d.writes.keys() - d.set_aside) for d in drives)
-
         host = self.cluster.pick_host()
         self.cluster.request(host, "POST", "/v1/deleted-buckets/deletable/undelete")
         self._documents.clear()
@@ -67,25 +68,21 @@ class FinalCheck:
             self.checks.record_check("I3", "A purged bucket is back.")
         elif not exists and not purges:
             self.checks.record_check("I1", "A deleted bucket cannot be undeleted.")
-        elif not exists and not self.cluster.world.run_until(is_freed, 2.0, FREEING_TIMEOUT_S):
-            self.checks.record_check("I6", "A purged bucket was not freed.")
+        elif not exists:
+            self.gone_writes += (w for w in self.ledger.writes() if w.file.bucket is bucket)
         return exists
 
     def _check_setting(self, setting: Setting) -> None:
-        for host in self.cluster.running_hosts() if setting in self.ledger.settings else ():
-            value = self._read_setting(setting, host)
-            allowed_values = self.ledger.list_allowed_values(setting, with_excuses=False)
-            if value in allowed_values:
-                self.checks.record_check("I29", "")
-            elif value in self.ledger.list_allowed_values(setting, with_excuses=True):
-                self.checks.excused["majority lost"] += 1
-                return
-            else:
-                message = (
-                    f"{host} shows {setting} as {value!r}, instead of one of {allowed_values}."
-                )
-                self.checks.record_check("I29", message)
-                return
+        if setting not in self.ledger.settings:
+            return
+        expected = self.ledger.list_allowed_values(setting, with_excuses=False)
+        allowed = self.ledger.list_allowed_values(setting, with_excuses=True)
+        values = {host: self._read_setting(setting, host) for host in self.cluster.running_hosts()}
+        if any(value not in expected for value in allowed):
+            is_needed = any(value not in expected for value in values.values())
+            self.checks.count_excuse(Excuse.MAJORITY_LOST, is_needed=is_needed)
+        message = f"The hosts show {setting} as {values}, instead of one of {expected}."
+        self.checks.record_check("I29", message * any(v not in allowed for v in values.values()))
 
     def _read_setting(self, setting: Setting, host: str) -> object:
         """Return a field of a document, or the id of a listed access key. None if it is unset."""
@@ -120,24 +117,67 @@ class FinalCheck:
             served += list_served(file, response)
             if response.status == 200 and not list_served(file, response):
                 self.checks.record_check("I13", f"{file} has a content that nobody wrote.")
+        judge = self.checks.judge
         for write in file.writes:
+            excuse = write.loss_excuse if write.state == "stored" else write.return_excuse
+            self.write_counts[write.state] += 1
+            self.write_counts[f"exempt {write.state}"] += excuse is not None
             if write.state == "stored":
                 is_served = write in served or write.successor in served
-                self._judge("I1", not is_served, write.loss_excuse, write, f"reads as {statuses}")
-                is_visible = is_served or write.loss_excuse == "last copy corrupt"
+                judge("I1", not is_served, excuse, write, f"reads as {statuses}")
+                is_visible = is_served or excuse is Excuse.LAST_COPY_CORRUPT
                 is_missing = is_visible and not (is_listed or file.has_marker)
-                self._judge("I12", is_missing, "", write, "is not listed")
+                judge("I12", is_missing, None, write, "is not listed")
             elif write.state == "removed":
-                excuse = write.return_excuse or self.common_return_excuse
-                self._judge("I3", write in served, excuse, write, "is back")
+                judge("I3", write in served, excuse, write, "is back")
+                # A write that has returned may be unreadable, or wait for anti-entropy.
+                if write not in served and not (excuse and self._has_record(write)):
+                    self.gone_writes.append(write)
 
-    def _judge(
-        self, invariant: str, is_violated: bool, excuse: str, write: Write, symptom: str
-    ) -> None:
-        if is_violated and excuse:
-            self.checks.excused[excuse] += 1
-        elif is_violated:
-            copies = self.checks.inspector.describe_copies(write.number, self.checks.read_drives())
-            self.checks.record_check(invariant, f"The {write.state} {write} {symptom}. {copies}")
-        else:
-            self.checks.record_check(invariant, "")
+    def check_restored(self, writes: list[Write]) -> None:
+        """Check that the writes which `aside restore` has put back are served."""
+        for write in writes:
+            request = self.client.read(self.cluster.pick_host(), write)
+            served = list_served(write.file, self.cluster.world.schedule.wait(request))
+            is_lost = not (served or write.file.has_marker)
+            self.checks.judge("I1", is_lost, None, write, "is missing after `aside restore`")
+        self.gone_writes = [write for write in self.gone_writes if write not in writes]
+
+    def check_space(self, operator: SimulatedOperator) -> None:
+        """Check that removed writes are freed, if need be on the cluster's advice."""
+        cluster = self.cluster
+        for seconds in FREEING_WAITS_S:
+            if cluster.world.run_until(lambda: not self._list_leaks(), 1.0, seconds):
+                break
+            operator.discard_reported()
+            for host in cluster.running_hosts() if seconds > FREEING_WAITS_S[0] else ():
+                for task in SLOW_TASKS:
+                    cluster.request(host, "POST", f"/v1/background/{task}/hurry")
+        self.checks.check_recoverable("Freeing space has erased")
+        leaks = self._list_leaks()
+        excuses = dict(self._find_leftovers())
+        for write in self.gone_writes:
+            excuse = None if write in leaks else excuses.get(write)
+            self.checks.judge("I31", write in excuses, excuse, write, "still takes space")
+
+    def _list_leaks(self) -> list[Write]:
+        return [write for write, excuse in self._find_leftovers() if excuse is None]
+
+    def _find_leftovers(self) -> Iterator[tuple[Write, Excuse | None]]:
+        world = self.cluster.world
+        inspector = self.checks.inspector
+        drives = {name: self.cluster.drives[name] for name in world.running()}
+        for drive in inspector.written_contents(drives):
+            pins = world.node(drive.member).kernel.storage.records.pins
+            for write in self.gone_writes:
+                chunks = drive.chunks_of(inspector.contents_by_write.get(write.number, ()))
+                if inspector.list_holders(write.number, [drive]):
+                    yield write, None
+                elif chunks and all(map(pins.has_reader, chunks)):
+                    yield write, Excuse.OPEN_DOWNLOAD
+                elif chunks:
+                    has_flips = drives[drive.member].counts["record_flipped"]
+                    yield write, Excuse.CORRUPT_ROW if has_flips else None
+
+    def _has_record(self, write: Write) -> bool:
+        return any(write.number in d.writes.keys() - d.set_aside for d in self.checks.read_drives())

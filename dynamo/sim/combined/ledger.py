@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from enum import Enum
 from math import inf
 from typing import Literal
 
@@ -12,6 +13,23 @@ from dynamo.sim.world.plan import PlannedBucket
 
 WRITE_META = "write"
 """The user metadata that has a write's number, by which the oracle finds it on the drives."""
+
+
+class Excuse(Enum):
+    """Why one write or setting is exempt from a check, quoted from `consistency.md`."""
+
+    LAST_COPY_LOST = "All disks with a write fail before it is re-replicated"
+    LAST_COPY_CORRUPT = "The file is lost, but remains listed."
+    CONFIRMED_COPY_LOST = "A replica counts toward W even if its disk fails during the request."
+    REMOVED_WHILE_DOWN = "Data stored only on that node is lost."
+    DELETED_ON_ADVICE = "a client deletes it"
+    DELETE_LOST = "A deleted file may reappear if no node has its tombstone or journal entry"
+    DELETE_ON_LATE_DISK = "if a newer disk returns after the restored cluster has purged it"
+    JOURNAL_EXPIRED = "may reappear if its delete has left the purge journal"
+    KEPT_BY_OPERATOR = "The deleted files among them reappear."
+    MAJORITY_LOST = "A setting or revocation is lost if only they had stored it."
+    OPEN_DOWNLOAD = "They retain its chunks for five minutes, even if the file is deleted."
+    CORRUPT_ROW = "Until it restarts, the node may report wrong totals and retain unused chunks."
 
 
 @attrs.define(eq=False)
@@ -55,11 +73,14 @@ class Write:
     damaged_at: float = -inf
     """When a fault last destroyed one of its copies, or struck during its upload."""
 
-    loss_excuse: str = ""
+    loss_excuse: Excuse | None = None
     """Why it may be missing although it is stored."""
 
-    return_excuse: str = ""
+    return_excuse: Excuse | None = None
     """Why it may be served although it was removed."""
+
+    informed_hosts: set[str] = attrs.field(factory=set)
+    """The hosts that must know of its removal, because they have recovered from nodes that did."""
 
     def __str__(self) -> str:
         return f"write {self.number} of {self.file}"
@@ -99,7 +120,7 @@ class Ledger:
     files: list[ClientFile] = attrs.field(factory=list)
     settings: dict[Setting, list[SettingChange]] = attrs.field(factory=dict)
 
-    closed_buckets: set[str] = attrs.field(factory=set)
+    closed_buckets: set[str] = attrs.field(factory=lambda: {"branch"})
     """The buckets that may be deleted, and get no more writes."""
 
     purges: list[SettingChange] = attrs.field(factory=list)
@@ -109,6 +130,17 @@ class Ledger:
         """Yield the writes in these states, or all."""
         for file in self.files:
             yield from (write for write in file.writes if not states or write.state in states)
+
+    def add_file(self, bucket: PlannedBucket, prefix: str = "") -> ClientFile:
+        self.files.append(ClientFile(bucket, f"{prefix}f{len(self.files):03}"))
+        return self.files[-1]
+
+    def list_changeable(self) -> list[Write]:
+        return [
+            write
+            for write in self.writes("stored")
+            if write.file.is_changeable and write.file.bucket.name not in self.closed_buckets
+        ]
 
     def changes(self) -> Iterator[SettingChange]:
         for changes in (*self.settings.values(), self.purges):

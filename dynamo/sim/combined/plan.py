@@ -14,19 +14,25 @@ from dynamo.sim.combined.sizes import draw_sizes
 from dynamo.sim.world.plan import Plan, PlannedBucket
 
 INCIDENTS = {
-    "network": 0.35,
-    "processes": 0.35,
+    "network": 0.3,
+    "processes": 0.3,
     "disks": 0.25,
     "commands": 0.25,
-    "eviction": 0.3,
-    "restores": 0.4,
-    "late_volumes": 0.25,
+    "eviction": 0.22,
+    "restores": 0.3,
+    "late_volumes": 0.2,
     "identities": 0.2,
     "growth": 0.12,
     "rotation": 0.15,
     "replication_factor": 0.2,
     "undelete": 0.15,
     "settings": 0.4,
+    "trial_machine": 0.08,
+    "missed_node": 0.08,
+    "renewals": 0.06,
+    "wrong_clocks": 0.08,
+    "hasty_leave": 0.04,
+    "used_bucket": 0.04,
 }
 """The features that add steps to a plan, and the probability of each."""
 
@@ -40,6 +46,7 @@ OPTIONS = {
     "lifecycle": 0.2,
     "single_writes": 0.4,
     "sizes": 0.5,
+    "keys": 0.5,
 }
 """The features that last for a whole run. With `single_writes`, a bucket has `w: 1`."""
 
@@ -56,8 +63,9 @@ CHUNK_BYTES = 8192
 
 MEMBERS_MAX = 5
 
+
 DAY_S = 10.0
-"""With `lifecycle`, the length of a day, and the grace period of a deleted bucket."""
+"""The length of a day for expiry. With `lifecycle`, also the grace period of a deleted bucket."""
 
 SHAPES = {(1, 1): 5, (2, 1): 2, (3, 2): 5, (3, 3): 1, (4, 0): 5, (5, 0): 2}
 PLAIN_SHAPES = {(2, 0): 1, (3, 0): 8, (3, 1): 1, (4, 0): 7, (5, 0): 1}
@@ -106,14 +114,14 @@ def _draw_features(rng: Random) -> tuple[str, ...]:
     while True:
         features = [name for name, odds in (INCIDENTS | OPTIONS).items() if rng.random() < odds]
         if len(INCIDENTS.keys() & features) >= 2:
-            return tuple(features)
+            return tuple(dict.fromkeys(features + ["codes"] * ("hasty_leave" in features)))
 
 
 def _draw_shape(rng: Random, features: Collection[str]) -> tuple[int, int]:
     if "growth" in features:
         return (4 if "eviction" in features else 3), 0
     shapes = SHAPES if "commands" in features else PLAIN_SHAPES
-    if "eviction" in features:
+    if "eviction" in features or "hasty_leave" in features:
         shapes = EVICTION_SHAPES
     elif "diagnosis" in features:
         shapes = DIAGNOSIS_SHAPES
@@ -149,13 +157,15 @@ def _draw_buckets(
     buckets = [draw_bucket("plain", rng.choice((3, 3, 2)))]
     if "codes" in features and host_count >= 3:
         n, code = (3, "4+2") if host_count > 3 and rng.random() < 0.5 else (2, "4+1")
-        buckets.append(draw_bucket("coded", n, code))
+        buckets.append(draw_bucket("coded", n, "2+1" if "hasty_leave" in features else code))
     if not {"versioning", "locks"}.isdisjoint(features):
         buckets.append(draw_bucket("versions", *draw_redundancy()))
     if "single_writes" in features:
         buckets.append(draw_bucket("quick", 3, w=1))
     if "undelete" in features:
         buckets.append(draw_bucket("deletable", *draw_redundancy()))
+    if "used_bucket" in features:
+        buckets.append(PlannedBucket("branch", 3, "", is_strict=False, w=1, has_siblings=True))
     # A bucket with one replica prevents every removal and eviction, so most runs have none.
     if host_count > 1 and rng.random() < (0.6 if host_count == 2 else 0.1):
         buckets.append(draw_bucket("single", 1))

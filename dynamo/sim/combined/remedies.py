@@ -15,10 +15,18 @@ import attrs
 
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.storage.directory.decisions import KEEP_RECORDS, RECLAIM_NAME
+from dynamo.sim.combined.access_check import AccessCheck
 from dynamo.sim.combined.client import CHUNKS_MAX, FileClient
 from dynamo.sim.combined.cluster import OperatedCluster
 from dynamo.sim.combined.durability import DurabilityChecker
-from dynamo.sim.combined.ledger import Ledger, SettingChange, Write, existence_of
+from dynamo.sim.combined.ledger import (
+    WRITE_META,
+    Excuse,
+    Ledger,
+    SettingChange,
+    Write,
+    existence_of,
+)
 from dynamo.sim.combined.plan import CHUNK_BYTES
 from dynamo.sim.combined.truth import DriveContents, has_content
 from dynamo.sim.world.monitored_disk import READ_ERROR
@@ -35,7 +43,7 @@ RECOVERY_TIMEOUT_S = 300.0
 
 LASTING_PROBLEMS = frozenset(
     ("open_to_clients", "open_to_strangers", "files_set_aside", "store_rebuilt", "rebuild_done")
-)
+) | {"fragments_orphaned"}
 """Warnings that say nothing about the files that must be served."""
 
 DAMAGE_PROBLEMS = frozenset(("files_lost", "copies_damaged", "fragments_missing"))
@@ -59,9 +67,6 @@ class SimulatedOperator:
     ledger: Ledger
     client: FileClient
     checks: DurabilityChecker
-
-    has_kept_records: bool = False
-    """True once the operator has told a node to serve records that nobody can confirm."""
 
     _discarded_writes: set[Write] = attrs.field(factory=set)
 
@@ -103,6 +108,62 @@ class SimulatedOperator:
                 # Anti-entropy copies no record of a lost file, which could replace an intact one.
                 self._follow(_quote(self._read_problems()), *self._list_lost_files())
             world.run_for(POLL_S)
+
+    def restore_set_aside(self) -> list[Write]:
+        """Run `aside restore` for the reported files, and return the writes that it puts back."""
+        cluster = self.cluster
+        numbers = []
+        for member, page in self._list_set_aside():
+            for file in page["files"]:
+                body = {"member": member, "ids": [file["id"]]}
+                response = cluster.request(cluster.pick_host(), "POST", "/v1/aside/restore", body)
+                if b'"restored"' in response.body and not file["is_internal"]:
+                    numbers.append(int(file["meta"].get(WRITE_META, 0)))
+        self.checks.check_recoverable("`aside restore` has erased")
+        return [write for write in self.ledger.writes() if write.number in numbers]
+
+    def discard_reported(self) -> None:
+        """Consent to free what the status reports. That excuses the loss of no stored write."""
+        cluster = self.cluster
+        host = cluster.pick_host()
+        self.checks.revived_writes.clear()
+        for member, page in self._list_set_aside():
+            body = {"member": member, "stamp": page["stamp"]}
+            cluster.request(host, "POST", "/v1/aside/discard", body)
+        for bucket in cluster.get_json(host, "/v1/deleted-buckets").get("buckets", ()):
+            cluster.request(host, "POST", f"/v1/deleted-buckets/{bucket['name']}/purge")
+        for name in (bucket.name for bucket in self.ledger.buckets):  # A restore reopens uploads.
+            listing = cluster.request(host, "GET", f"/{name}?uploads").body.decode()
+            for key, upload in re.findall("<Key>(.*?)</Key><UploadId>(.*?)<", listing):
+                cluster.request(host, "DELETE", f"/{name}/{key}?uploadId={upload}")
+        orphans = BlockingFault("fragments_orphaned", self._discard_orphans)
+        self._follow(_quote(self._read_problems()), orphans)
+
+    def _list_set_aside(self) -> Iterator[tuple[str, Any]]:
+        cluster = self.cluster
+        for member in cluster.world.running():
+            page = cluster.get_json(member, "/v1/aside")
+            if page.get("count") and "[files_set_aside]" in _quote(self._read_problems()):
+                yield member, page
+
+    def _discard_orphans(self) -> bool:
+        host = self.cluster.pick_active_host()
+        if ids := [f["id"] for f in self.cluster.get_json(host, "/v1/orphans").get("files", ())]:
+            self.cluster.request(host, "POST", "/v1/orphans/discard", {"ids": ids})
+        return bool(ids)
+
+    def _settle_conflicts(self) -> bool:
+        """Choose the settings of the real cluster. Nothing may be exposed until then."""
+        cluster = self.cluster
+        AccessCheck(cluster, self.ledger, self.checks).check_buckets()
+        host = cluster.pick_active_host()
+        for bucket in self.ledger.buckets:
+            path = f"/v1/merge-conflicts/{bucket.name}"
+            if differences := cluster.get_json(host, path).get("differences"):
+                # Only the real cluster sets `n`.
+                is_younger = any(d["setting"] == "n" and not d["older"] for d in differences)
+                cluster.request(host, "POST", path, {"keep": "younger" if is_younger else "older"})
+        return False
 
     def _find_complaint(self) -> str:
         """Return what keeps the cluster from being healthy, in its own words, or ""."""
@@ -189,6 +250,8 @@ class SimulatedOperator:
             "for snapshots|snapshot_hold",
             lambda: cluster.request(host, "DELETE", "/v1/snapshot/hold").status == 200,
         )
+        yield BlockingFault("merge_conflict", self._settle_conflicts)
+        yield BlockingFault("orphans discard", self._discard_orphans)
         yield BlockingFault("secret_differs", self._distribute_secret)
         for name in cluster.members():
             node = cluster.world.hosts[name].node
@@ -209,7 +272,10 @@ class SimulatedOperator:
         return False
 
     def _keep_records(self, name: str) -> None:
-        self.has_kept_records = True
+        (drive,) = self.checks.inspector.intact_contents({name: self.cluster.drives[name]})
+        for write in self.ledger.writes("removed"):
+            if write.number in drive.writes:
+                write.return_excuse = write.return_excuse or Excuse.KEPT_BY_OPERATOR
         self.cluster.world.hosts[name].data_folder.append(KEEP_RECORDS, b"")
 
     def _list_paused_tasks(self) -> Iterator[tuple[str, str]]:
@@ -233,6 +299,9 @@ class SimulatedOperator:
 
     def _list_blocking_files(self) -> Iterator[BlockingFault]:
         yield from self._list_lost_files()
+        for write in self.ledger.writes():
+            pattern = f"{write.file}'[^.]* cannot be copied: its record on [^.]* is corrupt"
+            yield BlockingFault(pattern, partial(self._discard, write))
         # Delete no more files until the previous deletes have freed their space.
         if self._list_full_members() and not self._describe_unfreed():
             yield BlockingFault(r"\b(full|space|room|free)\b", self._free_space)
@@ -290,7 +359,8 @@ class SimulatedOperator:
     def _may_free(self, write: Write, drive: DriveContents) -> bool:
         """Return False if a drive has no evidence on which to delete a removed write's chunks."""
         if write.number not in drive.writes:
-            return not drive.corrupt_keys  # A corrupt record may need any chunk.
+            pins = self.cluster.world.node(drive.member).kernel.storage.records.pins
+            return not (drive.corrupt_keys or pins.evicted)  # Either may need any chunk.
         layout = self.cluster.layout
         ring_drives = [other for other in self.checks.read_drives() if layout.in_ring(other.member)]
         return self.checks.inspector.has_removal(write.number, ring_drives)

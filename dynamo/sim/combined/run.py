@@ -7,36 +7,38 @@ from hashlib import sha256
 from random import Random
 from typing import Any
 
-from dynamo.sim.combined import commands, diagnosis, directories, faults
+from dynamo.sim.combined import commands, diagnosis, directories, faults, mistakes
+from dynamo.sim.combined.access_check import AccessCheck
 from dynamo.sim.combined.client import FileClient, list_served
-from dynamo.sim.combined.cluster import REQUEST_TIMEOUT_S, OperatedCluster
+from dynamo.sim.combined.cluster import (
+    ADMIN_TOKEN,
+    KEY_SECRET,
+    OWNER_KEY,
+    REQUEST_TIMEOUT_S,
+    OperatedCluster,
+)
 from dynamo.sim.combined.durability import DurabilityChecker
 from dynamo.sim.combined.final_check import FinalCheck
 from dynamo.sim.combined.ledger import Ledger
 from dynamo.sim.combined.overlaps import OverlapRecorder
 from dynamo.sim.combined.plan import DAY_S, OPTIONS
 from dynamo.sim.combined.remedies import SimulatedOperator
-from dynamo.sim.combined.sizes import JOURNAL
+from dynamo.sim.combined.sizes import using_sizes
 from dynamo.sim.outcome import Outcome
 from dynamo.sim.world.plan import Plan
 from dynamo.sim.world.tally import InvariantTally
 from dynamo.sim.world.world import S3_PORT, World
 
-INVARIANTS = ("I1", "I3", "I12", "I15", "I26", "I27", "I28", "I29")
+INVARIANTS = ("I1", "I3", "I12", "I15", "I26", "I27", "I28", "I29", "I31", "I32")
 """The invariants that these runs test."""
 
-KINDS = (*faults.KINDS, *directories.KINDS, *commands.KINDS)
+KINDS = (*faults.KINDS, *directories.KINDS, *commands.KINDS, *mistakes.KINDS)
 
 ANNOUNCED_KINDS = frozenset((*commands.KINDS, "host_down", "disk_down", "empty_disk")).union(
     ("read_errors", "misread", "corrupt", "fill")
 ) - {"set_n"}
 """The steps under which a report of the redundancy must be true at any time. Others can keep a
 node from knowing the facts, so that only the final report is checked."""
-
-WITNESSED_KINDS = frozenset(
-    ("snapshot", "restore", "unmount", "set_quota", "set_cors", "revoke_key", "rotate_secret")
-)
-"""The steps under which a single outdated directory always finds a witness."""
 
 SECRET = sha256(b"the first secret of every simulated cluster").hexdigest()
 INITIAL_FILES = 16
@@ -46,11 +48,15 @@ REPORT_INTERVAL_S = 3.0
 REBUILD_AFTER_S = 4.0
 
 
-def make_settings(plan: Plan) -> dict[str, dict[str, Any]]:
+def make_settings(plan: Plan) -> dict[str, Any]:
+    has_expiry = "lifecycle" in plan.features or "trial_machine" in plan.features
     return {
+        "access": "keys" if "keys" in plan.features else "open",
+        "tls": {"required": False},
         "listen": {"s3": S3_PORT},
         "cluster": {
             "partitions": 16 if plan.disks else 8,
+            "admin_token": ADMIN_TOKEN if "keys" in plan.features else None,
             # A secret enables TLS, which takes a fifth of the time.
             "secret": SECRET if "rotation" in plan.features else None,
         },
@@ -60,8 +66,9 @@ def make_settings(plan: Plan) -> dict[str, dict[str, Any]]:
             "interval": 60.0,
             "rebuild_after": REBUILD_AFTER_S if "eviction" in plan.features else None,
         },
-        "lifecycle": {"day_seconds": DAY_S} if "lifecycle" in plan.features else {},
-        "bootstrap": {"buckets": [b.name for b in plan.operator_buckets if b.is_bootstrapped]},
+        "lifecycle": {"day_seconds": DAY_S} if has_expiry else {},
+        "bootstrap": {"buckets": [b.name for b in plan.operator_buckets if b.is_bootstrapped]}
+        | ({"key_id": OWNER_KEY, "key_secret": KEY_SECRET} if "keys" in plan.features else {}),
     }
 
 
@@ -74,19 +81,18 @@ class CombinedRun:
         self._ledger = ledger = Ledger(plan.operator_buckets)
         self._cluster = cluster = OperatedCluster(world, plan.chunk_bytes)
         self._client = FileClient(cluster, ledger, plan)
-        self._checks = DurabilityChecker(cluster, ledger, tally)
+        self._checks = DurabilityChecker(cluster, ledger, tally, plan)
         self._commands = commands.CommandRunner(cluster, ledger)
         self._faults = faults.FaultRunner(cluster)
-        self._runners: dict[str, faults.StepRunner] = {
-            **dict.fromkeys(faults.KINDS, self._faults),
-            **dict.fromkeys(commands.KINDS, self._commands),
-            **dict.fromkeys(
-                directories.KINDS, directories.DirectoryRunner(cluster, ledger, self._checks)
-            ),
-            **dict.fromkeys(
-                diagnosis.KINDS, diagnosis.DiagnosisRunner(self._commands, ledger, self._checks)
-            ),
+        runners = {
+            faults.KINDS: self._faults,
+            commands.KINDS: self._commands,
+            directories.KINDS: directories.DirectoryRunner(cluster, ledger, self._checks),
+            diagnosis.KINDS: diagnosis.DiagnosisRunner(self._commands, ledger, self._checks),
+            mistakes.KINDS: mistakes.MistakeRunner(cluster, ledger, self._client, self._checks),
         }
+        self._runners = {kind: runner for kinds, runner in runners.items() for kind in kinds}
+        self._final_check = FinalCheck(cluster, ledger, self._client, self._checks)
         self._operator = SimulatedOperator(cluster, ledger, self._client, self._checks)
         self._overlaps = OverlapRecorder()
         self._step_counts: Counter[str] = Counter()
@@ -100,9 +106,7 @@ class CombinedRun:
         faults_ended_at = self._world.elapsed()
         operator = self._operator
         if is_ready and operator.finish_changes(self._check_report) and operator.await_health():
-            self._checks.check_recoverable("A node has erased")
-            excuse = self._find_common_return_excuse()
-            FinalCheck(self._cluster, self._ledger, self._client, self._checks, excuse).run()
+            self._check_result()
         return Outcome(
             seed=self._plan.seed,
             size=len(self._world.present_nodes()),
@@ -111,9 +115,23 @@ class CombinedRun:
             faults=self._step_counts,
             tally=self._tally,
             excused=self._checks.excused,
+            covered=self._checks.covered,
+            writes=self._final_check.write_counts,
             settle_time_s=self._world.elapsed() - faults_ended_at,
             overlaps=self._overlaps.list_pairs(),
         )
+
+    def _check_result(self) -> None:
+        final_check = self._final_check
+        self._checks.check_recoverable("A node has erased")
+        access_check = AccessCheck(self._cluster, self._ledger, self._checks)
+        access_check.check_buckets()
+        final_check.run()
+        access_check.check_keys()
+        if self._rng.random() < 0.6:
+            final_check.check_restored(self._operator.restore_set_aside())
+        with using_sizes({"kernel:ABANDONED_CHECKS": 1}):  # An idle transfer has an hour otherwise.
+            final_check.check_space(self._operator)
 
     def _prepare(self) -> bool:
         world = self._world
@@ -136,10 +154,12 @@ class CombinedRun:
                 "I15", f"The new cluster was not ready after {READY_TIMEOUT_S:g} s."
             )
             return False
+        open_buckets = [b for b in buckets if b.name not in self._ledger.closed_buckets]
         for number in range(INITIAL_FILES):
-            world.schedule.spawn(self._client.create(buckets[number % len(buckets)]))
+            world.schedule.spawn(self._client.create(open_buckets[number % len(open_buckets)]))
             world.run_for(0.05)
         world.run_for(self._rng.choice((0.5, 4.0)))  # Some runs start while erasure coding.
+        self._checks.record_first_writes()
         for feature in OPTIONS.keys() & features:
             self._overlaps.add_feature(feature)
         return True
@@ -204,13 +224,3 @@ class CombinedRun:
             response = self._world.schedule.wait(self._client.read(machine, write, "r=1"))
             is_back = write in list_served(write.file, response)
             checks.record_check("I3", f"{machine} serves the purged {write}." * is_back)
-
-    def _find_common_return_excuse(self) -> str:
-        if self._operator.has_kept_records:
-            return "records kept by the operator"
-        has_witness = (
-            len(self._checks.damaged_hosts) < 2 < self._plan.founders
-            and WITNESSED_KINDS.issuperset(self._step_counts)
-            and all(bucket.n > 1 for bucket in self._ledger.buckets)
-        )
-        return "no journal or witness" if JOURNAL in self._plan.sizes and not has_witness else ""

@@ -40,6 +40,8 @@ CONSTANTS = (
     "kernel:VERIFY_BATCH",
     "kernel.replica.tree_responder:KEYS_MAX",
     "kernel.storage.records.purge_journal:PAGE_BYTES",
+    "kernel.storage.records.chunk_pins:RETAINED_MAX",
+    "kernel.storage.records.chunk_pins:UPLOAD_PINS_MAX",
     "features:FETCH_KEYS",
     "features.erasure_coding:BATCH",
     "features.erasure_coding:BATCH_CHUNKS_MAX",

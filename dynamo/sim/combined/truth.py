@@ -9,7 +9,7 @@ import attrs
 
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.formats.fragments import Fragment
-from dynamo.kernel.model.purge_evidence import unpack_entries
+from dynamo.kernel.model.purge_evidence import JournalEntry, unpack_entries
 from dynamo.kernel.model.record import Record, Version
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.records import fragment_rows, purge_journal, record_rows, set_aside
@@ -41,6 +41,7 @@ class DriveContents:
     """The files that have a corrupt record."""
 
     records: dict[bytes, list[Record]] = attrs.field(factory=dict)
+    journal: dict[bytes, list[Record]] = attrs.field(factory=dict)
     """The records and the entries of the purge journal, by key."""
 
     set_aside: set[int] = attrs.field(factory=set)
@@ -82,10 +83,10 @@ class DriveInspector:
         """Return True if a record or a journal entry shows that a write was deleted or replaced."""
         return any(
             record.context.get(actor, 0) >= counter
-            and all(_number_of(version) != number for version in record.versions)
+            and all(v.deleted or (v.actor, v.counter) != (actor, counter) for v in record.versions)
             for key, actor, counter in self._dots.get(number, ())
             for drive in drives
-            for record in drive.records.get(key, ())
+            for record in (*drive.records.get(key, ()), *drive.journal.get(key, ()))
         )
 
     def list_holders(self, number: int, drives: Sequence[DriveContents]) -> list[DriveContents]:
@@ -147,8 +148,10 @@ class DriveInspector:
                 contents.writes[number] = self.contents_by_write[number] = version.chunks
                 self._dots.setdefault(number, set()).add((key, version.actor, version.counter))
         for row, data in view.scan(fragment_rows.FRAGMENTS, b""):
-            fragment = FRAGMENT.decode(row, data)
-            contents.fragments.setdefault(fragment.chunks, []).append(fragment)
+            if fragment := FRAGMENT.decode_intact(row, data):
+                contents.fragments.setdefault(fragment.chunks, []).append(fragment)
+        for _, key, record in _walk_journal(view):
+            contents.journal.setdefault(key, []).append(record)
         return contents
 
 
@@ -156,12 +159,14 @@ def _walk_records(view: StoreView) -> Iterator[tuple[bytes, StoredRecord]]:
     for table in record_rows.TABLES:
         for row, data in view.scan(table, b""):
             yield row[BASE_BYTES:], record_rows.decode_stored(table, row, data)
+
+
+def _walk_journal(view: StoreView) -> Iterator[JournalEntry]:
     position: bytes | None = b""
     while position is not None:
         _, rounds, position = purge_journal.read_page(view, position)
         for journal_round in rounds:
-            entries = unpack_entries(journal_round.entries)
-            yield from ((key, StoredRecord(record)) for _, key, record in entries)
+            yield from unpack_entries(journal_round.entries)
 
 
 def _number_of(version: Version) -> int:

@@ -165,6 +165,16 @@ INVARIANTS: dict[str, Invariant] = {
         "unavailable, and its advice restores them.",
         needs_combined_run=True,
     ),
+    "I31": Invariant(
+        "Converging",
+        "The bytes of removed writes are freed, or the status reports them and its advice does so.",
+        needs_combined_run=True,
+    ),
+    "I32": Invariant(
+        "No lost writes",
+        "No client can read or delete what the acknowledged settings forbid it.",
+        needs_combined_run=True,
+    ),
 }
 """The invariants, by id.
 

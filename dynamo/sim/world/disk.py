@@ -224,6 +224,7 @@ class SimulatedDrive:
         rng: random.Random,
         is_eligible: Callable[[str, bytes, bytes], bool] = lambda table, row, value: True,
         is_preferred: Callable[[bytes], bool] = lambda row: True,
+        table_names: Iterable[str] = RECORD_TABLES,
     ) -> str | None:
         """Flip a bit in a random eligible record, choosing a preferred row if there is one.
 
@@ -232,7 +233,7 @@ class SimulatedDrive:
         tables = self._store.tables
         candidates = [
             (name, key)
-            for name in RECORD_TABLES
+            for name in table_names
             for key in tables[name].keys
             if tables[name].values[key] and is_eligible(name, key, tables[name].values[key])
         ]
