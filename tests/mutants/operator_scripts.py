@@ -23,7 +23,9 @@ PLAIN = PlannedBucket("plain", 3, "", is_strict=False)
 CODED = PlannedBucket("coded", 2, "4+1", is_strict=False)
 
 
-def _script(hosts: int, bucket: PlannedBucket, *steps: tuple[float, str, str], disks=()) -> Plan:
+def make_script(
+    hosts: int, bucket: PlannedBucket, *steps: tuple[float, str, str], disks=()
+) -> Plan:
     """Build a plan from steps of (time, kind, hosts). Faults last until they are reported."""
     return Plan(
         seed=SEED,
@@ -42,10 +44,10 @@ def _script(hosts: int, bucket: PlannedBucket, *steps: tuple[float, str, str], d
 
 
 SCRIPTS = {
-    "unreadable-counts-as-absent": _script(
+    "unreadable-counts-as-absent": make_script(
         1, PLAIN, (5, "read_errors", "n1"), (6, "disk_remove", "n1"), disks=["n1"]
     ),
-    "guard-ignores-unbuilt-fragments": _script(
+    "guard-ignores-unbuilt-fragments": make_script(
         3,
         CODED,
         (10, "pause_tasks", "n1 n2 n3"),
@@ -55,21 +57,23 @@ SCRIPTS = {
         (35, "disk_remove", "n2"),
         disks=["n1", "n2"],
     ),
-    "freeing-waits-for-the-ring": _script(
+    "freeing-waits-for-the-ring": make_script(
         4, CODED, (10, "fill", "n1 n2 n3 n4"), (11, "leave", "n4")
     ),
-    "health-ignores-the-inventory": _script(
+    "health-ignores-the-inventory": make_script(
         3, CODED, (10, "pause_tasks", "n1 n2 n3"), (11, "empty_disk", "n2"), (30, "scrub", "n1")
     ),
 }
 
 
-def _passes(mutant: Mutant) -> bool:
+def is_passing(mutant: Mutant, script: Plan) -> bool:
     """Run a mutant's script. Only the invariants that the mutant names may be violated."""
     with suppress(Found), stopping_at_the_first() as violations:
-        run(SCRIPTS[mutant.name])
+        run(script)
     assert all(invariant in mutant.invariants for invariant, _ in violations), violations
     return not violations
 
 
-SITUATIONS_OF = {mutant.name: partial(_passes, mutant) for mutant in MUTANTS}
+SITUATIONS_OF = {
+    mutant.name: partial(is_passing, mutant, SCRIPTS[mutant.name]) for mutant in MUTANTS
+}

@@ -32,6 +32,7 @@ from tests.mutants import (
     of_hints,
     of_hosts,
     of_members,
+    of_mistakes,
     of_operator,
     of_quorums,
     of_records,
@@ -66,6 +67,7 @@ _MODULES = (
     of_erasure_coding,
     of_feeds,
     of_operator,
+    of_mistakes,
 )
 
 SITUATIONS = {
@@ -73,6 +75,7 @@ SITUATIONS = {
     **of_disks.SITUATIONS_OF,
     **of_erasure_coding.SITUATIONS_OF,
     **of_feeds.SITUATIONS_OF,
+    **of_mistakes.SITUATIONS_OF,
     **of_recoveries.SITUATIONS_OF,
     **of_stalls.SITUATIONS_OF,
     **of_syncs.SITUATIONS_OF,
@@ -88,6 +91,6 @@ MUTANTS: dict[str, Mutant] = {
 
 PRESETS = {
     **{mutant.name: "operator" for mutant in of_operator.MUTANTS},
-    **{mutant.name: "" for mutant in of_recoveries.MUTANTS},
+    **{mutant.name: "" for mutant in (*of_recoveries.MUTANTS, *of_mistakes.MUTANTS)},
 }
 """The mutants that need combined runs, and their presets."""
