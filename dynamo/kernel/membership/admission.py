@@ -15,6 +15,7 @@ from dynamo.bounds import BoundedMap
 from dynamo.kernel.gossip.swim.lineages import LineageAllowlist
 from dynamo.kernel.gossip.swim.liveness_rules import MEMBERS_MAX
 from dynamo.kernel.membership.identity import NodeIdentity
+from dynamo.kernel.storage.records import record_rows
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.standing import Standing, Testimony
 from dynamo.log import make_logger
@@ -61,12 +62,24 @@ class PeerAdmission:
     _former_lineages: BoundedMap[int, bool] = attrs.field(factory=lambda: BoundedMap(MEMBERS_MAX))
     """The clusters that know a later state of this directory, which may have been a member."""
 
+    _has_lost_metadata: bool = attrs.field(init=False)
+    """True if the store has opened with records but no actor, as after some rebuilds."""
+
     def __attrs_post_init__(self) -> None:
+        view = self._identity.layout_store.engine.view()
+        self._has_lost_metadata = not self._identity.node_state.actor and any(
+            any(view.keys(table, b"")) for table in record_rows.TABLES
+        )
         self.was_outdated = self.is_outdated
 
     @property
     def is_outdated(self) -> bool:
         return self._identity.standing.current.is_outdated
+
+    @property
+    def has_unknown_past(self) -> bool:
+        """True while the directory has records, but cannot tell in which purges it took part."""
+        return self._has_lost_metadata and not self._identity.standing.current.prepared
 
     def is_foreign(self, standing: Standing | None) -> bool:
         """Return True for a node of another cluster."""
@@ -155,7 +168,7 @@ class PeerAdmission:
 
     def _is_newcomer(self, peer_standing: Standing) -> bool:
         """Return True if the peer's purges did not need this node, which is new to its cluster."""
-        if peer_standing.lineage in self._former_lineages:
+        if peer_standing.lineage in self._former_lineages or self.has_unknown_past:
             return False
         identity = self._identity
         layout = identity.layout_store.layout

@@ -137,7 +137,8 @@ class OutdatedNodeRecovery:
             fallbacks,
         )
         self._work = review
-        await review.run()
+        if not view.admission.has_unknown_past:  # Nothing suggests that it has missed a purge.
+            await review.run()
         if count := review.verdicts[RecordVerdict.WAIT] + review.verdicts[RecordVerdict.RETRY]:
             self._report_waiting(count, review)
             return

@@ -37,6 +37,7 @@ from dynamo.kernel.storage.row_codec import LAYOUT, META, ROW_FORMAT
 from dynamo.kernel.storage.salvage.rebuild import RebuildOutcome, StoreRebuilder
 from dynamo.kernel.storage.salvage.recheck import REBUILT_FROM
 from dynamo.kernel.storage.state import layout_store, node_state, store_format
+from dynamo.kernel.storage.state.standing_store import SERVED_ROW
 from dynamo.runtime.atomic_file import sync_directory
 from dynamo.runtime.paths import exists
 from dynamo.text.phrases import format_count, format_size
@@ -166,6 +167,8 @@ def _write_node_state(rebuilder: StoreRebuilder, inputs: RebuildInputs, txn: Tra
         elif row in HARMLESS_ROWS and (row in rebuilder.meta or row not in inputs.facts):
             with suppress(Corrupt):
                 write_fact(txn, row, bytes(META.unseal(row, data)))
+    if not is_meta_intact:  # It may have served after any purge, so a replay only sets files aside.
+        write_fact(txn, SERVED_ROW, b"\xff" * 8)
     actor_epochs.start_actor_epoch(txn, inputs.actor_epoch)
     layout = read_fact(txn, layout_store.LAYOUT_ROW)
     for barrier in (store_format.PLACEMENT_BARRIER, store_format.EVICTION_BARRIER):
