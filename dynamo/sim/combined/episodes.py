@@ -281,12 +281,12 @@ class EpisodeBuilder:
     def _add_hasty_leave(self) -> None:
         """Let a host leave that has surplus replicas, while their fragments are damaged."""
         host = self._pick_one()
+        self.now = 0.0
         self._add("pause_cleanup", host)
         self._add("upload_everywhere", self._pick_one())
         self.now += 5
         self._add("corrupt_fragments", host)
-        self._add("scrub", self._pick_some())
-        self.now += 5
+        self.now += 6
         self._add("leave", host)
 
     def _add_used_bucket(self) -> None:
