@@ -65,6 +65,11 @@ class PeerSchedule:
     batches: deque[Batch] = attrs.field(factory=deque)
     """The remaining batches of the current round."""
 
+    def repeat_if_incomplete(self, now: float) -> None:
+        if self.is_incomplete and not self.batches:
+            self.due_at = now
+            self.retry_at = now + RETRY_S
+
 
 @attrs.define(eq=False)
 class AntiEntropy(Task):
@@ -229,6 +234,7 @@ class AntiEntropy(Task):
         if not self.context.check_trees_current():
             schedule.due_at = now
             return
+        is_recovering = self.context.trees.read_dependencies.is_pair_recovering
         queued_partitions = {
             (sync.copies, sync.partition) for sync in self._pending_syncs if sync.peer == peer
         }
@@ -236,14 +242,15 @@ class AntiEntropy(Task):
             partitions = [
                 partition
                 for partition in self.shared_partitions(copies).get(peer, ())
-                if self._initiates(peer, partition)
-                and (copies, partition) not in queued_partitions
-                and not self.context.trees.read_dependencies.is_pair_recovering(
-                    (partition, peer, copies)
-                )
+                if self._initiates(peer, partition) and (copies, partition) not in queued_partitions
             ]
-            batches = [partitions[i : i + BATCH] for i in range(0, len(partitions), BATCH)]
+            ready = [p for p in partitions if not is_recovering((p, peer, copies))]
+            # A re-replication ends only by a comparison, so it must not wait for a whole interval.
+            if self.context.records.buckets.previous_copies and ready != partitions:
+                schedule.is_incomplete = True
+            batches = [ready[i : i + BATCH] for i in range(0, len(ready), BATCH)]
             schedule.batches.extend((copies, batch) for batch in batches)
+        schedule.repeat_if_incomplete(now)
 
     def shared_partitions(self, copies: int) -> dict[str, list[int]]:
         """Return, for each peer, the partitions that this node owns together with it."""
@@ -281,9 +288,7 @@ class AntiEntropy(Task):
                 self._pending_syncs.append(
                     PartitionSync(self.context, peer, copies, partition, pace=self)
                 )
-        if schedule.is_incomplete and not schedule.batches:
-            schedule.due_at = now
-            schedule.retry_at = now + RETRY_S
+        schedule.repeat_if_incomplete(now)
 
     async def _compare_roots(
         self, peer: str, copies: int, partitions: list[int], unrepaired: int = 0

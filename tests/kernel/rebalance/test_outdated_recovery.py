@@ -13,6 +13,7 @@ from dynamo.kernel.wire.control_messages import JournalRead
 from dynamo.kernel.wire.peer_messages import Read
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
+from dynamo.sim.world.world import World
 from tests.sim.test_cluster_merge import call, start_interim
 from tests.support.machine_fleet import MachineFleet
 from tests.support.random_seeds import repetition
@@ -358,3 +359,24 @@ def test_the_doubt_after_a_merge_is_shown_until_the_owners_have_the_files():
     assert fleet.get(2, "b/k").status == 200
     fleet.start(1)
     assert not fleet.view(1).readiness.history.merged_at_ms
+
+
+@pytest.mark.long
+def test_a_restored_node_completes_a_higher_replication_factor_soon_after_its_recovery():
+    settings = {"cluster": {"partitions": 16}, "repair": {"interval": 3600}}
+    fleet = MachineFleet(1, 2, World(1, 2, settings=settings))
+    fleet.form_cluster((1, 2))
+    fleet.create_bucket(1, "b", n=1)
+    snapshot = fleet.snapshot(2)
+    fleet.start(2)
+    fleet.await_health((1, 2))
+    fleet.create_bucket(1, "b", n=2)
+    fleet.put(1, "b/k", b"text")
+    fleet.restore(2, snapshot)
+    fleet.start(2)
+    runner = fleet.world.node("n2").background.runner
+    runner.pause("refill")
+    fleet.world.run_for(10)
+    runner.resume("refill")
+    fleet.world.run_for(15)
+    assert call(fleet, 1, "GET", "/v1/redundancy")["reasons"] == []
