@@ -37,7 +37,7 @@ from dynamo.kernel.replica.bucket_sync import BucketSync, handle_bucket_list
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.control_messages import ForeignBucketList, JournalRead
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.kernel.wire.peer_messages import BucketList
+from dynamo.kernel.wire.peer_messages import BucketList, BucketsReply
 from dynamo.kernel.wire.protocol import RETAINED_BUCKETS
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Lock
@@ -216,6 +216,7 @@ class ClusterMerger:
             await yield_to_reactor(self._identity.clock)
             page = handle_bucket_list(table, states[-1].name)
             states += page.buckets
+        states += _select_records(handle_bucket_list(table, MERGE_PREFIX))
         states += table.uncommitted.values()
         return {state.name: state for state in states if state.generation}
 
@@ -232,7 +233,20 @@ async def _list_peer(
         reply = await peer.call(request_type(after))
         states.update((state.name, state) for state in reply.buckets if state.generation)
         if reply.done or not reply.buckets:
-            return states
+            break
         if reply.buckets[-1].name <= after:
             raise PeerProtocolError(peer.name, "lists the same buckets and keys again and again")
         after = reply.buckets[-1].name
+    if after:
+        records = _select_records(await peer.call(request_type(MERGE_PREFIX)))
+        states.update((record.name, record) for record in records)
+    return states
+
+
+def _select_records(page: BucketsReply) -> list[Bucket]:
+    """Return the records of merges, which a listing reads again at its end.
+
+    Its later pages may have the result of a merge that its first page preceded. Without the
+    record, that result would be reconciled again, and outrank the changes made since.
+    """
+    return [state for state in page.buckets if state.name.startswith(MERGE_PREFIX)]

@@ -334,3 +334,26 @@ def test_a_late_node_waits_for_the_journal_of_its_peer(monkeypatch):
     )
     with pytest.raises(NotReady, match="n2 did not send"):
         node.meet()
+
+
+@pytest.mark.parametrize("is_local", [False, True])
+def test_a_merge_between_two_pages_of_a_listing_is_not_repeated(monkeypatch, is_local):
+    monkeypatch.setattr(bucket, "PAGE_BUCKETS_MAX", 1)
+    local, remote = ([play(name, "c", time) for name in "abc"] for time in (REAL_MS, INTERIM_MS))
+    first_node = MergingNode(local, remote)
+    first_node.reconcile()
+    results = list(first_node.table.scan(first_node.table.engine.view()))
+
+    def list_and_merge(table, after):
+        page = handle_bucket_list(table, after)
+        now(table.merge(results))
+        return page
+
+    node = MergingNode(local, remote)
+    if is_local:
+        monkeypatch.setattr(cluster_merge, "handle_bucket_list", list_and_merge)
+    else:
+        remote_table = make_table(remote)
+        node.view.responders["n2"] = lambda request: list_and_merge(remote_table, request.after)
+    node.reconcile()
+    assert list(node.table.scan(node.table.engine.view())) == results
