@@ -65,6 +65,7 @@ class DurabilityChecker:
         self.revived_writes: dict[Write, None] = {}
         """Those of them that restored nodes have served. They may be set aside, but not erased."""
         self._lost_removals: dict[Write, Excuse] = {}
+        self.first_creations: set[int] = set()
         self._first_writes: set[Write] = set()
         self._first_layout = cluster.layout
         self._checked_revisions: object = None
@@ -99,6 +100,8 @@ class DurabilityChecker:
         """Note the writes that have reached all owners before the first step."""
         self._first_writes = set(self._ledger.writes("stored"))
         self._first_layout = self._cluster.layout
+        table = self._world.node(self._world.running()[0]).kernel.storage.buckets
+        self.first_creations = {bucket.created_ms for bucket in table.live.values()}
 
     def record_revival(self, write: Write) -> None:
         """Protect a removed write that was served again, unless a record or a rule removes it."""

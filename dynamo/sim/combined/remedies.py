@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 import attrs
 
 from dynamo.kernel.hosts import host_of
+from dynamo.kernel.model.merge_conflicts import read_conflict
 from dynamo.kernel.storage.directory.decisions import KEEP_RECORDS, RECLAIM_NAME
 from dynamo.sim.combined.access_check import AccessCheck
 from dynamo.sim.combined.client import CHUNKS_MAX, FileClient
@@ -159,9 +160,10 @@ class SimulatedOperator:
         host = cluster.pick_active_host()
         for bucket in self.ledger.buckets:
             path = f"/v1/merge-conflicts/{bucket.name}"
-            if differences := cluster.get_json(host, path).get("differences"):
-                # Only the real cluster sets `n`.
-                is_younger = any(d["setting"] == "n" and not d["older"] for d in differences)
+            if cluster.get_json(host, path).get("differences"):
+                state = cluster.world.node(host).kernel.storage.buckets.get(bucket.name)
+                conflict = read_conflict(state.properties)
+                is_younger = conflict and conflict.created_ms[1] in self.checks.first_creations
                 cluster.request(host, "POST", path, {"keep": "younger" if is_younger else "older"})
         return False
 
