@@ -45,15 +45,16 @@ class PeerJournal:
         """Yield the rounds with a higher generation than `after`. Raises `DynamoError`."""
         start: bytes | None = purge_journal.position_after(after)
         while start is not None:
-            page = await self._member.call(JournalRead(start))
+            page = await self._member.call(JournalRead(start, takes_inherited=True))
             self.coverage = max(page.coverage, self.coverage, key=lambda coverage: coverage.after)
             yield page.rounds
             start = page.next_start
 
     async def is_first_hand(self, after: int) -> bool:
         """Return True if the member confirms that the first rounds after `after` are its own."""
+        start = purge_journal.position_after(after)
         try:
-            page = await self._member.call(JournalRead(purge_journal.position_after(after)))
+            page = await self._member.call(JournalRead(start, takes_inherited=True))
         except DynamoError:
             return False
         return not any(journal_round.is_inherited for journal_round in page.rounds)

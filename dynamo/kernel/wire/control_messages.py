@@ -218,6 +218,8 @@ class JournalRead(PeerRequest[JournalReply], frozen=True, tag=240):
     since = PURGE_JOURNALS
 
     start: bytes | None = None
+    takes_inherited: bool = False
+    """False for release 0.8.0, which would free what an inherited round may only set aside."""
 
 
 MESSAGES = (
