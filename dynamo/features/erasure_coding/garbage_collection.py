@@ -279,8 +279,8 @@ class FragmentCollector(Task):
         layout = self.plans.view.layout
         contents = [c for c, state in states.items() if c in self.orphans and not state.is_readable]
         has_leaver = any(map(layout.is_decommissioning, layout.names()))
-        asks_everyone = set(members).issuperset([*layout.removed, *layout.list_fully_evicted()])
-        if contents and has_leaver and asks_everyone:
+        includes_everyone = set(members).issuperset([*layout.removed, *layout.list_fully_evicted()])
+        if contents and has_leaver and includes_everyone:
             purge = partial(FragmentPurge, is_for_leavers=True)
             await self.rounds.run(members, contents, FragmentCheck, purge)
 

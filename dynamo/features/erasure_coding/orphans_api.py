@@ -58,7 +58,7 @@ class OrphansApi:
     async def list_orphans(self, request: Request) -> HttpResponse:
         """List the files that have fragments, but no record and no evidence of a delete."""
         cursor = read_query(request, _PAGE_QUERY).get("cursor", "")
-        replies = await self._ask_members(ListOrphans(cursor and _require_id(cursor)))
+        replies = await self._query_members(ListOrphans(cursor and _require_id(cursor)))
         entries = {entry.id: entry for reply in replies for entry in reply.entries}
         ids = sorted(entries)[:PAGE_FILES]
         next_cursor = ids[-1] if len(ids) == PAGE_FILES else None
@@ -70,10 +70,10 @@ class OrphansApi:
         """Permanently free the fragments of listed orphans."""
         read_query(request, NO_PARAMETERS)
         body = await read_json(request, _OrphanDiscard)
-        replies = await self._ask_members(DiscardOrphans(tuple(map(_require_id, body.ids))))
+        replies = await self._query_members(DiscardOrphans(tuple(map(_require_id, body.ids))))
         return json_response(_OrphansAccepted(sum(len(reply.yes) for reply in replies)))
 
-    async def _ask_members(self, op: PeerRequest[Reply]) -> list[Reply]:
+    async def _query_members(self, op: PeerRequest[Reply]) -> list[Reply]:
         view = self.rounds.view
         if not view.joined:
             raise NotReady("This node has not joined its cluster yet. Use another one.")

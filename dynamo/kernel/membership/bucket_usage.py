@@ -24,16 +24,16 @@ class BucketUsageSurvey:
     _peers: PeerTable
 
     def handle_read(self, request: BucketUsageRead) -> Deferred[BucketUsageReply]:
-        return Deferred.fromCoroutine(self._answer(request))
+        return Deferred.fromCoroutine(self._build_reply(request))
 
-    async def ask_peer(self, peer: Replica, hello: NodeInfo) -> frozenset[bytes] | None:
+    async def query_peer(self, peer: Replica, hello: NodeInfo) -> frozenset[bytes] | None:
         """Return the buckets in use in a peer's cluster. Raises `DynamoError`."""
         if hello.standing is None or hello.versions[1] < BucketUsageRead.since:
             return None
         ids = (await peer.call(BucketUsageRead(hello.standing.lineage, asks_members=True))).ids
         return None if ids is None else frozenset(ids)
 
-    async def ask_members(self) -> frozenset[bytes] | None:
+    async def query_members(self) -> frozenset[bytes] | None:
         """Return the buckets in use in this node's cluster."""
         identity = self._identity
         layout = identity.layout_store.layout
@@ -47,16 +47,16 @@ class BucketUsageSurvey:
             and identity.protocol.version_of(name) >= BucketUsageRead.since
         }
         replies, _ = await gather_replies(identity.clock, calls, SURVEY_TIMEOUT_S)
-        answers = [reply.ids for reply in replies.values() if reply.ids is not None]
+        member_ids = [reply.ids for reply in replies.values() if reply.ids is not None]
         local_ids = self._read_local()
-        if local_ids is None or len(answers) < len(names):
+        if local_ids is None or len(member_ids) < len(names):
             return None
-        return local_ids.union(*answers)
+        return local_ids.union(*member_ids)
 
-    async def _answer(self, request: BucketUsageRead) -> BucketUsageReply:
+    async def _build_reply(self, request: BucketUsageRead) -> BucketUsageReply:
         if request.lineage != self._identity.layout_store.layout.lineage:
             return BucketUsageReply(None)
-        ids = await self.ask_members() if request.asks_members else self._read_local()
+        ids = await self.query_members() if request.asks_members else self._read_local()
         return BucketUsageReply(None if ids is None else sorted(ids))
 
     def _read_local(self) -> frozenset[bytes] | None:

@@ -126,8 +126,8 @@ class ClusterMerger:
             return False
         lineage = hello.standing.lineage
         # If the merge of other members spoils a survey, the later listings have its result.
-        local_ids = await self.usage.ask_members()
-        remote_ids = await self.usage.ask_peer(peer, hello)
+        local_ids = await self.usage.query_members()
+        remote_ids = await self.usage.query_peer(peer, hello)
         is_current_release = hello.versions[1] >= ForeignBucketList.since
         states = await _list_peer(peer, ForeignBucketList if is_current_release else BucketList)
         table = ClusterTable(lineage, states, remote_ids)

@@ -231,8 +231,8 @@ def _combine_sides(
 def _compare_grants(older: BucketFacts, younger: BucketFacts) -> SettingDifference:
     first = older.grants - younger.grants
     second = younger.grants - older.grants
-    kept = first | second if older.admits_grants_of(younger) else first
-    return SettingDifference(GRANTS, *map(_encode_grants, (first, second, kept)))
+    current = first | second if older.admits_grants_of(younger) else first
+    return SettingDifference(GRANTS, *map(_encode_grants, (first, second, current)))
 
 
 def _encode_grants(names: frozenset[str]) -> Value:

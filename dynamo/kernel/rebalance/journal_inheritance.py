@@ -31,7 +31,7 @@ class JournalInheritance:
     _records: RecordStore
     _standing: PurgeStandingStore
     _clock: IReactorTime
-    _asked_members: set[str] = attrs.field(factory=set, init=False)
+    _compared_members: set[str] = attrs.field(factory=set, init=False)
 
     async def run(self, pace: TransferThrottle) -> None:
         """Extend the journal by the longest one that is on offer. Raises `DynamoError`."""
@@ -40,7 +40,7 @@ class JournalInheritance:
         members = {
             name: member
             for name, member in list_journal_keepers(self._view).items()
-            if name not in self._asked_members and self._view.is_healthy(name)
+            if name not in self._compared_members and self._view.is_healthy(name)
         }
         if not members:
             return
@@ -56,7 +56,7 @@ class JournalInheritance:
                 if journal.coverage.after == offered_after:  # No page was corrupt.
                     break
                 after = min(after, journal.coverage.after)
-        self._asked_members |= members.keys() - silent_members
+        self._compared_members |= members.keys() - silent_members
 
     async def _read_gap(self) -> int:
         """Return the last incomplete generation. A job sees what a handshake has just stored."""

@@ -56,7 +56,7 @@ def test_a_node_answers_for_itself_or_for_its_whole_cluster():
 def test_one_member_that_cannot_tell_leaves_the_usage_unknown(spoil):
     view, survey = make_survey()
     spoil(view)
-    assert view.run(survey.ask_members()) is None
+    assert view.run(survey.query_members()) is None
 
 
 def test_a_node_with_hints_cannot_tell():
@@ -69,7 +69,7 @@ def test_only_a_peer_that_knows_the_request_is_asked(ids, result):
     view, survey = make_survey()
     view.responders["n2"] = lambda request: BucketUsageReply(ids)
     hellos = [make_hello("n2", speaks=(1, BucketUsageRead.since - age)) for age in (0, 1)]
-    assert [view.run(survey.ask_peer(view.replica("n2"), hello)) for hello in hellos] == [
+    assert [view.run(survey.query_peer(view.replica("n2"), hello)) for hello in hellos] == [
         result,
         None,
     ]

@@ -64,7 +64,7 @@ class MergingNode:
         self.merger = ClusterMerger(self.identity, self.view.peers, Random(1))
         assert self.merger.usage == BucketUsageSurvey(self.identity, self.view.peers)
         self.merger.usage = AsyncMock(
-            **{f"{m}.return_value": None for m in ("ask_members", "ask_peer")}
+            **{f"{m}.return_value": None for m in ("query_members", "query_peer")}
         )
         remote_table = make_table(remote)
         self.view.responders["n2"] = lambda request: handle_bucket_list(remote_table, request.after)
@@ -225,9 +225,9 @@ def test_the_survey_of_the_younger_cluster_decides_whether_a_rule_stays(is_older
     node = MergingNode(*(tables if is_older else reversed(tables)))
     node.table.default_copies = 5
     usage = node.merger.usage
-    (usage.ask_peer if is_older else usage.ask_members).return_value = used_ids
+    (usage.query_peer if is_older else usage.query_members).return_value = used_ids
     node.reconcile()
-    peer, hello = usage.ask_peer.call_args.args
+    peer, hello = usage.query_peer.call_args.args
     assert (peer.name, hello) == ("n2", STRANGER)
     assert describe(node.table.get("b"))[0] == (
         {} if used_ids is None else {"lifecycle": "a", "n": 4}
@@ -239,7 +239,7 @@ def test_the_survey_of_the_younger_cluster_decides_whether_a_rule_stays(is_older
 )
 def test_the_last_complete_survey_counts_for_a_creation_in_flight(used_ids, settings):
     node = MergingNode([create(REAL_MS, lifecycle="a")], [])
-    node.merger.usage.ask_peer.side_effect = [frozenset(), used_ids]
+    node.merger.usage.query_peer.side_effect = [frozenset(), used_ids]
     node.reconcile()
     node.reconcile(replace(STRANGER, name="n3"))
     now(node.table.merge([create(NOW_MS)]))
