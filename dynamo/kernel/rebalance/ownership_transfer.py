@@ -168,6 +168,9 @@ class OwnershipTransfer(Task):
         self.hint_transfer.member_appeared()
         if self._layout.has_member(name) and self.layouts.acked_layout(name) < self._layout.version:
             self._has_stale_member = True
+        is_future_owner = any(member.name == name for member in self._layout.second_members)
+        if is_future_owner and self.layouts.synced_layout(name) < self._layout.version:
+            self._drain = None  # It has restarted, maybe without the copies that it has verified.
 
     def wait_reason(self) -> str:
         """Return why the transfer is blocked, or ""."""
@@ -281,9 +284,10 @@ class OwnershipTransfer(Task):
             if not self._is_leaving() or self._copying_owners(pending_ring):
                 return False
             self._drain = DrainScan(self.puller, self.gate, self.isolated, pending_ring)
-        has_more = await self._drain.step()
+        drain = self._drain
+        has_more = await drain.step()
         if has_more and self._ready_version != self._layout.version:
-            self._set_wait_reason(self._drain.stay_reason())
+            self._set_wait_reason(drain.stay_reason())
         return has_more
 
     def _check_trees_ready(self) -> bool:

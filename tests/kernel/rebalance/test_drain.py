@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections import Counter
+from functools import partial
 from unittest.mock import patch
 
 import pytest
 
 from dynamo.errors import StorageFault
+from dynamo.kernel.background.snapshot_hold import SnapshotHold
 from dynamo.kernel.rebalance import drain
 from dynamo.kernel.replica import record_verification
+from dynamo.kernel.storage.records.record_rows import delete_record
 from dynamo.kernel.wire.peer_messages import ChunksVerify, Merge, MergeReply, Read, RecordsVerify
 from dynamo.kernel.wire.protocol import FIRST_RELEASE
 from tests.kernel.rebalance.test_last_copies import retry
@@ -17,6 +20,7 @@ from tests.kernel.rebalance.test_ownership_transfer import cluster_of, fill, tra
 from tests.kernel.repair.test_anti_entropy import write
 from tests.kernel.replica.test_chunk_verification import refuse_requests, spoil
 from tests.support.cluster import TestCluster, body_of
+from tests.support.set_aside import remove_all
 
 FILE_BYTES = 70_000
 
@@ -178,3 +182,20 @@ def test_a_member_stays_while_the_owner_acknowledges_a_record_without_storing_it
     cluster.nodes["n1"].local.handlers[Merge] = lambda op: MergeReply(op.record.context)
     assert transfer(cluster, "n2") == []
     assert "n1 has not stored the record" in cluster.nodes["n2"].transfer.wait_reason()
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_a_drain_starts_over_only_if_a_future_owner_has_restarted(is_restored) -> None:
+    cluster = cluster_of(2, 2, n=2)
+    fill(cluster, 3)
+    leave(cluster)
+    with patch.object(SnapshotHold, "is_active", return_value=True):
+        assert transfer(cluster, "n2") == []
+    owner = cluster.nodes["n1"]
+    if is_restored:
+        cluster.wait(owner.records.submit(partial(remove_all, delete_record), frees_space=True))
+    with patch.object(owner.view.layouts, "said", [] if is_restored else owner.view.layouts.said):
+        cluster.nodes["n2"].background.transfer.member_appeared("n1")
+    assert transfer(cluster, "n2") == ["n2"]
+    assert owner.records.totals()[0] == 3
+    assert count_requests(cluster)[RecordsVerify] == 1 + is_restored
