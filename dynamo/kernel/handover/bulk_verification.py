@@ -49,7 +49,7 @@ class BulkVerifier:
         except DynamoError:
             return []
         return [
-            VerifiedCopy(record_id, records[record_id], self._verifier.layout)
+            VerifiedCopy(record_id, records[record_id], self._verifier.layout, (owner,))
             for record_id in chunks
             if unverified.isdisjoint(chunks[record_id])
         ]

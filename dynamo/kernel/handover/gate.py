@@ -24,6 +24,7 @@ from dynamo.kernel.model.receipts import (
     TransferReceipt,
 )
 from dynamo.kernel.model.record import Version
+from dynamo.kernel.replica.read_dependencies import may_be_up
 from dynamo.kernel.replica.transfer import FetchChunk, TransferThrottle
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.storage.records.record_store import RecordStore
@@ -81,12 +82,16 @@ class HandoverGate:
         return CopyVerifier(view, self._records, self._coded, view.layout, pace, is_departure)
 
     def release_records(self, copies: Iterable[VerifiedCopy]) -> Receipt:
-        """Allow dropping exactly these states of records."""
+        """Allow dropping exactly these states of records.
+
+        An owner that has gone down while the rest of a batch was verified may have lost its copy.
+        """
         self._require_no_hold()
         records = {}
         for copy in copies:
             require_layout(self._view, copy.layout)
-            records[copy.record_id] = copy.record
+            if all(may_be_up(self._view, owner) for owner in copy.owners):
+                records[copy.record_id] = copy.record
         return Receipt(records)
 
     async def release_encoded(self, holders: FragmentHolders) -> FragmentReceipt:

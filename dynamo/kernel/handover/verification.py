@@ -38,11 +38,12 @@ CONFIRMED_AT_ONCE = 4 * VERIFY_BATCH
 
 @attrs.frozen
 class VerifiedCopy:
-    """A state of a key that the owners under `layout` have verified, or do not need."""
+    """A state of a key that these owners have verified under `layout`. It may need none."""
 
     record_id: RecordId
     record: Record
     layout: Layout
+    owners: Sequence[str]
 
 
 @attrs.frozen
@@ -86,7 +87,7 @@ class CopyVerifier:
             await self._confirm_record(merge, owners[0])
         if digests := sorted(merge.record.chunk_digests()):
             await self._verify_content(owners, merge, digests)
-        return self._confirm(merge)
+        return self._confirm(merge, *owners)
 
     async def deliver(
         self, merge: Merge, *owners: str, source: FetchChunk | None = None
@@ -96,7 +97,7 @@ class CopyVerifier:
             await self._commit(merge, owner, source)
         if digests := sorted(merge.record.chunk_digests()):
             await self._verify_content(owners, merge, digests)
-        return self._confirm(merge)
+        return self._confirm(merge, *owners)
 
     async def deliver_to_owners(self, merge: Merge, source: FetchChunk | None) -> VerifiedCopy:
         """Deliver a record to its owners in both rings. Those that are down get a hint."""
@@ -120,11 +121,11 @@ class CopyVerifier:
         # Sorting hundreds of thousands of digests for each piece would take most of the time.
         digests = [digest for chunks in merge.record.chunk_lists() for digest in chunks]
         if not digests:
-            return self._confirm(merge)
+            return self._confirm(merge, owner)
         record_id = (merge.bucket_id, merge.key)
         fallback = self._records.read_owned_and_fallback(*record_id, with_body=False)[1]
         if not fallback.versions:  # An owner keeps its own copy.
-            return VerifiedCopy(record_id, fallback, self.layout)
+            return VerifiedCopy(record_id, fallback, self.layout, (owner,))
         context = merge.record.context
         start = progress.chunk_count if progress and progress.context == context else 0
         stop = start + CONFIRMED_AT_ONCE
@@ -132,13 +133,13 @@ class CopyVerifier:
             await self._verify_chunks(owner, merge, digests[start:stop])
             return PartialCopy(context, stop)
         await self._verify_content([owner], merge, digests[start:])
-        return self._confirm(merge)
+        return self._confirm(merge, owner)
 
     def confirm_unneeded(self, record_id: RecordId, record: Record) -> VerifiedCopy:
         """Confirm that a record needs no owner, because it is empty or its bucket is gone."""
         if record.has_history() and record_id[0] in self._records.buckets.by_id:
             raise NotReady("Its bucket exists again.")
-        return VerifiedCopy(record_id, record, self.layout)
+        return VerifiedCopy(record_id, record, self.layout, ())
 
     async def send_surviving(self, merge: Merge, owner: str) -> None:
         """Send a record with every chunk that still exists. This verifies nothing.
@@ -156,8 +157,8 @@ class CopyVerifier:
             raise NotReady("The file changed while it was being copied.")
         await target.call(MergeDamaged(*record_id, merge.record, merge.latest, lost_chunks))
 
-    def _confirm(self, merge: Merge) -> VerifiedCopy:
-        return VerifiedCopy((merge.bucket_id, merge.key), merge.record, self.layout)
+    def _confirm(self, merge: Merge, *owners: str) -> VerifiedCopy:
+        return VerifiedCopy((merge.bucket_id, merge.key), merge.record, self.layout, owners)
 
     async def _commit(self, merge: Merge, owner: str, source: FetchChunk | None) -> None:
         context = await deliver_record(self.view, self.view.replica(owner), merge, self, source)

@@ -41,7 +41,7 @@ def drain(reason):
 
 
 def test_records_are_released_only_without_a_hold_and_under_their_layout(member):
-    copies = [VerifiedCopy(KEY, FILE, member.gate.begin(None).layout)]
+    copies = [VerifiedCopy(KEY, FILE, member.gate.begin(None).layout, ["n2"])]
     assert member.gate.release_records(copies) == Receipt({KEY: FILE})
     member.is_held = True
     with pytest.raises(HeldForSnapshots, match="hold for snapshots"):
@@ -146,3 +146,11 @@ def test_a_member_that_stays_needs_no_drain_but_the_present_layout_and_no_hold(m
     member.is_held = True
     with pytest.raises(HeldForSnapshots):
         member.gate.release_member(layout, None)
+
+
+def test_a_copy_stays_if_an_owner_has_gone_down_since_its_verification(member):
+    layout = member.view.layout
+    other_copy = VerifiedCopy((BUCKET_ID, b"other"), FILE, layout, ["n2", "n3"])
+    member.view.mark_down("n3")
+    receipt = member.gate.release_records([other_copy, VerifiedCopy(KEY, FILE, layout, ["n2"])])
+    assert receipt == Receipt({KEY: FILE})

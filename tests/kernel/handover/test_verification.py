@@ -115,6 +115,7 @@ class Sender:
         self.disk = Disk()
         for data in CHUNKS.values():
             self.disk.chunk(data)
+        self.expected_owners = ("n2",)
         self.pause_count = 0
         self.coded_buckets = set()
         self.spare_hosts = -1
@@ -134,8 +135,9 @@ class Sender:
         assert (record_id, version.chunks) == (KEY, tuple(DIGESTS))
         return self.spare_hosts
 
-    def copy_of(self, record, record_id=KEY):
-        return VerifiedCopy(record_id, record, self.view.layout)
+    def copy_of(self, record, record_id=KEY, owners=None):
+        owners = self.expected_owners if owners is None else owners
+        return VerifiedCopy(record_id, record, self.view.layout, owners)
 
     def read_back(self, merge=MERGE, owners=("n2",)):
         return self.run(self.verifier.read_back(merge, owners))
@@ -171,6 +173,8 @@ def owner(sender):
 @pytest.fixture(params=["read_back", "deliver", "deliver_fallback", "deliver_to_owners"])
 def hand_over(request, sender):
     """Each way to a verified copy."""
+    if request.param == "deliver_to_owners":
+        sender.expected_owners = ("n2", "n3", "n1")
     return getattr(sender, request.param)
 
 
@@ -344,7 +348,9 @@ def test_a_moved_file_is_read_from_its_source_for_an_owner_or_its_hint(sender, o
 
 def test_an_empty_record_needs_no_hint(sender):
     sender.view.mark_down("n2")
-    assert sender.deliver_to_owners(wire.Merge(*KEY, EMPTY)) == sender.copy_of(EMPTY)
+    assert sender.deliver_to_owners(wire.Merge(*KEY, EMPTY)) == sender.copy_of(
+        EMPTY, owners=("n1",)
+    )
     assert [merge.hint_for for merge in sender.local.requests] == [""]
 
 
@@ -369,8 +375,8 @@ def test_a_large_fallback_is_verified_in_pieces_and_anew_after_a_change(sender, 
 
 def test_only_an_empty_record_or_one_without_a_bucket_needs_no_owner(sender):
     confirm = sender.verifier.confirm_unneeded
-    assert confirm(KEY, EMPTY) == sender.copy_of(EMPTY)
-    assert confirm((b"gone", b"key"), FILE) == sender.copy_of(FILE, (b"gone", b"key"))
+    assert confirm(KEY, EMPTY) == sender.copy_of(EMPTY, owners=())
+    assert confirm((b"gone", b"key"), FILE) == sender.copy_of(FILE, (b"gone", b"key"), owners=())
     with pytest.raises(NotReady, match="exists again"):
         confirm(KEY, FILE)
 
