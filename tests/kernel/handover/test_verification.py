@@ -349,7 +349,7 @@ def test_a_moved_file_is_read_from_its_source_for_an_owner_or_its_hint(sender, o
 def test_an_empty_record_needs_no_hint(sender):
     sender.view.mark_down("n2")
     assert sender.deliver_to_owners(wire.Merge(*KEY, EMPTY)) == sender.copy_of(
-        EMPTY, owners=("n1",)
+        EMPTY, owners=("n3", "n1")
     )
     assert [merge.hint_for for merge in sender.local.requests] == [""]
 
