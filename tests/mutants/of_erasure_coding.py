@@ -123,7 +123,9 @@ MUTANTS = (
         "code-leaves-with-the-last-fragments",
         "A member leaves with a fragment of a file that has too few to be read.",
         tests.test_a_member_stays_for_the_fragment_of_an_unreadable_file_until_it_is_deleted,
-        Edit(f"{REBALANCE}._hand_over", "_unreadable_verdict(plan, file.key)", 'Verdict("kept")'),
+        Edit(
+            f"{REBALANCE}._hand_over", "self._unreadable_verdict(plan, file.key)", 'Verdict("kept")'
+        ),
     ),
     _without(
         "code-trusts-a-joiner",
