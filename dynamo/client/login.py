@@ -38,6 +38,8 @@ _ADMIN_SEGMENTS = (
     "rollback",
     "scrub",
     "aside",
+    "orphans",
+    "merge-conflicts",
     "rebuild",
     "snapshot",
     "deliveries",
