@@ -15,6 +15,8 @@ import msgspec
 from dynamo.features.backup.rules import protocol
 from dynamo.features.backup.rules.manifest import Catalog, SavedBucket
 from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
+from dynamo.kernel.model.merge_conflicts import NO_FACTS, combine_buckets
+from dynamo.kernel.model.merged_settings import write_settings
 from dynamo.kernel.wire.node_info import DiskSpace
 from tests.support.cluster import Body
 from tests.support.issuer import URL, FakeIssuer, make_token
@@ -94,6 +96,17 @@ def export_set_aside(send: Send, site: Site) -> None:
     send("POST", "/v1/orphans/discard", json.dumps({"ids": ["0" * 32]}).encode())
 
 
+def settle_merge_conflict(send: Send, site: Site) -> None:
+    """Merge the bucket with a public one of the same name, and keep its own settings."""
+    bucket = site.cluster.up[0].buckets.get("saved")
+    rival = write_settings(bucket, {"public": "read"}, bucket.last_ballot + 1)
+    merged = combine_buckets(bucket, rival, rival.last_ballot, NO_FACTS)
+    for node in site.cluster.up:
+        site.cluster.wait(node.buckets.merge([merged]))
+    send("GET", "/v1/merge-conflicts/{bucket}", b"", bucket="saved")
+    send("POST", "/v1/merge-conflicts/{bucket}", b'{"keep": "older"}', bucket="saved")
+
+
 def sign_in(send: Send, site: Site) -> None:
     def call(method: str, path: str, **fields: Any) -> Any:
         return json.loads(send(method, path, json.dumps(fields).encode()))
@@ -122,6 +135,8 @@ def administer(send: Send, site: Site, disk: Path) -> None:
     send("PUT", "/v1/keys/{key_id}/policy", policy.encode())
     post("/v1/keys/{key_id}/check", action="read", bucket="saved", key="file")
     post("/v1/keys/{key_id}/disable")
+
+    settle_merge_conflict(send, site)
 
     first, *_, last = site.names
     for node in site.cluster.up:
