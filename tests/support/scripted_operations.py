@@ -136,8 +136,6 @@ def administer(send: Send, site: Site, disk: Path) -> None:
     post("/v1/keys/{key_id}/check", action="read", bucket="saved", key="file")
     post("/v1/keys/{key_id}/disable")
 
-    settle_merge_conflict(send, site)
-
     first, *_, last = site.names
     for node in site.cluster.up:
         node.self_check.capacity.store.disk.health.space = DiskSpace(10**11, 10**11, node.name)
