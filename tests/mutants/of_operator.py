@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.mutants.of_rings import UNDRAINED
 from tests.mutants.patch import Edit, Mutant
 
 SURVEY = "dynamo.kernel.redundancy.rules.survey:Survey"
@@ -13,16 +14,7 @@ MUTANTS = (
         ("I26",),
         (
             Edit("dynamo.kernel.replica.transfer:fetch_chunk", "if first_error:", "if False:"),
-            Edit(
-                "dynamo.kernel.rebalance.ownership_transfer:OwnershipTransfer._is_leaving",
-                "return ",
-                "return False and ",
-            ),
-            Edit(
-                "dynamo.kernel.handover.gate:HandoverGate.release_member",
-                "layout.is_decommissioning(name)",
-                "False",
-            ),
+            *UNDRAINED,
         ),
     ),
     Mutant(

@@ -8,7 +8,14 @@ from tests.mutants.patch import Edit, Mutant
 LAYOUTS = "dynamo.kernel.membership.layout.service:LayoutService"
 TRANSFER = "dynamo.kernel.rebalance.ownership_transfer:OwnershipTransfer"
 
-UNDRAINED = Edit(f"{TRANSFER}._is_leaving", "return self._layout", "return False and self._layout")
+UNDRAINED = (
+    Edit(f"{TRANSFER}._is_leaving", "return self._layout", "return False and self._layout"),
+    Edit(
+        "dynamo.kernel.handover.gate:HandoverGate.release_member",
+        "layout.is_decommissioning(name)",
+        "False",
+    ),
+)
 """Removes the second guard of a leaving member, which would hide the loss of the first."""
 
 UNTAKEN = Edit(
@@ -143,14 +150,14 @@ MUTANTS = (
                 "acked_layout(name) < 0",
             ),
             UNFENCED,
-            UNDRAINED,
+            *UNDRAINED,
         ),
     ),
     Mutant(
         "pulled-while-earlier-writes-come",
         "An old owner lets a new one copy while it still takes writes of a hindered member.",
         ("I16", "I9"),
-        (UNFENCED, UNDRAINED),
+        (UNFENCED, *UNDRAINED),
     ),
     Mutant(
         "synced-before-pulling",
@@ -244,13 +251,13 @@ MUTANTS = (
         "only-copy-left-behind",
         "Reads switch to the pending ring although no new owner of some keys has copied them.",
         ("I16",),
-        (UNTAKEN, FORGOTTEN, UNDRAINED),
+        (UNTAKEN, FORGOTTEN, *UNDRAINED),
     ),
     Mutant(
         "cut-off-owners-forgotten",
         "The ring changes although most owners of some keys are cut off and do not hear of it.",
         ("I9",),
-        (FORGOTTEN, UNDRAINED),
+        (FORGOTTEN, *UNDRAINED),
     ),
     Mutant(
         "half-is-most",
