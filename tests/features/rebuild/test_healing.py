@@ -221,7 +221,8 @@ def test_a_failing_disk_whose_process_runs_is_evicted_and_blocks_no_purge():
 @pytest.mark.parametrize(("size", "would_help"), [(3, False), (4, True)])
 def test_without_the_setting_doctor_suggests_it_where_it_helps(size, would_help):
     cluster = OperatedHealing(size, rebuild_after=None)
+    layout = cluster.layout
     cluster.fail("n3")
     cluster.run(2 * REBUILD_AFTER_S)
     assert ("repair.rebuild_after" in cluster.say("doctor")) == would_help
-    assert cluster.layout.version == 1
+    assert cluster.layout == layout
