@@ -2,5 +2,8 @@
 
 rules           when a version is protected, and how its retention may change
 buckets         prevents deleting a non-empty bucket that has object lock
+periods         parses and formats retention periods
+confirmation    asks before a command selects COMPLIANCE mode
+service         reads and changes the locks of a version, with their permission checks
 s3_operations   `?object-lock`, `?retention`, `?legal-hold`, and the lock headers
 """

@@ -15,6 +15,7 @@ from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD, RETENTION
 from dynamo.kernel.model.formats.versions import LOCK
 from dynamo.kernel.model.record import Version
+from dynamo.text.timestamps import timestamp
 
 Mode = Literal["GOVERNANCE", "COMPLIANCE"]
 MODES: tuple[Mode, ...] = get_args(Mode)
@@ -22,6 +23,7 @@ MODES: tuple[Mode, ...] = get_args(Mode)
 
 _NO_DEFAULT = "on"
 _DAY_MS = 24 * 60 * 60 * 1000
+_END_OF_9999_MS = 253_402_300_799_999
 
 
 @attrs.frozen
@@ -29,6 +31,11 @@ class Retention:
     mode: Mode
     until_ms: int
     """The end of the protection, in milliseconds since the epoch."""
+
+    @property
+    def until(self) -> str:
+        """The end in RFC 3339 form, which has no year after 9999."""
+        return timestamp(min(self.until_ms, _END_OF_9999_MS))
 
     def encode(self) -> str:
         return f"{self.mode} {self.until_ms}"

@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
-import attrs
-from msgspec.structs import replace
+from collections.abc import Iterator
+from contextlib import contextmanager
 
+import attrs
+
+from dynamo.features.object_lock.periods import DAYS_MAX, YEARS_MAX
 from dynamo.features.object_lock.rules import (
     MODES,
     DefaultRetention,
     Mode,
     Retention,
-    can_change_retention,
     default_retention,
     encode_lock_config,
     lock_reason,
     retention_of,
+)
+from dynamo.features.object_lock.service import (
+    NoObjectLock,
+    RetentionInPast,
+    RetentionLocked,
+    VersionLocks,
 )
 from dynamo.features.s3.access.acls import authorize_upload_action
 from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
@@ -22,7 +30,6 @@ from dynamo.features.s3.call import Headers, S3Call
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request, malformed_xml
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, version_headers
-from dynamo.features.s3.stored_objects import find_authorized, update_metadata
 from dynamo.features.s3.uploads import read_verified_body
 from dynamo.features.s3.xml import (
     child_text,
@@ -34,16 +41,14 @@ from dynamo.features.s3.xml import (
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD, RETENTION
 from dynamo.kernel.model.formats.versions import LOCK, VERSIONING, supports_object_lock
 from dynamo.kernel.model.record import Version
+from dynamo.rest.parameters import read_idempotent_attempt
 from dynamo.text.bucket_kinds import advise_versioning
-from dynamo.text.timestamps import timestamp
 
-DAYS_MAX = 36_500
-YEARS_MAX = 100
 _MODE_HEADER = "x-amz-object-lock-mode"
 _RETAIN_UNTIL_HEADER = "x-amz-object-lock-retain-until-date"
 _LEGAL_HOLD_HEADER = "x-amz-object-lock-legal-hold"
@@ -112,12 +117,11 @@ async def put_lock(store: S3Store, call: S3Call) -> HttpResponse:
 
 @operations.route("GET /bucket/key?retention", "GetObjectRetention", takes_version=True)
 async def get_retention(store: S3Store, call: S3Call) -> HttpResponse:
-    read_result, version = await find_authorized(store, call)
-    _require_lock_enabled(read_result.bucket)
-    retention = retention_of(version)
+    with _open_locks(store, call) as locks:
+        _, retention = await locks.read_retention()
     if retention is None:
         raise _no_object_lock_error()
-    retain_until = element("RetainUntilDate", timestamp(retention.until_ms))
+    retain_until = element("RetainUntilDate", retention.until)
     return xml_response("Retention", [element("Mode", retention.mode), retain_until])
 
 
@@ -130,33 +134,17 @@ async def put_retention(store: S3Store, call: S3Call) -> HttpResponse:
     new_retention = None
     if mode is not None or retain_until is not None:
         new_retention = Retention(_read_mode(mode), read_date(retain_until or "", "MalformedXML"))
-        arguments = replace(
-            call.access.arguments,
-            lock_mode=new_retention.mode,
-            retain_until_ms=new_retention.until_ms,
+    with _open_locks(store, call) as locks:
+        version_id = await locks.set_retention(
+            new_retention, read_idempotent_attempt(call.request), bypass=_is_bypass_requested(call)
         )
-        call.access.set_arguments(arguments)
-    read_result, _ = await find_authorized(store, call)
-    _require_lock_enabled(read_result.bucket)
-    now_ms = store.coordinator.wall_ms()
-    bypass = store.locks.authorize_bypass(call)
-    if new_retention is not None:
-        _require_future_retention(new_retention, now_ms)
-
-    def edit(version: Version) -> dict[str, str]:
-        if not can_change_retention(retention_of(version), new_retention, now_ms, bypass=bypass):
-            raise _locked_error("The current retention does not allow this change.")
-        return {RETENTION: "" if new_retention is None else new_retention.encode()}
-
-    version_id = await update_metadata(store, call, read_result, edit)
     return HttpResponse(200, version_headers(version_id))
 
 
 @operations.route("GET /bucket/key?legal-hold", "GetObjectLegalHold", takes_version=True)
 async def get_legal_hold(store: S3Store, call: S3Call) -> HttpResponse:
-    read_result, version = await find_authorized(store, call)
-    _require_lock_enabled(read_result.bucket)
-    status = text_of(version.notes, LEGAL_HOLD)
+    with _open_locks(store, call) as locks:
+        _, status = await locks.read_legal_hold()
     if not status:
         raise _no_object_lock_error()
     return xml_response("LegalHold", [element("Status", status)])
@@ -168,11 +156,10 @@ async def put_legal_hold(store: S3Store, call: S3Call) -> HttpResponse:
     status = child_text(root, "Status")
     if status not in ("ON", "OFF"):
         raise malformed_xml("The Status of a legal hold must be ON or OFF.")
-    legal_hold = status
-    call.access.set_arguments(replace(call.access.arguments, legal_hold=legal_hold))
-    read_result, _ = await find_authorized(store, call)
-    _require_lock_enabled(read_result.bucket)
-    version_id = await update_metadata(store, call, read_result, lambda _: {LEGAL_HOLD: legal_hold})
+    with _open_locks(store, call) as locks:
+        version_id = await locks.set_legal_hold(
+            status == "ON", read_idempotent_attempt(call.request)
+        )
     return HttpResponse(200, version_headers(version_id))
 
 
@@ -211,7 +198,8 @@ class LockHeaderHooks:
             retention = Retention(
                 _read_mode(mode), read_date(retain_until or "", "InvalidArgument")
             )
-            _require_future_retention(retention, now_ms)
+            if retention.until_ms <= now_ms:
+                raise RetentionInPast
             authorize_upload_action(call, "PutObjectRetention")
             notes[RETENTION] = retention.encode()
         elif default is not None:
@@ -228,14 +216,14 @@ class LockHeaderHooks:
         if retention is not None:
             headers = [
                 (b"X-Amz-Object-Lock-Mode", retention.mode.encode()),
-                (b"X-Amz-Object-Lock-Retain-Until-Date", timestamp(retention.until_ms).encode()),
+                (b"X-Amz-Object-Lock-Retain-Until-Date", retention.until.encode()),
             ]
         if legal_hold:
             headers.append((b"X-Amz-Object-Lock-Legal-Hold", legal_hold.encode()))
         return headers
 
     def authorize_bypass(self, call: S3Call) -> bool:
-        if (call.header("x-amz-bypass-governance-retention") or "").lower() != "true":
+        if not _is_bypass_requested(call):
             return False
         call.access.require(
             "BypassGovernanceRetention", call.bucket, call.key, scope="one" if call.key else "some"
@@ -249,14 +237,19 @@ class LockHeaderHooks:
             raise _locked_error(reason)
 
 
-def _require_lock_enabled(bucket: Bucket) -> None:
-    if not supports_object_lock(bucket.properties):
-        raise _no_bucket_lock_error()
+@contextmanager
+def _open_locks(store: S3Store, call: S3Call) -> Iterator[VersionLocks]:
+    """Yield the locks of a request's object, and word their errors as AWS does."""
+    try:
+        yield VersionLocks(store.coordinator, call.request, call.bucket, call.key, call.version_id)
+    except NoObjectLock:
+        raise _no_bucket_lock_error() from None
+    except RetentionLocked as error:
+        raise _locked_error(str(error)) from None
 
 
-def _require_future_retention(retention: Retention, now_ms: int) -> None:
-    if retention.until_ms <= now_ms:
-        raise invalid_argument("The retain until date must be in the future!")
+def _is_bypass_requested(call: S3Call) -> bool:
+    return (call.header("x-amz-bypass-governance-retention") or "").lower() == "true"
 
 
 def _read_mode(text: str | None) -> Mode:

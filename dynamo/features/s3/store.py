@@ -53,27 +53,26 @@ class S3Store:
     in_thread: Executor = run_inline
     """Runs computations over large bodies in another thread."""
 
-    async def find(
-        self, bucket: str, key: str, version_id: str = "", *, brief: bool = False
-    ) -> tuple[ReadResult, Version]:
-        """Return an object's current version, or the one with `version_id`.
 
-        Raise `NoSuchFile` or `S3Error` if it is missing or a delete marker. `brief` selects a
-        metadata-only read.
-        """
-        options = _BRIEF_READ if brief else STRICT
-        read_result = await self.coordinator.get(
-            bucket, key, options=options, version_id=version_id
-        )
-        for version in read_result.record.versions:
-            if is_delete_marker(version):
-                raise _delete_marker_error(read_result, version, has_version_id=bool(version_id))
-        siblings = read_result.record.siblings()
-        if not siblings:
-            if version_id:
-                raise S3Error(404, "NoSuchVersion", "The specified version does not exist.")
-            raise NoSuchFile(bucket, key)
-        return read_result, siblings[0]
+async def find_version(
+    coordinator: Coordinator, bucket: str, key: str, version_id: str = "", *, brief: bool = False
+) -> tuple[ReadResult, Version]:
+    """Return an object's current version, or the one with `version_id`.
+
+    Raise `NoSuchFile` or `S3Error` if it is missing or a delete marker. `brief` selects a
+    metadata-only read.
+    """
+    options = _BRIEF_READ if brief else STRICT
+    read_result = await coordinator.get(bucket, key, options=options, version_id=version_id)
+    for version in read_result.record.versions:
+        if is_delete_marker(version):
+            raise _delete_marker_error(read_result, version, has_version_id=bool(version_id))
+    siblings = read_result.record.siblings()
+    if not siblings:
+        if version_id:
+            raise S3Error(404, "NoSuchVersion", "The specified version does not exist.")
+        raise NoSuchFile(bucket, key)
+    return read_result, siblings[0]
 
 
 def _delete_marker_error(

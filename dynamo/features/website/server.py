@@ -15,7 +15,7 @@ from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.encryption import check_customer_key
 from dynamo.features.s3.errors import S3Error, status_and_code_of
 from dynamo.features.s3.redirects import REDIRECT_META
-from dynamo.features.s3.store import META_HEADER_PREFIX, S3Store
+from dynamo.features.s3.store import META_HEADER_PREFIX, S3Store, find_version
 from dynamo.features.s3.uploads import DEFAULT_TYPE
 from dynamo.features.website import rules
 from dynamo.features.website.hosts import WebsiteHostResolver, is_presigned
@@ -122,7 +122,9 @@ class WebsiteServer:
     async def _find_page(self, call: S3Call, key: str) -> Page | int:
         """Return a readable file, or else status 403 or 404. A 404 requires read permission."""
         try:
-            read_result, version = await self.store.find(call.bucket, check_key(key), brief=True)
+            read_result, version = await find_version(
+                self.store.coordinator, call.bucket, check_key(key), brief=True
+            )
         except (NoSuchFile, S3Error, BadRequest):
             return 404 if call.access.is_allowed("GetObject", call.bucket, key) else 403
         try:

@@ -41,7 +41,7 @@ from dynamo.features.s3.multipart.stored_parts import (
     join_chunks,
 )
 from dynamo.features.s3.operations import Operations
-from dynamo.features.s3.store import S3Store, checksums_of, new_version_headers
+from dynamo.features.s3.store import S3Store, checksums_of, find_version, new_version_headers
 from dynamo.features.s3.uploads import read_condition, read_verified_body
 from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
 from dynamo.features.versioning.listing import list_file_versions
@@ -293,7 +293,7 @@ def _read_listed_part(part: ElementTree.Element) -> _ListedPart:
 async def _read_part(store: S3Store, call: S3Call, number: int) -> Version | None:
     key = part_key(call.key, call.query["uploadId"], number)
     try:
-        return (await store.find(call.bucket, key))[1]
+        return (await find_version(store.coordinator, call.bucket, key))[1]
     except NoSuchFile:
         return None
 

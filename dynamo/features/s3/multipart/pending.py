@@ -10,7 +10,7 @@ from dynamo.errors import NoSuchFile
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import DEFAULT_ALGORITHM, ChecksumType
 from dynamo.features.s3.errors import S3Error
-from dynamo.features.s3.store import S3Store
+from dynamo.features.s3.store import S3Store, find_version
 from dynamo.kernel.coordinator.client_disconnects import run_shielded
 from dynamo.kernel.coordinator.requests import STRICT, Attempt, ListEntry, PutRequest, Upload
 from dynamo.kernel.model.formats.metadata import SYSTEM_META_PREFIX
@@ -71,7 +71,9 @@ async def find_upload(store: S3Store, call: S3Call) -> PendingUpload:
     upload_id = call.query["uploadId"]
     if "\0" not in upload_id:
         try:
-            _, version = await store.find(call.bucket, marker_key(call.key, upload_id))
+            _, version = await find_version(
+                store.coordinator, call.bucket, marker_key(call.key, upload_id)
+            )
             return PendingUpload(call.bucket, call.key, upload_id, version)
         except NoSuchFile:
             pass
