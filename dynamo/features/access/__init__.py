@@ -15,6 +15,7 @@ and grants are stored in the kernel's replicated bucket table.
     policies_api      sets, checks and imports identity policies
     imported_keys     merges a key from MinIO with local changes
     access_api        `/v1/access`
+    bucket_access_api reports who can use a bucket
     setup             creates a cluster's first key and admin token
     token_delivery    sends a new admin token to all members (`messages`)
     openapi           the security schemes in `/openapi.json`

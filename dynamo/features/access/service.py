@@ -7,6 +7,7 @@ from functools import partial
 
 from dynamo.config.first_start import Preparation
 from dynamo.features.access.access_api import AccessApi
+from dynamo.features.access.bucket_access_api import BucketAccessApi
 from dynamo.features.access.credentials import Credentials
 from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.keys import AccessKeyManager
@@ -72,7 +73,9 @@ class AccessControl:
         s3 = None if config.advertise.s3 is None else str(config.advertise.s3)
         nodes = partial(_list_api_addresses, cluster.view)
         policies = PoliciesApi(self.keys, self.gate, cluster.agreed_clock)
-        return keys_api.app, policies.app, AccessApi(keys_api, s3, config.cluster.name, nodes).app
+        access = AccessApi(keys_api, s3, config.cluster.name, nodes)
+        report = BucketAccessApi(self.keys.table, self._kernel.coordinator, cluster.agreed_clock)
+        return keys_api.app, policies.app, access.app, report.app
 
 
 def _list_api_addresses(view: Membership) -> Iterator[str]:

@@ -424,6 +424,7 @@ def _policy_request(operation: AccessOperation) -> PolicyRequest:
         operation.s3_action,
         session_names=None if session is None else partial(find_session_aliases, operation),
         person=None if session is None else session.person,
+        matcher=operation.matcher,
     )
 
 

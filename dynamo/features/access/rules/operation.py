@@ -14,7 +14,7 @@ import msgspec
 from dynamo.features.access.rules.acl import Acl
 from dynamo.features.access.rules.people import Person
 from dynamo.features.access.rules.s3_actions import Permission
-from dynamo.features.access.rules.statements import Scope
+from dynamo.features.access.rules.statements import Scope, StatementMatcher
 from dynamo.kernel.model.bucket import Bucket
 
 AuthType = Literal["REST-HEADER", "REST-QUERY-STRING", "POST"]
@@ -154,3 +154,6 @@ class AccessOperation(msgspec.Struct, frozen=True, kw_only=True):
 
     assumed: Mapping[str, str | None] | None = None
     """For `dynamo key check`: maps every condition key to a value to assume, or to None."""
+
+    matcher: StatementMatcher | None = None
+    """Set only for the report on who can use a bucket."""

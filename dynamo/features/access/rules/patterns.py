@@ -62,6 +62,13 @@ def variables_to_wildcards(pattern: str, keys: Container[str]) -> str:
     return _VARIABLE.sub(lambda variable: "*" if variable[1] in keys else variable[0], pattern)
 
 
+def strip_from_wildcard(pattern: str) -> str:
+    """Return the part before the first wildcard. A `*` or `?` inside a variable is none."""
+    masked_pattern = _VARIABLE.sub(lambda variable: " " * len(variable[0]), pattern)
+    wildcard = re.search("[*?]", masked_pattern)
+    return pattern if wildcard is None else pattern[: wildcard.start()]
+
+
 def escape_variables(text: str) -> str:
     """Escape `${`, which is literal in policies of version 2008-10-17."""
     return text.replace("${", "${$}{")

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable
 from functools import cached_property
 from itertools import filterfalse
-from typing import Literal
+from typing import Literal, Protocol
 
 import attrs
 
@@ -42,6 +42,12 @@ action can be allowed, so a check of scope "one" must follow.
 """
 
 
+class StatementMatcher(Protocol):
+    """Matches resources and conditions for a whole class of requests; see `effective_access`."""
+
+    def matches(self, statement: Statement, request: PolicyRequest) -> bool: ...
+
+
 @attrs.frozen
 class PolicyRequest:
     """The request context against which a policy is evaluated."""
@@ -70,6 +76,7 @@ class PolicyRequest:
     """Resolves condition keys to the other names of temporary credentials."""
 
     person: Person | None = None
+    matcher: StatementMatcher | None = None
 
 
 @attrs.frozen
@@ -210,6 +217,8 @@ class Statement:
         return condition.selects_any(request.session_names(condition.key), request.values)
 
     def _matches(self, request: PolicyRequest) -> bool:
+        if request.matcher is not None:
+            return request.matcher.matches(self, request)
         if request.scope != "one":
             return self._applies_to_unknown_objects(request)
         is_covered = self.resources.selects(

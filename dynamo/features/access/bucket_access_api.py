@@ -1,0 +1,177 @@
+"""`GET /v1/buckets/{bucket}/access`: who can use a bucket."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Literal
+
+import attrs
+import msgspec
+
+from dynamo.errors import ClientLeft
+from dynamo.features.access.permissions import access_of
+from dynamo.features.access.rules.access_summary import Permissions, summarize_permissions
+from dynamo.features.access.rules.access_table import AccessTable
+from dynamo.features.access.rules.acl import GROUPS
+from dynamo.features.access.rules.bucket_rules import rules_of
+from dynamo.features.access.rules.effective_access import (
+    ACTIVITIES,
+    PrefixPermission,
+    evaluate_activity,
+    merge_prefixes,
+)
+from dynamo.features.access.rules.entries import ALL_BUCKETS, StoredKey
+from dynamo.http.errors import HttpResponse, json_response
+from dynamo.http.request import Request
+from dynamo.http.route_description import describe
+from dynamo.http.site import ApiRoutes
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.names import decode_bucket
+from dynamo.rest.parameters import NO_PARAMETERS, Timestamp, read_query
+from dynamo.runtime.steps import yield_to_reactor
+from dynamo.text.phrases import format_count
+from dynamo.text.timestamps import timestamp
+
+_State = Literal["active", "expired", "disabled", "revoked"]
+_NO_PERMISSIONS = {activity: [PrefixPermission("", "no", (), "")] for activity in ACTIVITIES}
+
+
+class _BucketClientJson(msgspec.Struct):
+    """The effective permissions of an access key, or of anonymous clients."""
+
+    key: str | None
+    """The key's ID, or null for anonymous clients."""
+
+    name: str
+    """The key's display name. Only the admin and the key itself get it."""
+
+    state: _State
+    expires: Timestamp | None
+
+    summary: list[str]
+    """The permissions as sentences."""
+
+    permissions: dict[str, list[PrefixPermission]]
+    """By activity: `list`, `read`, `write`, `delete`, `read_versions`, `delete_versions`,
+    `bypass_governance` and `configure`."""
+
+
+class _BucketAccessJson(msgspec.Struct):
+    """The clients that can use a bucket, or that its grants, policy or ACL name."""
+
+    open: bool
+    """True if the node checks no permissions. No clients are listed then."""
+
+    clients: list[_BucketClientJson]
+    notes: list[str]
+    """What the list does not show."""
+
+
+@attrs.define(eq=False)
+class BucketAccessApi:
+    """`wall_clock()` returns seconds since the epoch."""
+
+    table: AccessTable
+    coordinator: Coordinator
+    wall_clock: Callable[[], float]
+
+    app = ApiRoutes()
+
+    @app.route("/v1/buckets/<bucket>/access", methods=["GET"])
+    @describe("Keys", needs="own bucket", responses={200: _BucketAccessJson})
+    async def list_bucket_clients(self, request: Request, bucket: str) -> HttpResponse:
+        """List who can use a bucket, by grants, policies, its ACL and public access together."""
+        read_query(request, NO_PARAMETERS)
+        bucket_entry = await self.coordinator.find_bucket(decode_bucket(bucket))
+        access = access_of(request)
+        if not access.is_limited:
+            note = "Access control is off, so everybody may do everything."
+            return json_response(_BucketAccessJson(True, [], [note]))
+        access.require("GetBucketPolicy", bucket_entry.name)
+        public_permissions = await self._evaluate(request, bucket_entry, None)
+        named_ids = _list_named_keys(self.table, bucket_entry)
+        clients = []
+        hidden_count = 0
+        for key_id in sorted(named_ids | self.table.keys.keys()):
+            client = await self._describe_key(request, bucket_entry, key_id)
+            is_unlike_anonymous = client.state == "active" and (
+                _strip_reasons(client.permissions) != _strip_reasons(public_permissions)
+            )
+            if key_id in named_ids or (is_unlike_anonymous and access.kind == "admin"):
+                clients.append(client)
+            elif is_unlike_anonymous:
+                hidden_count += 1  # A bucket's owner must not learn the IDs of all keys.
+        clients.sort(key=lambda client: (client.state != "active", client.name))
+        summary = summarize_permissions(public_permissions)
+        clients.insert(0, _BucketClientJson(None, "", "active", None, summary, public_permissions))
+        notes = list(_list_notes(bucket_entry, hidden_count))
+        return json_response(_BucketAccessJson(False, clients, notes))
+
+    async def _describe_key(
+        self, request: Request, bucket: Bucket, key_id: str
+    ) -> _BucketClientJson:
+        permissions = await self._evaluate(request, bucket, key_id)
+        key = self.table.keys.get(key_id)
+        state = _find_state(key, self.wall_clock())
+        summary = summarize_permissions(permissions)
+        if state != "active":
+            permissions = _NO_PERMISSIONS
+            summary = [f"May do nothing: the key is {state}."]
+        can_see_key = request.access.kind == "admin" or request.access.key_id == key_id
+        if key is None or not can_see_key:
+            return _BucketClientJson(key_id, "", state, None, summary, permissions)
+        expires_at = None if key.expires_ms is None else timestamp(key.expires_ms)
+        return _BucketClientJson(key_id, key.name, state, expires_at, summary, permissions)
+
+    async def _evaluate(
+        self, request: Request, bucket: Bucket, key_id: str | None
+    ) -> dict[str, list[PrefixPermission]]:
+        """Evaluate all activities of a client, and serve other requests between the prefixes."""
+        permissions: dict[str, list[PrefixPermission]] = {activity: [] for activity in ACTIVITIES}
+        for activity in ACTIVITIES:
+            for permission in evaluate_activity(self.table, bucket, key_id, activity):
+                permissions[activity].append(permission)
+                await yield_to_reactor(self.coordinator.clock)
+                if request.is_disconnected:
+                    raise ClientLeft
+        return {activity: merge_prefixes(permissions[activity]) for activity in ACTIVITIES}
+
+
+def _find_state(key: StoredKey | None, now: float) -> _State:
+    if key is None:
+        return "revoked"
+    if key.is_disabled:
+        return "disabled"
+    return "expired" if key.expires_ms is not None and now * 1000 >= key.expires_ms else "active"
+
+
+def _list_named_keys(table: AccessTable, bucket: Bucket) -> set[str]:
+    """Return the IDs of a bucket's owner, and of the keys in its grants, policy and ACL."""
+    rules = rules_of(bucket)
+    grants = table.rights(bucket.bucket_id) + table.rights(ALL_BUCKETS)
+    key_ids = {table.owner_of(bucket), *(grant.key_id for grant in grants)}
+    key_ids |= rules.acl.grantees - GROUPS
+    if rules.policy is not None:
+        key_ids |= rules.policy.key_ids
+    return key_ids - {""}
+
+
+def _strip_reasons(permissions: Permissions) -> list[PrefixPermission]:
+    return [
+        msgspec.structs.replace(permission, reason="")
+        for activity in ACTIVITIES
+        for permission in permissions[activity]
+    ]
+
+
+def _list_notes(bucket: Bucket, hidden_count: int) -> Iterator[str]:
+    if hidden_count:
+        yield (
+            f"A policy or ACL also affects {format_count(hidden_count, 'other key')}, "
+            "which only the admin can list."
+        )
+    yield "Any other valid key may do the same as anonymous clients."
+    yield "The admin token may change all settings and permissions."
+    if rules_of(bucket).has_acls:
+        yield "A file with its own S3 ACL may have other readers."
