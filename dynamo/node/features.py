@@ -60,6 +60,7 @@ from dynamo.features.mirrors.remotes_api import RemotesApi
 from dynamo.features.mirrors.service import Mirrors
 from dynamo.features.mirrors.tombstones import MirrorTombstonePolicy
 from dynamo.features.multicore.processes import LocalProcesses
+from dynamo.features.object_lock.api import FileLocksApi
 from dynamo.features.object_lock.buckets import BucketLocked, LockedBucketGuard
 from dynamo.features.rebuild.api import RebuildApi
 from dynamo.features.rebuild.service import AutomaticRebuild
@@ -232,6 +233,7 @@ class FeatureServices:
         coordinator = self._kernel.coordinator
         view = self._kernel.cluster.view
         yield VersionsApi(coordinator).app
+        yield FileLocksApi(coordinator).app
         yield ChangesApi(self.changes).app
         yield DeliveriesApi(coordinator, self.deliveries).app
         yield WebhooksApi(self.webhooks, coordinator).app

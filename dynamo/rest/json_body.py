@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import difflib
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import cache
 from typing import Any, TypeVar
@@ -14,7 +14,7 @@ from msgspec import inspect
 from dynamo.errors import BadRequest
 from dynamo.http.browser_guard import require_json
 from dynamo.http.request import Request
-from dynamo.rest.parameters import NO_PARAMETERS, read_query
+from dynamo.rest.parameters import read_query
 from dynamo.rest.write_headers import read_small_body, reject_unsupported_headers
 from dynamo.text.decoding import decode_text, has_unexpanded_variable, parse_json
 from dynamo.text.values import (
@@ -50,12 +50,13 @@ async def read_json(
     *,
     code: str = "bad_body",
     label: str = "body",
+    query: Collection[str] = (),
 ) -> T:
     """Decode the JSON body into the struct `body_type`. An empty body yields the defaults.
 
-    Query parameters are rejected: an ignored `?cancel=true` would start a decommission.
+    Parameters not in `query` are rejected: an ignored `?cancel=true` would start a decommission.
     """
-    read_query(request, NO_PARAMETERS)
+    read_query(request, query)
     reject_unsupported_headers(request.head.fields)
     body = await read_small_body(request, bytes_max, label)
     request.access.confirm()

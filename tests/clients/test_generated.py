@@ -158,6 +158,7 @@ def test_every_operation_succeeds(tmp_path_factory: pytest.TempPathFactory) -> N
     client = GeneratedClient(site)
     scripted_operations.export_set_aside(client.send, site)
     scripted_operations.settle_merge_conflict(client.send, site)
+    scripted_operations.lock_file(client.send, site)
     use_forms(client)
     use_files(client)
     mirror_id = add_integrations(client, Site(site, 2).url)

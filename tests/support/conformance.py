@@ -237,6 +237,7 @@ def check_scripted(schema: Any, data_dir: Path, disk: Path) -> None:
     scripted_operations.back_up_and_restore(send)
     scripted_operations.export_set_aside(send, site)
     scripted_operations.settle_merge_conflict(send, site)
+    scripted_operations.lock_file(send, site)
     scripted_operations.sign_in(send, site)
     scripted_operations.administer(send, site, disk)
 

@@ -107,6 +107,21 @@ def settle_merge_conflict(send: Send, site: Site) -> None:
     send("POST", "/v1/merge-conflicts/{bucket}", b'{"keep": "older"}', bucket="saved")
 
 
+def lock_file(send: Send, site: Site) -> None:
+    """Lock a file in a public bucket, because the admin token has no access to other files."""
+    owner = {"Authorization": "Bearer {id}.{secret}".format(**site.make_key("archivist"))}
+    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:*"}
+    policy = {"Statement": [statement | {"Resource": "arn:aws:s3:::locked/*"}]}
+    site.ask("PUT", "/locked", b"", owner | {"x-amz-bucket-object-lock-enabled": "true"})
+    site.ask("PUT", "/locked?policy", json.dumps(policy).encode(), owner)
+    site.ask("PUT", "/locked/file", b"text", owner)
+    retention = {"retention": {"mode": "GOVERNANCE", "until": "2100-01-01T00:00:00Z"}}
+    for route, change in ("retention", retention), ("legal-hold", {"legal_hold": True}):
+        path = f"/v1/buckets/{{bucket}}/{route}/{{key}}"
+        send("PUT", path, json.dumps(change).encode(), bucket="locked", key="file")
+        send("GET", path, b"", bucket="locked", key="file")
+
+
 def sign_in(send: Send, site: Site) -> None:
     def call(method: str, path: str, **fields: Any) -> Any:
         return json.loads(send(method, path, json.dumps(fields).encode()))

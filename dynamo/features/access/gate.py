@@ -27,6 +27,9 @@ from dynamo.kernel.storage.bucket_table import BucketTable
 
 _BASIC_CHALLENGE = (b"WWW-Authenticate", b'Basic realm="dynamo", charset="UTF-8"')
 
+_BODY_ACTIONS = ("PutObjectTagging", "PutObjectRetention", "PutObjectLegalHold")
+"""Actions whose arguments are in the body. Their routes decide once they have read it."""
+
 
 @attrs.define(eq=False)
 class AccessGate:
@@ -177,8 +180,7 @@ def _authorize_route_action(
     if action == "ListBucketVersions" and not is_file:  # This route lists one folder.
         arguments = replace(arguments, prefix=key, delimiter="/")
     access.set_arguments(arguments)
-    # New tags are in the body, so their route decides once it has read them.
-    return access.admit(action, bucket, key, "unread" if action == "PutObjectTagging" else "one")
+    return access.admit(action, bucket, key, "unread" if action in _BODY_ACTIONS else "one")
 
 
 async def _finish_check(request: Request, pending_check: Awaitable[None]) -> None:

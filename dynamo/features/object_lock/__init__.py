@@ -5,5 +5,6 @@ buckets         prevents deleting a non-empty bucket that has object lock
 periods         parses and formats retention periods
 confirmation    asks before a command selects COMPLIANCE mode
 service         reads and changes the locks of a version, with their permission checks
+api             `/v1` routes for those locks
 s3_operations   `?object-lock`, `?retention`, `?legal-hold`, and the lock headers
 """

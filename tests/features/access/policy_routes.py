@@ -69,6 +69,15 @@ def of_object(method: str, what: str, keys: set[str], body: bytes = b"") -> list
     return [Route(line, keys | STORED, body), named]
 
 
+def of_lock(
+    method: str, what: str, keys: set[str], body: bytes = b"", json: Any = b""
+) -> list[Route]:
+    """Return `of_object`, and the same requests under `/v1`."""
+    line = f"{method} {V1}/{what}/open"
+    named = Route(f"{line}?version=VERSION", keys | STORED | VERSION, json)
+    return [*of_object(method, what, keys, body), Route(line, keys | STORED, json), named]
+
+
 V1 = "/v1/buckets/box"
 PART = "PUT /box/new?partNumber=1&uploadId=UPLOAD"
 LISTED = "prefix=open&delimiter=%2F"
@@ -77,6 +86,7 @@ OLD = {"key": "open", "version": "VERSION"}
 RESTORED = TAGS | RETAINED | HELD | CREATES
 TAG_SET = xml("Tagging/TagSet/Tag", "<Key>a</Key><Value>b</Value>")
 RETAIN = xml("Retention", f"<Mode>GOVERNANCE</Mode><RetainUntilDate>{UNTIL}</RetainUntilDate>")
+RETAIN_JSON = {"retention": {"mode": "GOVERNANCE", "until": UNTIL}}
 VERSION_BATCH = deletion("open", "<VersionId>VERSION</VersionId>")
 BYPASS = {"x-amz-bypass-governance-retention": "true"}
 
@@ -149,6 +159,7 @@ ROUTES: dict[str, list[Route]] = {
         Route("DELETE /box/open?versionId=VERSION", MATCH | VERSION, headers=BYPASS),
         Route("POST /box?delete", MATCH | VERSION, VERSION_BATCH, BYPASS),
         Route("PUT /box/open?retention", RETAINED, RETAIN, BYPASS),
+        Route(f"PUT {V1}/retention/open", RETAINED, RETAIN_JSON | {"bypass_governance": True}),
     ],
     "ListBucket": [
         Route(f"GET /box?{LISTED}&max-keys=7", PAGE),
@@ -172,8 +183,8 @@ ROUTES: dict[str, list[Route]] = {
     "AbortMultipartUpload": [Route("DELETE /box/gone?uploadId=UPLOAD")],
     "GetObject*Attributes": of_object("GET", "attributes", CUSTOMER),
     "GetObject*Acl": of_object("GET", "acl", set()),
-    "GetObjectRetention": of_object("GET", "retention", set()),
-    "GetObjectLegalHold": of_object("GET", "legal-hold", set()),
+    "GetObjectRetention": of_lock("GET", "retention", set()),
+    "GetObjectLegalHold": of_lock("GET", "legal-hold", set()),
     "GetObject*Tagging": [
         *of_object("GET", "tagging", set()),
         Route(f"GET {V1}/tags/open", STORED),
@@ -189,9 +200,9 @@ ROUTES: dict[str, list[Route]] = {
     "DeleteObject*Tagging": of_object("DELETE", "tagging", set()),
     "PutObjectAcl": of_object("PUT", "acl", ACL | CREATES)[:1],
     "PutObjectVersionAcl": of_object("PUT", "acl", ACL)[1:],
-    "PutObjectRetention": of_object("PUT", "retention", RETAINED | CREATES, RETAIN),
-    "PutObjectLegalHold": of_object(
-        "PUT", "legal-hold", HELD | CREATES, xml("LegalHold/Status", "ON")
+    "PutObjectRetention": of_lock("PUT", "retention", RETAINED | CREATES, RETAIN, RETAIN_JSON),
+    "PutObjectLegalHold": of_lock(
+        "PUT", "legal-hold", HELD | CREATES, xml("LegalHold/Status", "ON"), {"legal_hold": True}
     ),
     "PutBucketAcl": [Route("PUT /box?acl", ACL)],
     "PutBucketOwnershipControls": [
