@@ -21,9 +21,7 @@ from dynamo.kernel.background.task import Task
 from dynamo.kernel.handover.gate import HandoverGate
 from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.membership.layout.service import LayoutService
-from dynamo.kernel.model.receipts import (
-    TransferReceipt,
-)
+from dynamo.kernel.model.receipts import TransferReceipt
 from dynamo.kernel.rebalance.drain import DrainScan
 from dynamo.kernel.rebalance.hint_transfer import HintTransfer
 from dynamo.kernel.rebalance.partition_pull import DISK_FULL_MESSAGE, PartitionPuller
@@ -280,9 +278,10 @@ class OwnershipTransfer(Task):
 
     async def _drain_batch(self, pending_ring: Ring) -> bool:
         """Run a drain step if this node is leaving. Return True if there is more to do now."""
+        if not self._is_leaving() or self._copying_owners(pending_ring):
+            self._drain = None  # An owner may restart without ever counting as down.
+            return False
         if self._drain is None:
-            if not self._is_leaving() or self._copying_owners(pending_ring):
-                return False
             self._drain = DrainScan(self.puller, self.gate, self.isolated, pending_ring)
         drain = self._drain
         has_more = await drain.step()

@@ -184,8 +184,8 @@ def test_a_member_stays_while_the_owner_acknowledges_a_record_without_storing_it
     assert "n1 has not stored the record" in cluster.nodes["n2"].transfer.wait_reason()
 
 
-@pytest.mark.parametrize("is_restored", [False, True])
-def test_a_drain_starts_over_only_if_a_future_owner_has_restarted(is_restored) -> None:
+@pytest.mark.parametrize(("is_restored", "was_down"), [(False, True), (True, True), (True, False)])
+def test_a_drain_starts_over_only_if_a_future_owner_has_restarted(is_restored, was_down) -> None:
     cluster = cluster_of(2, 2, n=2)
     fill(cluster, 3)
     leave(cluster)
@@ -195,7 +195,10 @@ def test_a_drain_starts_over_only_if_a_future_owner_has_restarted(is_restored) -
     if is_restored:
         cluster.wait(owner.records.submit(partial(remove_all, delete_record), frees_space=True))
     with patch.object(owner.view.layouts, "said", [] if is_restored else owner.view.layouts.said):
-        cluster.nodes["n2"].background.transfer.member_appeared("n1")
+        if was_down:
+            cluster.nodes["n2"].background.transfer.member_appeared("n1")
+        else:
+            assert transfer(cluster, "n2") == []
     assert transfer(cluster, "n2") == ["n2"]
     assert owner.records.totals()[0] == 3
     assert count_requests(cluster)[RecordsVerify] == 1 + is_restored
