@@ -21,14 +21,12 @@ FEW = (9, 22, 56)
 """Seeds with few nodes that differ in what happens to the cluster and in how it repairs itself."""
 
 SAMPLE = (*FEW, 1, 5, 6, 7, 14, 29, 36, 40, 46, 51, 60, 62)
-"""Seeds that together have every kind of fault, scenario and operation, and test every invariant.
-
-A fault is skipped if it would be unsafe at its time. If a change of timing removes the last one of
-a kind, add a seed for which `python -m dynamo.sim --replication --seed N` lists it.
-"""
+"""Seeds whose plans together have every kind of fault, scenario and operation."""
 
 ALL = 70
 """The number of seeds that fill two simulated hours."""
+
+NEVER = re.compile(r"^(I\d+) exercised=0 |^fault (\w+) injected=0$", re.MULTILINE)
 
 run_seed_once = cache(running.run_seed)
 
@@ -71,10 +69,13 @@ def test_a_run_that_is_full_of_retries_violates_no_invariant(seed: int) -> None:
 
 
 def report_sample() -> str:
+    """Run the sample. A fault is skipped if it is unsafe at its time, so more seeds may follow."""
     report = SeedBatchReport("--replication")
-    for seed in SAMPLE:
+    for seed in dict.fromkeys((*SAMPLE, *range(1, ALL + 1))):
         report.add(run_seed_once(seed))
-    text = "\n".join(report.format_lines(0))
+        text = "\n".join(report.format_lines(0))
+        if report.seeds >= len(SAMPLE) and not NEVER.search(text):
+            break
     assert not report.has_failures, text
     return text
 
@@ -101,5 +102,4 @@ def report_two_hours() -> str:
 def test_many_seeds_have_every_kind_of_fault_and_violate_no_invariant(
     report: Callable[[], str],
 ) -> None:
-    never = r"^(I\d+) exercised=0 |^fault (\w+) injected=0$"
-    assert re.findall(never, report(), re.MULTILINE) == []
+    assert NEVER.findall(report()) == []
