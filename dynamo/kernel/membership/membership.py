@@ -49,6 +49,7 @@ from dynamo.kernel.membership.cluster_merge import ClusterMerger
 from dynamo.kernel.membership.duplicate_node import check_for_clone
 from dynamo.kernel.membership.handshake import MIN_DELAY_S, Handshakes
 from dynamo.kernel.membership.identity import NodeIdentity
+from dynamo.kernel.membership.layout.departure import DepartureCheck
 from dynamo.kernel.membership.layout.host_processes import HostMembers
 from dynamo.kernel.membership.layout.progress import DISK_BLOCKER, FOLLOW_S
 from dynamo.kernel.membership.layout.service import LayoutService
@@ -181,6 +182,7 @@ class Membership:
         protocol = self.protocol
         clock = self._clock
         self.peers = peers = PeerTable(local_info.name, protocol, clock, self)
+        self.departure = DepartureCheck(self.name, identity.sightings)
         self.handshakes = Handshakes(
             local_info, peers, protocol, self._buckets, clock, timeout, self
         )
@@ -687,15 +689,8 @@ class Membership:
         self._notify_ring_watchers()
         if out and not self.left_ring.called:
             self.has_handed_over = has_handed_over
-            reason = (
-                "because it has left. The other members have all its data."
-                if has_handed_over
-                else "because it left or was removed. Others hold its data. But if it was down "
-                "when it was removed, they lack the files that had no other replica."
-            )
-            if is_first(self.name):
-                reason += " To let it join again, set node.data_dir to a new directory."
-            self.readiness.stop_reason = f"{self.name} is not in the ring any more, {reason}"
-            log.info("{why}", why=self.readiness.stop_reason)
+            self.readiness.stop_reason = self.departure.describe(has_handed_over=has_handed_over)
+            emit = log.error if self.departure.damaged_owners else log.info
+            emit("{why}", why=self.readiness.stop_reason)
             self.gossip.update_description(role=Role.LEAVING)
             self.left_ring.callback(None)

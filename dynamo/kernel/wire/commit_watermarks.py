@@ -10,6 +10,7 @@ It has also lost acknowledged writes.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from itertools import takewhile
 
@@ -62,10 +63,16 @@ class CommitWatermarkTracker:
     unsaved: dict[str, MessageOrigin] = attrs.field(factory=dict)
     """Each member's newest watermark that is not yet persisted. The writer removes the entry."""
 
+    resets: Counter[str] = attrs.field(factory=Counter)
+    """How often each member has come back with another directory, or at an earlier commit."""
+
     def record_message(self, origin: MessageOrigin) -> None:
         boots = self.by_name.setdefault(origin.name, {})
         watermark = boots.get(origin.boot)
         if watermark is None:
+            last = next(reversed(boots.values()), origin)
+            if last.directory != origin.directory or last.commit > origin.commit:
+                self.resets[origin.name] += 1
             boots[origin.boot] = self.unsaved[origin.name] = origin
             if len(boots) > BOOTS_MAX:
                 del boots[next(iter(boots))]

@@ -27,14 +27,13 @@ from dynamo.kernel.gossip.swim.member import Role
 from dynamo.kernel.hosts import is_first
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.membership.cluster_merge import ClusterMerger
+from dynamo.kernel.membership.layout.departure import DepartureCheck
 from dynamo.kernel.membership.layout.host_processes import HostMembers
 from dynamo.kernel.membership.layout.progress import FOLLOW_S, LayoutProgress, ProgressSource
 from dynamo.kernel.membership.layout.proposer import BACKOFF_S, Proposer
 from dynamo.kernel.membership.layout.ring_cache import RingCache
 from dynamo.kernel.membership.peer_table import PeerTable
-from dynamo.kernel.model.receipts import (
-    TransferReceipt,
-)
+from dynamo.kernel.model.receipts import TransferReceipt
 from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.ring.layout.layout import (
     BIRTH_BITS,
@@ -91,6 +90,7 @@ class LayoutHost(ClusterView, ProgressSource, Protocol):
     peers: PeerTable
     processes: HostMembers
     merger: ClusterMerger
+    departure: DepartureCheck
 
     def may_propose(self) -> bool:
         """Return True if this node has finished startup and may propose layouts."""
@@ -344,7 +344,9 @@ class LayoutService:
             self._is_replacement = me in layout.removed and (lost_votes or self._is_replacement)
             self._apply(layout)
             self.advance_progress()
-            self._host.layout_changed(self._layout_store.has_left, old_layout.has_handed_over(me))
+            is_out = self._layout_store.has_left
+            has_handed_over = is_out and self._host.departure.confirm_handover(old_layout)
+            self._host.layout_changed(is_out, has_handed_over)
             self.check_soon()
 
     def _has_all_data_for(self, layout: Layout) -> bool:
@@ -366,6 +368,7 @@ class LayoutService:
         if receipt.layout_version == self.layout.version and self.layout.stage == "coming":
             self.synced = receipt.layout_version
             self._synced_for = self.layout.second_members
+            self._host.departure.record_receipt()
             self.check_soon()
 
     def acked_layout(self, name: str) -> int:
