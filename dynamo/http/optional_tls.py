@@ -6,14 +6,13 @@ from collections.abc import Callable
 from typing import Any
 
 import attrs
-from OpenSSL import SSL
-from twisted.internet.interfaces import IOpenSSLContextFactory, IProtocolFactory, IReactorTime
+from twisted.internet.interfaces import IProtocolFactory, IReactorTime
 from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.tcp import Connection
 
 from dynamo.http.connections import ConnectionTracker
 from dynamo.http.response_channel import close_now
-from dynamo.http.tls import TlsTransport
+from dynamo.http.tls import TlsAcceptor
 
 TLS_HANDSHAKE = 0x16
 """First byte of every TLS connection (RFC 8446 §5.1). No HTTP request begins with it."""
@@ -41,7 +40,7 @@ class OptionalTlsFactory(Factory):
     """
 
     wrapped_factory: IProtocolFactory
-    tls: IOpenSSLContextFactory
+    tls: TlsAcceptor
     clock: IReactorTime
     accepts_plaintext: Callable[[], bool]
     connections: ConnectionTracker
@@ -87,9 +86,7 @@ class _TlsDetector(Protocol):
             return
         protocol: Any = self._listener.wrapped_factory.buildProtocol(self._addr)
         if is_tls:
-            tls = SSL.Connection(self._listener.tls.getContext(), None)
-            tls.set_accept_state()
-            protocol = TlsTransport(tls, protocol)
+            protocol = self._listener.tls.accept(protocol)
         transport.protocol = protocol
         protocol.makeConnection(transport)
         protocol.dataReceived(data)

@@ -24,6 +24,7 @@ from twisted.internet.interfaces import (
     IAddress,
     IConsumer,
     IHalfCloseableProtocol,
+    IOpenSSLContextFactory,
     IProtocol,
     IPushProducer,
     ITransport,
@@ -190,12 +191,19 @@ class TlsTransport(Protocol):
             tls.bio_write(data)
         try:
             if not self._is_established:
-                tls.do_handshake()
+                self.advance_handshake(tls)
                 self._is_established = True
             while True:
                 records.append(tls.recv(RECORD_BYTES))
         except SSL.WantReadError:
             pass
+
+    def advance_handshake(self, tls: SSL.Connection) -> None:
+        """Continue the handshake. No plaintext is sent or delivered until this returns.
+
+        Raise `SSL.WantReadError` to wait for more input, or another `SSL.Error` to reject the peer.
+        """
+        tls.do_handshake()
 
     # Sending.
 
@@ -329,6 +337,18 @@ class TlsTransport(Protocol):
     def getHost(self) -> IAddress:
         address: IAddress = self.transport.getHost()
         return address
+
+
+class TlsAcceptor:
+    """Creates the TLS layer of incoming connections."""
+
+    def __init__(self, certificate: IOpenSSLContextFactory) -> None:
+        self.certificate = certificate
+
+    def accept(self, protocol: IProtocol) -> TlsTransport:
+        tls = SSL.Connection(self.certificate.getContext(), None)
+        tls.set_accept_state()
+        return TlsTransport(tls, protocol)
 
 
 def _is_one_record(data: bytes) -> bool:

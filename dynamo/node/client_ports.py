@@ -23,6 +23,7 @@ from dynamo.http.gate import Gate, NoAdminGate
 from dynamo.http.optional_tls import OptionalTlsFactory
 from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import Site
+from dynamo.http.tls import TlsAcceptor
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.kernel import Kernel
 
@@ -65,7 +66,7 @@ def build_client_ports(
         # off. Other plain requests get an HTTP error.
         accepts_plaintext = settings.tls.cert is None or not settings.tls.required
         return OptionalTlsFactory(
-            site, certificate, reactor, lambda: accepts_plaintext, site.connections
+            site, TlsAcceptor(certificate), reactor, lambda: accepts_plaintext, site.connections
         )
 
     return ClientPorts(reactor, sites, make_factory)

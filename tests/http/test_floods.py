@@ -17,6 +17,7 @@ from dynamo.http.optional_tls import OptionalTlsFactory
 from dynamo.http.request import Request
 from dynamo.http.response_channel import AHEAD_BYTES
 from dynamo.http.site import ApiRoutes, Site, site
+from dynamo.http.tls import TlsAcceptor
 from dynamo.rest.forms.multipart import MultipartFormReader
 from dynamo.runtime.memory_budget import MemoryBudget
 from tests.support.http import Client, Clock, Wire, logged_errors, read_responses, request_bytes
@@ -350,7 +351,7 @@ def test_each_of_two_ports_that_share_a_limit_notices_that_all_connections_are_c
 
 def connect(port: Port, count: int) -> list[Any]:
     """Open connections to the port as one that also accepts TLS. The clients are silent yet."""
-    tls, together = CertificateOptions(), port.connections
+    tls, together = TlsAcceptor(CertificateOptions()), port.connections
     listener = OptionalTlsFactory(port.site, tls, port.clock, lambda: True, together)
     wires: list[Any] = [Wire() for _ in range(count)]
     for wire in wires:

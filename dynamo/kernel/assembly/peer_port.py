@@ -8,6 +8,7 @@ from twisted.internet.defer import maybeDeferred
 
 from dynamo.http.listening import BACKLOG, drain_site, listen_exclusively
 from dynamo.http.optional_tls import OptionalTlsFactory
+from dynamo.http.tls import TlsAcceptor
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.extension_points import ExtensionPoints
@@ -47,7 +48,7 @@ class PeerPort:
         factory: Any = site
         if tls is not None:
             factory = OptionalTlsFactory(
-                site, tls, self._reactor, self._accepts_plaintext, site.connections
+                site, TlsAcceptor(tls), self._reactor, self._accepts_plaintext, site.connections
             )
         self._port = listen_exclusively(
             self._reactor, self._settings.listen.cluster, factory, BACKLOG

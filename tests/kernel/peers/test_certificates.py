@@ -36,6 +36,7 @@ from dynamo.config.client_certificates import derive_client_ca_pems, issue_serve
 from dynamo.http.certificates import RELOAD_CHECK_S, RENEW_S, BadCertificate, ReloadingCertificate
 from dynamo.http.connections import ConnectionTracker
 from dynamo.http.optional_tls import FIRST_BYTE_TIMEOUT_S, TLS_REQUIRED_RESPONSE, OptionalTlsFactory
+from dynamo.http.tls import TlsAcceptor
 from dynamo.kernel.gossip.swim.member import MemberRecord
 from dynamo.kernel.peers.member_tls import (
     MemberTls,
@@ -461,7 +462,7 @@ def connect(listener: OptionalTlsFactory) -> tuple[Any, StringTransport]:
 
 
 def listen(clock: Clock, accepts_plaintext: bool = True, limit: int = 10) -> OptionalTlsFactory:
-    echo, tls = Factory.forProtocol(Echo), member("n1", SECRET)
+    echo, tls = Factory.forProtocol(Echo), TlsAcceptor(member("n1", SECRET))
     return OptionalTlsFactory(
         echo, tls, clock, lambda: accepts_plaintext, ConnectionTracker(clock, limit)
     )
