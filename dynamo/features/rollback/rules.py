@@ -66,6 +66,12 @@ EVICTED = RollbackObstacle(
 ROTATED_SECRET = RollbackObstacle(
     "rotated_secret", "0.4.0", "`dynamo secret rotate` has been used."
 )
+SECRET_PROOFS = RollbackObstacle(
+    "excluded_nodes",
+    "0.9.0",
+    "A node was excluded from a cluster with its own certificates. Older releases would admit it "
+    "again, and cannot connect to newer nodes.",
+)
 INHERITED_KEYS = RollbackObstacle(
     "inherited_access",
     "0.7.0",

@@ -55,6 +55,8 @@ class ObstacleFinder:
             yield rules.EVICTED
         if obstacle := rules.BY_PROTOCOL.get(self._kernel.cluster.view.protocol.oldest):
             yield obstacle
+        if self._kernel.cluster.requires_proof:
+            yield rules.SECRET_PROOFS
         yield from rules.bucket_obstacles(storage.buckets.states.values())
         now_ms = self._kernel.coordinator.wall_ms()
         yield from rules.identity_obstacles(storage.buckets.states.values(), now_ms)

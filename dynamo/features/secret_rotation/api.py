@@ -52,7 +52,14 @@ class _SecretStateJson(msgspec.Struct):
     """Further nodes that are evicted and down. They may have missed the rotation."""
 
     has_own_ca: bool = False
-    """True if `cluster.tls.cert` is set. A certificate then admits a node, whatever its secret."""
+    """True if `cluster.tls.cert` is set."""
+
+    requires_proof: bool = False
+    """True if a node needs the secret as well as its certificate. With `has_own_ca`, the nodes in
+    `without` are locked out only if this is true."""
+
+    older: list[str] = []
+    """The nodes that run a release before 0.9.0, and so cannot require that proof."""
 
 
 class _ClusterAuthorityJson(msgspec.Struct):
@@ -132,5 +139,7 @@ class SecretApi:
             bool(change.recipients),
             [host for host in self.changes.list_evicted_hosts() if host not in excluded_hosts],
             self.has_own_ca,
+            change.requires_proof,
+            self.changes.list_older_hosts(change),
         )
         return json_response(state)

@@ -101,14 +101,7 @@ def _explain_completion(state: Json) -> str:
             "needed, but a node with an empty data directory cannot join with the old secret."
         )
     if absent_nodes := [*state["without"], *state.get("evicted", ())]:
-        names = escape_control_chars(render_names(absent_nodes))
-        lines.append(
-            f"This does NOT lock out {names}, because your certificates admit the nodes. For that, "
-            "replace the CA in cluster.tls.ca. A node that should return needs the new secret."
-            if state.get("has_own_ca")
-            else f"Before {names} can rejoin, "
-            "replace the old secret there, in secrets/cluster or in the configuration."
-        )
+        lines.append(_explain_exclusion(state, escape_control_chars(render_names(absent_nodes))))
     if state["next_ca"]:
         lines.append(
             "Clients can keep their ca.pem. However, anyone with the old secret can still "
@@ -116,6 +109,24 @@ def _explain_completion(state: Json) -> str:
             "run `dynamo secret drop-ca`."
         )
     return "\n".join(lines)
+
+
+def _explain_exclusion(state: Json, names: str) -> str:
+    """Say whether the nodes that have missed the rotation can rejoin."""
+    advice = (
+        f"Before {names} can rejoin, "
+        "replace the old secret there, in secrets/cluster or in the configuration."
+    )
+    if not state.get("has_own_ca"):
+        return advice
+    if state.get("requires_proof"):
+        return f"{advice} A certificate alone admits no node, and all need release 0.9.0 or later."
+    older_nodes = escape_control_chars(render_names(state.get("older") or ["the other nodes"]))
+    return (
+        f"This does NOT lock out {names}, because your certificates admit the nodes. For that, "
+        f"replace the CA in cluster.tls.ca. Or repeat the exclusion once release 0.9.0 or later "
+        f"runs on {older_nodes}. A node that should return needs the new secret."
+    )
 
 
 @command.command("drop-ca")

@@ -48,6 +48,15 @@ class SecretChange(msgspec.Struct, frozen=True, array_like=True):
     sealed_linked: tuple[bytes, ...] = ()
     """The encrypted secrets of the intermediate client-facing CAs (`RotatedSecrets.linked`)."""
 
+    requires_proof: bool = False
+    """True if an excluded host may have a valid certificate from the operator, so that peers must
+    prove the secret. All later rotations inherit this."""
+
+    @property
+    def needs_another_secret(self) -> bool:
+        """True if the secret with which the rotation ends has yet to be generated."""
+        return not self.new or self.is_exposed
+
     def exclude(self, hosts: Collection[str], members: Collection[str]) -> SecretChange:
         """Return a rotation that ends with a secret which `hosts` have never been able to read.
 

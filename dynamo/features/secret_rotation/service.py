@@ -35,7 +35,8 @@ from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import SECRET_CHANGE
 from dynamo.kernel.replica.fan_out import query_members
-from dynamo.kernel.wire.protocol import SECRET_DELIVERY, SECRET_ROTATION
+from dynamo.kernel.wire.protocol import SECRET_DELIVERY, SECRET_PROOFS, SECRET_ROTATION
+from dynamo.kernel.wire.secret_proof import PROOF_PREFIX
 from dynamo.log import make_logger
 from dynamo.ops.cluster.roster import describe_obstacle, list_absent_evicted, list_all_members
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
@@ -62,6 +63,7 @@ class SecretRotator:
         self, kernel: Kernel, local_secrets: MemberSecrets, sealing: SealingKeyring
     ) -> None:
         self.local_secrets = local_secrets
+        self._kernel = kernel
         self._sealing = sealing
         self._buckets = kernel.coordinator.buckets
         self._view = kernel.cluster.view
@@ -106,11 +108,19 @@ class SecretRotator:
         excluded_hosts = tuple(dict.fromkeys((*excluded_hosts, *self.list_evicted_hosts())))
         await self._require_members_ready(previous, excluded_hosts)
         old_secret = self.local_secrets.current.secrets[0]
-        next_secret = new_secret(self._sealing.random_bytes)
+        requires_proof = self._kernel.cluster.requires_proof or (
+            previous is not None and previous.requires_proof
+        )
+        next_secret = self._generate_secret(requires_proof=requires_proof)
         sealed_old = await self._seal(old_secret)
         sealed_new = await self._seal(next_secret)
         change = SecretChange(
-            ACCEPT, fingerprint(old_secret), fingerprint(next_secret), sealed_new, sealed_old
+            ACCEPT,
+            fingerprint(old_secret),
+            fingerprint(next_secret),
+            sealed_new,
+            sealed_old,
+            requires_proof=requires_proof,
         )
         if previous is not None and previous.sealed_for_clients:
             change = replace(
@@ -119,8 +129,29 @@ class SecretRotator:
                 sealed_linked=(*previous.sealed_linked, sealed_old)[-LINKED_MAX:],
             )
         await self._compare_and_swap(
-            previous, change.exclude(excluded_hosts, hosts) if excluded_hosts else change
+            previous,
+            self._add_exclusion(change, excluded_hosts, hosts) if excluded_hosts else change,
         )
+
+    def _generate_secret(self, *, requires_proof: bool) -> str:
+        prefix = PROOF_PREFIX if requires_proof else ""
+        return prefix + new_secret(self._sealing.random_bytes)
+
+    def _add_exclusion(
+        self, change: SecretChange, excluded_hosts: Collection[str], hosts: Collection[str]
+    ) -> SecretChange:
+        """Exclude some of `hosts`. Require proofs if they are needed, and all others give them."""
+        change = change.exclude(excluded_hosts, hosts)
+        has_own_ca = self._kernel.settings.cluster.tls.cert is not None
+        if has_own_ca and change.needs_another_secret and not self.list_older_hosts(change):
+            return replace(change, requires_proof=True)
+        return change
+
+    def list_older_hosts(self, change: SecretChange) -> list[str]:
+        """Return the hosts that take part in a rotation, and are not known to support proofs."""
+        members = self._members(self.excluded_hosts(change))
+        version_of = self._view.protocol.version_of
+        return hosts_of(name for name in members if version_of(name) < SECRET_PROOFS)
 
     async def _exclude_hosts(
         self, current_change: SecretChange, excluded_hosts: Collection[str]
@@ -135,7 +166,7 @@ class SecretRotator:
             change = _change_decoder.decode(content)
             if change.step == DROP:
                 raise NotReady("The rotation has just finished. Run the command again.")
-            change = change.exclude(excluded_hosts, self._hosts())
+            change = self._add_exclusion(change, excluded_hosts, self._hosts())
             if not change.recipients:
                 raise _rotation_refused("That would exclude every node.")
             return msgspec.msgpack.encode(change)
@@ -258,8 +289,13 @@ class SecretRotator:
             raise conflict from None
 
     def _on_entry(self, entry: Bucket) -> None:
-        if entry.name == SECRET_CHANGE:
-            self._poller.wake()
+        if entry.name != SECRET_CHANGE:
+            return
+        change = _decode_change(entry)
+        if change is not None and change.requires_proof:
+            # A secret that the operator has chosen since the exclusion lacks `PROOF_PREFIX`.
+            self._kernel.require_secret_proof()
+        self._poller.wake()
 
     async def _poll(self) -> float | None:
         change = self.latest
@@ -331,7 +367,7 @@ class SecretRotator:
             delivery = SecretDelivery(await self._seal(secret))
             await query_members(self._view, self._clock, members, delivery, REPLY_TIMEOUT_S)
         else:
-            self._delivered_secret = new_secret(self._sealing.random_bytes)
+            self._delivered_secret = self._generate_secret(requires_proof=change.requires_proof)
             await self._compare_and_swap(
                 change, replace(change, new=fingerprint(self._delivered_secret))
             )

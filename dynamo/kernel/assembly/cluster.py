@@ -17,6 +17,7 @@ from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.layout.ring_changes import HostRemovalService
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.membership.protocol_versions import ProtocolVersionTracker
+from dynamo.kernel.peers.authenticator import PeerAuthenticator
 from dynamo.kernel.peers.member_tls import MemberTls, member_certificate
 from dynamo.kernel.peers.treq_client import PeerClient, peer_client
 from dynamo.kernel.ring.recovery import PartitionPullTracker
@@ -62,7 +63,8 @@ class ClusterParts:
         self.tls = member_certificate(
             settings, make_serial, env.reactor.seconds, on_new_authorities
         )
-        http, self.peer_agent = peer_client(env.reactor, self.tls)
+        self.authenticator = None if self.tls is None else PeerAuthenticator(self.tls, cluster)
+        http, self.peer_agent = peer_client(env.reactor, self.authenticator)
         self.client = PeerClient(
             http=http,
             reactor=env.reactor,
@@ -89,6 +91,13 @@ class ClusterParts:
         self._codec.use_secrets(secrets)
         if isinstance(self.tls, MemberTls):
             self.tls.use_secrets(secrets)
+        if self.authenticator is not None:
+            self.authenticator.use_secrets(secrets)
+
+    @property
+    def requires_proof(self) -> bool:
+        """True if peers need the cluster secret in addition to the operator's certificate."""
+        return self.authenticator is not None and self.authenticator.requires_proof
 
     def _build_identity(self, extensions: ExtensionPoints) -> NodeIdentity:
         settings = self._settings

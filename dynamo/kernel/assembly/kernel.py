@@ -142,6 +142,12 @@ class Kernel:
         self.cluster.use_secrets(secrets)
         self._reconnect_peers()
 
+    def require_secret_proof(self) -> None:
+        """From now on, do not admit a peer by the operator's certificate alone."""
+        authenticator = self.cluster.authenticator
+        if authenticator is not None and authenticator.require_proof():
+            self._reconnect_peers()
+
     # Callbacks from lower layers to layers that are built later.
 
     def _observe_timestamp(self, stamp: int) -> None:

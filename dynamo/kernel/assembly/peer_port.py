@@ -8,7 +8,6 @@ from twisted.internet.defer import maybeDeferred
 
 from dynamo.http.listening import BACKLOG, drain_site, listen_exclusively
 from dynamo.http.optional_tls import OptionalTlsFactory
-from dynamo.http.tls import TlsAcceptor
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.extension_points import ExtensionPoints
@@ -44,11 +43,11 @@ class PeerPort:
     def open(self) -> None:
         """Start listening. Raise `CannotListenError` if the port is in use."""
         site = self.site
-        tls = self._cluster.tls
+        authenticator = self._cluster.authenticator
         factory: Any = site
-        if tls is not None:
+        if authenticator is not None:
             factory = OptionalTlsFactory(
-                site, TlsAcceptor(tls), self._reactor, self._accepts_plaintext, site.connections
+                site, authenticator, self._reactor, self._accepts_plaintext, site.connections
             )
         self._port = listen_exclusively(
             self._reactor, self._settings.listen.cluster, factory, BACKLOG

@@ -18,7 +18,7 @@ from dynamo.kernel.gossip.swim.messages import State
 from dynamo.kernel.gossip.swim.probing import ProbeOutcome
 from dynamo.kernel.membership.admission import PeerAdmission
 from dynamo.kernel.membership.peer_table import Dialer
-from dynamo.kernel.peers.peer_link import SECRET_MISMATCH
+from dynamo.kernel.peers.peer_link import SECRET_MISMATCH, SECRET_NOT_PROVEN
 
 
 @attrs.define(eq=False)
@@ -33,10 +33,11 @@ class TcpFallback:
     """Number of invalid push-pull responses, by reason."""
     refusal: str = ""
     """Why the last push-pull was rejected by its peer, or ""."""
-    mismatched_addresses: BoundedMap[str, bool] = attrs.field(
+    mismatched_addresses: BoundedMap[str, str] = attrs.field(
         factory=lambda: BoundedMap(MEMBERS_MAX)
     )
-    """The addresses at which the last attempt found a node with another secret or certificate."""
+    """The addresses at which the last attempt found a node with another secret or certificate,
+    each with `SECRET_MISMATCH` or `SECRET_NOT_PROVEN`."""
 
     async def probe(self, member: MemberRecord) -> ProbeOutcome:
         """Probe a member over HTTP, and verify the name of the node that responds."""
@@ -78,14 +79,14 @@ class TcpFallback:
 
     @contextmanager
     def _recording_mismatch(self, address: str) -> Iterator[None]:
-        is_mismatch = False
+        detail = ""
         try:
             yield
         except PeerProtocolError as error:
-            is_mismatch = error.detail == SECRET_MISMATCH
+            detail = error.detail
             raise
         finally:
-            if is_mismatch:
-                self.mismatched_addresses[address] = True
+            if detail in (SECRET_MISMATCH, SECRET_NOT_PROVEN):
+                self.mismatched_addresses[address] = detail
             else:
                 self.mismatched_addresses.pop(address, None)

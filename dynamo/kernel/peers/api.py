@@ -251,7 +251,7 @@ class PeerApi:
     def _is_authentic(self, request: Request, body: bytes) -> bool:
         """Return True if the request's signature is valid, or none is needed."""
         if request.isSecure():
-            return True  # Authenticated by the client certificate.
+            return True  # Authenticated by `PeerAuthenticator`.
         if not self._signer.has_keys:
             # A sender with a secret rejects this node's unsigned requests. Reject the sender's too,
             # so that the misconfiguration is visible on both nodes.

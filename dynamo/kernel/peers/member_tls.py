@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
@@ -40,6 +40,7 @@ from dynamo.kernel.wire.member_certificates import (
     make_ca_certificate,
     member_common_name,
 )
+from dynamo.kernel.wire.secret_proof import WITH_PROOF, WITHOUT_PROOF
 from dynamo.text.pem import CertificateWithKey
 
 _VALIDITY_ERRORS = (9, 10)
@@ -47,6 +48,16 @@ _VALIDITY_ERRORS = (9, 10)
 
 _UNTRUSTED_ERRORS = (2, 7, 18, 19, 20, 21)
 """OpenSSL verification errors for a chain that does not lead to a trusted CA."""
+
+
+class PeerRequirements(NamedTuple):
+    """What one end of a connection requires of the other, besides a trusted certificate."""
+
+    name: str
+    """The name that the certificate must contain, or "" for any."""
+
+    needs_proof: bool
+    """True if it must prove the cluster secret (`dynamo.kernel.peers.authenticator`)."""
 
 
 def member_certificate(
@@ -164,6 +175,7 @@ def make_mutual_tls_context(key_pair: CertificateWithKey, authorities: bytes) ->
     for ca_certificate in x509.load_pem_x509_certificates(authorities):
         store.add_cert(crypto.X509.from_cryptography(ca_certificate))
     context.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, _verify_peer)
+    context.set_alpn_select_callback(_select_protocol)
     disable_partial_writes(context)
     return context
 
@@ -215,15 +227,24 @@ class MemberTls:
 
 def _verify_peer(connection: Any, certificate: Any, error: int, depth: int, is_valid: int) -> bool:
     """Return True if the peer's certificate is valid and belongs to the expected member."""
-    expected_name = connection.get_app_data()
+    expected_name = connection.get_app_data().name
     if depth or not expected_name:
         return bool(is_valid)
     return bool(is_valid) and expected_name in certified_names(certificate.to_cryptography())
 
 
-def make_tls_client_connection(tls: IOpenSSLContextFactory, expected_name: str) -> SSL.Connection:
-    """Return a TLS client connection whose peer must certify `expected_name` ("" for any)."""
+def _select_protocol(connection: SSL.Connection, client_protocols: list[bytes]) -> Any:
+    """Select an exchange of proofs by ALPN, if either end requires it."""
+    is_required = connection.get_app_data().needs_proof or WITHOUT_PROOF not in client_protocols
+    if is_required and WITH_PROOF in client_protocols:
+        return WITH_PROOF
+    return SSL.NO_OVERLAPPING_PROTOCOLS
+
+
+def make_tls_connection(
+    tls: IOpenSSLContextFactory, requirements: PeerRequirements
+) -> SSL.Connection:
+    """Return the TLS state of a peer connection, which is neither client nor server yet."""
     connection = SSL.Connection(tls.getContext(), None)
-    connection.set_app_data(expected_name)
-    connection.set_connect_state()
+    connection.set_app_data(requirements)
     return connection

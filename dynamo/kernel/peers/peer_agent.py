@@ -15,7 +15,6 @@ from typing import Any
 
 import attrs
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
-from OpenSSL import SSL
 from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.endpoints import HostnameEndpoint, TCP4ClientEndpoint, TCP6ClientEndpoint
@@ -24,7 +23,6 @@ from twisted.internet.interfaces import (
     IAddress,
     IConsumer,
     IDelayedCall,
-    IOpenSSLContextFactory,
     IProtocol,
     IStreamClientEndpoint,
 )
@@ -38,7 +36,7 @@ from zope.interface import implementer
 
 from dynamo.errors import PeerProtocolError
 from dynamo.http.tls import TlsTransport, unwrap_tls
-from dynamo.kernel.peers.member_tls import make_tls_client_connection
+from dynamo.kernel.peers.authenticator import PeerAuthenticator
 from dynamo.runtime.direct_write import DirectSocketWriter
 from dynamo.runtime.node_reactor import INodeReactor
 from dynamo.runtime.stalls import timed
@@ -126,8 +124,8 @@ class _PeerPoolEntry:
 
     endpoint: IStreamClientEndpoint
     host: bytes
-    dial_tls: Callable[[], SSL.Connection] | None
-    """Creates the TLS state for a new connection. None for plaintext."""
+    dial_tls: Callable[[IProtocol], TlsTransport] | None
+    """Creates the TLS layer for a new connection. None for plaintext."""
     idle: deque[PeerConnection] = attrs.field(factory=deque)
     """Large requests take and return connections at the left end, and small ones at the right. So
     large requests reuse the connections whose TCP windows have already grown."""
@@ -267,14 +265,14 @@ class _ConnectionFactory(Factory):
     def buildProtocol(self, addr: IAddress | None) -> Protocol:
         if self._dial_tls is None:
             return self.connection
-        return TlsTransport(self._dial_tls(), self.connection)
+        return self._dial_tls(self.connection)
 
 
 @implementer(IAgent)
 class PeerAgent:
     """A node's connection pool for all peers. Requests to a `secured_address` use `tls`."""
 
-    def __init__(self, reactor: INodeReactor, tls: IOpenSSLContextFactory | None = None) -> None:
+    def __init__(self, reactor: INodeReactor, tls: PeerAuthenticator | None = None) -> None:
         self._reactor = reactor
         self._tls = tls
         self._peers: dict[bytes, _PeerPoolEntry] = {}
@@ -359,9 +357,7 @@ class PeerAgent:
         name, _, host = origin[len(SCHEME) :].rpartition(b"@")
         dial_tls = None
         if name and self._tls is not None:
-            dial_tls = partial(
-                make_tls_client_connection, self._tls, name.decode().replace(ANY_MEMBER, "")
-            )
+            dial_tls = partial(self._tls.dial, name.decode().replace(ANY_MEMBER, ""))
         peer = _PeerPoolEntry(self._endpoint(URI.fromBytes(SCHEME + host)), host, dial_tls)
         self._peers[origin] = peer
         return peer

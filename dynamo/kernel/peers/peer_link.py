@@ -20,6 +20,7 @@ from twisted.web.iweb import IResponse
 
 from dynamo.errors import PeerFault, PeerProtocolError, PeerUnreachable
 from dynamo.kernel.interfaces import LocalMember
+from dynamo.kernel.peers.authenticator import SecretNotProven
 from dynamo.kernel.peers.peer_agent import InMemoryBody
 from dynamo.kernel.peers.treq_client import NO_COOKIES, PeerClient, peer_url, secured_address
 from dynamo.kernel.quorum.latency import PeerLatency
@@ -28,6 +29,7 @@ from dynamo.kernel.wire.member_certificates import member_common_name
 from dynamo.kernel.wire.request_signing import ANNOUNCED, ANNOUNCED_FROM, HEADER, TIME
 
 SECRET_MISMATCH = "has another cluster.secret, cluster.tls or cluster.name"
+SECRET_NOT_PROVEN = "has another cluster.secret, or runs a release before 0.9.0"
 
 UNRESPONSIVE_S = 1.0
 """A request that is cancelled after waiting this many seconds counts as a peer failure, unless
@@ -199,6 +201,8 @@ class PeerLink:
         self._local_member.report_request(self.name, False)
         if isinstance(error, ConnectError | ConnectingCancelledError):
             return PeerUnreachable(self.name, "refused the connection", sent=False)
+        if isinstance(error, SecretNotProven):
+            return PeerProtocolError(self.name or self.address, SECRET_NOT_PROVEN)
         if isinstance(error, SSL.Error):
             # The secrets differ, or another node now has this address.
             return PeerProtocolError(self.name or self.address, SECRET_MISMATCH)

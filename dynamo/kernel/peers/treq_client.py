@@ -10,8 +10,8 @@ import attrs
 from hyperlink import EncodedURL
 from treq.client import HTTPClient
 from treq.cookies import IndexableCookieJar
-from twisted.internet.interfaces import IOpenSSLContextFactory
 
+from dynamo.kernel.peers.authenticator import PeerAuthenticator
 from dynamo.kernel.peers.batch_queue import BatchQueue
 from dynamo.kernel.peers.message_table import MessageDecoderTable
 from dynamo.kernel.peers.peer_agent import ANY_MEMBER, PEERS_MAX, SCHEME, InMemoryBody, PeerAgent
@@ -67,7 +67,7 @@ def peer_url(address: str, path: str) -> EncodedURL:
 
 
 def peer_client(
-    reactor: INodeReactor, tls: IOpenSSLContextFactory | None = None
+    reactor: INodeReactor, tls: PeerAuthenticator | None = None
 ) -> tuple[HTTPClient, PeerAgent]:
     """Return the treq client for peer requests and its agent, which the caller must close."""
     agent = PeerAgent(reactor, tls)

@@ -11,6 +11,7 @@ from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.interfaces import ClusterView, MemberStatus
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.membership.peer_table import member_status
+from dynamo.kernel.peers.peer_link import SECRET_NOT_PROVEN
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.text.phrases import format_names
 
@@ -91,6 +92,15 @@ def list_rejecting_hosts(view: Membership) -> list[str]:
         for host in hosts_of(names)
         if host not in healthy_hosts and view.layout.may_hold_data(host)
     ]
+
+
+def list_unproven_hosts(view: Membership) -> list[str]:
+    """Return the hosts and addresses that have a trusted certificate, but another secret."""
+    mismatches = view.tcp_fallback.mismatched_addresses
+    addresses = [address for address in mismatches if mismatches[address] == SECRET_NOT_PROVEN]
+    peers = view.peers.by_name
+    names = (name for name in sorted(peers) if peers[name].member.address in addresses)
+    return [*hosts_of(names), *addresses]
 
 
 def list_locking_hosts(view: Membership) -> list[str]:

@@ -14,6 +14,7 @@ from dynamo.config.secret_folder import SecretFolder
 from dynamo.errors import OperationRefused
 from dynamo.features.encryption.rules.sealing import unwrap
 from dynamo.features.secret_rotation.rules import ACCEPT, DROP, USE
+from dynamo.kernel.hosts import host_of
 from dynamo.sim.shell import Cluster
 from tests.support.simulated import finish, pause_sweeps
 
@@ -24,16 +25,20 @@ NAMES = ("n1", "n2", "n3")
 class Rotating(Cluster):
     """Three nodes whose folders of secrets are real."""
 
-    def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def __init__(
+        self, folder: Path, monkeypatch: pytest.MonkeyPatch, processes: Any = 1, **cluster: Any
+    ) -> None:
         self.folder = folder
         monkeypatch.setattr("dynamo.sim.world.world.Preparation", self._prepare)
-        super().__init__(3, cluster={"partitions": 8, "secret": OLD})
+        super().__init__(
+            3, processes=processes, cluster={"partitions": 8, "secret": OLD, **cluster}
+        )
         pause_sweeps(self.world)
         keys = self.world.node("n1").access_setup.keys
         self.key = finish(self.world, keys.make("k", None, create_buckets=False))
 
     def _prepare(self, config: Config) -> Preparation:
-        folder = SecretFolder(self.folder / config.node.name)
+        folder = SecretFolder(self.folder / host_of(config.node.name))
         found = with_effective_secret(
             replace(config, node=replace(config.node, data_dir=folder.data_dir))
         )

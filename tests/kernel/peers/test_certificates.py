@@ -40,8 +40,9 @@ from dynamo.http.tls import TlsAcceptor
 from dynamo.kernel.gossip.swim.member import MemberRecord
 from dynamo.kernel.peers.member_tls import (
     MemberTls,
+    PeerRequirements,
     accepts_plaintext,
-    make_tls_client_connection,
+    make_tls_connection,
     member_certificate,
 )
 from dynamo.kernel.wire.member_certificates import make_ca_certificate, member_common_name
@@ -262,8 +263,9 @@ def meet(dialler: IOpenSSLContextFactory, dialled: IOpenSSLContextFactory, expec
     """Connect two members, and return what the second one hears. Raise `SSL.Error` if one of them
     refuses the other."""
     certified = member_common_name(expected) if expected else ""
-    here = make_tls_client_connection(dialler, certified)
-    there = SSL.Connection(dialled.getContext(), None)
+    here = make_tls_connection(dialler, PeerRequirements(certified, needs_proof=False))
+    here.set_connect_state()
+    there = make_tls_connection(dialled, PeerRequirements("", needs_proof=False))
     there.set_accept_state()
     for _ in range(4):
         for one, other in ((here, there), (there, here)):
@@ -332,7 +334,9 @@ def sign(
         .add_extension(x509.BasicConstraints(ca=is_authority, path_length=None), critical=True)
     )
     if host:
-        made = made.add_extension(x509.SubjectAlternativeName([x509.DNSName(host)]), False)
+        made = made.add_extension(
+            x509.SubjectAlternativeName(map(x509.DNSName, host.split())), False
+        )
     if not is_authority:
         made = made.add_extension(x509.ExtendedKeyUsage(uses), False)
     return made.sign(OPERATOR, None).public_bytes(Encoding.PEM)
