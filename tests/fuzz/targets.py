@@ -26,7 +26,7 @@ from dynamo.kernel.gossip.datagram_codec import (
 from dynamo.kernel.gossip.swim.member import Update
 from dynamo.kernel.gossip.swim.messages import Ack, GossipMessage, Message, Nack, Ping, PingRequest
 from dynamo.kernel.model.record import EMPTY
-from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire import peer_messages, tree_messages
 from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.message import PeerRequest
 from tests.fuzz.changes import change, cut
@@ -53,10 +53,10 @@ OPS: list[PeerRequest] = [
     peer_messages.ChunksMissing((b"d" * 32,)),
     peer_messages.ChunksDiscard((b"d" * 32,)),
     peer_messages.Inspect(OF, b"k"),
-    peer_messages.TreeRoots("n2", 64, 3, (0, 1), (b"r" * 8, b"s" * 8)),
-    peer_messages.TreeLevel(3, 1, 0, (0,)),
-    peer_messages.TreeKeys(3, 1, (0, 5), b""),
-    peer_messages.Pull(((OF, b"k"),)),
+    tree_messages.TreeRoots("n2", 64, 3, (0, 1), (b"r" * 8, b"s" * 8)),
+    tree_messages.TreeLevel(3, 1, 0, (0,)),
+    tree_messages.TreeKeys(3, 1, (0, 5), b""),
+    tree_messages.Pull(((OF, b"k"),)),
 ]
 
 

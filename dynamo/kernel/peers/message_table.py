@@ -12,7 +12,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from dynamo.kernel.interfaces import Replica
-from dynamo.kernel.wire import control_messages, peer_messages, redundancy_messages
+from dynamo.kernel.wire import control_messages, peer_messages, redundancy_messages, tree_messages
 from dynamo.kernel.wire.batches import BatchDecoder
 from dynamo.kernel.wire.message import AnyRequest, PeerMessage, PeerReply, PeerRequest
 
@@ -33,6 +33,7 @@ class MessageDecoderTable:
     ) -> None:
         type_lists = (
             peer_messages.MESSAGES,
+            tree_messages.MESSAGES,
             control_messages.MESSAGES,
             redundancy_messages.MESSAGES,
             *feature_types,

@@ -43,7 +43,8 @@ from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.storage.records import purge
 from dynamo.kernel.storage.records.key_index import IndexEntry, index_row
 from dynamo.kernel.storage.state.node_state import NodeState
-from dynamo.kernel.wire.peer_messages import Inspect, Merge, TreeKeys
+from dynamo.kernel.wire.peer_messages import Inspect, Merge
+from dynamo.kernel.wire.tree_messages import TreeKeys
 from dynamo.log import make_logger
 from dynamo.runtime.outcomes import gather_results
 

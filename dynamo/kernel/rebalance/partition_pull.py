@@ -31,7 +31,7 @@ from dynamo.kernel.replica.chunk_verification import find_unreadable
 from dynamo.kernel.replica.transfer import TransferThrottle, fetch_chunk, other_members
 from dynamo.kernel.ring.layout.data_requirements import TRANSFERS_MAX, Moving
 from dynamo.kernel.ring.recovery import Pair, PartitionPullTracker
-from dynamo.kernel.wire.peer_messages import Pull, TreeRoots
+from dynamo.kernel.wire.tree_messages import Pull, TreeRoots
 from dynamo.log import make_logger
 from dynamo.runtime.byte_source import LARGE_READ
 from dynamo.runtime.locks import Semaphore

@@ -21,7 +21,8 @@ from dynamo.kernel.storage.records.record_jobs import MergeRequest
 from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.kernel.storage.records.row_repair import merge_with_lost_chunks
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
-from dynamo.kernel.wire.peer_messages import Pull, Read
+from dynamo.kernel.wire.peer_messages import Read
+from dynamo.kernel.wire.tree_messages import Pull
 from dynamo.log import make_logger
 from dynamo.runtime.outcomes import gather_in_batches
 

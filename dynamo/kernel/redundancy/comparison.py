@@ -21,7 +21,8 @@ from dynamo.kernel.repair.anti_entropy import BATCH, AntiEntropy
 from dynamo.kernel.repair.partition_sync import PartitionSync
 from dynamo.kernel.ring.recovery import Pair
 from dynamo.kernel.storage.disk.health import DiskHealthTracker
-from dynamo.kernel.wire.peer_messages import Inspect, TreeRoots
+from dynamo.kernel.wire.peer_messages import Inspect
+from dynamo.kernel.wire.tree_messages import TreeRoots
 from dynamo.runtime.locks import Lock
 from dynamo.runtime.outcomes import gather_in_batches
 

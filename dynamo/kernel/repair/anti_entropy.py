@@ -24,8 +24,8 @@ from dynamo.kernel.background.task import Task
 from dynamo.kernel.repair.partition_sync import PartitionSync, RepairContext, RepairCounters
 from dynamo.kernel.replica.new_owners import RereplicationTracker
 from dynamo.kernel.ring.recovery import Pair
-from dynamo.kernel.wire.peer_messages import TreeRoots
 from dynamo.kernel.wire.protocol import BUCKET_RANGES
+from dynamo.kernel.wire.tree_messages import TreeRoots
 from dynamo.log import make_logger
 from dynamo.runtime.outcomes import gather_results
 

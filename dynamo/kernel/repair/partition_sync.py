@@ -21,15 +21,8 @@ from dynamo.kernel.ring.recovery import Pair
 from dynamo.kernel.storage.records import key_index
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.message import PeerRequest, Reply
-from dynamo.kernel.wire.peer_messages import (
-    Inspect,
-    Merge,
-    Read,
-    TreeKeys,
-    TreeLevel,
-    TreeRoots,
-    TreeRootsReply,
-)
+from dynamo.kernel.wire.peer_messages import Inspect, Merge, Read
+from dynamo.kernel.wire.tree_messages import TreeKeys, TreeLevel, TreeRoots, TreeRootsReply
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Semaphore
 from dynamo.runtime.outcomes import gather_outcomes

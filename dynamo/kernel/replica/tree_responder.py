@@ -22,7 +22,7 @@ from dynamo.kernel.storage.records.key_index import IndexEntry
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.record_reader import CORRUPT_ROW
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire import tree_messages
 from dynamo.kernel.wire.message import AnyRequest, PeerReply
 
 PARTITIONS_MAX = 1024
@@ -56,10 +56,10 @@ class MerkleTreeResponder:
 
     def handlers(self) -> dict[type[AnyRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
         return {
-            peer_messages.TreeRoots: self._handle_roots,
-            peer_messages.TreeLevel: self._handle_level,
-            peer_messages.TreeKeys: self._handle_keys,
-            peer_messages.Pull: self._handle_pull,
+            tree_messages.TreeRoots: self._handle_roots,
+            tree_messages.TreeLevel: self._handle_level,
+            tree_messages.TreeKeys: self._handle_keys,
+            tree_messages.Pull: self._handle_pull,
         }
 
     def basis(self, *, for_older_release: bool) -> str:
@@ -106,7 +106,7 @@ class MerkleTreeResponder:
     def _is_in_tree(self, bucket_id: bytes, copies: int) -> bool:
         return bucket_id in self.buckets.by_id and self.merkle_index.copies_of(bucket_id) == copies
 
-    def _handle_roots(self, op: peer_messages.TreeRoots) -> PeerReply | Deferred[PeerReply]:
+    def _handle_roots(self, op: tree_messages.TreeRoots) -> PeerReply | Deferred[PeerReply]:
         """Return the Merkle roots. A new owner compares only once, so it waits for older writes."""
         barrier = self.earlier_writes
         is_new_owner = not (op.refills or op.basis)
@@ -117,7 +117,7 @@ class MerkleTreeResponder:
             lambda _: _empty_roots_reply(op) if barrier.is_pending else self._roots_reply(op)
         )
 
-    def _roots_reply(self, op: peer_messages.TreeRoots) -> PeerReply:
+    def _roots_reply(self, op: tree_messages.TreeRoots) -> PeerReply:
         shape = self.merkle_index.shape
         if op.of != shape.partitions or len(op.roots) != len(op.partitions):
             raise BadRequest("bad_tree", f"This node has {shape.partitions} partitions.")
@@ -140,9 +140,9 @@ class MerkleTreeResponder:
                 self.note_comparison(pair, local_root == peer_root, op.basis)
                 if op.unrepaired and local_root != peer_root:
                     self.exchanges.record_unrepaired(pair, op.unrepaired)
-        return peer_messages.TreeRootsReply(tuple(roots), tuple(incomplete_partitions))
+        return tree_messages.TreeRootsReply(tuple(roots), tuple(incomplete_partitions))
 
-    def _handle_level(self, op: peer_messages.TreeLevel) -> PeerReply:
+    def _handle_level(self, op: tree_messages.TreeLevel) -> PeerReply:
         shape = self.merkle_index.shape
         self._check_partition(op.partition)
         if not self.merkle_index.is_partition_complete(op.partition):
@@ -151,23 +151,23 @@ class MerkleTreeResponder:
             raise BadRequest("bad_tree", f"A tree has levels 0 to {shape.depth}.")
         children = shape.children(op.level, op.nodes)
         leaves = self.merkle_index.leaves(op.copies, op.partition)
-        return peer_messages.TreeLevelReply(shape.hashes(leaves, op.level + 1, children))
+        return tree_messages.TreeLevelReply(shape.hashes(leaves, op.level + 1, children))
 
-    def _handle_keys(self, op: peer_messages.TreeKeys) -> PeerReply:
+    def _handle_keys(self, op: tree_messages.TreeKeys) -> PeerReply:
         self._check_partition(op.partition)
         leaves = sorted({leaf for leaf in op.leaves if 0 <= leaf < self.merkle_index.shape.leaves})
         entries, cursor = self.list_entries(op.copies, op.partition, leaves, op.after)
         keys = tuple((e.bucket_id, e.key, e.fingerprint or 0) for e in entries.values())
-        return peer_messages.TreeKeysReply(keys, cursor)
+        return tree_messages.TreeKeysReply(keys, cursor)
 
-    def _handle_pull(self, op: peer_messages.Pull) -> Deferred[PeerReply]:
+    def _handle_pull(self, op: tree_messages.Pull) -> Deferred[PeerReply]:
         keys = op.keys[:PULL_KEYS_MAX]
 
         def make_reply(rows: list[bytes]) -> PeerReply:
             for record_id, row in zip(keys, rows, strict=False):
                 if row == CORRUPT_ROW:
                     self.records.request_repair(*record_id)
-            return peer_messages.PullReply(tuple(rows), self.share())
+            return tree_messages.PullReply(tuple(rows), self.share())
 
         # These records are rarely cached, so read them in a worker thread.
         read_rows = partial(self.records.encode_pulled_records, keys, PULL_BYTES)
@@ -178,6 +178,6 @@ class MerkleTreeResponder:
             raise BadRequest("bad_tree", f"There is no partition {partition}.")
 
 
-def _empty_roots_reply(op: peer_messages.TreeRoots) -> PeerReply:
+def _empty_roots_reply(op: tree_messages.TreeRoots) -> PeerReply:
     """Return empty roots, which tell the sender to retry later."""
-    return peer_messages.TreeRootsReply((b"",) * len(op.partitions[:PARTITIONS_MAX]))
+    return tree_messages.TreeRootsReply((b"",) * len(op.partitions[:PARTITIONS_MAX]))

@@ -18,7 +18,7 @@ from dynamo.kernel.rebalance import cleanup as clearing_module
 from dynamo.kernel.rebalance.cleanup import RETRY_S
 from dynamo.kernel.replica import tree_responder
 from dynamo.kernel.storage.records import actor_epochs, purge
-from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire import peer_messages, tree_messages
 from tests.kernel.rebalance.test_ownership_transfer import cluster_of, count, fill, transfer
 from tests.kernel.repair.test_anti_entropy import write
 from tests.support.cluster import API_PORT, TestCluster, body_of
@@ -79,7 +79,7 @@ def test_a_record_that_all_owners_hold_is_dropped_without_being_sent() -> None:
     assert dropped == sum(1 for i in range(KEYS) if "n4" in owners(cluster, f"k{i}")) > 0
     for i in range(KEYS):
         assert holders(cluster, f"k{i}") == set(owners(cluster, f"k{i}"))
-    assert {type(op) for _, _, op in cluster.sent} == {peer_messages.TreeKeys, peer_messages.Read}
+    assert {type(op) for _, _, op in cluster.sent} == {tree_messages.TreeKeys, peer_messages.Read}
     assert all(node.cleanup.wait_reason == "" for node in cluster.nodes.values())
     assert cluster.nodes["n1"].cleanup.progress()[1] == 0
     cluster.compare_all()
@@ -310,7 +310,7 @@ def test_owners_with_many_keys_list_them_in_several_responses(
                 cluster.wait(node.records.merge(bucket_id, b"k%d" % i, made))
     cluster.sent.clear()
     assert clear(cluster, d) > 2
-    assert {type(op) for _, _, op in cluster.sent} == {peer_messages.TreeKeys, peer_messages.Read}
+    assert {type(op) for _, _, op in cluster.sent} == {tree_messages.TreeKeys, peer_messages.Read}
 
 
 def test_a_corrupt_row_is_not_dropped() -> None:

@@ -13,7 +13,7 @@ from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.rebalance.partition_pull import ROUND_MAX
 from dynamo.kernel.ring.layout.layout import Layout
-from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire import peer_messages, tree_messages
 from tests.kernel.rebalance.test_ownership_transfer import count
 from tests.kernel.repair.test_anti_entropy import write
 from tests.support.cluster import TestCluster, body_of, ring_of
@@ -60,9 +60,9 @@ def test_all_records_and_chunks_come_back_in_batches() -> None:
     assert not equal(cluster, "gone").siblings()
     assert cluster.stream("n1", "big", r=1) == body_of(2 * CHUNK_BYTES + 5)
     sent = [type(op) for _, _, op in cluster.sent]
-    assert sent.count(peer_messages.Pull) <= 64, "one for each partition"
+    assert sent.count(tree_messages.Pull) <= 64, "one for each partition"
     assert {who for who, _, op in cluster.sent if isinstance(op, peer_messages.Merge)} == set()
-    asked = {to for _, to, op in cluster.sent if isinstance(op, peer_messages.Pull)}
+    asked = {to for _, to, op in cluster.sent if isinstance(op, tree_messages.Pull)}
     assert asked == {"n2", "n3"}, "the work is shared"
     assert node.refilling.bytes > 2 * CHUNK_BYTES
     assert not node.node_state.is_refilling

@@ -19,7 +19,7 @@ from dynamo.kernel.rebalance.partition_pull import (
     RETRY_S,
 )
 from dynamo.kernel.replica.transfer import other_members
-from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire import peer_messages, tree_messages
 from tests.kernel.repair.test_anti_entropy import write
 from tests.support.cluster import TestCluster, body_of
 from tests.support.cluster_node import TestNode
@@ -102,7 +102,7 @@ def test_a_joining_node_copies_the_keys_it_will_own_and_reports_it_once() -> Non
     assert transfer(cluster) == cluster.names
     check(cluster)
     node = cluster.nodes["n4"]
-    assert asked(cluster, node, peer_messages.TreeRoots) == {"n1", "n2", "n3"}, "every owner"
+    assert asked(cluster, node, tree_messages.TreeRoots) == {"n1", "n2", "n3"}, "every owner"
     assert not asked(cluster, node, peer_messages.Merge), "it sends no records itself"
     for name in owners_to_be(cluster, "big"):
         assert cluster.stream(name, "big", r=1) == body_of(2 * CHUNK_BYTES + 5)
@@ -266,13 +266,13 @@ def test_a_source_that_fails_during_a_pull_is_asked_again_after_a_pause() -> Non
     cluster = cluster_of(3, 4)
     fill(cluster)
     link = cluster.link("n4", "n2")
-    link.refuse = lambda op: NotReady("no") if isinstance(op, peer_messages.Pull) else None
+    link.refuse = lambda op: NotReady("no") if isinstance(op, tree_messages.Pull) else None
     cluster.change("n1", "n2", "n3", "n4")
     assert transfer(cluster) == ["n1", "n2", "n3"]
-    pulls = [op for _, to, op in cluster.sent if isinstance(op, peer_messages.Pull)]
+    pulls = [op for _, to, op in cluster.sent if isinstance(op, tree_messages.Pull)]
     link.refuse = lambda op: None
     assert transfer(cluster) == ["n1", "n2", "n3"]
-    now = [op for _, to, op in cluster.sent if isinstance(op, peer_messages.Pull)]
+    now = [op for _, to, op in cluster.sent if isinstance(op, tree_messages.Pull)]
     assert len(now) == len(pulls), "not at once"
     cluster.pass_time(RETRY_S)
     assert transfer(cluster) == cluster.names
@@ -500,7 +500,7 @@ def test_a_partition_that_is_mostly_missing_is_listed_without_comparing_trees() 
     node = cluster.nodes["n4"]
     cluster.sent.clear()
     assert transfer(cluster, "n4") == ["n4"]
-    assert not asked(cluster, node, peer_messages.TreeLevel)
+    assert not asked(cluster, node, tree_messages.TreeLevel)
     key = next(f"k{i}" for i in range(800) if {"n1", "n4"} <= {*owners_to_be(cluster, f"k{i}")})
     write(cluster, "n1", key, b"later")
     cluster.nodes["n2"].view.layouts.stuck_at = 0
@@ -508,10 +508,10 @@ def test_a_partition_that_is_mostly_missing_is_listed_without_comparing_trees() 
     cluster.nodes["n2"].view.layouts.stuck_at = None
     cluster.sent.clear()
     transfer(cluster, "n4")
-    assert asked(cluster, node, peer_messages.TreeLevel) == {"n1", "n2", "n3"}, (
+    assert asked(cluster, node, tree_messages.TreeLevel) == {"n1", "n2", "n3"}, (
         "n4 now has a newer record than n2 and n3"
     )
-    listed = [op for _, _, op in cluster.sent if isinstance(op, peer_messages.TreeKeys)]
+    listed = [op for _, _, op in cluster.sent if isinstance(op, tree_messages.TreeKeys)]
     assert {len(op.leaves) for op in listed} == {1}
 
 

@@ -18,7 +18,7 @@ from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.settings import RepairConfig
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.records import row_keys
-from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire import peer_messages, tree_messages
 from tests.support.cluster import TestCluster, body_of
 from tests.support.disk import draft
 from tests.support.logs import hearing
@@ -77,7 +77,7 @@ def test_comparing_equal_owners_takes_one_request_for_each_pair() -> None:
     cluster.pass_time(2)
     cluster.sent.clear()
     cluster.compare_all()
-    assert {type(op) for _, _, op in cluster.sent} == {peer_messages.TreeRoots}
+    assert {type(op) for _, _, op in cluster.sent} == {tree_messages.TreeRoots}
     assert len(cluster.sent) == 6
     assert tally(cluster, "compared") == 3 * cluster.ring.partitions
     assert tally(cluster, "listed") == tally(cluster, "read") == 0
@@ -99,7 +99,7 @@ def test_a_record_that_only_one_owner_has_reaches_the_others() -> None:
     assert 20 <= tally(cluster, "repaired") <= 30
     cluster.sent.clear()
     cluster.compare_all()
-    assert {type(op) for _, _, op in cluster.sent} == {peer_messages.TreeRoots}
+    assert {type(op) for _, _, op in cluster.sent} == {tree_messages.TreeRoots}
 
 
 @pytest.mark.parametrize("at", ["n1", "n2", "n3"])
@@ -178,7 +178,7 @@ def test_long_key_lists_are_read_in_several_requests(monkeypatch: pytest.MonkeyP
     cluster.pass_time(2)
     cluster.compare_all()
     assert all(equal(cluster, f"k{i}") for i in range(300))
-    assert any(op.after for op in asked(cluster, peer_messages.TreeKeys))
+    assert any(op.after for op in asked(cluster, tree_messages.TreeKeys))
     looked_at = {int(op.key[1:]) for op in asked(cluster, peer_messages.Inspect)}
     assert not [i for i in looked_at if i % 2], (
         "keys beyond the end of a cut-off answer were taken for missing"
@@ -441,7 +441,7 @@ def test_only_one_node_of_each_pair_starts_a_comparison() -> None:
     pairs = [
         (min(here, there), max(here, there), partition)
         for here, there, op in cluster.sent
-        if type(op) is peer_messages.TreeRoots
+        if type(op) is tree_messages.TreeRoots
         for partition in op.partitions
     ]
     assert len(set(pairs)) == 3 * cluster.ring.partitions
