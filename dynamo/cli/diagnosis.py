@@ -113,4 +113,7 @@ def describe_tolerance(tolerance: Json) -> str:
         request_clause += ", but S3 requests would already fail"
     elif s3_availability < availability:
         request_clause += f", or {s3_availability} with S3 clients"
-    return f"Further node failures tolerated: {data_clause}; {request_clause}."
+    line = f"Further node failures tolerated: {data_clause}; {request_clause}."
+    for nodes in tolerance.get("shared_disks", ()):
+        line += f" {format_names(nodes)} share a disk, and fail together."
+    return line

@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.kernel.redundancy.rules.availability import AvailableOwnerCount
+from dynamo.kernel.redundancy.rules.participants import Participants
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.combined.plan import draw
@@ -37,7 +37,7 @@ def test_a_run_notices_a_wrong_diagnosis(monkeypatch: pytest.MonkeyPatch) -> Non
         return violations[0][1] if violations else ""
 
     with monkeypatch.context() as patch:
-        patch.setattr(AvailableOwnerCount, "spare_for_read", lambda self, quorum: 1)
+        patch.setattr(Participants, "spare_for_read", lambda self, quorum: 1)
         seed = find_seed(lambda seed: "but the diagnosis is" in describe_violation(seed))
     assert describe_violation(seed) == ""
 

@@ -38,6 +38,7 @@ for name in passwd group hosts nsswitch.conf ld.so.cache alternatives; do
     if [ -e /etc/$name ]; then cp -a /etc/$name etc; fi
 done
 mount --bind etc /etc && mount --bind mnt /mnt && mount --bind var/lib /var/lib
+cat /proc/sys/kernel/random/uuid > boot_id && mount --bind boot_id /proc/sys/kernel/random/boot_id
 folder=$PWD
 cd home
 ip link set lo up

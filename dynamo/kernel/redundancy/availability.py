@@ -10,7 +10,8 @@ from msgspec.structs import replace
 
 from dynamo.kernel.coordinator.quorum_options import Defaults, max_replicas, resolve_options
 from dynamo.kernel.coordinator.requests import STRICT, RequestOptions
-from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.membership.layout.progress import DISK_BLOCKER
+from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.versions import has_versions
 from dynamo.kernel.redundancy.locator import ShardLocator, list_members
@@ -22,10 +23,13 @@ from dynamo.kernel.redundancy.rules.availability import (
     Replica,
     RingOutage,
 )
+from dynamo.kernel.redundancy.rules.failure_domains import FailureDomains
+from dynamo.kernel.redundancy.rules.participants import Impairment
 from dynamo.kernel.redundancy.rules.shards import FragmentPlacement
 from dynamo.kernel.redundancy.s3_usage import S3UsageTracker
 from dynamo.kernel.replica.read_dependencies import is_abandoned
 from dynamo.kernel.storage.bucket_table import BucketTable
+from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
 from dynamo.kernel.wire.redundancy_messages import MemberReport
 
 _DEFAULT_OPTIONS = RequestOptions()
@@ -44,7 +48,7 @@ class BucketSettings(NamedTuple):
 class AvailabilityCache:
     """Computes the availability again when the members' health, the ring or a bucket changes."""
 
-    view: ClusterView
+    view: Membership
     buckets: BucketTable
     defaults: Defaults
     locator: ShardLocator
@@ -53,24 +57,40 @@ class AvailabilityCache:
     _availability: ClusterAvailability = attrs.field(factory=ClusterAvailability)
 
     def assess(self, reports: Mapping[str, MemberReport]) -> ClusterAvailability:
-        """Return which requests fail now. `reports` show which replicas are being recovered."""
+        """Return which requests fail now. `reports` are those of the last survey, if any."""
         view = self.view
         recovering = {
             name: report.incomplete for name, report in reports.items() if report.incomplete
         }
         revisions = view.revision, self.buckets.digest(), self.locator.coded.revision
-        inputs = revisions, view.ring, recovering, self.s3_usage.revision
+        live_members = list(filter(view.is_healthy, list_members(view))) if reports else []
+        impairments = {
+            name: impairment
+            for name in live_members
+            if (impairment := self._find_impairment(name, reports.get(name)))
+        }
+        domains = FailureDomains.from_devices(
+            {name: self._list_devices(name, reports.get(name)) for name in live_members}
+        )
+        inputs = revisions, view.ring, recovering, self.s3_usage.revision, impairments, domains
         if inputs != self._inputs and view.ring.members:
             down_members = frozenset(
                 name for name in list_members(view) if not view.is_healthy(name)
             )
             stalled = frozenset(self._list_stalled(recovering, down_members))
-            outage = RingOutage(view.ring, view.second_ring, down_members, stalled)
+            outage = RingOutage(
+                view.ring, view.second_ring, down_members, stalled, impairments, domains
+            )
             buckets = self.group_buckets() or {BucketSettings(BucketProperties()): []}
             groups = (
                 self._assess_group(outage, settings, names) for settings, names in buckets.items()
             )
-            self._availability = ClusterAvailability(tuple(groups), outage.can_change_buckets)
+            unwritable_members = frozenset(
+                name for name in impairments if impairments[name] is Impairment.UNWRITABLE
+            )
+            self._availability = ClusterAvailability(
+                tuple(groups), outage.can_change_buckets, unwritable_members, domains
+            )
             self._inputs = inputs
         return self._availability
 
@@ -108,6 +128,24 @@ class AvailabilityCache:
             for kind in ("read", "write")
         )
         return BucketRequirements(read, write, settings.is_versioned, settings.scheme)
+
+    def _find_impairment(self, name: str, report: MemberReport | None) -> Impairment:
+        if report is None:
+            is_unreliable = self.view.protocol.version_of(name) >= REDUNDANCY_REPORTS
+        elif report.rejects_writes:
+            return Impairment.UNWRITABLE
+        else:
+            is_unreliable = report.is_failing or report.is_ready is False or not report.ring
+        if report is None or report.is_ready is None:
+            # Releases up to 0.8.0 mention a full or hung disk only in their handshake.
+            is_unreliable |= self.view.blocker(name) == DISK_BLOCKER
+        return Impairment.UNRELIABLE if is_unreliable else Impairment.NONE
+
+    def _list_devices(self, name: str, report: MemberReport | None) -> tuple[str, ...]:
+        if report is not None and report.devices:
+            return report.devices
+        peer = self.view.peers.by_name.get(name)
+        return (peer.info.disk.id,) if peer and peer.info and peer.info.disk else ()
 
     def _list_stalled(
         self, recovering: Mapping[str, Mapping[int, tuple[int, ...]]], down_members: frozenset[str]

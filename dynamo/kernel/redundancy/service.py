@@ -42,6 +42,17 @@ class UnownedRecords(Protocol):
         """Return, by replication factor, the partitions whose owners may lack this node's files."""
 
 
+class ReadinessProvider:
+    """The extension point for the node's self-check. The default finds nothing wrong."""
+
+    def can_serve(self) -> bool:
+        """Return False if this member is stopping, or a fault fails its readiness check."""
+        return True
+
+    def is_disk_hung(self) -> bool:
+        return False
+
+
 @attrs.define(eq=False, slots=False)
 class RedundancyService:
     """The service that reports on the cluster's redundancy."""
@@ -53,6 +64,7 @@ class RedundancyService:
     comparison: ReplicaComparisonTracker
     unowned: UnownedRecords
     standing: PurgeStandingStore
+    readiness: ReadinessProvider = attrs.field(factory=ReadinessProvider, init=False)
 
     def __attrs_post_init__(self) -> None:
         self.locator = self.inventory.locator
@@ -176,11 +188,12 @@ class RedundancyService:
         if is_cut_short := len(last_scan.findings) >= FINDINGS_MAX:
             unverified_reason = "has too many degraded or moving files to report them all"
         inspected = last_scan.inspected if inventory.covers_placement and not is_cut_short else {}
+        is_disk_hung = self.readiness.is_disk_hung()
         return MemberReport(
             boot=self.locator.boot,
             ring=view.ring.version,
             unverified=unverified_reason,
-            is_failing=bool(self.disk.recent_errors),
+            is_failing=bool(self.disk.recent_errors) or is_disk_hung,
             incomplete=self._list_incomplete(),
             hints=hints,
             awaits=tuple(filter(self._may_have_missed_writes, list_members(view))),
@@ -196,6 +209,9 @@ class RedundancyService:
             hinted_by=tuple(filter(self._has_stranded_hints, list_members(view))),
             s3_ages=self.s3_usage.list_ages(),
             handovers=handovers,
+            is_ready=self.readiness.can_serve(),
+            rejects_writes=self.disk.rejects_writes or is_disk_hung,
+            devices=self.disk.devices,
         )
 
     def _read_hints(self, targets: Iterable[str]) -> dict[str, tuple[int, ...]]:

@@ -149,6 +149,15 @@ class MemberReport(PeerReply, frozen=True, tag=141):
     handovers: dict[int, tuple[int, ...]] = msgspec.field(default_factory=dict)
     """Partitions whose owners may lack files that this member has, by replication factor."""
 
+    is_ready: bool | None = None
+    """False if the member is stopping, or a fault fails its readiness check. None up to 0.8.0."""
+
+    rejects_writes: bool = False
+    """True if the member's disk is full or hung, or has failed its last check."""
+
+    devices: tuple[str, ...] = ()
+    """The ids of the file systems and disks that store the member's data."""
+
 
 class ReadRedundancy(PeerRequest[MemberReport], frozen=True, tag=141):
     """Request the peer's `MemberReport`."""

@@ -176,14 +176,15 @@ class HealthSnapshotter:
     def _finish_disk_check(self, _: None) -> None:
         self._disk_check_started_at = None
 
+    def disk_silence_s(self) -> float:
+        """Return how long the disk check has been hanging, or 0 if it is not."""
+        started_at = self._disk_check_started_at
+        waited_s = 0.0 if started_at is None else self._clock.seconds() - started_at
+        return waited_s if waited_s >= HANG_TIMEOUT_S else 0.0
+
     def disk_state(self) -> DiskState:
         health = self._disk.health
         corruption_repair = self._background.corruption_repair
-        waited_s = (
-            0.0
-            if self._disk_check_started_at is None
-            else self._clock.seconds() - self._disk_check_started_at
-        )
         space = health.space
         growth = self._usage_store.growth_rate
         node = self._config.node
@@ -193,7 +194,7 @@ class HealthSnapshotter:
             path=str(node.data_dir),
             is_listed=is_listed,
             faults=health.recent_errors,
-            silent_s=waited_s if waited_s >= HANG_TIMEOUT_S else 0.0,
+            silent_s=self.disk_silence_s(),
             full=health.is_full,
             reserve=RESERVE_BYTES,
             full_in_s=seconds_until_full(free_bytes, growth.bytes_per_day) if growth else None,

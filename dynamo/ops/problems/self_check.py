@@ -21,6 +21,7 @@ from dynamo.kernel.hosts import format_process, host_of, process_index_of
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.redundancy.rules.availability import ClusterAvailability
+from dynamo.kernel.redundancy.service import ReadinessProvider
 from dynamo.kernel.replica.read_dependencies import may_be_up
 from dynamo.log import make_logger
 from dynamo.ops.background_api import inherit_paused_tasks
@@ -61,7 +62,7 @@ class ProblemSource(Protocol):
 
 
 @attrs.define(eq=False)
-class SelfCheck:
+class SelfCheck(ReadinessProvider):
     kernel: Kernel
     examiner: HealthSnapshotter
     capacity: CapacityMonitor
@@ -106,6 +107,7 @@ class SelfCheck:
         self.checks = self.kernel.env.metrics.checks
         self._timer = Repeater(self.clock, self._check_periodically)
         self._stall_watch = TaskStallDetector(self.kernel.background.runner)
+        self.kernel.redundancy.readiness = self
 
     def start(self) -> None:
         self.examiner.speed.start()
@@ -169,6 +171,15 @@ class SelfCheck:
             return None
         # The other rules contribute to the explanation.
         return next((problem for problem, _ in self.problems() if problem.stops), None)
+
+    def can_serve(self) -> bool:
+        problems = self._collect_problems(self._serving_checks())
+        # A joining or leaving member is not ready either, but serves its replicas.
+        has_fault = any(problem.stops and problem.severity != "note" for problem in problems)
+        return not (has_fault or self.is_stopping)
+
+    def is_disk_hung(self) -> bool:
+        return bool(self.examiner.disk_silence_s())
 
     def _readiness_checks(self) -> ProblemChecks:
         """Return only the rules that can fail the readiness check, which is polled often."""

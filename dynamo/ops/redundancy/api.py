@@ -49,7 +49,10 @@ class _RedundancyJson(msgspec.Struct):
     """The state of the worst partition."""
 
     spare: int
-    """How many node failures all data is verified to survive. Negative if some is in doubt."""
+    """How many node failures all data is verified to survive. Negative if some is in doubt.
+
+    Unlike `tolerance`, it counts nodes that share a disk separately.
+    """
 
     partitions: dict[State, int]
     reasons: list[str]
@@ -88,7 +91,7 @@ class RedundancyApi:
         lost_files = (loss for report in survey.reports.values() for loss in report.lost)
         redundancy = _RedundancyJson(
             state=survey.grade.state,
-            spare=survey.durability,
+            spare=survey.spare_hosts,
             partitions=survey.counts,
             reasons=list_unhealthy_reasons(survey),
             settled=is_settled(survey),

@@ -53,6 +53,7 @@ def count_tolerated_failures(survey: Survey, *, serves_s3: bool = False) -> Fail
         s3_availability=(
             count_spare_nodes(survey, availability.assume_api("s3")) if serves_s3 else UNSET
         ),
+        shared_disks=availability.domains.shared or UNSET,
     )
 
 
@@ -60,7 +61,9 @@ def count_spare_nodes(survey: Survey, availability: ClusterAvailability) -> int:
     """Return how many more nodes may fail before a request does, or -1 if some fail now."""
     if any(survey.list_unavailable_buckets(availability).values()):
         return -1
-    return min([availability.spare, *(max(grade.spare, 0) for _, grade in survey.findings)])
+    if not survey.reports:  # Nothing is known of the members' disks.
+        return min(availability.spare, 0)
+    return min([availability.spare, *(max(spare, 0) for spare in survey.list_finding_spares())])
 
 
 def is_settled(survey: Survey) -> bool:

@@ -88,7 +88,8 @@ class RedundancyMonitor:
         is_degraded = watches_holders and not all(
             view.is_healthy(m.name) for m in view.ring.members
         )
-        is_in_doubt = is_degraded or self.redundancy.standing.merged_at_ms
+        has_full_disks = any(report.rejects_writes for report in self._reports().values())
+        is_in_doubt = is_degraded or has_full_disks or self.redundancy.standing.merged_at_ms
         if self._problems or is_in_doubt or self.redundancy.inventory.last_scan.findings:
             self.refresh_soon()
         elif self._age_in_intervals() > 5 and self._survey is not None and self._survey.reports:

@@ -16,6 +16,8 @@ durability   notices each loss when it happens, and decides if a fault has cause
 remedies     follows the cluster's advice (I28)
 final_check  compares what the API serves and the drives store with the ledger
 access_check sends the requests that the settings forbid (I32)
+probes       requests that show whether a bucket is available
+tolerance_check injects the failures that the status tolerates (I33)
 overlaps     records which faults and features have met
 run          executes one run
 """

@@ -7,15 +7,13 @@ so its steps belong to a preset whose faults last.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
-from itertools import count
 
-from dynamo.sim.clients.http_client import Response, request_bytes
 from dynamo.sim.combined.commands import CommandRunner
 from dynamo.sim.combined.durability import DurabilityChecker
 from dynamo.sim.combined.faults import StepRunner
 from dynamo.sim.combined.ledger import Ledger
 from dynamo.sim.combined.plan import CHUNK_BYTES
+from dynamo.sim.combined.probes import ProbeClient
 from dynamo.sim.world.plan import PlannedFault
 
 KINDS = ("store_probes", "diagnose", "relieve")
@@ -32,19 +30,16 @@ class DiagnosisRunner(StepRunner):
         self._commands = commands
         self._buckets = ledger.buckets
         self._checks = checks
-        self._probes: dict[str, dict[str, bytes]] = {}
-        self._key_numbers = count()
+        self._probes = ProbeClient(commands.cluster)
         self._availability = 0
 
     def _store_probes(self, host: str, step: PlannedFault) -> bool:
         rng = self._step_rng(step)
         for bucket in self._buckets:
             size = 3 * CHUNK_BYTES if bucket.code else 9
-            probes = {key: rng.randbytes(size) for key in self._draw_keys(host, bucket.name, "r")}
-            self._probes[bucket.name] = probes
-            for key, body in probes.items():
-                status = self._send(host, "PUT", bucket.name, key, body).status
-                self._require(status in (200, 201), f"An upload without a fault got {status}.")
+            files = {key: rng.randbytes(size) for key in self._probes.draw_keys(host, bucket.name)}
+            is_stored = self._probes.store(host, bucket.name, files)
+            self._require(is_stored, "An upload without a fault has failed.")
         self.cluster.world.run_for(REPLICATION_S)
         report = self.cluster.get_json(host, "/v1/redundancy")
         self._availability = report["tolerance"]["availability"]
@@ -53,9 +48,10 @@ class DiagnosisRunner(StepRunner):
     def _diagnose(self, host: str, step: PlannedFault) -> bool:
         """Compare the diagnosis with requests. `amount` is 1 if just one more host has failed."""
         report = self.cluster.get_json(host, "/v1/redundancy")
-        checks = {"read": self._can_read, "list": self._can_list, "write": self._can_write}
+        probes = self._probes
+        checks = {"read": probes.can_read, "list": probes.can_list, "write": probes.can_write}
         failures = {
-            operation: [bucket for bucket in self._probes if not check(host, bucket)]
+            operation: [bucket for bucket in probes.files if not check(host, bucket)]
             for operation, check in checks.items()
         }
         has_failures = any(failures.values())
@@ -87,49 +83,15 @@ class DiagnosisRunner(StepRunner):
             if remedy["text"].startswith("To restore")
             and (relief := RELIEF_COMMAND.match(remedy["command"]))
         ]
+        probes = self._probes
         for bucket, option, number in reliefs:
             self._commands.set_fields(host, f"/v1/buckets/{bucket}", {option: int(number)})
-            checks = (self._can_read, self._can_list) if option == "r" else (self._can_write,)
+            checks = (probes.can_read, probes.can_list) if option == "r" else (probes.can_write,)
             self._require(
                 all(check(host, bucket) for check in checks),
                 f"`dynamo bucket set {bucket} --{option} {number}` does not help.",
             )
         return bool(reliefs)
-
-    def _can_read(self, host: str, bucket: str) -> bool:
-        probes = self._probes[bucket].items()
-        return all(self._send(host, "GET", bucket, key).body == body for key, body in probes)
-
-    def _can_list(self, host: str, bucket: str) -> bool:
-        page = self.cluster.get_json(host, f"/v1/buckets/{bucket}/objects?prefix=r")
-        keys = {summary["key"] for summary in page.get("objects", ())}
-        return keys == self._probes[bucket].keys()
-
-    def _can_write(self, host: str, bucket: str) -> bool:
-        keys = self._draw_keys(host, bucket, "w")
-        return all(
-            self._send(host, "PUT", bucket, key, b"new").status in (200, 201) for key in keys
-        )
-
-    def _draw_keys(self, host: str, bucket: str, prefix: str) -> Iterator[str]:
-        """Yield an unused key in each partition."""
-        node = self.cluster.world.node(host)
-        bucket_id = node.buckets.get(bucket).bucket_id
-        partitions = set(range(node.config.cluster.partitions))
-        while partitions:
-            key = f"{prefix}{next(self._key_numbers)}"
-            if (partition := node.view.ring.partition(bucket_id, key.encode())) in partitions:
-                partitions.remove(partition)
-                yield key
-
-    def _send(self, host: str, method: str, bucket: str, key: str, body: bytes = b"") -> Response:
-        path = f"/v1/buckets/{bucket}/objects/{key}"
-        request = request_bytes(method.encode(), path.encode(), [], body)
-        while (
-            response := self.cluster.world.schedule.wait(self.cluster.send(host, request))
-        ).stale:
-            pass
-        return response
 
     def _require(self, is_true: bool, violation: str) -> None:
         self._checks.record_check("I30", "" if is_true else violation)

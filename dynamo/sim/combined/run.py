@@ -24,12 +24,13 @@ from dynamo.sim.combined.overlaps import OverlapRecorder
 from dynamo.sim.combined.plan import DAY_S, OPTIONS
 from dynamo.sim.combined.remedies import SimulatedOperator
 from dynamo.sim.combined.sizes import using_sizes
+from dynamo.sim.combined.tolerance_check import ToleranceCheck
 from dynamo.sim.outcome import Outcome
 from dynamo.sim.world.plan import Plan
 from dynamo.sim.world.tally import InvariantTally
 from dynamo.sim.world.world import S3_PORT, World
 
-INVARIANTS = ("I1", "I3", "I12", "I15", "I26", "I27", "I28", "I29", "I31", "I32")
+INVARIANTS = ("I1", "I3", "I12", "I15", "I26", "I27", "I28", "I29", "I31", "I32", "I33")
 """The invariants that these runs test."""
 
 KINDS = (*faults.KINDS, *directories.KINDS, *commands.KINDS, *mistakes.KINDS)
@@ -132,6 +133,7 @@ class CombinedRun:
             final_check.check_restored(self._operator.restore_set_aside())
         with using_sizes({"kernel:ABANDONED_CHECKS": 1}):  # An idle transfer has an hour otherwise.
             final_check.check_space(self._operator)
+        ToleranceCheck(self._cluster, self._ledger, self._checks).run()
 
     def _prepare(self) -> bool:
         world = self._world

@@ -175,6 +175,11 @@ INVARIANTS: dict[str, Invariant] = {
         "No client can read or delete what the acknowledged settings forbid it.",
         needs_combined_run=True,
     ),
+    "I33": Invariant(
+        "Available",
+        "Requests succeed after as many further failures as the status tolerates.",
+        needs_combined_run=True,
+    ),
 }
 """The invariants, by id.
 

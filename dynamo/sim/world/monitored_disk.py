@@ -32,6 +32,7 @@ class MonitoredDrive(SimulatedDrive):
     ) -> None:
         super().__init__(scheduler, rng)
         self.name = name
+        self.device = name
         self.seconds = scheduler.seconds
         self._chunk_bytes = chunk_bytes
         self.unreadable: set[bytes] = set()
@@ -61,7 +62,7 @@ class MonitoredDrive(SimulatedDrive):
     def measure_space(self) -> DiskSpace:
         """Return the space as a file system reports it, which includes the node's reserve."""
         free_bytes = RESERVE_BYTES + self.bytes_free
-        return DiskSpace(free_bytes + self.bytes_used, free_bytes, self.name)
+        return DiskSpace(free_bytes + self.bytes_used, free_bytes, self.device)
 
     def end_read_errors(self) -> None:
         self.unreadable.clear()

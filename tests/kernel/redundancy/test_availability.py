@@ -11,10 +11,17 @@ import pytest
 from dynamo.kernel.coordinator.quorum_options import Defaults, resolve_options
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.kernel.redundancy.rules.availability import BucketRequirements, RingOutage
+from dynamo.kernel.redundancy.rules.availability import (
+    BucketRequirements,
+    ClusterAvailability,
+    RingOutage,
+)
+from dynamo.kernel.redundancy.rules.failure_domains import FailureDomains
+from dynamo.kernel.redundancy.rules.participants import Impairment
 from dynamo.kernel.redundancy.rules.shards import FragmentPlacement
 from dynamo.kernel.ring.preference_list import make_preference_list
 from dynamo.kernel.ring.ring import Ring, RingMember
+from tests.support.surveys import survey_of
 
 NAMES = "abcdefg"
 
@@ -65,6 +72,63 @@ def test_the_spare_is_the_most_failures_that_fail_no_request(seed: int) -> None:
         if any(list_failures(ring, needs, down.union(more)))
     )
     assert prospect.spare == next(fatal) - 1
+
+
+@pytest.mark.parametrize("seed", range(60))
+def test_the_spare_allows_for_dead_disks_and_shared_devices(seed: int) -> None:
+    rng = Random(seed)
+    n = rng.randint(2, 5)
+    ring = ring_of(NAMES[: rng.randint(n, min(2 * n, 7))])
+    needed = rng.randint(1, n // 2 + 1)
+    needs = needs_of(ring, n=n, r=needed, w=needed, quorum=rng.choice(("strict", "sloppy")))
+    dead = set(rng.sample(ring.hosts, rng.randint(0, 2)))
+    devices = {name: rng.choice(("x", "y", name, name, name)) for name in ring.hosts}
+    domains = FailureDomains.from_devices({name: [device] for name, device in devices.items()})
+    impairments = dict.fromkeys(dead, Impairment.UNWRITABLE)
+
+    def is_fatal(lost: tuple[str, ...]) -> bool:
+        up = {name for name in devices if devices[name] not in lost}
+        lists = (
+            make_preference_list(ring.ranking(p), n, up.__contains__, needs.read.strict)
+            for p in range(ring.partitions)
+        )
+        return any(
+            len(set(nodes.names) - dead) < needed or (up - dead).isdisjoint(nodes.owners)
+            for nodes in lists
+        )
+
+    all_devices = set(devices.values())
+    exact = next(k for k in range(8) if any(map(is_fatal, combinations(all_devices, k)))) - 1
+    spare = (
+        RingOutage(ring, None, frozenset(), frozenset(), impairments, domains).assess(needs).spare
+    )
+    assert (spare < 0) == (exact < 0)
+    # A failure that takes down a dead disk's member makes room for a fallback.
+    assert spare <= exact if dead and domains.shared else spare == exact
+
+
+@pytest.mark.parametrize(
+    ("devices", "durability"), [("123456", 2), ("112233", 2), ("121345", 1), ("111111", 0)]
+)
+def test_only_replicas_on_one_device_lower_the_durability(devices: str, durability: int) -> None:
+    ring = Ring(map(RingMember, "abcdef", "xxyyzz"), 64, 3)
+    domains = FailureDomains.from_devices(dict(zip("abcdef", devices, strict=True)))
+    survey = survey_of(ring, availability=ClusterAvailability(domains=domains))
+    assert (survey.durability, survey.spare_hosts, survey.grade.state) == (durability, 2, "healthy")
+
+
+def test_hosts_are_grouped_by_any_known_device_of_any_process() -> None:
+    devices = {
+        "a": "1",
+        "a/2": "2",
+        "b": "23",
+        "c": "3",
+        "d": "4",
+        "d/2": "4",
+        "e": [""],
+        "f": [""],
+    }
+    assert FailureDomains.from_devices(devices).shared == (("a", "b", "c"),)
 
 
 def test_missing_fragments_fail_only_reads() -> None:

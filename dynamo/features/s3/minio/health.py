@@ -81,7 +81,10 @@ class ClusterHealthChecker:
         host_members = ring.members_of(host_of(self.coordinator.name))
         incomplete_members = (name for name, report in reports if report.incomplete)
         unreliable_members = unwritable_members.union(
-            host_members, incomplete_members, survey.unverified
+            host_members,
+            incomplete_members,
+            survey.unverified,
+            survey.availability.unwritable_members,
         )
         return HealthVerdict(
             can_read=not any(prospect.unreadable for prospect in assess_outage(absent_members)),

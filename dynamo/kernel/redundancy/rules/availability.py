@@ -1,13 +1,14 @@
 """Determines which requests fail while members are down, and how many more hosts may fail.
 
-The answers come from the preference lists and covering sets that requests use. Partitions with
-equally many owners and fallbacks up behave alike, so each such group is judged once.
+Partitions whose owners and fallbacks are in the same states behave alike, so each such group is
+judged once.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
+from itertools import islice
 from typing import Literal, NamedTuple
 
 import attrs
@@ -15,8 +16,9 @@ import attrs
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.quorum.counting import majority
+from dynamo.kernel.redundancy.rules.failure_domains import FailureDomains
+from dynamo.kernel.redundancy.rules.participants import Impairment, Participant, Participants
 from dynamo.kernel.redundancy.rules.shards import FragmentPlacement
-from dynamo.kernel.ring.preference_list import PreferenceList, covering_nodes, make_preference_list
 from dynamo.kernel.ring.ring import Ring
 
 RequestKind = Literal["read", "write", "list"]
@@ -63,59 +65,7 @@ class AvailabilityForecast:
         return bool(self.unreadable if kind == "read" else self.unwritable)
 
 
-class AvailableOwnerCount(NamedTuple):
-    """The members of a partition that can take part in a request."""
-
-    owners: int
-    down: int
-    stalled: int
-    """Owners that are up, but recover data from an owner that is down."""
-
-    fallbacks: int
-
-    @property
-    def ranking(self) -> list[str]:
-        """A ranking with such members. Each name is a state and a position."""
-        states = ["down"] * self.down + ["stalled"] * self.stalled
-        states += ["up"] * (self.owners - len(states) + self.fallbacks)
-        return [f"{state} {position}" for position, state in enumerate(states)]
-
-    @property
-    def complete(self) -> int:
-        """The number of owners that are up and have the files."""
-        return self.owners - self.down - self.stalled
-
-    def spare_for_read(self, quorum: QuorumOptions) -> int:
-        # Fallbacks can form a sloppy quorum, but they lack the files.
-        return min(self.spare_for_responses(quorum), self.complete - 1)
-
-    def spare_for_responses(self, quorum: QuorumOptions) -> int:
-        return (
-            self._preference(quorum).count_tolerable_failures(quorum.r)
-            - self.stalled * quorum.strict
-        )
-
-    def spare_for_write(self, quorum: QuorumOptions) -> int:
-        return self._preference(quorum).count_tolerable_failures(quorum.w)
-
-    def spare_for_majority(self) -> int:
-        return self.owners - self.down - majority(self.owners)
-
-    def is_covered(self, quorum: QuorumOptions) -> bool:
-        nodes = covering_nodes(
-            [self.ranking], quorum.listing_n, quorum.r, _is_up, quorum.strict, ""
-        )
-        return nodes is not None
-
-    def _preference(self, quorum: QuorumOptions) -> PreferenceList:
-        return make_preference_list(self.ranking, self.owners, _is_up, quorum.strict)
-
-
-def _is_up(name: str) -> bool:
-    return not name.startswith("down")
-
-
-Groups = Mapping[AvailableOwnerCount, Sequence[int]]
+Groups = Mapping[Participants, Sequence[int]]
 Spares = list[tuple[int, Sequence[int]]]
 """Groups of partitions, each after the number of hosts that may fail."""
 
@@ -130,17 +80,22 @@ class RingOutage:
     stalled: frozenset[Replica] = frozenset()
     """Replicas that count in a strict quorum only together with an owner that is down."""
 
+    impairments: Mapping[str, Impairment] = attrs.field(factory=dict)
+    domains: FailureDomains = attrs.field(factory=FailureDomains)
+
     _groups: dict[object, Groups] = attrs.field(factory=dict, init=False)
 
     def assess(self, needs: BucketRequirements) -> AvailabilityForecast:
         """Return what happens to the requests of a bucket."""
         read = needs.read
         groups = self._group_partitions(self.ring, read.copies, self.down)
-        reads = [(count.spare_for_read(read), group) for count, group in groups.items()]
+        reads = [(members.spare_for_read(read), group) for members, group in groups.items()]
         reads += self._other_read_spares(needs)
         writes = list(self._write_spares(needs.write))
         if needs.is_versioned:  # A write first looks for the newest version.
-            writes += ((count.spare_for_responses(read), group) for count, group in groups.items())
+            writes += (
+                (members.spare_for_responses(read), group) for members, group in groups.items()
+            )
         # A strict listing cannot use any partition of a member that has a stalled one.
         stalled_members = {name for name, copies, _ in self.stalled if copies == read.copies}
         listing_groups = (
@@ -149,16 +104,18 @@ class RingOutage:
             else groups
         )
         spares = [spare for spare, _ in (*reads, *writes)]
-        spares += [count.spare_for_read(read) for count in listing_groups]
-        is_covered = all(count.is_covered(read) for count in listing_groups)
-        has_all_files = all(count.complete for count in listing_groups)
+        spares += [members.spare_for_read(read) for members in listing_groups]
+        is_covered = all(members.is_covered(read) for members in listing_groups)
+        has_all_files = all(members.complete_owners for members in listing_groups)
         return AvailabilityForecast(
             unreadable=_list_failing(reads),
             unwritable=_list_failing(writes),
             can_list=is_covered and has_all_files,
             is_listing_partial=is_covered and not has_all_files,
             spare=max(min(spares), -1),
-            may_miss_writes=any(count.down + count.stalled >= needs.write.w for count in groups),
+            may_miss_writes=any(
+                members.n - len(members.complete_owners) >= needs.write.w for members in groups
+            ),
         )
 
     @property
@@ -174,41 +131,53 @@ class RingOutage:
     def _other_read_spares(self, needs: BucketRequirements) -> Iterator[tuple[int, Sequence[int]]]:
         if needs.read.is_exact and self.second_ring is not None:  # See `write_back`.
             groups = self._group_partitions(self.second_ring, needs.read.copies, self.down)
-            yield from ((count.spare_for_majority(), group) for count, group in groups.items())
+            yield from ((members.spare_for_majority(), group) for members, group in groups.items())
         if (scheme := needs.scheme) is not None and scheme.k > 1:
-            for count, group in self._group_partitions(
+            for members, group in self._group_partitions(
                 scheme.ring, scheme.width, self.down
             ).items():
-                yield count.owners - count.down - scheme.k, group
+                yield members.spare_for_owners(scheme.k), group
 
     def _write_spares(self, quorum: QuorumOptions) -> Iterator[tuple[int, Sequence[int]]]:
         for ring in self._rings:
-            for count, group in self._group_partitions(ring, quorum.copies, self.down).items():
-                yield count.spare_for_write(quorum), group
+            for members, group in self._group_partitions(ring, quorum.copies, self.down).items():
+                yield members.spare_for_write(quorum), group
                 if ring is self.ring and quorum.strict and quorum.keeps_latest:
-                    yield count.spare_for_majority(), group  # See `timestamp_reads`.
+                    yield members.spare_for_majority(), group  # See `timestamp_reads`.
 
     def _group_partitions(self, ring: Ring, copies: int, down: frozenset[str]) -> Groups:
         if (ring, copies, down) not in self._groups:
-            self._groups[ring, copies, down] = self._count_owners(ring, copies, down)
+            self._groups[ring, copies, down] = self._find_participants(ring, copies, down)
         return self._groups[ring, copies, down]
 
-    def _count_owners(self, ring: Ring, copies: int, down: frozenset[str]) -> Groups:
+    def _find_participants(self, ring: Ring, copies: int, down: frozenset[str]) -> Groups:
         n = min(copies, len(ring.hosts))
-        if not down:
-            return {
-                AvailableOwnerCount(n, 0, 0, min(len(ring.hosts) - n, n)): range(ring.partitions)
-            }
-        intact_hosts = len(set(ring.hosts).difference(hosts_of(down)))
-        groups: dict[AvailableOwnerCount, list[int]] = {}
+        are_alike = not (self.impairments or self.domains.shared)
+        intact_members = (Participant(),) * n
+        if are_alike and not down:
+            fallbacks = intact_members[: len(ring.hosts) - n]
+            return {Participants(n, intact_members, fallbacks): range(ring.partitions)}
+        live_members = {
+            name: Participant(
+                self.impairments.get(name, Impairment.NONE), self.domains.domain_of(name)
+            )
+            for name in {member.name for member in ring.members} - down
+        }
+        needs_ranking = not are_alike or len(set(ring.hosts).difference(hosts_of(down))) < 2 * n
+        groups: dict[Participants, list[int]] = {}
         for partition in range(ring.partitions):
-            live_owners = [name for name in ring.owners(partition, n) if name not in down]
-            stalled_count = sum((name, copies, partition) in self.stalled for name in live_owners)
-            fallbacks = n
-            if intact_hosts < 2 * n:  # Otherwise the ranking, which is costly, is not needed.
-                fallbacks = sum(name not in down for name in ring.ranking(partition)[n:])
-            count = AvailableOwnerCount(n, n - len(live_owners), stalled_count, min(fallbacks, n))
-            groups.setdefault(count, []).append(partition)
+            owners = sorted(
+                live_members[name]._replace(is_stalled=True)
+                if (name, copies, partition) in self.stalled
+                else live_members[name]
+                for name in ring.owners(partition, n)
+                if name not in down
+            )
+            fallbacks = intact_members
+            if needs_ranking:  # It is costly.
+                names = (name for name in ring.ranking(partition)[n:] if name not in down)
+                fallbacks = tuple(live_members[name] for name in islice(names, n))
+            groups.setdefault(Participants(n, tuple(owners), fallbacks), []).append(partition)
         return groups
 
 
@@ -257,10 +226,15 @@ class ClusterAvailability:
 
     can_change_buckets: bool = True
 
+    unwritable_members: frozenset[str] = frozenset()
+    """The members that are up, but whose disks reject writes."""
+
+    domains: FailureDomains = attrs.field(factory=FailureDomains)
+
     def assume_api(self, api: ClientApi) -> ClusterAvailability:
         """Return the availability if all buckets were used through only this API."""
         groups = (attrs.evolve(group, is_used_through_s3=api == "s3") for group in self.groups)
-        return ClusterAvailability(tuple(groups), self.can_change_buckets)
+        return attrs.evolve(self, groups=tuple(groups))
 
     @cached_property
     def spare(self) -> int:

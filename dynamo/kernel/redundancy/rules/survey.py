@@ -14,8 +14,9 @@ from typing import Literal, NamedTuple
 
 import attrs
 
-from dynamo.kernel.hosts import format_member
+from dynamo.kernel.hosts import format_member, hosts_of
 from dynamo.kernel.redundancy.rules.availability import ClusterAvailability, RequestKind
+from dynamo.kernel.redundancy.rules.failure_domains import count_spare_domains
 from dynamo.kernel.redundancy.rules.shards import FragmentPlacement, count_tolerable_failures
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.wire.redundancy_messages import MemberReport, PlacementFinding
@@ -114,9 +115,27 @@ class Survey:
         return sum(grade.state == "unavailable" and grade.spare < 0 for grade in grades)
 
     @property
-    def durability(self) -> int:
+    def spare_hosts(self) -> int:
         """The number of further host failures that all stored data is verified to survive."""
         return self._without_unused_default.grade.spare
+
+    @cached_property
+    def durability(self) -> int:
+        """Like `spare_hosts`, but the hosts that share a device fail together."""
+        spare = self.spare_hosts
+        if spare > 0 and self.availability.domains.shared:
+            spare = min([spare, *self.list_finding_spares()])
+            for grade, holders in self._without_unused_default.list_placements():
+                spare = min(spare, self._count_spare_domains(grade, holders))
+                if spare <= 0:
+                    break
+        return spare
+
+    def list_finding_spares(self) -> Iterator[int]:
+        """Yield the failures that the data of each finding survives, as in `durability`."""
+        for finding, grade in self.findings:
+            holders = (name for shards in finding.sets for _, name in shards.holders)
+            yield self._count_spare_domains(grade, holders)
 
     @cached_property
     def findings(self) -> list[tuple[PlacementFinding, RedundancyGrade]]:
@@ -277,6 +296,18 @@ class Survey:
             n in self.reports and missing_owners.intersection(self.reports[n].awaits)
             for n in remaining_owners
         )
+
+    def list_placements(self) -> Iterator[tuple[RedundancyGrade, Iterable[str]]]:
+        """Yield the health and the holders of each kind of data in each partition."""
+        for partition in range(self.ring.partitions):
+            for copies in self.copy_counts:
+                yield self._grade_replicas(copies, partition), self.ring.owners(partition, copies)
+            for scheme in self._schemes:
+                yield self._grade_fragments(scheme, partition), scheme.holders(partition)
+
+    def _count_spare_domains(self, grade: RedundancyGrade, holders: Iterable[str]) -> int:
+        domains = map(self.availability.domains.domain_of, hosts_of(holders))
+        return count_spare_domains(grade.spare, domains)
 
     def _grade_planned(self, partition: int) -> Iterator[RedundancyGrade]:
         yield from (self._grade_replicas(copies, partition) for copies in self.copy_counts)

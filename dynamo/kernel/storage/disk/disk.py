@@ -18,6 +18,7 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import StorageFault, StorageFull
 from dynamo.kernel.storage.disk.chunks import Chunks, FileChunks
+from dynamo.kernel.storage.disk.devices import identify_devices
 from dynamo.kernel.storage.disk.engine import Engine, Transaction
 from dynamo.kernel.storage.disk.files import disk_space, make_private_directory
 from dynamo.kernel.storage.disk.health import DiskHealthTracker
@@ -133,7 +134,9 @@ class LocalDisk:
             ("chunks", self.chunks.sync_times),
         ):
             sync_times.seconds = reactor.seconds
-            self.health.sync_times[os.path.join(self._data_dir, name)] = sync_times
+            folder = os.path.join(self._data_dir, name)
+            self.health.sync_times[folder] = sync_times
+            self.health.backing_devices |= identify_devices(folder)
 
     def maintain_label(
         self, current_label: Callable[[], tuple[ChunkDirectoryLabel, bytes]]

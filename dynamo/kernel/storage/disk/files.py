@@ -15,9 +15,9 @@ import stat
 import sys
 import threading
 from contextlib import suppress
-from functools import cache
 
 from dynamo.errors import StorageFault
+from dynamo.kernel.storage.disk.devices import identify_file_system
 from dynamo.kernel.wire.node_info import DiskSpace
 
 BLOCK_BYTES = 4096
@@ -100,16 +100,8 @@ def disk_space(path: str) -> DiskSpace:
     stats = os.statvfs(path)
     size = stats.f_blocks * stats.f_frsize
     free_bytes = stats.f_bavail * stats.f_frsize
-    disk_id = _boot_id() and f"{_boot_id()}-{os.stat(path).st_dev:x}"
+    disk_id = identify_file_system(path)
     return DiskSpace(size, free_bytes, disk_id, inodes=stats.f_files, inodes_free=stats.f_favail)
-
-
-@cache
-def _boot_id() -> str:
-    """Return the kernel's boot id, which all containers on a machine share, or ""."""
-    with suppress(OSError), open("/proc/sys/kernel/random/boot_id") as file:
-        return file.read(13).replace("-", "")
-    return ""
 
 
 def make_private_directory(path: str) -> None:

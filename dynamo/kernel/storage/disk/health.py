@@ -48,6 +48,8 @@ class DiskHealthTracker:
         """When each component last completed a call or became busy."""
         self._full_at: float | None = None
         self.space: DiskSpace | None = None
+        self.backing_devices: frozenset[str] = frozenset()
+        """The ids of the file systems and disks below the store and the chunks."""
         self.bytes_per_day: int | None = None
         """The growth rate of disk usage, set by `dynamo.ops.capacity.store`."""
         self.quarantined = QuarantinedData()
@@ -145,6 +147,16 @@ class DiskHealthTracker:
     def is_full(self) -> bool:
         """True if a write recently failed for lack of space, and no check has passed since."""
         return self._full_at is not None and self._seconds() - self._full_at <= FAULT_REPORTED_S
+
+    @property
+    def rejects_writes(self) -> bool:
+        """True if the disk is full, or has failed its last check, which includes a write."""
+        return self.is_full or self.has_fault("check")
+
+    @property
+    def devices(self) -> tuple[str, ...]:
+        """All ids by which another member can tell that it shares this disk."""
+        return tuple(sorted(self.backing_devices.union([self.space.id] if self.space else ())))
 
     @property
     def recent_restores(self) -> int:

@@ -10,7 +10,7 @@ from shlex import join, quote
 
 from msgspec.structs import replace
 
-from dynamo.kernel.hosts import host_of, members_by_host
+from dynamo.kernel.hosts import format_member, host_of, members_by_host
 from dynamo.kernel.quorum.counting import majority
 from dynamo.ops.problems.rules.bucket_rules import (
     OUTAGE_CODES,
@@ -238,6 +238,9 @@ def _outage_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     remedies = _outage_remedies(snapshot)
     if snapshot.role == "active" and snapshot.alive < snapshot.needed:
         return  # `quorum_lost` describes them.
+    unwritable_names = format_names(map(format_member, snapshot.availability.unwritable_members))
+    if unwritable_names and not (snapshot.silent or snapshot.silent_processes):
+        return  # The problems of these disks describe them.
     if message := describe_failing_buckets(snapshot):
         is_unreadable = snapshot.availability.failing_buckets["read"]
         code = "partitions_unreadable" if is_unreadable else "buckets_unavailable"
@@ -245,6 +248,8 @@ def _outage_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
             "Too few of their replicas or fragments are reachable. Nothing is lost while the "
             "disks of the missing nodes exist."
         )
+        if unwritable_names:
+            impact += f" Nothing can be written to {unwritable_names}."
         yield Problem(
             code,
             "bad",

@@ -84,7 +84,7 @@ class Partitions:
 
 
 class FailureTolerance(msgspec.Struct, frozen=True):
-    """How many more nodes may fail."""
+    """How many more nodes may fail. Nodes that share a disk fail together."""
 
     durability: int
     """Further node failures that lose no data. -1 if some data is missing or not verified."""
@@ -97,6 +97,9 @@ class FailureTolerance(msgspec.Struct, frozen=True):
 
     s3_availability: int | msgspec.UnsetType = msgspec.UNSET
     """The same if all buckets were used through S3. Omitted if no node has an S3 port."""
+
+    shared_disks: tuple[tuple[str, ...], ...] | msgspec.UnsetType = msgspec.UNSET
+    """The groups of running nodes that share a disk. Omitted if there are none."""
 
 
 @attrs.frozen(kw_only=True)

@@ -1,0 +1,94 @@
+"""The tolerated failures count only members that can serve, and a shared disk once."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+
+from dynamo.errors import StorageFault, StorageFull
+from dynamo.kernel.wire.node_info import DiskSpace
+from tests.support.commanded_cluster import CommandedCluster
+
+pytestmark = pytest.mark.long
+
+SPACE = DiskSpace(10**11, 10**11)
+
+
+@pytest.fixture
+def cluster() -> CommandedCluster:
+    cluster = CommandedCluster(3)
+    assert cluster.dynamo("bucket make docs").exit_code == cluster.dynamo("wait").exit_code == 0
+    return cluster
+
+
+def read_figures(cluster: CommandedCluster) -> tuple[int, int]:
+    tolerance = cluster.ask("/v1/problems")["tolerance"]
+    return tolerance["durability"], tolerance["availability"]
+
+
+@pytest.mark.parametrize(("fault", "durability"), [("full", 2), ("dead", 1), ("hung", 1)])
+def test_a_member_that_cannot_write_does_not_count(
+    cluster: CommandedCluster, fault: str, durability: int
+) -> None:
+    disk = cluster.world.node("n3").kernel.storage.disk
+    if fault == "hung":
+        disk.check = Deferred
+        cluster.run(16)
+    else:
+        disk.health.record_fault("check", StorageFull() if fault == "full" else StorageFault("EIO"))
+    assert read_figures(cluster) == (durability, 0)
+    cluster.lose("n2")
+    report = cluster.dynamo("doctor").stdout
+    assert "all writes fail. n2 is down.\n" in report
+    assert "Nothing can be written to n3." in report
+    assert "requests already fail." in report
+
+
+def test_a_member_counts_again_as_soon_as_it_is_ready(cluster: CommandedCluster) -> None:
+    node = cluster.world.node("n3")
+    node.kernel.storage.disk.health.record_fault("check", StorageFull())
+    assert read_figures(cluster) == (2, 0)
+    node.kernel.storage.disk.health.record_passed_check(SPACE, 0, cluster.time)
+    assert read_figures(cluster) == (2, 1)
+    node.self_check.is_stopping = True
+    assert read_figures(cluster) == (2, 0)
+
+
+def test_read_errors_promise_nothing_but_prove_no_outage(cluster: CommandedCluster) -> None:
+    for name in ("n2", "n3"):
+        health = cluster.world.node(name).kernel.storage.disk.health
+        health.record_fault("chunks", StorageFault("EIO"))
+    assert read_figures(cluster) == (0, 0)
+
+
+def test_the_handshake_stands_in_for_an_older_report(cluster: CommandedCluster) -> None:
+    world = cluster.world
+    for name in ("n1", "n2"):
+        world.node(name).kernel.storage.disk.health.space = replace(SPACE, id="system")
+    cluster.ask("/v1/cluster")
+    redundancy = world.node("n1").kernel.redundancy
+    reports = dict(world.schedule.wait(redundancy.survey()).reports)
+    reports["n2"] = replace(reports["n2"], is_ready=None, devices=())
+    assert redundancy.availability.assess(reports).domains.shared == (("n1", "n2"),)
+
+    health = world.node("n2").kernel.storage.disk.health
+    health.space = SPACE
+    cluster.ask("/v1/cluster")
+    assert redundancy.availability.assess(reports).spare == 1
+    health.record_fault("check", StorageFull())
+    cluster.run(6)
+    cluster.ask("/v1/cluster")
+    assert redundancy.availability.assess(reports).spare == 0
+
+
+def test_a_shared_disk_is_named_and_changes_no_exit_status(cluster: CommandedCluster) -> None:
+    for name in cluster.world.running():
+        cluster.world.node(name).kernel.storage.disk.health.space = replace(SPACE, id="system")
+    line = "0 without losing data; 0 without failing requests. n1, n2 and n3 share a disk"
+    for command in ("status", "doctor"):
+        result = cluster.dynamo(command)
+        assert (result.exit_code, line in result.stdout) == (0, True)
+    assert cluster.dynamo("wait").exit_code == 0
+    assert cluster.ask("/v1/problems")["problems"] == []
+    assert cluster.ask("/v1/redundancy")["spare"] == 2

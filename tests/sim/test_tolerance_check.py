@@ -1,0 +1,29 @@
+"""A combined run notices if the status promises more failures than requests survive."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+
+from dynamo.kernel.redundancy.availability import AvailabilityCache
+from dynamo.kernel.redundancy.rules.participants import Impairment
+from dynamo.sim.combined import tolerance_check
+from dynamo.sim.run import run
+from tests.mutants.operator_scripts import PLAIN, make_script
+
+pytestmark = pytest.mark.long
+
+
+@pytest.mark.parametrize(
+    ("weakness", "method", "blind_result"),
+    [("full_disk", "_find_impairment", Impairment.NONE), ("shared_device", "_list_devices", ())],
+)
+def test_a_run_notices_an_overlooked_weakness(
+    monkeypatch: pytest.MonkeyPatch, weakness: str, method: str, blind_result: object
+) -> None:
+    plan = attrs.evolve(make_script(3, PLAIN, (0, "kill", "")), faults=(), seconds=1)
+    monkeypatch.setattr(tolerance_check, "WEAKNESSES", (weakness,))
+    tally = run(plan).tally
+    assert (tally.violations, tally.exercised["I33"]) == ([], 1)
+    monkeypatch.setattr(AvailabilityCache, method, lambda self, name, report: blind_result)
+    assert [violation.invariant for violation in run(plan).tally.violations] == ["I33"]
