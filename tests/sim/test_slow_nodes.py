@@ -36,6 +36,18 @@ def test_a_node_that_is_paused_three_quarters_of_the_time_is_reported(period_s: 
     assert cluster.world.node("n1").self_check.problems() == []
 
 
+def test_a_slow_node_is_named_without_a_new_handshake() -> None:
+    cluster = Cluster(3, cluster=SETTINGS, gossip={"profile": "lan", "exchange_interval": 10.0**6})
+    cluster.run(5)
+    for _ in range(50):
+        cluster.pause("n3")
+        cluster.run(0.3)
+        cluster.resume("n3")
+        cluster.run(0.1)
+    problems = cluster.ask("/v1/problems", at="n1")["problems"]
+    assert [(problem["code"], problem["about"]) for problem in problems] == [("node_slow", "n3")]
+
+
 def test_paused_node_is_distinguished_from_a_dead_one() -> None:
     cluster = Cluster(5, cluster=SETTINGS)
     cluster.pause("n2")

@@ -28,6 +28,7 @@ from dynamo.kernel.storage.state.standing_store import PurgeStandingStore
 from dynamo.kernel.wire.message import AnyRequest
 from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
 from dynamo.kernel.wire.redundancy_messages import InspectFiles, MemberReport, ReadRedundancy
+from dynamo.kernel.wire.speed import SpeedReport
 from dynamo.runtime.outcomes import gather_results
 
 REPORT_TIMEOUT_S = 2.5
@@ -71,6 +72,8 @@ class RedundancyService:
         self._records = self.locator.repair.records
         self._clock = self.locator.repair.clock
         self.s3_usage = S3UsageTracker(self._clock)
+        self.speeds: dict[str, tuple[float, SpeedReport]] = {}
+        """The members' speed in the last survey, each after the time of its request."""
         defaults = self.locator.repair.defaults
         self.availability = AvailabilityCache(
             self.view, self._records.buckets, defaults, self.locator, self.s3_usage
@@ -96,6 +99,9 @@ class RedundancyService:
         reports = await self._collect_reports(list_members(self.view), ReadRedundancy())
         for report in reports.values():
             self.s3_usage.merge(report.s3_ages, requested_at)
+        self.speeds = {
+            name: (requested_at, report.speed) for name, report in reports.items() if report.speed
+        }
         stores = {name: report.store_epoch for name, report in reports.items()}
         reports = _expand_inspected(reports, stores)
         epoch = self._compute_epoch(reports)
@@ -212,6 +218,7 @@ class RedundancyService:
             is_ready=self.readiness.can_serve(),
             rejects_writes=self.disk.rejects_writes or is_disk_hung,
             devices=self.disk.devices,
+            speed=view.identity.speed,
         )
 
     def _read_hints(self, targets: Iterable[str]) -> dict[str, tuple[int, ...]]:

@@ -6,6 +6,7 @@ import msgspec
 
 from dynamo.kernel.wire.message import PeerReply, PeerRequest, RequestLane
 from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
+from dynamo.kernel.wire.speed import SpeedReport
 
 INSPECTIONS = RequestLane(2)
 REPORTS = RequestLane(4)
@@ -157,6 +158,8 @@ class MemberReport(PeerReply, frozen=True, tag=141):
 
     devices: tuple[str, ...] = ()
     """The ids of the file systems and disks that store the member's data."""
+
+    speed: SpeedReport | None = None
 
 
 class ReadRedundancy(PeerRequest[MemberReport], frozen=True, tag=141):

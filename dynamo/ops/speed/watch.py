@@ -102,9 +102,16 @@ class SlownessMonitor:
                 view.poll_member(name)
 
     def peer_speed_report(self, peer: PeerState) -> SpeedReport:
-        """Return a member's speed report, or an empty one if it is stale."""
-        is_recent = self._now() - peer.hello_times[1] < SAMPLE_TTL_S
-        return peer.info.speed if peer.info is not None and is_recent else SpeedReport()
+        """Return a member's latest speed report, or an empty one if it is stale.
+
+        Minutes can pass between handshakes, so the reports of a survey count too.
+        """
+        speeds = self.kernel.redundancy.speeds
+        reported_at, report = speeds.get(peer.member.name, (-inf, SpeedReport()))
+        if peer.info is not None and peer.hello_times[1] >= reported_at:
+            reported_at = peer.hello_times[1]
+            report = peer.info.speed
+        return report if self._now() - reported_at < SAMPLE_TTL_S else SpeedReport()
 
     def round_trip_s(self, peer: PeerState) -> float | None:
         """Return a member's minimum recent round-trip time, or None until slowness is confirmed."""
