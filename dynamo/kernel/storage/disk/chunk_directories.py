@@ -8,7 +8,6 @@ the files. They only feed a metric. A crash loses the last seconds of changes, u
 from __future__ import annotations
 
 import os
-import re
 import struct
 import sys
 import threading
@@ -16,6 +15,7 @@ from contextlib import suppress
 from hashlib import blake2b
 
 from dynamo.errors import StorageFault
+from dynamo.kernel.storage.disk.chunk_files import parse_digest
 from dynamo.kernel.storage.disk.files import disk_space
 from dynamo.kernel.storage.disk.quarantine import QUARANTINE
 
@@ -25,8 +25,6 @@ COMPLETE_ATTRIBUTE = "user.complete"
 
 _USAGE = struct.Struct("<B256q")
 """The next directory to count, and the bytes in each directory."""
-
-_CHUNK_NAME = re.compile("[0-9a-f]{64}")
 
 
 class ChunkDirectory:
@@ -152,11 +150,6 @@ class ChunkDirectoryTree:
         stats = [os.stat(directory.path) for directory in self.by_first_byte]
         state = disk_space(self._root).id, [(stat.st_ino, stat.st_ctime_ns) for stat in stats]
         return blake2b(repr(state).encode()).digest()
-
-
-def parse_digest(name: str) -> bytes | None:
-    """Return the digest in a file name, or None if the file is not a chunk."""
-    return bytes.fromhex(name) if _CHUNK_NAME.fullmatch(name) else None
 
 
 def file_size(path: str) -> int | None:

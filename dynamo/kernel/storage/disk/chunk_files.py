@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import struct
 import sys
 from collections.abc import Callable
@@ -44,6 +45,8 @@ ZSTD_LEVEL = 1
 SAVING_MIN = 1 / 8
 """The minimum fraction that compression must save for a chunk to be stored compressed."""
 
+_CHUNK_NAME = re.compile("[0-9a-f]{64}")
+
 _SKIPPABLE_MAGIC = b"\x50\x2a\x4d\x18"
 _HEADER = struct.Struct("<4sI32s")
 """The skippable frame's magic number and length, and the chunk's digest."""
@@ -54,6 +57,11 @@ _ENTRY = struct.Struct("<II")
 _HEADER_BYTES_MAX = 4096
 _WINDOW_LOG_MAX = 20
 """Limits the memory that a corrupt frame can request."""
+
+
+def parse_digest(name: str) -> bytes | None:
+    """Return the digest in a file name, or None if the file is not a chunk."""
+    return bytes.fromhex(name) if _CHUNK_NAME.fullmatch(name) else None
 
 
 def compress(digest: bytes, data: bytes) -> bytes | None:

@@ -33,8 +33,8 @@ from dynamo.kernel.storage.disk.chunk_directories import (
     DIRECTORY_NAMES,
     ChunkDirectoryTree,
     file_size,
-    parse_digest,
 )
+from dynamo.kernel.storage.disk.chunk_files import parse_digest
 from dynamo.kernel.storage.disk.files import (
     BAD_SECTOR_ERRNOS,
     bytes_free,

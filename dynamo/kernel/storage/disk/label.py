@@ -46,7 +46,7 @@ def read_label(data_dir: Path) -> ChunkDirectoryLabel | None:
     """Return the label of a data directory, or None if it is missing or damaged."""
     try:
         # Restoring over an existing directory leaves several labels, which forces an audit.
-        names = [map(unquote, name.split(",")) for name in os.listdir(data_dir / LABEL_FOLDER)]
+        names = [map(unquote, name.split(",")) for name in _list_labels(data_dir / LABEL_FOLDER)]
         labels = [
             ChunkDirectoryLabel(node, store, run, int(commit)) for node, store, run, commit in names
         ]
@@ -74,9 +74,14 @@ def write_label(data_dir: Path, label: ChunkDirectoryLabel, members: bytes) -> N
             replace_file(data_dir / MEMBERS_FILE, members)
 
 
+def _list_labels(folder: Path) -> list[str]:
+    """Skip foreign files, such as `@eaDir`, or the `._NAME` that macOS adds beside each name."""
+    return [name for name in os.listdir(folder) if "," in name and not name.startswith("._")]
+
+
 def _rename_label(folder: Path, name: str) -> None:
     folder.mkdir(exist_ok=True)
-    old_names = os.listdir(folder)
+    old_names = _list_labels(folder)
     if old_names == [name]:
         return
     if name in old_names:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 
+from dynamo.kernel.storage.disk.chunk_files import parse_digest
 from dynamo.kernel.storage.disk.quarantined_data import QuarantinedData, QuarantinedStore
 from dynamo.runtime.paths import exists, has_entries, list_matching
 
@@ -38,10 +39,12 @@ def find_quarantined_data(data_dir: str) -> QuarantinedData:
     with suppress(OSError):
         if has_entries(quarantine_dir := Path(data_dir, "chunks", QUARANTINE)):
             corrupt_bytes = _measure_folder(quarantine_dir, quarantine_dir.stat().st_ctime_ns)
-    has_unclaimed = has_entries(unclaimed_dir, if_unknown=False)
+    has_unclaimed = False
+    with suppress(OSError), os.scandir(unclaimed_dir) as entries:
+        has_unclaimed = any(parse_digest(entry.name) for entry in entries)
     return QuarantinedData(tuple(stores), unclaimed_dir if has_unclaimed else "", corrupt_bytes)
 
 
 @lru_cache(maxsize=1)
 def _measure_folder(folder: Path, changed_ns: int) -> int:
-    return sum(path.stat().st_size for path in folder.iterdir())
+    return sum(path.stat().st_size for path in folder.iterdir() if parse_digest(path.name))

@@ -23,7 +23,7 @@ class QuarantinedData:
     stores: tuple[QuarantinedStore, ...] = ()
 
     unclaimed: str = ""
-    """The path of `chunks/unclaimed`, or "" if it is empty."""
+    """The path of `chunks/unclaimed`, or "" if it has no chunk."""
 
     corrupt_bytes: int = 0
-    """The size of `chunks/quarantine`."""
+    """The size of the chunks in `chunks/quarantine`."""
