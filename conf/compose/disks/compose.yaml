@@ -12,6 +12,19 @@ x-node: &node
   stop_grace_period: 5m
   # The balancer finds all nodes under this name.
   networks: {default: {aliases: [nodes]}}
+  # The image checks only that the process runs. This check also fails with a full or dead disk.
+  healthcheck:
+    test:
+      - CMD
+      - python
+      - -c
+      - >-
+        import urllib.request as r;
+        r.build_opener(r.ProxyHandler({})).open('http://127.0.0.1:8001/readyz', timeout=4)
+    interval: 10s
+    timeout: 5s
+    retries: 2
+    start_period: 5m
   environment:
     DYNAMO_JOIN: disk1:7001,disk2:7001,disk3:7001
     DYNAMO_ADVERTISE_NAMES: ${HOST_NAMES:?give the names of this server in .env}
