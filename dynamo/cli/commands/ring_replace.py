@@ -34,9 +34,7 @@ def replace(session: Session, name: str) -> None:
         session.print_response(response)
         return
     if is_running(member):
-        raise Failure(
-            f"{escape_control_chars(name)} is up. Stop it first if you want to replace it."
-        )
+        raise Failure(escape_control_chars(_explain_refusal(member, cluster)))
     if name in cluster.get("mismatched", ()):
         warn(f"{describe_absence(cluster, name)} With the right one, it needs no replacement.")
     plan_response = client.request(
@@ -45,6 +43,18 @@ def replace(session: Session, name: str) -> None:
     for warning in plan_warnings(plan_response.json()) if plan_response.status == 200 else ():
         click.echo(f"{escape_control_chars(warning)}\n")
     _print_replacement(member, cluster, _fetch_shared_settings(client, cluster))
+
+
+def _explain_refusal(member: Json, cluster: Json) -> str:
+    """A node that has just started presumes that the others are up until they fail to answer."""
+    name = member["name"]
+    has_answered = name == cluster["node"] or member.get("last_heard", 0) is not None
+    if member["liveness"] == "alive" and has_answered:
+        return f"{name} is up. Stop it first if you want to replace it."
+    return (
+        f"{name} does not answer {cluster['node']}, but does not count as down yet. Stop it if it "
+        "is running, and try again when `dynamo status` shows it as down."
+    )
 
 
 def _fetch_shared_settings(client: NodeClient, cluster: Json) -> Json:

@@ -75,8 +75,9 @@ def check_owner(config: Settings, owner: str, cluster: str) -> None:
     name = config.node.name
     if owner not in ("", name):
         raise DynamoError(
-            f"{data_dir} has the data of node {owner}, but this node is named {name}. If it is the "
-            f"same node, set node.name to {owner}, or the variable DYNAMO_NAME. Without that "
+            f"{data_dir} has the data of node {owner}, but this node is named {name}. If disks or "
+            f"volumes were swapped, mount that of {name} there, and change no setting. If it is "
+            f"the same node, set node.name to {owner}, or the variable DYNAMO_NAME. Without that "
             "setting a node is named after its host, whose name may have changed, as that of a "
             f"container does without --hostname. If {owner} runs elsewhere and this is another "
             "node, set node.data_dir to a new directory."
@@ -88,7 +89,8 @@ def check_owner(config: Settings, owner: str, cluster: str) -> None:
             f"{data_dir} belongs to cluster {cluster_name} with {partitions} partitions, but this "
             f"node is configured for {config.cluster.name} with {config.cluster.partitions}. "
             f"Set cluster.name to {cluster_name} and cluster.partitions to {partitions}. These two "
-            "cannot be changed later. For another cluster, set node.data_dir to a new directory."
+            "cannot be changed later. For another cluster, set node.data_dir to a new directory. "
+            "If the wrong disk or volume is mounted there, mount the right one instead."
         )
 
 
