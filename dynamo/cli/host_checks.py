@@ -213,16 +213,26 @@ def _check_seeds(config: Config) -> Iterator[CheckResult]:
     local_addresses = {str(config.listen.cluster), str(config.advertise.cluster)}
     seeds = [seed for seed in config.cluster.seeds if str(seed) not in local_addresses]
     unreachable_seeds = []
+    unresolved_seeds = []
     for seed in seeds:
         try:
             socket.create_connection((seed.host, seed.port), CONNECT_S).close()
-        except (OSError, UnicodeError):
+        except (socket.gaierror, UnicodeError):
+            unresolved_seeds.append(str(seed))
+        except OSError:
             unreachable_seeds.append(str(seed))
-    if seeds and len(unreachable_seeds) < len(seeds):
+    if is_connected := len(unreachable_seeds) + len(unresolved_seeds) < len(seeds):
         yield CheckResult("ok", "Other nodes can be reached.")
+    if unresolved_seeds:
+        yield CheckResult(
+            "note" if is_connected else "warn",
+            f"DNS has no address for {render_names(unresolved_seeds)} of cluster.seeds.",
+            "Check the spelling, and this machine's DNS or /etc/hosts. The name of a container "
+            "resolves only while it runs.",
+        )
     if unreachable_seeds:
         yield CheckResult(
-            "note" if len(unreachable_seeds) < len(seeds) else "warn",
+            "note" if is_connected else "warn",
             f"{render_names(unreachable_seeds)} of cluster.seeds cannot be reached.",
             "If such a node has moved or is gone, put other members into cluster.seeds. Otherwise "
             "check that it is running, and that firewalls allow TCP and UDP.",

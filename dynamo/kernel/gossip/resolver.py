@@ -12,6 +12,7 @@ from twisted.internet.interfaces import IReactorPluggableNameResolver, IResoluti
 from zope.interface import implementer
 
 from dynamo.bounds import BoundedMap
+from dynamo.log import make_logger
 from dynamo.runtime.node_reactor import INodeReactor
 
 TTL_S = 30.0
@@ -29,6 +30,8 @@ HostPort = tuple[str, int]
 
 MAPPED_PREFIX = "::ffff:"
 """Prefix of IPv4-mapped addresses on a dual-stack socket."""
+
+log = make_logger()
 
 
 def unmap_ipv4(ip: str) -> str:
@@ -79,6 +82,8 @@ class _CacheEntry:
     """The last successful result, which stays in use while lookups fail."""
     expires_at: float = 0.0
     """Infinite for numeric addresses."""
+    has_failed: bool = False
+    """True if the last lookup returned no address."""
 
 
 class Resolver:
@@ -130,6 +135,12 @@ class Resolver:
             entry.expires_at = min(entry.expires_at, self._clock.seconds() + RETRY_S)
         return format_address(ip, port)
 
+    def check_unresolved(self, address: str) -> bool:
+        """Return True if the last lookup of `address` failed. Start the first one if need be."""
+        if address not in self._cache:
+            self.resolve_cached(address)
+        return self._cache.get(address, _CacheEntry()).has_failed
+
     def is_of_other_family(self, address: str) -> bool:
         """Return True if `address` resolved to an IP version that the socket cannot send to."""
         resolved = self._cache.get(address, _CacheEntry()).resolved
@@ -149,6 +160,9 @@ class Resolver:
 
         def on_complete(ips: list[str]) -> None:
             self._lookups_in_flight -= 1
+            if not (ips or entry.has_failed):
+                log.info("DNS has returned no address for {host}. Retrying.", host=host)
+            entry.has_failed = not ips
             if ips:
                 entry.resolved = (self._choose_ip(ips), port)
             else:

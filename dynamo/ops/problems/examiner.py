@@ -237,6 +237,7 @@ class HealthSnapshotter:
         hints_by_holder = {hello.name: hello.hints for hello in self._view.peers.hello_responses()}
         hints_by_holder[self._view.name] = self._records.hints.counts
         udp_blocked = self._view.members_without_udp()
+        resolver = self._view.gossip.resolver
         deaths = self._view.notices.died_at
         rejecting_hosts = list_rejecting_hosts(self._view)
         for name, peer in sorted(self._view.peers.by_name.items()):
@@ -253,6 +254,7 @@ class HealthSnapshotter:
                 else []
             )
             refill = peer.info.refill if peer.info is not None and peer.is_running else None
+            is_missing = (peer.is_running or may_be_down) and not self._view.is_healthy(name)
             yield PeerSnapshot(
                 name=name,
                 liveness=str(peer.member.liveness.label),
@@ -268,9 +270,9 @@ class HealthSnapshotter:
                 udp_blocked=self._check_udp_blocked(peer, udp_blocked),
                 address=peer.member.address,
                 tcp_blocked=self._is_tcp_blocked(peer),
-                is_of_other_family=self._view.gossip.resolver.is_of_other_family(
-                    peer.member.address
-                ),
+                is_unresolved=is_missing and resolver.check_unresolved(peer.member.address),
+                has_answered=peer.info is not None,
+                is_of_other_family=resolver.is_of_other_family(peer.member.address),
                 is_removed=name in layout.removed,
                 speed=self.speed.peer_speed_report(peer),
                 round_trip_s=self.speed.round_trip_s(peer),

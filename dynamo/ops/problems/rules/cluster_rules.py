@@ -20,6 +20,7 @@ from dynamo.ops.problems.rules.bucket_rules import (
     smaller_quorum_remedies,
 )
 from dynamo.ops.problems.rules.disk_rules import disk_problems
+from dynamo.ops.problems.rules.dns_rules import describe_unresolved, dns_remedies, is_hidden_by_dns
 from dynamo.ops.problems.rules.host_rules import (
     inspect_logs_remedy,
     merge_host_processes,
@@ -189,8 +190,10 @@ def data_directory_problem(fault: str, name: str, explanation: str, *, stops: bo
 
 
 def _not_joined_problem(snapshot: HealthSnapshot) -> Problem:
-    remedies = (_FIX_CONFIGURATION if snapshot.mismatch else _CHECK_SEEDS,)
-    if not snapshot.mismatch and (
+    remedies: tuple[Remedy, ...] = (_FIX_CONFIGURATION if snapshot.mismatch else _CHECK_SEEDS,)
+    if not snapshot.mismatch and any(peer.is_unresolved for peer in snapshot.peers):
+        remedies = (*dns_remedies(snapshot), *remedies)
+    elif not snapshot.mismatch and (
         snapshot.unreached_by or any(peer.tcp_blocked for peer in snapshot.peers)
     ):
         remedies = (
@@ -277,8 +280,8 @@ def _outage_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
 
 def _outage_remedies(snapshot: HealthSnapshot) -> tuple[Remedy, ...]:
     """Return the remedies for the members that this node cannot reach."""
-    blocked_addresses = {peer.name: peer.address for peer in snapshot.peers if peer.tcp_blocked}
-    explained_hosts = (*blocked_addresses, *snapshot.slow, *snapshot.outdated, *snapshot.rejecting)
+    blocked_hosts = [peer.name for peer in snapshot.peers if peer.tcp_blocked]
+    explained_hosts = (*blocked_hosts, *snapshot.slow, *snapshot.outdated, *snapshot.rejecting)
     silent_hosts = [name for name in snapshot.silent if name not in explained_hosts]
     suspected_hosts = [p.name for p in snapshot.peers if p.is_running and p.name in silent_hosts]
     down_hosts = [name for name in silent_hosts if name not in suspected_hosts]
@@ -289,7 +292,7 @@ def _outage_remedies(snapshot: HealthSnapshot) -> tuple[Remedy, ...]:
     start_remedy = Remedy(
         f"Start {format_names(down_hosts)}, or repair the network between the nodes."
     )
-    ports = format_names(blocked_addresses.values())
+    ports = format_names(p.address for p in snapshot.peers if p.tcp_blocked and not p.is_unresolved)
     firewall_remedy = Remedy(
         f"Configure the firewalls to allow TCP from {snapshot.name} to {ports}."
     )
@@ -301,11 +304,15 @@ def _outage_remedies(snapshot: HealthSnapshot) -> tuple[Remedy, ...]:
         (slowness_remedy(snapshot), snapshot.slow),
         (start_remedy, down_hosts),
         (check_remedy, suspected_hosts),
-        (firewall_remedy, blocked_addresses),
+        (firewall_remedy, ports),
         (inspect_logs_remedy(degraded_hosts), degraded_hosts),
         (mount_remedy, disk_hosts),
     )
-    return (*_rejoin_remedies(snapshot), *(remedy for remedy, nodes in candidates if nodes))
+    return (
+        *_rejoin_remedies(snapshot),
+        *dns_remedies(snapshot),
+        *(remedy for remedy, nodes in candidates if nodes),
+    )
 
 
 def _rejoin_remedies(snapshot: HealthSnapshot) -> Iterator[Remedy]:
@@ -387,6 +394,14 @@ def _node_down_problem(snapshot: HealthSnapshot, peer: PeerSnapshot) -> Problem:
     successes = describe_what_still_works(snapshot, _may_lose_files(snapshot))
     message = f"{peer.name} {state}{long_outage_note}. {successes}".strip()
     ordered_remedies: tuple[Remedy, ...] = remedies[:: 1 if long_outage_note else -1]
+    if is_hidden_by_dns(peer):
+        cause = describe_unresolved(snapshot)
+        message = f"{peer.name} cannot be reached{long_outage_note}. {cause} {successes}".strip()
+        # If no other member is up, the fault is more likely this node's.
+        may_be_lost = snapshot.alive > 1 or long_outage_note
+        ordered_remedies = (*dns_remedies(snapshot), *(ordered_remedies if may_be_lost else ()))
+    elif peer.is_unresolved:
+        ordered_remedies += dns_remedies(snapshot)
     if peer.is_removed:
         message, ordered_remedies = _describe_removal(snapshot, peer.name)
     return Problem("node_away", "warn", peer.name, message, impact, ordered_remedies)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from dynamo.kernel.model.size_limits import VERSIONS_MANY, VERSIONS_MAX
+from dynamo.ops.problems.rules.dns_rules import describe_unresolved, dns_remedies, is_hidden_by_dns
 from dynamo.ops.problems.rules.snapshot import HealthSnapshot, PeerSnapshot, Problem, Remedy
 from dynamo.text.phrases import format_count, format_names
 
@@ -34,6 +35,12 @@ def tcp_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     reporters = set(snapshot.unreached_by) - {peer.name for peer in blocked_peers}
     if reporters:
         yield _closed_port_problem(snapshot.name, snapshot.address, format_names(reporters))
+    if names := [peer.name for peer in blocked_peers if peer.is_unresolved]:
+        cause = describe_unresolved(snapshot)
+        message = f"{snapshot.name} cannot connect to {format_names(names)}. {cause}"
+        impact = "Gossip still uses the last known addresses, but requests cannot."
+        yield Problem("tcp_blocked", "warn", snapshot.name, message, impact, dns_remedies(snapshot))
+        blocked_peers = [peer for peer in blocked_peers if not peer.is_unresolved]
     if len(blocked_peers) < max(len(live_peers), 2):
         yield from (
             _closed_port_problem(peer.name, peer.address, snapshot.name) for peer in blocked_peers
@@ -128,7 +135,7 @@ def _zone_outage_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     """Yield a problem for each zone of which several members died at the same time."""
     deaths_by_zone: dict[str, list[tuple[float, str]]] = {}
     for peer in snapshot.peers:
-        if peer.died_s is not None:
+        if peer.died_s is not None and not is_hidden_by_dns(peer):
             deaths_by_zone.setdefault(peer.zone, []).append((peer.died_s, peer.name))
     for zone, deaths in sorted(deaths_by_zone.items()):
         latest_s = min(deaths)[0]

@@ -61,6 +61,9 @@ class Problem(msgspec.Struct, frozen=True):
     stops: bool = False
     """True if the problem fails the readiness check. `SelfCheck` lists the rules that may."""
 
+    size_bytes: int = 0
+    """This node's share of a size that the cluster's verdict adds up."""
+
 
 TimedProblem = tuple[Problem, float]
 """A problem, and the time when it began, in seconds since the epoch."""
@@ -141,6 +144,12 @@ class PeerSnapshot:
 
     tcp_blocked: bool = False
     """True if the member's gossip arrives but its TCP port is unreachable."""
+
+    is_unresolved: bool = False
+    """True if the member is not healthy, and the last lookup of its host name failed."""
+
+    has_answered: bool = True
+    """True if the member has answered at its address since this process started."""
 
     is_of_other_family: bool = False
     """True if the member and this node use different IP address families."""
