@@ -48,11 +48,10 @@ def replace(session: Session, name: str) -> None:
 def _explain_refusal(member: Json, cluster: Json) -> str:
     """A node that has just started presumes that the others are up until they fail to answer."""
     name = member["name"]
-    has_answered = name == cluster["node"] or member.get("last_heard", 0) is not None
-    if member["liveness"] == "alive" and has_answered:
+    if name == cluster["node"] or member.get("last_heard", 0) is not None:
         return f"{name} is up. Stop it first if you want to replace it."
     return (
-        f"{name} does not answer {cluster['node']}, but does not count as down yet. Stop it if it "
+        f"{name} has not answered {cluster['node']}, but does not count as down yet. Stop it if it "
         "is running, and try again when `dynamo status` shows it as down."
     )
 

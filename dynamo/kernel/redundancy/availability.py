@@ -134,15 +134,17 @@ class AvailabilityCache:
             is_unreliable = self.view.protocol.version_of(name) >= REDUNDANCY_REPORTS
         elif report.rejects_writes:
             return Impairment.UNWRITABLE
-        else:
-            is_unreliable = report.is_failing or report.is_ready is False or not report.ring
-        if report is None or report.is_ready is None:
+        elif report.is_failing or not report.ring:
+            is_unreliable = True
+        elif report.is_ready is None:
             # Releases up to 0.8.0 mention a full or hung disk only in their handshake.
-            is_unreliable |= self.view.blocker(name) == DISK_BLOCKER
+            is_unreliable = self.view.blocker(name) == DISK_BLOCKER
+        else:
+            is_unreliable = not report.is_ready
         return Impairment.UNRELIABLE if is_unreliable else Impairment.NONE
 
     def _list_devices(self, name: str, report: MemberReport | None) -> tuple[str, ...]:
-        if report is not None and report.devices:
+        if report is not None and report.is_ready is not None:
             return report.devices
         peer = self.view.peers.by_name.get(name)
         return (peer.info.disk.id,) if peer and peer.info and peer.info.disk else ()

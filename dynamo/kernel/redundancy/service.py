@@ -43,7 +43,7 @@ class UnownedRecords(Protocol):
         """Return, by replication factor, the partitions whose owners may lack this node's files."""
 
 
-class ReadinessProvider:
+class MemberHealthProvider:
     """The extension point for the node's self-check. The default finds nothing wrong."""
 
     def can_serve(self) -> bool:
@@ -52,6 +52,9 @@ class ReadinessProvider:
 
     def is_disk_hung(self) -> bool:
         return False
+
+    def speed_report(self) -> SpeedReport:
+        return SpeedReport()
 
 
 @attrs.define(eq=False, slots=False)
@@ -65,7 +68,7 @@ class RedundancyService:
     comparison: ReplicaComparisonTracker
     unowned: UnownedRecords
     standing: PurgeStandingStore
-    readiness: ReadinessProvider = attrs.field(factory=ReadinessProvider, init=False)
+    health: MemberHealthProvider = attrs.field(factory=MemberHealthProvider, init=False)
 
     def __attrs_post_init__(self) -> None:
         self.locator = self.inventory.locator
@@ -194,7 +197,7 @@ class RedundancyService:
         if is_cut_short := len(last_scan.findings) >= FINDINGS_MAX:
             unverified_reason = "has too many degraded or moving files to report them all"
         inspected = last_scan.inspected if inventory.covers_placement and not is_cut_short else {}
-        is_disk_hung = self.readiness.is_disk_hung()
+        is_disk_hung = self.health.is_disk_hung()
         return MemberReport(
             boot=self.locator.boot,
             ring=view.ring.version,
@@ -215,10 +218,10 @@ class RedundancyService:
             hinted_by=tuple(filter(self._has_stranded_hints, list_members(view))),
             s3_ages=self.s3_usage.list_ages(),
             handovers=handovers,
-            is_ready=self.readiness.can_serve(),
+            is_ready=self.health.can_serve(),
             rejects_writes=self.disk.rejects_writes or is_disk_hung,
             devices=self.disk.devices,
-            speed=view.identity.speed,
+            speed=self.health.speed_report(),
         )
 
     def _read_hints(self, targets: Iterable[str]) -> dict[str, tuple[int, ...]]:

@@ -21,8 +21,9 @@ from dynamo.kernel.hosts import format_process, host_of, process_index_of
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.redundancy.rules.availability import ClusterAvailability
-from dynamo.kernel.redundancy.service import ReadinessProvider
+from dynamo.kernel.redundancy.service import MemberHealthProvider
 from dynamo.kernel.replica.read_dependencies import may_be_up
+from dynamo.kernel.wire.speed import SpeedReport
 from dynamo.log import make_logger
 from dynamo.ops.background_api import inherit_paused_tasks
 from dynamo.ops.capacity.watch import CapacityMonitor
@@ -62,7 +63,7 @@ class ProblemSource(Protocol):
 
 
 @attrs.define(eq=False)
-class SelfCheck(ReadinessProvider):
+class SelfCheck(MemberHealthProvider):
     kernel: Kernel
     examiner: HealthSnapshotter
     capacity: CapacityMonitor
@@ -107,7 +108,7 @@ class SelfCheck(ReadinessProvider):
         self.checks = self.kernel.env.metrics.checks
         self._timer = Repeater(self.clock, self._check_periodically)
         self._stall_watch = TaskStallDetector(self.kernel.background.runner)
-        self.kernel.redundancy.readiness = self
+        self.kernel.redundancy.health = self
 
     def start(self) -> None:
         self.examiner.speed.start()
@@ -180,6 +181,9 @@ class SelfCheck(ReadinessProvider):
 
     def is_disk_hung(self) -> bool:
         return bool(self.examiner.disk_silence_s())
+
+    def speed_report(self) -> SpeedReport:
+        return self.examiner.speed.report
 
     def _readiness_checks(self) -> ProblemChecks:
         """Return only the rules that can fail the readiness check, which is polled often."""
