@@ -239,6 +239,12 @@ def test_unknown_node_is_not_found(store: ScriptedNode) -> None:
         assert (result.exit_code, "The members are n1." in result.stderr) == (3, True)
 
 
+def test_replace_does_not_call_a_node_up_that_has_never_answered(store: ScriptedNode) -> None:
+    store.members.append(member("n3", last_heard=None))
+    result = run_command("ring", "replace", "n3", url=store.url)
+    assert (result.exit_code, "n3 has not answered n1" in result.stderr) == (1, True)
+
+
 def test_replace_prints_the_configuration_of_the_new_node(store: ScriptedNode) -> None:
     addresses = {"api": "192.0.2.3:8001", "s3": "192.0.2.3:9001"}
     store.members.append(member("n3", liveness="dead", zone="z3", **addresses))

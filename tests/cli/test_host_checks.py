@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -22,6 +23,15 @@ def doctor(store, more: str = ""):
     listen = f"listen: {{api: '127.0.0.1:{api}', cluster: '127.0.0.1:{cluster}'}}"
     Path("node.yaml").write_text(f"node: {{name: n1, data_dir: data}}\n{listen}\n{more}")
     return run_command("doctor", "--conf", "node.yaml", url=store.url)
+
+
+def test_a_seed_without_an_address_is_blamed_on_dns(store, monkeypatch) -> None:
+    def fail_lookup(*arguments):
+        raise socket.gaierror
+
+    monkeypatch.setattr(socket, "create_connection", fail_lookup)
+    report = doctor(store, "cluster: {seeds: ['localhost:1']}").stdout
+    assert "warn  DNS has no address for localhost:1" in report
 
 
 def test_an_unmounted_store_is_reported_and_left_alone(store) -> None:

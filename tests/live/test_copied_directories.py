@@ -53,6 +53,7 @@ async def test_a_node_of_another_name_rejects_a_copied_directory(
         assert await node.ended() == 1
     finally:
         node.kill()
+    assert "were swapped, mount that of" in node.log_text()
     assert "set node.name to n3" in node.log_text()
     assert "Traceback" not in node.log_text()
 

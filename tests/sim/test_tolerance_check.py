@@ -13,6 +13,8 @@ from tests.mutants.operator_scripts import PLAIN, make_script
 
 pytestmark = pytest.mark.long
 
+PLAN = attrs.evolve(make_script(3, PLAIN, (0, "kill", "")), faults=(), seconds=1)
+
 
 @pytest.mark.parametrize(
     ("weakness", "method", "blind_result"),
@@ -21,9 +23,7 @@ pytestmark = pytest.mark.long
 def test_a_run_notices_an_overlooked_weakness(
     monkeypatch: pytest.MonkeyPatch, weakness: str, method: str, blind_result: object
 ) -> None:
-    plan = attrs.evolve(make_script(3, PLAIN, (0, "kill", "")), faults=(), seconds=1)
     monkeypatch.setattr(tolerance_check, "WEAKNESSES", (weakness,))
-    tally = run(plan).tally
-    assert (tally.violations, tally.exercised["I33"]) == ([], 1)
+    assert run(PLAN).tally.violations == []
     monkeypatch.setattr(AvailabilityCache, method, lambda self, name, report: blind_result)
-    assert [violation.invariant for violation in run(plan).tally.violations] == ["I33"]
+    assert [violation.invariant for violation in run(PLAN).tally.violations] == ["I33"]

@@ -38,12 +38,12 @@ class ToleranceCheck:
             return
         coordinator, *victims = self._rng.sample(hosts, len(hosts))
         bucket = self._rng.choice(self._ledger.buckets).name
-        if self._read_tolerance(coordinator) < 1 or not self._store_probes(coordinator, bucket):
+        if self._read_tolerance(coordinator) < 1:
             return
         weakness = self._rng.choice(WEAKNESSES)
         domains = self._add_weakness(weakness, victims)
         tolerance = self._read_tolerance(coordinator)
-        if tolerance < 0:
+        if tolerance < 1 or not self._store_probes(coordinator, bucket):
             return
         failed_hosts = [host for domain in domains[:tolerance] for host in domain]
         self._fail_hosts(failed_hosts)
