@@ -36,6 +36,17 @@ def test_a_rejected_certificate_is_not_blamed_on_the_secret():
         assert "secret" not in repr(problem)
 
 
+def test_an_excluded_node_is_not_told_to_change_its_certificate():
+    problems = found(has_own_ca=True, rejecting=("n4", "n5"), unproven=("n4",))
+    assert {problem.about: problem.code for problem in problems} == {
+        "n4": "secret_differs",
+        "n5": "certificate_differs",
+    }
+    [problem] = found(has_own_ca=True, locked_out_by=("n2", "n3"), unproven=("n2", "n3"))
+    assert problem.code == "secret_differs"
+    assert "secrets/cluster" in problem.do[0].text
+
+
 def test_own_certificates_make_an_old_secret_look_like_blocked_udp():
     peers = (attrs.evolve(WELL.peers[0], udp_blocked=True), WELL.peers[1])
     assert "secret" in found(peers=peers, has_own_ca=True)[0].do[0].text

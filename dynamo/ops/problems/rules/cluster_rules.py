@@ -29,6 +29,7 @@ from dynamo.ops.problems.rules.host_rules import (
 from dynamo.ops.problems.rules.member_rules import member_problems, tcp_problems
 from dynamo.ops.problems.rules.rejoin_rules import (
     find_isolation_problem,
+    is_certificate_at_fault,
     rejecting_peer_problem,
     secret_remedy,
 )
@@ -328,7 +329,8 @@ def _rejoin_remedies(snapshot: HealthSnapshot) -> Iterator[Remedy]:
 def _describe_running_nodes(snapshot: HealthSnapshot) -> str:
     """Name the members that are running, but do not serve, or return ""."""
     rejecting_hosts = [name for name in snapshot.rejecting if name in snapshot.silent]
-    credential = "an untrusted certificate" if snapshot.has_own_ca else "another secret"
+    is_untrusted = is_certificate_at_fault(snapshot, *rejecting_hosts)
+    credential = "an untrusted certificate" if is_untrusted else "another secret"
     groups = {"outdated": snapshot.outdated, f"with {credential}": rejecting_hosts}
     return " ".join(
         f"Up, but {state}: {format_names(names)}." for state, names in groups.items() if names

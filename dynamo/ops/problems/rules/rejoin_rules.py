@@ -13,7 +13,7 @@ def find_isolation_problem(snapshot: HealthSnapshot, *, stops: bool) -> Problem 
     name = snapshot.name
     impact = f"{name} cannot rejoin, and cannot tell the state of the other nodes."
     stop_remedy = Remedy(f"If {name} was replaced or removed meanwhile, stop this node instead.")
-    if snapshot.locked_out_by and snapshot.has_own_ca:
+    if snapshot.locked_out_by and is_certificate_at_fault(snapshot, *snapshot.locked_out_by):
         message = (
             f"{name} cannot connect to {format_names(snapshot.locked_out_by)}, because a "
             "certificate is not trusted. It has probably missed a renewal or a change of the CA."
@@ -52,7 +52,7 @@ def find_isolation_problem(snapshot: HealthSnapshot, *, stops: bool) -> Problem 
 
 def rejecting_peer_problem(snapshot: HealthSnapshot, name: str) -> Problem:
     """Return the problem of another node that is running with the wrong secret or certificate."""
-    if snapshot.has_own_ca:
+    if is_certificate_at_fault(snapshot, name):
         message = f"{name} is running, but its certificate is not trusted."
         impact = f"It may have expired, or be from a former CA. {name} counts as down meanwhile."
         remedies = (_certificate_remedy(name),)
@@ -66,11 +66,16 @@ def rejecting_peer_problem(snapshot: HealthSnapshot, name: str) -> Problem:
 
 
 def secret_remedy(snapshot: HealthSnapshot, name: str) -> Remedy:
-    if snapshot.has_own_ca:
+    if is_certificate_at_fault(snapshot, name):
         return _certificate_remedy(name)
     if snapshot.alive > 1:
         return _install_secret_remedy(name, "another node")
     return _install_secret_remedy("the node with the old secret", "a node that has the new one")
+
+
+def is_certificate_at_fault(snapshot: HealthSnapshot, *names: str) -> bool:
+    """Return True if the operator's certificates, not the secret, keep these nodes away."""
+    return snapshot.has_own_ca and set(names).isdisjoint(snapshot.unproven)
 
 
 def _certificate_remedy(name: str) -> Remedy:

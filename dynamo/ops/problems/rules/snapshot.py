@@ -270,7 +270,10 @@ class HealthSnapshot:
     """If it is this node's secret that is wrong, the nodes or seeds that reject it."""
 
     has_own_ca: bool = False
-    """True if `cluster.tls.cert` is set. A rejection is then about certificates, not secrets."""
+    """True if `cluster.tls.cert` is set."""
+
+    unproven: tuple[str, ...] = ()
+    """The nodes and addresses whose certificate is trusted, but whose secret differs."""
 
     has_lost_address: bool = False
     """True if this machine lacks the advertised cluster address, and is not reached there."""
