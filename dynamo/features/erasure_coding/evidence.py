@@ -166,7 +166,7 @@ def adopt_evidence(txn: Transaction, contents: Iterable[Content]) -> None:
 
 
 def withdraw_after_rollback(txn: Transaction) -> None:
-    """Withdraw the evidence for all contents that an earlier release may have encoded anew."""
+    """Withdraw the evidence for all contents that an earlier release may have encoded again."""
     for prefix in superseded_contents.list_prefixes(txn):
         if not _join_dots(_read_fragments(txn, prefix)):
             superseded_contents.withdraw_evidence(txn, prefix)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from unittest.mock import AsyncMock, Mock
 
 import msgspec
 import pytest
@@ -349,6 +350,100 @@ def test_no_orphan_is_reported_while_a_member_that_may_have_the_record_is_down()
     cluster.run(cluster.freeing.step())
     assert "removal must end" in cluster.freeing.wait_reason()
     assert cluster.list_orphans() == ()
+
+
+@pytest.mark.parametrize("obstacle", ["", "no leaver", "no orphan", "readable", "removal"])
+def test_leavers_are_released_only_by_a_round_of_all_who_may_have_the_record(obstacle):
+    cluster = with_an_orphan(4)
+    freeing = cluster.freeing
+    members = list(cluster.ranking("k"))
+    state = ContentState(fragments=((2, 0), (2, 1))[: 1 + (obstacle == "readable")])
+    if obstacle == "no orphan":
+        freeing.orphans.remove(cluster.content)
+    if obstacle == "removal":
+        cluster.change(*members[:2], removed=members.pop())
+    elif obstacle != "no leaver":
+        cluster.change(*members[:2])
+    freeing.rounds = Mock(run=AsyncMock())
+    cluster.run(freeing._release_leavers(members, {cluster.content: state}))
+    assert freeing.rounds.run.await_count == (not obstacle)
+
+
+# Purged buckets.
+
+
+def purge_bucket(cluster: OneFile) -> None:
+    cluster.run(cluster.nodes["n1"].coordinator.delete_bucket("b", purge=True))
+    for node in cluster.up:
+        while cluster.run(node.background.bucket_cleanup.step()):
+            pass
+
+
+def test_the_sweep_of_a_purged_bucket_spares_a_set_aside_file_until_it_is_discarded():
+    cluster = OneFile()
+    cluster.commit(cluster.third, partial(remove_all, set_aside.set_aside))
+    purge_bucket(cluster)
+    sweep = cluster.freeing._purge_deleted_buckets
+    assert [cluster.run(sweep()) for _ in range(4)] == [True, True, True, False]
+    cluster.commit(cluster.third, set_aside.discard_rows)
+    assert (cluster.run(sweep()), len(cluster.placed())) == (False, 3)
+    cluster.pass_time(garbage_collection.SWEEP_INTERVAL_S)
+    assert [cluster.run(sweep()) for _ in range(2)] == [True, False]
+    assert cluster.fragments(cluster.leader) == []
+    assert not cluster.freeing.plans.watched_buckets
+    assert not cluster.freeing._drained_buckets
+
+
+def test_each_step_of_a_sweep_needs_all_members_but_no_free_space():
+    cluster = OneFile()
+    purge_bucket(cluster)
+    cluster.fill_stores()
+    for holder_count in (3, 2):
+        cluster.cut(cluster.third)
+        assert not cluster.run(cluster.freeing._purge_deleted_buckets())
+        cluster.heal(cluster.third)
+        assert cluster.run(cluster.freeing._purge_deleted_buckets())
+        assert len(cluster.placed()) == holder_count
+
+
+def test_a_sweep_skips_no_row_and_keeps_the_progress_of_other_buckets():
+    cluster = OneFile()
+    freeing = cluster.freeing
+    (row,) = cluster.nodes[cluster.leader].engine.view().keys(fragment_rows.FRAGMENTS, b"")
+    purge_bucket(cluster)
+    freeing._drained_buckets[b"other"] = garbage_collection._BucketSweep()
+    assert cluster.run(freeing._purge_deleted_buckets())
+    sweep = freeing._drained_buckets.pop(cluster.bucket_id)
+    for start in (row + b"\0", b""):
+        sweep.due_at = freeing.rounds.clock.seconds()
+        assert cluster.run(freeing._sweep_bucket(cluster.bucket_id, sweep))
+        assert sweep.start == start
+    assert not cluster.run(freeing._purge_deleted_buckets())
+    assert list(freeing._drained_buckets) == [b"other"]
+
+
+def test_a_reply_without_a_vote_frees_no_bucket():
+    cluster = OneFile()
+    purge_bucket(cluster)
+    handlers = cluster.nodes[cluster.third].local.handlers
+    handlers[messages.BucketsFreed] = lambda _: messages.YesReply(())
+    assert not cluster.run(cluster.freeing._purge_deleted_buckets())
+
+
+def test_a_page_of_a_sweep_is_bounded_by_rows_and_chunks(monkeypatch):
+    cluster = OneFile()
+    rows = [fragment_rows.row_key(b"other id".ljust(16), b"k", bytes(16), 9, i) for i in range(7)]
+    for row in rows:
+        fragment = Fragment(b"k", (b"a",), 9, 0)
+        cluster.commit("n1", partial(fragment_rows.put_fragment, row=row, fragment=fragment))
+    cluster.commit("n1", lambda txn, _: txn.put(fragment_rows.FRAGMENTS, rows[1], b"corrupt"))
+    bucket_id = b"other id".ljust(16)
+    read = partial(garbage_collection._read_contents, cluster.nodes["n1"].engine.view(), bucket_id)
+    monkeypatch.setattr(garbage_collection, "BATCH", 2)
+    assert list(read(rows[2])) == rows[2:6]
+    monkeypatch.setattr(garbage_collection, "BATCH_CHUNKS_MAX", 1)
+    file = (bucket_id, b"k", bytes(16))
+    assert read(b"") == {rows[0]: file, rows[1]: None, rows[2]: file}
 
 
 # Earlier releases.
