@@ -32,6 +32,7 @@ from dynamo.http.request_head import RequestHead
 from dynamo.http.response_channel import FRESH_S, ResponseChannel
 from dynamo.http.route_description import UNDESCRIBED, RouteDescription
 from dynamo.runtime.timeline import CLIENT, RequestTimeline, track_wait
+from dynamo.text.setting_changes import ChangeWarning, SettingChange
 
 EMPTY_BODY = BufferedBody(b"")
 SEND_BYTES = 256 * 1024
@@ -48,10 +49,19 @@ class AuditNote(msgspec.Struct, frozen=True):
     """The affected file, bucket or access key; "" defaults to the path."""
 
     is_change: bool = False
-    """True for administrative changes: access control, buckets or the ring."""
+    """True to record a change, even if the route is exempt from the audit log."""
 
     is_notable: bool = False
     """True to record a request that is no change, whatever `log.audit_scope` is."""
+
+    is_dry_run: bool = False
+    """True if the client has asked an audited route to change nothing."""
+
+    bucket: str = ""
+    """The affected bucket, if only the body names it."""
+
+    version_id: str = ""
+    """The affected object version."""
 
 
 class DeletionAudit(msgspec.Struct):
@@ -132,6 +142,8 @@ class Request(WebRequest):
     audit_note: AuditNote | None = None
 
     deletions: Sequence[DeletionAudit] = ()
+    changes: Sequence[SettingChange] = ()
+    warnings: Sequence[ChangeWarning] = ()
 
     operation: str = ""
     """The operation name, for routes that serve several operations, as in S3."""
@@ -223,6 +235,15 @@ class Request(WebRequest):
         deletion = DeletionAudit(f"{bucket}/{key}", version_id)
         self.deletions = [*self.deletions, deletion]
         return deletion
+
+    def record_change(self, change: SettingChange) -> None:
+        """Add values to the audit entry, in place of those of an earlier attempt.
+
+        Call it before the write, which may take effect although the request fails.
+        """
+        if change.old != change.new:
+            other_changes = [other for other in self.changes if other.setting != change.setting]
+            self.changes = [*other_changes, change]
 
     # Responding.
 

@@ -41,6 +41,11 @@ ParameterTypes = Mapping[str, Any]
 Body = type | Mapping[str, Any]
 """The type of a JSON body, or the types of a body by media type."""
 
+READ_ONLY = "It changes nothing."
+FILE_WRITE = "It writes files, which is too frequent. `log.audit_scope: all` records it."
+FILE_DELETE = "Each deleted file has an entry of its own."
+"""Common reasons why a route is not audited as a change."""
+
 _ATTRIBUTE = "operation"
 _NO_PARAMETERS: ParameterTypes = MappingProxyType({})
 
@@ -93,6 +98,9 @@ class RouteDescription:
 
     has_head: bool = False
     """True to document HEAD as a separate operation."""
+
+    unaudited: str = ""
+    """Why requests are not audited as changes. A route with a safe method needs no reason."""
 
     def __call__(self, handler: Handler) -> Handler:
         setattr(handler, _ATTRIBUTE, self)  # Klein copies it to the endpoint.

@@ -27,6 +27,7 @@ from dynamo.features.backup.monitoring import LastBackupApi, last_backup_gauges
 from dynamo.features.bootstrap.service import Bootstrapper
 from dynamo.features.bucket_settings.api import SettingsApi
 from dynamo.features.bucket_settings.quotas import BucketFull, QuotaChecker
+from dynamo.features.bucket_settings.review import SettingsReviewer
 from dynamo.features.conditional_writes.acceptor import Acceptor
 from dynamo.features.conditional_writes.stale_proposals import StaleProposalResolver
 from dynamo.features.conditional_writes.take_over import ProposalTakeOver
@@ -125,6 +126,7 @@ def _build_coordinator_extensions(
         conditional=ConditionalWriter(replicas),
         quotas=QuotaChecker(replicas),
         locks=LockedBucketGuard(),
+        settings=SettingsReviewer(replicas.buckets),
         cipher=Encryption(sealing_keys, env.random_bytes),
         coded=build_read_path(replicas, env),
     )
@@ -267,7 +269,7 @@ class FeatureServices:
         yield AsideApi(self._kernel).app
         yield RebuildApi(coordinator).app
         yield SnapshotHoldApi(SnapshotHoldService(self._kernel)).app
-        yield MergeConflictsApi(self.merge_conflicts).app
+        yield MergeConflictsApi(self.merge_conflicts, coordinator).app
         yield RollbackApi(self._kernel).app
         yield SharedSettingsApi(self.settings.exchange).app
         yield DisksApi(self.disks, self.salvage).app

@@ -23,6 +23,7 @@ from dynamo.kernel.coordinator.requests import Attempt, RequestOptions
 from dynamo.kernel.model.bucket import REPLICAS_MAX
 from dynamo.kernel.model.names import BUCKET_BYTES_MAX, KEY_BYTES_MAX
 from dynamo.kernel.model.record import IDEMPOTENT_ID_BYTES
+from dynamo.rest.bucket_properties import ReplicaCountParam
 
 TIMEOUT_SECONDS_MAX = 3600.0
 PARAMETERS_MAX = 32
@@ -48,7 +49,6 @@ FileName = Annotated[
         pattern=r"^[^\x00]+$",
     ),
 ]
-ReplicaCountParam = Annotated[int, Meta(ge=1, le=REPLICAS_MAX)]
 Timestamp = Annotated[str, Meta(extra_json_schema={"format": "date-time"})]
 """An RFC 3339 timestamp in a response."""
 

@@ -13,6 +13,7 @@ import click
 
 from dynamo.cli import deleted_buckets
 from dynamo.cli.bucket_settings import describe_settings
+from dynamo.client.change_warnings import print_warnings
 from dynamo.client.command_aliases import AliasGroup
 from dynamo.client.failure import Failure
 from dynamo.client.network_errors import NetworkError
@@ -172,8 +173,9 @@ def make_bucket(session: Session, name: str, s3: bool, **properties: Any) -> Non
             raise click.UsageError("A bucket with versioning cannot keep siblings.")
         properties["conflicts"] = properties["conflicts"] or "latest"
     response = client.request("PUT", path, body=_properties_body(properties))
+    print_warnings(response)
     if settings:
-        client.request("PUT", f"{path}/settings", body=settings)
+        print_warnings(client.request("PUT", f"{path}/settings", body=settings))
     message = f"Bucket {escape_control_chars(name)} created."
     if code:
         partial_outcome = (
@@ -220,8 +222,10 @@ def update_bucket(session: Session, name: str, yes: bool, **properties: Any) -> 
         )
     if changes:
         response = client.request("PUT", path, body=old_properties | changes)
+        print_warnings(response, except_for=["conflicts"])
     if settings:
         response = client.request("PUT", f"{path}/settings", body=settings)
+        print_warnings(response)
     if "old_versions" in settings:
         _warn_of_earlier_expiries(client.request("GET", f"{path}/settings", accept=(403,)).json())
     message = f"Bucket {escape_control_chars(name)} updated."

@@ -7,6 +7,7 @@ replicate like bucket changes and verification is local.
 from __future__ import annotations
 
 import base64
+import copy
 import hashlib
 import hmac
 from collections.abc import Callable
@@ -26,6 +27,7 @@ from dynamo.errors import (
     ResultReplaced,
     marking_rejections,
 )
+from dynamo.features.access.key_audit import KeyChangeRecorder
 from dynamo.features.access.new_policy import require_policy_grammar
 from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.access.rules.entries import (
@@ -42,6 +44,7 @@ from dynamo.features.access.rules.entries import (
 )
 from dynamo.features.access.rules.identity_policy import validate_policy
 from dynamo.features.encryption.sealing_keys import SealingKeyring
+from dynamo.http.request import Request
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.requests import Attempt, never_disconnects
 from dynamo.kernel.model.bucket import BucketProperties
@@ -129,8 +132,26 @@ class AccessKeyManager:
     """Candidate for the cluster's first key. Kept for retries, because a failed attempt may still
     have replicated it."""
 
+    recorder: KeyChangeRecorder | None = attrs.field(default=None, init=False)
+    """Set only in the views that `for_request` returns."""
+
     def __attrs_post_init__(self) -> None:
         self.buckets.table.watch_entries(self.table.update)
+
+    def for_request(self, request: Request) -> AccessKeyManager:
+        """Return a view of the same keys, whose changes appear in the request's audit entry."""
+        view = copy.copy(self)
+        view.recorder = KeyChangeRecorder(request)
+        return view
+
+    def _record_key(self, key_id: str, old: StoredKey | None, new: StoredKey | None) -> None:
+        if self.recorder is not None:
+            self.recorder.record_key(key_id, old, new)
+
+    def _record_grant(self, right: Right, *, is_added: bool) -> None:
+        bucket = self.buckets.table.live.get(right.bucket_id)
+        if self.recorder is not None and (bucket or right.bucket_id == ALL_BUCKETS):
+            self.recorder.record_grant(right, bucket.name if bucket else "*", is_added=is_added)
 
     async def make(
         self,
@@ -235,10 +256,15 @@ class AccessKeyManager:
         """Replace a key by the result of `edit`. Raises `NoSuchKey` and `QuorumNotMet`."""
         if not is_key_id(key_id):
             raise NoSuchKey(key_id)
+
+        def edit_entry(content: bytes) -> bytes:
+            old_key = decode_key(content)
+            new_key = edit(old_key)
+            self._record_key(key_id, old_key, new_key)
+            return encode_key(new_key)
+
         try:
-            await self.buckets.change_system_entry(
-                key_entry_name(key_id), lambda content: encode_key(edit(decode_key(content)))
-            )
+            await self.buckets.change_system_entry(key_entry_name(key_id), edit_entry)
         except NoSuchBucket:
             raise NoSuchKey(key_id) from None
 
@@ -263,6 +289,8 @@ class AccessKeyManager:
             key, secret=await self.sealing.seal(new_key.id, new_key.secret)
         )
         content = BucketProperties(entry=encode_key(sealed_key))
+        if new_key.id not in self.table.keys:
+            self._record_key(new_key.id, None, key)
         await self.buckets.create_or_update(key_entry_name(new_key.id), content, change=False)
 
     @property
@@ -302,6 +330,7 @@ class AccessKeyManager:
         Raises `NoSuchKey` and `QuorumNotMet`. If the client has disconnected, changes nothing and
         raises `BadRequest`.
         """
+        self._record_key(key_id, self.table.keys.get(key_id), None)
         try:
             await self.buckets.delete(
                 key_entry_name(key_id), attempt=attempt, client_left=client_left
@@ -350,6 +379,8 @@ class AccessKeyManager:
                 f"This key already has {GRANTS_PER_BUCKET_MAX} grants in the bucket. "
                 "Remove one first.",
             )
+        if is_new:
+            self._record_grant(right, is_added=True)
         content = BucketProperties(entry=b"")
         await self.buckets.create_or_update(
             right.entry_name, content, change=True, attempt=attempt, client_left=client_left
@@ -366,6 +397,7 @@ class AccessKeyManager:
 
         Raises `QuorumNotMet`, and `BadRequest` if the client has disconnected.
         """
+        self._record_grant(right, is_added=False)
         with suppress(NoSuchBucket, ResultReplaced):
             await self.buckets.delete(right.entry_name, attempt=attempt, client_left=client_left)
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import Annotated
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from dynamo.config.validation import TOKEN_CHARS_MIN
 from dynamo.errors import AccessDenied, BadRequest, ResultReplaced, SettingsFull, UnsupportedFeature
@@ -30,12 +31,19 @@ from dynamo.features.access.rules.entries import (
     Right,
     RightName,
 )
+from dynamo.features.access.rules.grant_review import list_grant_warnings
 from dynamo.features.access.rules.identity_policy import list_policy_warnings
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.access.token_delivery import deliver_token
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import AuditNote, Request
-from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
+from dynamo.http.route_description import (
+    READ_ONLY,
+    ParameterTypes,
+    ResponseSpec,
+    describe,
+    documented,
+)
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
@@ -59,6 +67,7 @@ from dynamo.rest.parameters import (
 )
 from dynamo.rest.write_headers import reject_unsupported_headers
 from dynamo.text.keys import LINK_S_MAX
+from dynamo.text.setting_changes import ChangeWarning
 from dynamo.text.timestamps import read_deadline, timestamp
 from dynamo.text.values import SECONDS
 
@@ -224,6 +233,12 @@ class _RightInBucketJson(msgspec.Struct):
     prefix: str | None
 
 
+class _GivenRightJson(_RightInBucketJson):
+    """The permission was granted."""
+
+    warnings: list[ChangeWarning] | UnsetType = UNSET
+
+
 class _RightsJson(msgspec.Struct):
     """The access keys that may use a bucket."""
 
@@ -271,13 +286,13 @@ class KeysApi:
         """Create an access key."""
         params = await read_json(request, _NewKeyJson, _NEW_KEY_BYTES_MAX)
         if params.dry_run:
-            request.audit_note = AuditNote(target=params.id or "", is_change=False)
+            request.audit_note = AuditNote(target=params.id or "", is_dry_run=True)
         if len((params.policy or "").encode()) > POLICY_BYTES_MAX:
             raise PolicyError(f"A policy has at most {POLICY_BYTES_MAX} bytes.")
         expires_ms = (
             None if params.expires is None else read_expiry_ms(params.expires, self._wall_clock())
         )
-        new_key = await self._keys.make(
+        new_key = await self._keys.for_request(request).make(
             params.name,
             expires_ms,
             create_buckets=params.create_buckets,
@@ -307,7 +322,7 @@ class KeysApi:
         params = await read_json(request, _KeyRotationJson)
         until_ms = int((self._wall_clock() + params.overlap) * 1000) if params.overlap else 0
         author = access_of(request).as_key_author()
-        new_key = await self._keys.rotate(
+        new_key = await self._keys.for_request(request).rotate(
             decode_path(key_id.encode()), params.secret, until_ms, author
         )
         return self._secret_response(new_key, 200)
@@ -347,7 +362,7 @@ class KeysApi:
         read_query(request, NO_PARAMETERS)
         reject_unsupported_headers(request.head.fields)
         name = decode_path(key_id.encode())
-        revocation = await self._keys.revoke(
+        revocation = await self._keys.for_request(request).revoke(
             name, attempt=read_idempotent_attempt(request), client_left=request.check_client_left
         )
         return json_response(_RevokedKeyJson(name, revocation.known_to, revocation.unknown_to))
@@ -397,7 +412,7 @@ class KeysApi:
         path=KEY_ID,
         headers=IDEMPOTENCY_HEADER,
         body=_NewRightJson,
-        responses={200: _RightInBucketJson},
+        responses={200: _GivenRightJson},
         errors=(NoSuchKey, ResultReplaced, SettingsFull),
     )
     async def give_right(self, request: Request, bucket: str, key_id: str) -> HttpResponse:
@@ -411,7 +426,7 @@ class KeysApi:
         path=KEY_ID,
         headers=IDEMPOTENCY_HEADER,
         body=_NewRightJson,
-        responses={200: _RightInBucketJson},
+        responses={200: _GivenRightJson},
         errors=(NoSuchKey, UnsupportedFeature, ResultReplaced),
     )
     async def give_right_in_all(self, request: Request, key_id: str) -> HttpResponse:
@@ -434,12 +449,15 @@ class KeysApi:
         grantee_id = decode_path(key_id.encode())
         target = f"{params.right} in {bucket}/{prefix} for {grantee_id}"
         request.audit_note = AuditNote(target=target, is_change=True)
-        await self._keys.allow(
+        await self._keys.for_request(request).allow(
             Right(bucket_id, grantee_id, params.right, prefix),
             attempt=read_idempotent_attempt(request),
             client_left=request.check_client_left,
         )
-        return json_response(_RightInBucketJson(grantee_id, params.right, prefix or None))
+        request.warnings = list_grant_warnings(bucket, prefix)
+        return json_response(
+            _GivenRightJson(grantee_id, params.right, prefix or None, request.warnings or UNSET)
+        )
 
     @app.route("/v1/buckets/<bucket>/keys/<key_id>", methods=["DELETE"])
     @describe(
@@ -477,16 +495,17 @@ class KeysApi:
         reject_unsupported_headers(request.head.fields)
         if filters.get("right", "read") not in RIGHTS:
             raise _bad_parameter(f"right must be one of {', '.join(RIGHTS)}.")
-        for right in self._keys.table.rights(bucket_id, decode_path(key_id.encode())):
+        keys = self._keys.for_request(request)
+        for right in keys.table.rights(bucket_id, decode_path(key_id.encode())):
             selected_grant = filters.get("right", right.right), filters.get("prefix", right.prefix)
             if selected_grant == (right.right, right.prefix):
-                await self._keys.disallow(
-                    right, attempt=attempt, client_left=request.check_client_left
-                )
+                await keys.disallow(right, attempt=attempt, client_left=request.check_client_left)
         return HttpResponse(204, [])
 
     @app.route("/v1/links", methods=["POST"])
-    @describe("Keys", needs="signer", body=_NewLinkJson, responses={200: _LinkJson})
+    @describe(
+        "Keys", needs="signer", body=_NewLinkJson, responses={200: _LinkJson}, unaudited=READ_ONLY
+    )
     async def create_link(self, request: Request) -> HttpResponse:
         """Create a presigned URL for one file, signed with the client's access key."""
         params = await read_json(request, _NewLinkJson)

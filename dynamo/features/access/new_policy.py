@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from dynamo.errors import AccessDenied
 from dynamo.features.access.rules.access_table import AccessTable
-from dynamo.features.access.rules.bucket_rules import rules_from_properties
 from dynamo.features.access.rules.entries import key_entry_name, key_id_of
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.access.rules.statements import Policy
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
-from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.wire.protocol import POLICY_GRAMMAR_0_6, POLICY_GRAMMAR_0_7
 from dynamo.text.keys import is_key_id, is_session_arn
 
@@ -43,10 +40,3 @@ def require_policy_grammar(policy: Policy, buckets: BucketCoordinator) -> None:
         buckets.require_protocol_version(POLICY_GRAMMAR_0_6, "This policy needs release 0.6")
     if policy.needs_release_0_7:
         buckets.require_protocol_version(POLICY_GRAMMAR_0_7, "This policy needs release 0.7")
-
-
-def enforce_public_access_block(policy: Policy, bucket: str, properties: BucketProperties) -> None:
-    if policy.is_public and rules_from_properties(bucket, properties).block.block_public_policy:
-        raise AccessDenied(
-            "access_denied", "The bucket's public access block forbids public policies."
-        )

@@ -27,7 +27,7 @@ from dynamo.features.access.rules.s3_actions import ACCOUNT_ACTIONS, ACTIONS, VE
 from dynamo.http.browser_guard import require_json
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import AuditNote, Request
-from dynamo.http.route_description import ResponseSpec, describe
+from dynamo.http.route_description import READ_ONLY, ResponseSpec, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import is_version_id
@@ -125,7 +125,7 @@ class PoliciesApi:
             policy = KeyPolicy((("", decode_text(data)),))
         except BadText as error:
             raise PolicyError(f"The policy {error}.") from None
-        await self.keys.set_policy(decode_path(key_id.encode()), policy)
+        await self.keys.for_request(request).set_policy(decode_path(key_id.encode()), policy)
         return HttpResponse(204, [])
 
     @app.route("/v1/keys/<key_id>/policy", methods=["DELETE"])
@@ -134,7 +134,7 @@ class PoliciesApi:
         """Remove the identity policy of an access key. Its grants stay."""
         read_query(request, NO_PARAMETERS)
         reject_unsupported_headers(request.head.fields)
-        await self.keys.set_policy(decode_path(key_id.encode()), None)
+        await self.keys.for_request(request).set_policy(decode_path(key_id.encode()), None)
         return HttpResponse(204, [])
 
     @app.route("/v1/keys/<key_id>/import", methods=["PUT"])
@@ -156,7 +156,9 @@ class PoliciesApi:
         )
         new_key = NewKey(decode_path(key_id.encode()), params.secret)
         author = access_of(request).as_key_author()
-        return json_response(await import_key(self.keys, new_key, expires_ms, policy, author))
+        return json_response(
+            await import_key(self.keys.for_request(request), new_key, expires_ms, policy, author)
+        )
 
     @app.route("/v1/keys/<key_id>/disable", methods=["POST"])
     @describe(
@@ -169,7 +171,9 @@ class PoliciesApi:
     async def disable_minio_key(self, request: Request, key_id: str) -> HttpResponse:
         """Disable an imported key until it is imported again."""
         params = await read_json(request, _KeyDisablingJson)
-        await disable_key(self.keys, decode_path(key_id.encode()), params.secret)
+        await disable_key(
+            self.keys.for_request(request), decode_path(key_id.encode()), params.secret
+        )
         return HttpResponse(204, [])
 
     @app.route("/v1/keys/<key_id>/check", methods=["POST"])
@@ -179,12 +183,13 @@ class PoliciesApi:
         body=_AccessCheckJson,
         responses={200: _CheckResultJson},
         errors=(NoSuchKey, NoSuchBucket, PolicyError),
+        unaudited=READ_ONLY,
     )
     async def check_access(self, request: Request, key_id: str) -> HttpResponse:
         """Check whether an access key may make a request, and return the reason."""
         params = await read_json(request, _AccessCheckJson)
         access_key_id = decode_path(key_id.encode())
-        request.audit_note = AuditNote(target=access_key_id, is_change=False)
+        request.audit_note = AuditNote(target=access_key_id)
         action = _read_action(params)
         missing_keys = set[str]()
         if access_key_id not in self.keys.table.keys:

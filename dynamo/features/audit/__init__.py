@@ -4,6 +4,7 @@ Each process logs its own requests through the `Audit` extension point. Searches
 
     rules      entries, queries, and merging results into pages
     requests   builds the entries for a request
+    values     limits the size of old and new values
     recorder   buffers and writes entries
     segments   the log files and their size limit
     messages   the peer search request

@@ -36,6 +36,13 @@ ENTRIES_MAX = 10_000
 
 REPLY_TIMEOUT_S = 8.0
 
+_KINDS: Mapping[str | None, tuple[Kind, ...]] = {
+    None: tuple(SHARES),
+    "deletes": DELETE_KINDS,
+    "changes": ("change",),
+    "refusals": ("refusal",),
+}
+
 FILE_AND_KEY: ParameterTypes = {
     "file": documented(
         str, "Filter by file (`BUCKET/KEY`), bucket (`BUCKET/`) or `BUCKET/PREFIX/`."
@@ -51,7 +58,10 @@ _PARAMETERS: ParameterTypes = {
         str, "Start of the time range, such as `2026-12-24T18:00:00Z`, or `2h` ago."
     ),
     "until": documented(str, "End of the time range."),
-    "only": documented(Literal["deletes"], "Only deletes of files, versions and buckets."),
+    "only": documented(
+        Literal["deletes", "changes", "refusals"],
+        "Only deletes of files, versions and buckets, only other changes, or only refusals.",
+    ),
     "start_after": documented(str, "The `next` value of the previous page."),
     **PAGE_LIMIT,
 }
@@ -110,7 +120,7 @@ class AuditApi:
             _DroppedJson(name, kind, timestamp(number // 1000))
             for name, reply in sorted(replies.items())
             for kind, number in reply.beginnings.items()
-            if kind in query.kinds and number > query.least
+            if kind in query.shares and number > query.least
         ]
         return json_response(
             _AuditPageJson(
@@ -129,12 +139,11 @@ def read_file_filter(params: Mapping[str, str]) -> str:
 
 
 def _read_search(params: Mapping[str, str], max_number: int, now: float) -> AuditQuery:
-    if params.get("only", "deletes") != "deletes":
-        raise BadRequest("bad_parameter", "only must be deletes.")
+    if (kinds := _KINDS.get(params.get("only"))) is None:
+        raise BadRequest("bad_parameter", "only must be deletes, changes or refusals.")
     min_number = _read_time(params, "since", now)[0] * 1000 if "since" in params else 0
     if "until" in params:
         max_number = min(max_number, _read_time(params, "until", now)[1] * 1000 + 999)
-    kinds = DELETE_KINDS if "only" in params else tuple(SHARES)
     return AuditQuery(
         read_file_filter(params), params.get("key", ""), kinds, min_number, max_number
     )

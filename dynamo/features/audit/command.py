@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -47,6 +48,7 @@ _KINDS = {"expiry": "expiries"}
 @click.option("--since", metavar="TIME", help="Start time: 14:30, '2026-12-24 18:00', or 2h (ago).")
 @click.option("--until", metavar="TIME", help="End time, in the same formats as --since.")
 @click.option("--deletes", is_flag=True, help="Only deletes of files, versions and buckets.")
+@click.option("--values", is_flag=True, help="Show the old and new values below each change.")
 @click.option(
     "--limit",
     type=click.IntRange(1),
@@ -62,6 +64,7 @@ def command(
     key: str | None,
     issuer: str | None,
     deletes: bool,
+    values: bool,
     limit: int,
     **times: str,
 ) -> None:
@@ -96,7 +99,9 @@ def command(
         if len(entries) >= limit:
             break
     if not session.as_json:
-        if entries:
+        if entries and values:
+            _print_with_values(entries, now)
+        elif entries:
             print_table(
                 COLUMNS, [_format_row(entry, now) for entry in entries], wrapped="BY ACTION TARGET"
             )
@@ -128,11 +133,32 @@ def _read_time(option: str, text: str, now: float) -> str:
         raise Failure(f"--{option} {text!r} {error}.", EXIT_USAGE) from None
 
 
+def _print_with_values(entries: Iterable[Mapping[str, Any]], now: float) -> None:
+    for entry in entries:
+        lines = ["  ".join(_format_row(entry, now))]
+        lines += [f"    {_format_change(change)}" for change in entry.get("changes", ())]
+        lines += [f"    Warning: {warning}" for warning in entry.get("warnings", ())]
+        click.echo("\n".join(map(escape_control_chars, lines)))
+
+
+def _format_change(change: Mapping[str, Any]) -> str:
+    return f"{change['setting']}: {_format_value(change['old'])} -> {_format_value(change['new'])}"
+
+
+def _format_value(value: Any) -> str:
+    if value is None:
+        return "none"
+    return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
+
+
 def _format_row(entry: Mapping[str, Any], now: float) -> tuple[str, ...]:
     action = entry["action"]
     target = entry.get("file") or entry["target"]
     if bucket_action := _BUCKET_ACTIONS.get((action, entry["status"])):
         action = bucket_action
+    elif action == "PUT /v1/buckets/<bucket>/settings":
+        settings = ", ".join(change["setting"] for change in entry.get("changes", ()))
+        action = f"change {settings or 'settings'}"
     elif entry["kind"] in ("delete", "expiry"):
         is_bucket = not target.partition("/")[2]
         action = (

@@ -8,6 +8,7 @@ from urllib.parse import unquote
 from msgspec.structs import replace
 
 from dynamo.features.audit.rules import REFUSED_STATUSES, AuditEntry, Kind, outcome_of
+from dynamo.features.audit.values import shorten_changes, shorten_warnings
 from dynamo.http.request import Request
 from dynamo.http.request_head import SAFE_METHODS
 from dynamo.kernel.model.formats.authors import decode_author
@@ -15,9 +16,6 @@ from dynamo.rest.permissions import permissions_of
 
 TARGET_CHARS_MAX = 1400
 """Long enough for a route, a bucket name and a key."""
-
-_CHANGE_PERMISSIONS = ("admin", "own bucket", "make bucket", "configure", "DeleteBucket")
-"""Permissions that identify a route as a configuration change."""
 
 _BUCKET_DELETE_ACTIONS = (
     "DeleteBucket",
@@ -28,18 +26,23 @@ _BUCKET_DELETE_ACTIONS = (
 
 
 def is_audit_worthy(request: Request) -> bool:
-    """Return True for deletes, denied requests and configuration changes."""
-    if request.deletions or request.code in REFUSED_STATUSES:
+    """Return True for deletes, denied requests, and all changes whose route is not exempt."""
+    if request.deletions or request.changes or request.code in REFUSED_STATUSES:
         return True
-    if request.audit_note is not None:
-        return request.audit_note.is_change
-    return request.method not in SAFE_METHODS and request.description.needs in _CHANGE_PERMISSIONS
+    note = request.audit_note
+    # The operations of S3 share one route, so their note decides.
+    if note is not None and (note.is_change or note.is_dry_run or request.operation):
+        return note.is_change
+    return request.method not in SAFE_METHODS and not request.description.unaudited
 
 
 def entries_of(request: Request) -> Iterator[AuditEntry]:
     """Yield one audit entry per deleted file, or a single entry for any other request."""
     entry = describe_request(request)
     if not request.deletions:
+        if entry.kind != "refusal":
+            entry.changes = shorten_changes(request.changes)
+            entry.warnings = shorten_warnings(request.warnings)
         yield entry
     for deletion in request.deletions:
         file = deletion.file[:TARGET_CHARS_MAX]
@@ -83,6 +86,7 @@ def describe_request(request: Request) -> AuditEntry:
         status=status,
         kind=kind,
         file=_file_of(request)[:TARGET_CHARS_MAX],
+        version="" if note is None else note.version_id[:TARGET_CHARS_MAX],
     )
 
 
@@ -98,6 +102,8 @@ def _file_of(request: Request) -> str:
         )  # Routes also match with a trailing slash.
         return unquote(f"{bucket}/{variables.get('<rest:key>', '')}")
     note = request.audit_note
+    if note is not None and note.bucket:
+        return f"{note.bucket}/"
     if note is None or not (request.operation or request.description.tag == "Forms"):
         return ""
     bucket, _, key = note.target.partition("/")

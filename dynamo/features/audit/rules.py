@@ -7,6 +7,8 @@ from typing import Literal
 
 import msgspec
 
+from dynamo.text.setting_changes import SettingChange
+
 Kind = Literal["delete", "change", "refusal", "expiry", "request"]
 Outcome = Literal["done", "refused", "failed", "unknown"]
 
@@ -23,6 +25,7 @@ DELETE_KINDS: tuple[Kind, ...] = ("delete", "expiry")
 REFUSED_STATUSES = (401, 403)
 NUMBER_MAX = (1 << 63) - 1
 
+_FILE_LOCK_ACTIONS = ("PutObjectRetention", "PutObjectLegalHold")
 _ABOVE_NAMES = "~"
 
 SortKey = tuple[int, str]
@@ -62,7 +65,7 @@ class AuditEntry(msgspec.Struct, omit_defaults=True, kw_only=True):
     """`BUCKET/KEY`, or `BUCKET/` if the request was about a whole bucket."""
 
     version: str = ""
-    """The version ID, if a version was permanently deleted."""
+    """The version ID, if a version was permanently deleted, or its lock was changed."""
 
     left_out: int = 0
     """The number of entries dropped before this one."""
@@ -82,6 +85,21 @@ class AuditEntry(msgspec.Struct, omit_defaults=True, kw_only=True):
     issuer_name: str = ""
     display_name: str = ""
     """The subject's name at the time of the login. People may be able to change it."""
+
+    changes: tuple[SettingChange, ...] = ()
+    """The settings that the request changed. Large values are shortened."""
+
+    warnings: tuple[str, ...] = ()
+
+    @property
+    def share(self) -> Kind:
+        """The kind whose capacity the entry uses.
+
+        Backup programs renew the lock of every file, which must not evict changes of settings.
+        """
+        return (
+            "request" if self.kind == "change" and self.action in _FILE_LOCK_ACTIONS else self.kind
+        )
 
     def has_issuer(self, issuer: str, url: str | None) -> bool:
         """Match an issuer's name or URL. Release 0.6.0 recorded only `url`."""
@@ -108,9 +126,13 @@ class AuditQuery(msgspec.Struct, frozen=True):
     most: int = NUMBER_MAX
     """The inclusive range of sequence numbers."""
 
+    @property
+    def shares(self) -> set[Kind]:
+        """The values of `AuditEntry.share` that a matching entry can have."""
+        return {*self.kinds, "request"} if "change" in self.kinds else set(self.kinds)
+
     def matches(self, entry: AuditEntry) -> bool:
-        """Return True if an entry matches. The caller has already filtered by kind."""
-        if not self.least <= entry.number <= self.most:
+        if entry.kind not in self.kinds or not self.least <= entry.number <= self.most:
             return False
         if self.key and self.key not in (entry.key, entry.name) and not entry.has_subject(self.key):
             return False

@@ -64,14 +64,14 @@ class AuditSegmentStore:
         try:
             for entry in entries:
                 line = _encode(entry) + b"\n"
-                segment = self._open_segments.get(entry.kind)
+                segment = self._open_segments.get(entry.share)
                 # A lower sequence number means that the clock stepped backwards.
-                fits = segment and segment.size + len(line) <= self._segment_bytes(entry.kind)
+                fits = segment and segment.size + len(line) <= self._segment_bytes(entry.share)
                 if segment is None or not fits or entry.number <= segment.last_number:
                     self._write(lines)
-                    self._evict_oldest(entry.kind)
+                    self._evict_oldest(entry.share)
                     segment = _OpenSegment(self._segment_name(entry))
-                    self._open_segments[entry.kind] = segment
+                    self._open_segments[entry.share] = segment
                 segment.size = segment.size + len(line)
                 segment.last_number = entry.number
                 lines.setdefault(segment.name, []).append(line)
@@ -85,7 +85,7 @@ class AuditSegmentStore:
         entries = list[AuditEntry]()
         names = (
             name
-            for kind in query.kinds
+            for kind in query.shares
             for first_number, name in _list_files(sizes, kind)
             if first_number <= query.most
             and (self._is_primary or self._writer_name(name) == self.member)
@@ -113,7 +113,7 @@ class AuditSegmentStore:
 
     def _segment_name(self, first_entry: AuditEntry) -> str:
         process = "" if self._is_primary else f"-{process_index_of(self.member) + 1}"
-        return f"{first_entry.kind}-{first_entry.number:016d}{process}.log"
+        return f"{first_entry.share}-{first_entry.number:016d}{process}.log"
 
     def _writer_name(self, name: str) -> str:
         match = _SEGMENT_NAME.fullmatch(name)

@@ -25,10 +25,17 @@ from dynamo.features.backup.rules import protocol
 from dynamo.features.feed.rules.changes import PositionExpired
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request import AuditNote, Request
-from dynamo.http.route_description import ResponseSpec, RouteDescription, describe
+from dynamo.http.route_description import (
+    FILE_WRITE,
+    READ_ONLY,
+    ResponseSpec,
+    RouteDescription,
+    describe,
+)
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.model.formats.versions import is_version_id
 from dynamo.kernel.model.names import check_key
+from dynamo.rest.bucket_editor import BucketEditor
 from dynamo.rest.object_response import Binary
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 
@@ -37,12 +44,18 @@ T = TypeVar("T")
 _BYTES = {protocol.MEDIA_TYPE: Binary}
 _HEADERS = [(b"Content-Type", protocol.MEDIA_TYPE.encode()), (b"Cache-Control", b"no-store")]
 _RESPONSES = {200: ResponseSpec(_BYTES, "A binary response for `dynamo backup`.")}
-_MUTATING_REQUESTS = (protocol.EntriesToRestore, protocol.BucketToRestore, protocol.BucketToFinish)
-"""Requests that change configuration, and are audited as changes."""
 
 
-def _describe_route(*errors: type[PositionExpired] | OperationRefused) -> RouteDescription:
-    return describe("Backups", body=_BYTES, responses=_RESPONSES, errors=(NoSuchBucket, *errors))
+def _describe_route(
+    *errors: type[PositionExpired] | OperationRefused, unaudited: str = ""
+) -> RouteDescription:
+    return describe(
+        "Backups",
+        body=_BYTES,
+        responses=_RESPONSES,
+        errors=(NoSuchBucket, *errors),
+        unaudited=unaudited,
+    )
 
 
 @attrs.define(eq=False)
@@ -83,7 +96,7 @@ class BackupApi:
         return _encode_response(catalog)
 
     @app.route("/v1/backup/changes", methods=["POST"])
-    @_describe_route(PositionExpired)
+    @_describe_route(PositionExpired, unaudited=READ_ONLY)
     async def list_changed_files(self, request: Request) -> HttpResponse:
         """List the files whose content or metadata has changed."""
         params = await _read_params(request, protocol.ChangesWanted)
@@ -95,7 +108,7 @@ class BackupApi:
         )
 
     @app.route("/v1/backup/listing", methods=["POST"])
-    @_describe_route()
+    @_describe_route(unaudited=READ_ONLY)
     async def list_records(self, request: Request) -> HttpResponse:
         """List files with all their versions and siblings."""
         params = await _read_params(request, protocol.ListingWanted)
@@ -103,7 +116,7 @@ class BackupApi:
         return _encode_response(await source.list_records(params.after, params.until))
 
     @app.route("/v1/backup/records", methods=["POST"])
-    @_describe_route()
+    @_describe_route(unaudited=READ_ONLY)
     async def read_records(self, request: Request) -> HttpResponse:
         """Read the content of small files, and the chunk digests of large ones."""
         params = await _read_params(request, protocol.RecordsWanted)
@@ -116,6 +129,7 @@ class BackupApi:
     @_describe_route(
         OperationRefused("replaced", "The version no longer exists."),
         OperationRefused("missing", CONTENT_MISSING),
+        unaudited=READ_ONLY,
     )
     async def read_content(self, request: Request) -> None:
         """Read a byte range of a large file as stored, without decrypting it."""
@@ -135,7 +149,9 @@ class BackupApi:
             raise OperationRefused("missing", CONTENT_MISSING) from None
 
     @app.route("/v1/backup/verify", methods=["POST"])
-    @_describe_route(OperationRefused("replaced", "The version no longer exists."))
+    @_describe_route(
+        OperationRefused("replaced", "The version no longer exists."), unaudited=READ_ONLY
+    )
     async def verify_content(self, request: Request) -> HttpResponse:
         """Check that a byte range of a large file is readable, without sending it."""
         params = await _read_params(request, protocol.ContentWanted)
@@ -163,10 +179,11 @@ class BackupApi:
         """Create a bucket from a backup."""
         params = await _read_params(request, protocol.BucketToRestore)
         self.catalog.require_restore_support()
-        return _encode_response(await self.catalog.begin_bucket(params))
+        with BucketEditor(self.catalog.coordinator, request, params.saved.name).report_recovery():
+            return _encode_response(await self.catalog.begin_bucket(params))
 
     @app.route("/v1/backup/files", methods=["POST"])
-    @_describe_route()
+    @_describe_route(unaudited=FILE_WRITE)
     async def restore_records(self, request: Request) -> HttpResponse:
         """Restore files with their original timestamps and version ids."""
         params = await _read_params(request, protocol.RecordsToRestore)
@@ -176,7 +193,7 @@ class BackupApi:
         return _encode_response(await target.restore(params, request.body))
 
     @app.route("/v1/backup/uploads", methods=["POST"])
-    @_describe_route()
+    @_describe_route(unaudited=FILE_WRITE)
     async def find_upload(self, request: Request) -> HttpResponse:
         """Start or resume the segmented restore of a very large file."""
         params = await _read_params(request, protocol.UploadWanted)
@@ -185,7 +202,7 @@ class BackupApi:
         return _encode_response(await target.find_upload(params))
 
     @app.route("/v1/backup/segments", methods=["POST"])
-    @_describe_route()
+    @_describe_route(unaudited=FILE_WRITE)
     async def store_segment(self, request: Request) -> HttpResponse:
         """Store a segment of a very large file."""
         params = await _read_params(request, protocol.SegmentToStore)
@@ -198,7 +215,10 @@ class BackupApi:
     @_describe_route()
     async def finish_bucket(self, request: Request) -> HttpResponse:
         """Enable a restored bucket's lifecycle rules, webhooks and mirrors."""
-        await self.catalog.finish_bucket(await _read_params(request, protocol.BucketToFinish))
+        params = await _read_params(request, protocol.BucketToFinish)
+        bucket = await self.catalog.find_bucket(params)
+        with BucketEditor(self.catalog.coordinator, request, bucket.name).report_recovery():
+            await self.catalog.finish_bucket(params)
         return _encode_response(None)
 
     async def _open_source(self, params: protocol.OfBucket) -> BucketExporter:
@@ -213,7 +233,6 @@ async def _read_params(request: Request, struct_type: type[T]) -> T:
     """Decode the length-prefixed struct at the start of a request body."""
     access_of(request).require_permanent_key("back up or restore the cluster")
     read_query(request, NO_PARAMETERS)
-    request.audit_note = AuditNote(is_change=struct_type in _MUTATING_REQUESTS)
     size = int.from_bytes(await request.body.read(protocol.LENGTH_BYTES))
     if size > protocol.STRUCT_BYTES_MAX:
         raise TooLarge("request", protocol.STRUCT_BYTES_MAX)

@@ -1,1 +1,7 @@
-"""The REST route for bucket settings (`api`), and enforcement of quotas (`quotas`, `usage`)."""
+"""Bucket settings and quotas, through the extension points `SettingsReview` and `QuotaCheck`.
+
+rules/          validation, warnings and values of a change
+review          applies these rules to every change by a client
+api             `/v1/buckets/{bucket}/settings`
+quotas, usage   enforce quotas
+"""

@@ -36,7 +36,7 @@ from dynamo.features.identity.user_info import UserInfoReader
 from dynamo.features.identity.web_identity import WebIdentityVerifier
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import AuditNote, Request
-from dynamo.http.route_description import describe
+from dynamo.http.route_description import READ_ONLY, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
@@ -122,6 +122,7 @@ class SignInApi:
         body=_SignInStart,
         responses={200: _SignInRedirect},
         errors=_ERRORS,
+        unaudited=READ_ONLY,
     )
     async def start_sign_in(self, request: Request, issuer: str) -> HttpResponse:
         """Get the address of an issuer's login page."""

@@ -12,7 +12,9 @@ from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
+from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.merge_conflicts import SettingDifference, list_open_differences
+from dynamo.rest.bucket_editor import BucketEditor
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 
@@ -32,6 +34,7 @@ class _MergeDifferences(msgspec.Struct):
 @attrs.define(eq=False)
 class MergeConflictsApi:
     service: MergeConflictService
+    coordinator: Coordinator
 
     app = ApiRoutes()
 
@@ -50,5 +53,6 @@ class MergeConflictsApi:
         read_query(request, NO_PARAMETERS)
         choice = await read_json(request, _MergeChoice)
         state = await self.service.find_bucket(decode_bucket_name(bucket))
-        await self.service.settle(state, choice.keep)
+        with BucketEditor(self.coordinator, request, state.name).report_recovery():
+            await self.service.settle(state, choice.keep)
         return json_response(choice)

@@ -35,6 +35,7 @@ from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.names import check_prefix, decode_bucket, decode_path
+from dynamo.rest.bucket_editor import BucketEditor
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 
@@ -211,7 +212,7 @@ class MirrorsApi:
                 else new_rule.with_deletes(_DELETES[params.deletes])
             )
 
-        fields = await self._update_mirror(source, route, edit)
+        fields = await self._update_mirror(request, source, route, edit)
         loses_versions = bool(versioning_of(source.properties)) and not capabilities.has_versions
         limits = []
         if capabilities.greeting is None:
@@ -242,9 +243,8 @@ class MirrorsApi:
             ]
             return replace_mirrors(properties, other_mirrors, coordinator.wall_ms())
 
-        remaining_mirrors = mirrors_of(
-            (await coordinator.change_documents(source.name, edit)).properties
-        )
+        editor = BucketEditor(coordinator, request, source.name)
+        remaining_mirrors = mirrors_of((await editor.change_documents(edit)).properties)
         remote = remotes.all().get(removed_mirror.remote)
         is_dedicated = remote is not None and remote.bucket_id == source.bucket_id
         if is_dedicated and all(
@@ -292,7 +292,9 @@ class MirrorsApi:
                 replace(new_rule, verified_ms=new_rule.resumed_ms) if params.verified else new_rule
             )
 
-        return json_response(_Mirror(**await self._update_mirror(source, mirror.route, edit)))
+        return json_response(
+            _Mirror(**await self._update_mirror(request, source, mirror.route, edit))
+        )
 
     @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>/verify", methods=["POST"])
     @describe(
@@ -306,6 +308,7 @@ class MirrorsApi:
     async def verify_mirror(self, request: Request, bucket: str, mirror_id: str) -> HttpResponse:
         """Compare one page of files with the target, and optionally repair differences."""
         params = await read_json(request, _Verification, BODY_BYTES_MAX)
+        request.audit_note = AuditNote(is_dry_run=not params.repair)
         source, mirror = await self._find_mirror(bucket, mirror_id)
         access_of(request).require("MirrorFiles", source.name, mirror.prefix)
         try:
@@ -344,6 +347,7 @@ class MirrorsApi:
 
     async def _update_mirror(
         self,
+        request: Request,
         source: Bucket,
         route: tuple[str, str, str],
         edit: Callable[[MirrorRule | None, int], MirrorRule],
@@ -357,7 +361,8 @@ class MirrorsApi:
             by_route[route] = edit(by_route.get(route), now_ms)
             return replace_mirrors(properties, list(by_route.values()), now_ms)
 
-        updated_bucket = await coordinator.change_documents(source.name, edit_all)
+        editor = BucketEditor(coordinator, request, source.name)
+        updated_bucket = await editor.change_documents(edit_all)
         for mirror in mirrors_of(updated_bucket.properties):
             if mirror.route == route:
                 return self._describe_mirror(updated_bucket, mirror)

@@ -44,6 +44,7 @@ from dynamo.features.s3.xml import (
     xml_response,
 )
 from dynamo.http.errors import HttpResponse
+from dynamo.http.route_description import FILE_WRITE
 from dynamo.kernel.coordinator.client_disconnects import run_shielded
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.names import check_prefix
@@ -224,7 +225,7 @@ async def greet_mirror(store: S3Store, call: S3Call) -> HttpResponse:
     )
 
 
-@operations.route(f"POST /bucket?{RESOURCE}", "PutObject")
+@operations.route(f"POST /bucket?{RESOURCE}", "PutObject", unaudited=FILE_WRITE)
 async def take_offers(store: S3Store, call: S3Call) -> HttpResponse:
     """Apply a batch of replicated versions and deletes, and return a result for each."""
     access = call.access

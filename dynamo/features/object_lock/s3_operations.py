@@ -7,7 +7,6 @@ from contextlib import contextmanager
 
 import attrs
 
-from dynamo.features.object_lock.periods import DAYS_MAX, YEARS_MAX
 from dynamo.features.object_lock.rules import (
     MODES,
     DefaultRetention,
@@ -38,7 +37,6 @@ from dynamo.features.s3.xml import (
     read_date,
     xml_response,
 )
-from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import BucketProperties
@@ -47,7 +45,6 @@ from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD, RETENTION
 from dynamo.kernel.model.formats.versions import LOCK, VERSIONING, supports_object_lock
 from dynamo.kernel.model.record import Version
 from dynamo.rest.parameters import read_idempotent_attempt
-from dynamo.text.bucket_kinds import advise_versioning
 
 _MODE_HEADER = "x-amz-object-lock-mode"
 _RETAIN_UNTIL_HEADER = "x-amz-object-lock-retain-until-date"
@@ -91,27 +88,10 @@ async def put_lock(store: S3Store, call: S3Call) -> HttpResponse:
             raise malformed_xml("A DefaultRetention has either Days or Years.")
         count = _read_count(periods[0].text or "")
         is_days = periods[0].tag == "Days"
-        if not 0 < count <= (DAYS_MAX if is_days else YEARS_MAX):
-            raise S3Error(
-                400,
-                "InvalidRetentionPeriod",
-                f"The default retention lasts 1 to {DAYS_MAX} days or 1 to {YEARS_MAX} years.",
-            )
         encoded_lock = encode_lock_config(
             DefaultRetention(mode, "Days" if is_days else "Years", count)
         )
-
-    def edit(properties: BucketProperties) -> dict[str, str]:
-        if versioning_of(properties) != "Enabled":
-            raise S3Error(
-                409,
-                "InvalidBucketState",
-                "Versioning must be 'Enabled' on the bucket to apply a Object Lock configuration. "
-                + advise_versioning(call.bucket, properties.conflicts),
-            )
-        return {LOCK: encoded_lock}
-
-    await change_configuration(store, call, edit)
+    await change_configuration(store, call, {LOCK: encoded_lock})
     return HttpResponse(200, [])
 
 

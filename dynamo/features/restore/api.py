@@ -20,7 +20,7 @@ from dynamo.features.restore.service import (
 from dynamo.features.versioning.api import decode_bucket_name
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import describe
+from dynamo.http.route_description import FILE_WRITE, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.formats.versions import is_version_id
@@ -90,6 +90,7 @@ class RestoreApi:
         body=_RestoreJson,
         responses={200: _RestoredJson},
         errors=(NoSuchFile, NoSuchVersion, BadRequest("no_versioning", "Versioning is paused.")),
+        unaudited=FILE_WRITE,
     )
     async def restore(self, request: Request, bucket: str) -> HttpResponse:
         """Restore deleted files or earlier versions.

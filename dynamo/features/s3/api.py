@@ -180,8 +180,7 @@ class S3Api:
         request.audit_note = AuditNote(
             "CreateBucket" if creates_bucket else action,
             f"{call.bucket}/{call.key}",
-            is_change=creates_bucket
-            or (call.method != "GET" and ACTIONS[action].need == "configure"),
+            is_change=not operation.unaudited,
         )
         if self._gate is not None:
             await self._gate.identify(request, call.host_bucket, action)

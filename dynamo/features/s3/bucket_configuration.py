@@ -6,12 +6,11 @@ before it is acknowledged.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.store import S3Store
-from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.rest.parameters import read_idempotent_attempt
+from dynamo.rest.bucket_editor import BucketEditor, EditDocuments
 
 
 def read_configuration(call: S3Call, name: str) -> str:
@@ -23,7 +22,7 @@ def read_configuration(call: S3Call, name: str) -> str:
 async def change_configuration(
     store: S3Store,
     call: S3Call,
-    edit: Mapping[str, str] | Callable[[BucketProperties], Mapping[str, str]],
+    edit: Mapping[str, str] | EditDocuments,
 ) -> None:
     """Update bucket configuration entries. Raises `AccessDenied` and `NoSuchBucket`.
 
@@ -32,9 +31,4 @@ async def change_configuration(
     """
     call.access.require("configure", call.bucket)
     change = edit if callable(edit) else lambda _: edit
-    await store.coordinator.change_documents(
-        call.bucket,
-        change,
-        attempt=read_idempotent_attempt(call.request),
-        client_left=call.request.check_client_left,
-    )
+    await BucketEditor(store.coordinator, call.request, call.bucket).change_documents(change)

@@ -24,6 +24,7 @@ from dynamo.features.tags.rules import BUCKET_TAGS_MAX, TAGS
 from dynamo.http.errors import HttpResponse
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.versions import LOCK
+from dynamo.rest.bucket_editor import BucketEditor
 from dynamo.rest.parameters import read_idempotent_attempt
 from dynamo.text.bucket_kinds import S3_NAME_RULE, S3_PROPERTIES, is_s3_bucket_name
 from dynamo.text.timestamps import timestamp
@@ -103,12 +104,8 @@ async def create_bucket(store: S3Store, call: S3Call) -> HttpResponse:
             for name in documents.keys() & _ACTIONS_OF_DOCUMENTS:
                 for action in _ACTIONS_OF_DOCUMENTS[name]:
                     access.require(action, call.bucket)
-        await store.coordinator.create_bucket(
-            call.bucket,
-            properties.with_documents(0, documents),
-            attempt=read_idempotent_attempt(call.request),
-            client_left=call.request.check_client_left,
-        )
+        editor = BucketEditor(store.coordinator, call.request, call.bucket)
+        await editor.create(properties.with_documents(0, documents))
     except BucketExists:
         existing_bucket = await store.coordinator.find_bucket(call.bucket)
         is_creator = not access.is_limited or existing_bucket.properties.owner == access.key_id

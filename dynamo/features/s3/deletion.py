@@ -30,6 +30,7 @@ from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.version_changes import remove_version
 from dynamo.http.errors import HttpResponse
+from dynamo.http.route_description import FILE_DELETE
 from dynamo.kernel.coordinator.client_disconnects import require_recent_read
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult, RequestOptions, WriteResult
 from dynamo.kernel.model.bucket import BucketProperties
@@ -60,7 +61,7 @@ class DeletionResult:
     """Id of the delete marker that was made or deleted, "" if there was none."""
 
 
-@operations.route("DELETE /bucket/key", "DeleteObject", takes_version=True)
+@operations.route("DELETE /bucket/key", "DeleteObject", takes_version=True, unaudited=FILE_DELETE)
 async def delete_object(store: S3Store, call: S3Call) -> HttpResponse:
     """Delete an object or a version. Deleting a missing one succeeds."""
     call.access.require("write", call.bucket, call.key)
@@ -215,7 +216,7 @@ def _precondition_failed() -> PreconditionFailed:
     return PreconditionFailed("The version does not match the precondition, so it was not deleted.")
 
 
-@operations.route("POST /bucket?delete", "DeleteObject")
+@operations.route("POST /bucket?delete", "DeleteObject", unaudited=FILE_DELETE)
 async def delete_objects(store: S3Store, call: S3Call) -> HttpResponse:
     """Handle DeleteObjects, reporting a result for each object.
 

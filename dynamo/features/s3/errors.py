@@ -45,6 +45,15 @@ class S3Error(CallersFault):
         self.http_status = status
 
 
+class InvalidSetting(BadRequest):
+    """A bucket setting that both APIs refuse, with the status and code for S3 clients."""
+
+    def __init__(self, detail: str, s3_code: str = "InvalidRequest", s3_status: int = 400) -> None:
+        super().__init__("bad_settings", detail)
+        self.s3_code = s3_code
+        self.s3_status = s3_status
+
+
 def invalid_argument(detail: str) -> S3Error:
     return S3Error(400, "InvalidArgument", detail)
 
@@ -114,6 +123,8 @@ def status_and_code_of(error: BaseException) -> tuple[int, str]:
     """Return the status and the S3 code of an error. Bugs in this program are `InternalError`."""
     if isinstance(error, S3Error):
         return error.status, error.code
+    if isinstance(error, InvalidSetting):
+        return error.s3_status, error.s3_code
     status = error_status(error)
     if status is None or not isinstance(error, DynamoError):
         return 500, "InternalError"

@@ -34,6 +34,7 @@ from dynamo.features.s3.stored_objects import find_authorized
 from dynamo.features.s3.tagging import tagging_headers
 from dynamo.features.s3.uploads import DEFAULT_TYPE, read_upload, store_object
 from dynamo.http.errors import HttpResponse
+from dynamo.http.route_description import FILE_WRITE
 from dynamo.kernel.coordinator.requests import ReadResult
 from dynamo.kernel.model.formats.parts import PARTS_META, Part, parts_count, unquoted_s3_etag
 from dynamo.kernel.model.record import Version
@@ -64,7 +65,7 @@ _OVERRIDE_PARAMETERS = frozenset((*_OVERRIDDEN_HEADERS, _CONTENT_TYPE))
 operations = Operations()
 
 
-@operations.route("PUT /bucket/key", "PutObject")
+@operations.route("PUT /bucket/key", "PutObject", unaudited=FILE_WRITE)
 async def put_object(store: S3Store, call: S3Call) -> HttpResponse:
     """Store an object, or copy one if the request names a source."""
     is_copy = b"x-amz-copy-source" in call.fields

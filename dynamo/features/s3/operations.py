@@ -17,6 +17,7 @@ from dynamo.features.s3.errors import S3Error, not_implemented
 from dynamo.features.s3.operation_names import name_operation
 from dynamo.features.s3.store import S3Store
 from dynamo.http.errors import HttpResponse
+from dynamo.http.route_description import READ_ONLY
 
 Handler = Callable[[S3Store, S3Call], Awaitable[HttpResponse | None]]
 H = TypeVar("H", bound=Handler)
@@ -49,20 +50,27 @@ class S3Operation:
     """True if the operation accepts `?versionId`."""
     name: str
     """The AWS operation name."""
+    unaudited: str
+    """Why requests are not audited as changes, or "" if they are."""
 
 
 class Operations(list[S3Operation]):
     """Collects a module's S3 operations through the `route` decorator."""
 
-    def route(self, request: str, action: str, *, takes_version: bool = False) -> Callable[[H], H]:
+    def route(
+        self, request: str, action: str, *, takes_version: bool = False, unaudited: str = ""
+    ) -> Callable[[H], H]:
         """Declare the handler of a `request` such as `GET /bucket/key?tagging`."""
         method, _, target = request.partition(" ")
         path, _, sub_resources = target.partition("?")
+        reason = READ_ONLY if method in ("GET", "HEAD") else unaudited
 
         def register(handler: H) -> H:
             name = name_operation(request, action)
             self.append(
-                S3Operation(handler, method, path, sub_resources, action, takes_version, name)
+                S3Operation(
+                    handler, method, path, sub_resources, action, takes_version, name, reason
+                )
             )
             return handler
 

@@ -28,6 +28,7 @@ from dynamo.features.s3.validation.headers import check_headers
 from dynamo.features.s3.xml import child_text, element, parse_xml
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request import AuditNote
+from dynamo.http.route_description import FILE_WRITE
 from dynamo.kernel.model.names import decode_text
 from dynamo.rest.conditional_requests import WRITE_PRECONDITIONS
 from dynamo.rest.forms.multipart import (
@@ -60,7 +61,7 @@ _SIGNATURE_FIELDS = ("awsaccesskeyid", "signature", "x-amz-credential", "x-amz-s
 operations = Operations()
 
 
-@operations.route("POST /bucket", "PutObject")
+@operations.route("POST /bucket", "PutObject", unaudited=FILE_WRITE)
 async def post_object(store: S3Store, call: S3Call) -> HttpResponse:
     request = call.request
     boundary = multipart_boundary(request)

@@ -25,6 +25,7 @@ from dynamo.features.tags.rules import (
     tags_of,
 )
 from dynamo.http.errors import HttpResponse
+from dynamo.http.route_description import FILE_WRITE
 from dynamo.kernel.model.record import Version
 
 TAGGING_HEADER = "x-amz-tagging"
@@ -41,14 +42,18 @@ async def get_object_tags(store: S3Store, call: S3Call) -> HttpResponse:
     return response
 
 
-@operations.route("PUT /bucket/key?tagging", "PutObjectTagging", takes_version=True)
+@operations.route(
+    "PUT /bucket/key?tagging", "PutObjectTagging", takes_version=True, unaudited=FILE_WRITE
+)
 async def put_object_tags(store: S3Store, call: S3Call) -> HttpResponse:
     tags = await _read_tagging_body(store, call, OBJECT_TAGS_MAX)
     call.access.set_arguments(replace(call.access.arguments, tags=decode_tags(tags)))
     return await _set_object_tags(store, call, tags, 200)
 
 
-@operations.route("DELETE /bucket/key?tagging", "DeleteObjectTagging", takes_version=True)
+@operations.route(
+    "DELETE /bucket/key?tagging", "DeleteObjectTagging", takes_version=True, unaudited=FILE_WRITE
+)
 async def delete_object_tags(store: S3Store, call: S3Call) -> HttpResponse:
     return await _set_object_tags(store, call, "", 204)
 

@@ -30,10 +30,9 @@ from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.authors import author_of
 from dynamo.kernel.model.formats.parts import unquoted_s3_etag
-from dynamo.kernel.model.formats.versions import VERSIONING, is_delete_marker, supports_object_lock
+from dynamo.kernel.model.formats.versions import VERSIONING, is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.runtime.steps import map_in_steps
-from dynamo.text.bucket_kinds import advise_conversion
 from dynamo.text.timestamps import timestamp
 
 _MFA_DELETE = "mfa delete"
@@ -71,20 +70,6 @@ async def put_versioning(store: S3Store, call: S3Call) -> HttpResponse:
     documents = {VERSIONING: status} | ({_MFA_DELETE: "Disabled"} if mfa_switches else {})
 
     def edit(properties: BucketProperties) -> dict[str, str]:
-        if status == "Suspended" and supports_object_lock(properties):
-            raise S3Error(
-                409,
-                "InvalidBucketState",
-                "An Object Lock configuration is present on this bucket, so the versioning state "
-                "cannot be changed.",
-            )
-        if status == "Enabled" and properties.conflicts != "latest":
-            raise S3Error(
-                409,
-                "InvalidBucketState",
-                "Versioning requires last-write-wins, but this bucket keeps siblings. "
-                + advise_conversion(call.bucket),
-            )
         # An unchanged entry must keep its timestamp, which `latest_null` relies on.
         return {name: text for name, text in documents.items() if properties.document(name) != text}
 

@@ -13,7 +13,7 @@ from dynamo.features.tags.rules import TAGS, InvalidTags, encode_tags, tags_of
 from dynamo.features.versioning.version_changes import ConcurrentVersions, update_attributes
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import ResponseSpec, describe
+from dynamo.http.route_description import FILE_WRITE, ResponseSpec, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT
@@ -80,6 +80,7 @@ class FileTagsApi:
         body=_FileTags,
         responses={204: ResponseSpec(None, "The tags were replaced.")},
         errors=(NoSuchFile, ConcurrentVersions, InvalidTags, PreconditionFailed),
+        unaudited=FILE_WRITE,
     )
     async def put_tags(self, request: Request, bucket: str, key: str) -> HttpResponse:
         """Replace the tags of a file, keeping its content and modification time."""

@@ -2,35 +2,32 @@
 
 from __future__ import annotations
 
-from typing import Any, Literal
+from typing import Any
 
 import attrs
 import msgspec
 
 from dynamo.errors import BadRequest, NoSuchFile
 from dynamo.features.versioning.listing import list_file_versions
-from dynamo.features.versioning.rules.file_versions import FileVersion, versioning_of
+from dynamo.features.versioning.rules.file_versions import FileVersion
 from dynamo.features.versioning.rules.history import written_ms
+from dynamo.features.versioning.rules.states import Versioning, versioning_state
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT
-from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.authors import Author, author_of
 from dynamo.kernel.model.formats.versions import is_version_id
 from dynamo.kernel.model.names import check_bucket, check_key, decode_path
 from dynamo.rest.parameters import PAGE_LIMIT, Timestamp, parse_bounded_int, read_query
 from dynamo.text.timestamps import timestamp
 
-Versioning = Literal["off", "on", "paused"]
-
 PAGE_SIZE = 1000
 SCAN_MAX = 100_000_000
 """The default and maximum number of versions that one request searches for deleted files."""
 
-_STATES: dict[str, Versioning] = {"": "off", "Enabled": "on", "Suspended": "paused"}
 _NEXT_PAGE: ParameterTypes = {
     "start_after": documented(str, "The `next` value of the previous page.")
 }
@@ -187,10 +184,6 @@ class VersionsApi:
 
 def decode_bucket_name(path_segment: str) -> str:
     return check_bucket(decode_path(path_segment.encode()))
-
-
-def versioning_state(properties: BucketProperties) -> Versioning:
-    return _STATES[versioning_of(properties)]
 
 
 def _version_json(file_version: FileVersion) -> _VersionJson:

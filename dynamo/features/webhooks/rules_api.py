@@ -27,6 +27,7 @@ from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.names import check_prefix, decode_bucket, decode_path
+from dynamo.rest.bucket_editor import BucketEditor
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 from dynamo.text.urls import parse_url
@@ -164,9 +165,8 @@ class WebhookRulesApi:
             notification = Notification.decode(properties.document(NOTIFICATION))
             return {NOTIFICATION: notification.with_rules(edit(notification.rules), start).encode()}
 
-        return await self.coordinator.change_documents(
-            bucket.name, edit_document, client_left=request.check_client_left
-        )
+        editor = BucketEditor(self.coordinator, request, bucket.name)
+        return await editor.change_documents(edit_document)
 
     def _describe_rules(self, bucket: Bucket) -> HttpResponse:
         webhooks = {

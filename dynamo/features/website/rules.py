@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from functools import lru_cache
 from urllib.parse import quote
 
 import msgspec
 
 from dynamo.errors import BadRequest
+from dynamo.features.s3.errors import InvalidSetting
 from dynamo.kernel.model.names import check_key
 
 WEBSITE = "website"
@@ -20,6 +22,7 @@ MOVED_PERMANENTLY = 301
 FOUND = 302
 REDIRECT_STATUSES = (MOVED_PERMANENTLY, FOUND, 303, 307, 308)
 
+_HOST = re.compile(r"[0-9A-Za-z\[][!-~]{0,1023}")
 _URL_RESERVED = "/:?#[]@!$&'()*+,;=%"
 """Reserved URL characters: preserved in configured redirects, but escaped in requested keys."""
 
@@ -62,6 +65,36 @@ class RequestUrl(msgspec.Struct, frozen=True):
     host: str
     key: str
     query: str = ""
+
+
+def check_site(site: Website) -> None:
+    """Raise `BadRequest` if a website configuration is invalid."""
+    if site.moved is not None:
+        if not site.moved.host or site != Website(moved=site.moved):
+            raise InvalidSetting("A site that has moved needs a host, and has no pages or rules.")
+        _check_redirect(site.moved)
+        return
+    validate_page_names(site.index, site.error)
+    if len(site.rules) > RULES_MAX:
+        raise InvalidSetting(f"A site has at most {RULES_MAX} routing rules.")
+    for rule in site.rules:
+        _check_redirect(rule.redirect)
+        if rule.error not in (None, 403, 404):
+            raise InvalidSetting("HttpErrorCodeReturnedEquals must be 403 or 404.")
+
+
+def _check_redirect(redirect: Redirect) -> None:
+    if redirect.host and (not _HOST.fullmatch(redirect.host) or "://" in redirect.host):
+        raise InvalidSetting(
+            "A HostName looks like example.com, without a protocol.", "InvalidArgument"
+        )
+    if redirect.protocol not in ("", "http", "https"):
+        raise InvalidSetting("The Protocol must be http or https.")
+    if redirect.status not in (None, *REDIRECT_STATUSES):
+        statuses = ", ".join(map(str, REDIRECT_STATUSES))
+        raise InvalidSetting(f"HttpRedirectCode must be one of {statuses}.")
+    if redirect.key is not None and redirect.prefix is not None:
+        raise InvalidSetting("A Redirect has ReplaceKeyWith or ReplaceKeyPrefixWith, but not both.")
 
 
 def validate_page_names(index: str, error: str) -> None:

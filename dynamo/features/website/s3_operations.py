@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Container
 from xml.etree import ElementTree
 
 from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
@@ -14,20 +13,16 @@ from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_verified_body
 from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
 from dynamo.features.website.rules import (
-    REDIRECT_STATUSES,
-    RULES_MAX,
     WEBSITE,
     Redirect,
     RedirectRule,
     Website,
     decode_site,
     encode_site,
-    validate_page_names,
 )
 from dynamo.http.errors import HttpResponse
 
 _REDIRECT_ALL_TAG = "RedirectAllRequestsTo"
-_HOST = re.compile(r"[0-9A-Za-z\[][!-~]{0,1023}")
 
 operations = Operations()
 
@@ -74,12 +69,9 @@ def _read_site(root: ElementTree.Element) -> Website:
         return Website(moved=redirect)
     index_page = _read_page_name(root, "IndexDocument", "Suffix")
     error_page = _read_page_name(root, "ErrorDocument", "Key")
-    validate_page_names(index_page, error_page)
     routing_rules = root.find("RoutingRules")
     if routing_rules is None:
         return Website(index_page, error_page)
-    if len(routing_rules) > RULES_MAX:
-        raise invalid_request(f"A site has at most {RULES_MAX} routing rules.")
     return Website(index_page, error_page, tuple(map(_read_rule, routing_rules)))
 
 
@@ -95,41 +87,31 @@ def _read_rule(rule: ElementTree.Element) -> RedirectRule:
     condition = rule.find("Condition")
     if target is None or not len(target):
         raise malformed_xml("A RoutingRule needs a Redirect that changes something.")
-    replace_tags = "ReplaceKeyWith", "ReplaceKeyPrefixWith"
     redirect = _read_redirect(target)
-    if redirect.key is not None and redirect.prefix is not None:
-        raise invalid_request("A Redirect has {} or {}, but not both.".format(*replace_tags))
     if condition is None:
         return RedirectRule(redirect)
-    error_status = _read_status(condition, "HttpErrorCodeReturnedEquals", (403, 404), "403 or 404")
+    error_status = _read_status(condition, "HttpErrorCodeReturnedEquals")
     return RedirectRule(redirect, child_text(condition, "KeyPrefixEquals"), error_status)
 
 
 def _read_redirect(target: ElementTree.Element) -> Redirect:
     host = child_text(target, "HostName") or ""
     protocol = child_text(target, "Protocol") or ""
-    if host and (not _HOST.fullmatch(host) or "://" in host):
-        raise invalid_argument("A HostName looks like example.com, without a protocol.")
-    if protocol not in ("", "http", "https"):
-        raise invalid_request("The Protocol must be http or https.")
-    statuses = ", ".join(map(str, REDIRECT_STATUSES))
     return Redirect(
         host,
         protocol,
         key=child_text(target, "ReplaceKeyWith"),
         prefix=child_text(target, "ReplaceKeyPrefixWith"),
-        status=_read_status(target, "HttpRedirectCode", REDIRECT_STATUSES, f"one of {statuses}"),
+        status=_read_status(target, "HttpRedirectCode"),
     )
 
 
-def _read_status(
-    parent: ElementTree.Element, name: str, allowed_statuses: Container[int], description: str
-) -> int | None:
+def _read_status(parent: ElementTree.Element, name: str) -> int | None:
     text = child_text(parent, name)
     if text is None:
         return None
-    if not re.fullmatch(r"\s*[0-9]{3}\s*", text) or int(text) not in allowed_statuses:
-        raise invalid_request(f"{name} must be {description}.")
+    if not re.fullmatch(r"\s*[0-9]{3}\s*", text):
+        raise invalid_request(f"{name} must be an HTTP status.")
     return int(text)
 
 

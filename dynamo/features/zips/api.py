@@ -15,7 +15,13 @@ from dynamo.features.zips.service import ZipStreamer, folder_name
 from dynamo.http.chunked_response import ChunkedResponse
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
+from dynamo.http.route_description import (
+    READ_ONLY,
+    ParameterTypes,
+    ResponseSpec,
+    describe,
+    documented,
+)
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.names import check_key, check_prefix, decode_bucket, encode_segment
@@ -78,6 +84,7 @@ class ZipsApi:
         body={"application/x-www-form-urlencoded": _ZipChoiceJson},
         responses={200: _ZIP},
         errors=(NoSuchFile,),
+        unaudited=READ_ONLY,
     )
     async def zip_files(self, request: Request, bucket: str) -> None:
         """Download selected files and subfolders as a zip file."""

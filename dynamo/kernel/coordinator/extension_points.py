@@ -5,7 +5,7 @@ A request that needs an interface without an implementation is rejected.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import NamedTuple, Protocol, TypeVar
 
 import attrs
@@ -23,10 +23,11 @@ from dynamo.kernel.coordinator.requests import (
     WriteResult,
 )
 from dynamo.kernel.coordinator.write_request import WriteRequest
-from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.conditions import Condition
 from dynamo.kernel.model.formats.parts import Part
 from dynamo.kernel.model.record import Record, RecordId, Version
+from dynamo.text.setting_changes import ChangeWarning, SettingChange
 
 T = TypeVar("T")
 
@@ -112,6 +113,24 @@ class BucketDeletionGuard(Protocol):
         deleted."""
 
 
+class SettingsReview(Protocol):
+    """Judges changes of a bucket's settings. Implemented by `dynamo.features.bucket_settings`.
+
+    `old` is None for a new bucket.
+    """
+
+    def check(self, name: str, old: BucketProperties, documents: Mapping[str, str]) -> None:
+        """Raise `CallersFault` if a request may not write these configuration entries."""
+
+    def list_changes(
+        self, old: BucketProperties | None, new: BucketProperties
+    ) -> list[SettingChange]: ...
+
+    def list_warnings(
+        self, name: str, old: BucketProperties | None, new: BucketProperties
+    ) -> list[ChangeWarning]: ...
+
+
 class Cipher(Protocol):
     """Encryption at rest. Implemented by `dynamo.features.encryption`."""
 
@@ -166,6 +185,7 @@ class CoordinatorExtensions:
     conditional: ConditionalWrites | None = None
     quotas: QuotaCheck | None = None
     locks: BucketDeletionGuard | None = None
+    settings: SettingsReview | None = None
     cipher: Cipher | None = None
     coded: ErasureCodedReader | None = None
 

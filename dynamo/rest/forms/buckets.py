@@ -13,6 +13,7 @@ from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.rest.bucket_editor import BucketEditor
 from dynamo.rest.forms.fields import (
     MULTIPART,
     Success,
@@ -49,12 +50,7 @@ class BucketFormRoutes:
         request.audit_note = AuditNote(target=name, is_change=True)
         permissions_of(request).require_create_bucket(name)
         properties = BucketProperties(owner=permissions_of(request).owner_of_new_bucket())
-        node, _ = await self.coordinator.create_bucket(
-            name,
-            properties,
-            attempt=read_idempotent_attempt(request),
-            client_left=request.check_client_left,
-        )
+        node = await BucketEditor(self.coordinator, request, name).create(properties)
         return form_response(Success("Success", host_of(node)))
 
     @app.route("/delete/bucket/", methods=["POST"])

@@ -13,7 +13,7 @@ import msgspec
 from dynamo.errors import FileExists, NoSuchBucket, NoSuchFile, ResultReplaced, TooManyVersions
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request import AuditNote, Request
-from dynamo.http.route_description import describe
+from dynamo.http.route_description import FILE_DELETE, FILE_WRITE, READ_ONLY, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions
@@ -98,6 +98,7 @@ class FileFormRoutes:
         body={MULTIPART: _CreateForm},
         responses={200: _WrittenJson},
         errors=(FileExists, *_WRITE_ERRORS),
+        unaudited=FILE_WRITE,
     )
     async def create_file(self, request: Request) -> HttpResponse:
         """Store a file that does not exist yet."""
@@ -111,6 +112,7 @@ class FileFormRoutes:
         body={MULTIPART: _UpdateForm},
         responses={200: _WrittenJson},
         errors=(*_WRITE_ERRORS, NoSuchFile),
+        unaudited=FILE_WRITE,
     )
     async def update_file(self, request: Request) -> HttpResponse:
         """Replace a file that exists."""
@@ -124,6 +126,7 @@ class FileFormRoutes:
         body={MULTIPART: _DeleteForm},
         responses={200: Success},
         errors=(*_WRITE_ERRORS, NoSuchFile),
+        unaudited=FILE_DELETE,
     )
     async def delete_file(self, request: Request) -> HttpResponse:
         """Delete a file that exists."""
@@ -154,6 +157,7 @@ class FileFormRoutes:
         body={MULTIPART: _FileForm},
         responses={200: _FoundFileJson},
         errors=(NoSuchBucket, NoSuchFile),
+        unaudited=READ_ONLY,
     )
     async def read_file(self, request: Request) -> HttpResponse:
         """Get the context, the vector clocks and the URL of a file, and list its siblings."""

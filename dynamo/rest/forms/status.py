@@ -8,7 +8,7 @@ import attrs
 
 from dynamo.http.errors import JSON, HttpResponse
 from dynamo.http.request import Request
-from dynamo.http.route_description import ResponseSpec, describe
+from dynamo.http.route_description import READ_ONLY, ResponseSpec, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.hosts import host_of, members_by_host
 from dynamo.kernel.interfaces import ClusterView
@@ -28,6 +28,7 @@ class StatusFormRoutes:
         "Forms",
         needs="any key",
         responses={200: ResponseSpec(_MEMBERS, "The state of each node, by name.")},
+        unaudited=READ_ONLY,
     )
     async def get_status(self, request: Request) -> HttpResponse:
         """List the nodes and whether they are up."""

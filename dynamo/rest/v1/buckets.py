@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated, Literal
+from typing import Literal
 
 import attrs
 import msgspec
@@ -17,77 +17,27 @@ from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotal
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.hosts import host_of
-from dynamo.kernel.model.bucket import Bucket, BucketProperties
-from dynamo.kernel.model.formats.versions import has_versions
+from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.names import decode_bucket
 from dynamo.rest.bucket_body import reject_bucket_options
+from dynamo.rest.bucket_editor import BucketEditor
+from dynamo.rest.bucket_properties import BucketChangeJson
 from dynamo.rest.json_body import read_json
 from dynamo.rest.object_response import COORDINATOR_HEADER, Headers, encode_header_value
 from dynamo.rest.parameters import (
     IDEMPOTENCY_HEADER,
     NO_PARAMETERS,
-    ReplicaCountParam,
     Timestamp,
     read_idempotent_attempt,
     read_query,
 )
 from dynamo.rest.permissions import permissions_of
+from dynamo.text.setting_changes import ChangeWarning
 from dynamo.text.timestamps import timestamp
-from dynamo.text.values import SIZE
 
 _PURGE: ParameterTypes = {
     "purge": documented(bool, "Free the data immediately, so that it cannot be restored.")
 }
-_Bytes = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1, description="a number of bytes"), SIZE]
-
-
-class _BucketChangeJson(msgspec.Struct, forbid_unknown_fields=True):
-    """The properties to change. Null resets one to its default; omitted ones are unchanged."""
-
-    n: ReplicaCountParam | UnsetType | None = UNSET
-    """The replication factor."""
-
-    r: ReplicaCountParam | Literal["quorum"] | UnsetType | None = UNSET
-    """The read quorum: replicas that must respond to a read."""
-
-    w: ReplicaCountParam | Literal["quorum"] | UnsetType | None = UNSET
-    """The write quorum: replicas that must acknowledge a write."""
-
-    conflicts: Literal["siblings", "latest"] | UnsetType | None = UNSET
-    """Conflict resolution: keep concurrent writes as `siblings`, or last-write-wins (`latest`)."""
-
-    quorum: Literal["sloppy", "strict"] | UnsetType | None = UNSET
-    """`strict` counts only the key's owners; `sloppy` also counts fallback nodes."""
-
-    public: Literal["read", "list"] | UnsetType | None = UNSET
-    """The permission granted to anonymous clients. `list` includes `read`."""
-
-    max_bytes: _Bytes | UnsetType | None = UNSET
-    """The bucket's quota in bytes."""
-
-    def apply_to(self, current: BucketProperties) -> BucketProperties:
-        """Return the properties with these changes. Raise `BadRequest` if they conflict."""
-        changes = {
-            name: value
-            for name, value in msgspec.structs.asdict(self).items()
-            if value is not UNSET
-        }
-        if has_versions(current) and self.conflicts == "siblings" != current.conflicts:
-            raise BadRequest(
-                "bad_properties",
-                "A bucket with versioning cannot keep siblings.",
-            )
-        if self.conflicts is None:
-            changes["conflicts"] = "latest" if has_versions(current) else "siblings"
-        updated = msgspec.structs.replace(current, **changes)
-        for name, size in (("r", updated.r), ("w", updated.w)):
-            if isinstance(size, int) and updated.n is not None and size > updated.n:
-                raise BadRequest(
-                    "bad_properties",
-                    f"The bucket would have {name} = {size} and n = {updated.n}, but {name} cannot "
-                    "be more than n. Set both in one request.",
-                )
-        return updated
 
 
 class _BucketJson(msgspec.Struct):
@@ -104,6 +54,12 @@ class _BucketJson(msgspec.Struct):
     max_bytes: int | None
     undeleted: bool | UnsetType = UNSET
     """Present if the bucket was undeleted, which prevents a rollback to releases before 0.5.0."""
+
+
+class _ChangedBucketJson(_BucketJson):
+    """A bucket after a change."""
+
+    warnings: list[ChangeWarning] | UnsetType = UNSET
 
 
 class _CountedBucketJson(_BucketJson):
@@ -150,10 +106,12 @@ class BucketsApi:
         "Buckets",
         needs="make bucket",
         headers=IDEMPOTENCY_HEADER,
-        body=_BucketChangeJson,
+        body=BucketChangeJson,
         responses={
-            200: ResponseSpec(_BucketJson, "The existing bucket was updated.", COORDINATOR_HEADER),
-            201: ResponseSpec(_BucketJson, "The bucket was created.", COORDINATOR_HEADER),
+            200: ResponseSpec(
+                _ChangedBucketJson, "The existing bucket was updated.", COORDINATOR_HEADER
+            ),
+            201: ResponseSpec(_ChangedBucketJson, "The bucket was created.", COORDINATOR_HEADER),
         },
         errors=(TooManyBuckets, BucketExists, ResultReplaced, SettingsFull),
     )
@@ -161,28 +119,14 @@ class BucketsApi:
         """Create a bucket, or update the given properties."""
         name = decode_bucket(bucket)
         change = await read_json(
-            request, _BucketChangeJson, code="bad_properties", label="bucket's properties"
+            request, BucketChangeJson, code="bad_properties", label="bucket's properties"
         )
-        properties = change.apply_to(
-            BucketProperties(owner=permissions_of(request).owner_of_new_bucket())
+        node, stored_bucket, is_new = await BucketEditor(self.coordinator, request, name).put(
+            change
         )
-        if properties.public:
-            permissions_of(request).require("ShareBucket", name)
-
-        def check_client_left() -> bool:
-            # Another client may have created the bucket since the first check.
-            permissions_of(request).require_create_bucket(name)
-            return request.check_client_left()
-
-        node, stored_bucket, is_new = await self.coordinator.put_bucket(
-            name,
-            properties,
-            edit=change.apply_to,
-            attempt=read_idempotent_attempt(request),
-            client_left=check_client_left,
-        )
-        headers = _coordinator_headers(node)
-        return json_response(_bucket_json(stored_bucket), 201 if is_new else 200, headers)
+        content = _ChangedBucketJson(*msgspec.structs.astuple(_bucket_json(stored_bucket)))
+        content.warnings = list(request.warnings) or UNSET
+        return json_response(content, 201 if is_new else 200, _coordinator_headers(node))
 
     @app.route("/v1/buckets/<bucket>", methods=["GET"])
     @describe("Buckets", needs="see bucket", responses={200: _CountedBucketJson})

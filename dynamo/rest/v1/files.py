@@ -16,7 +16,14 @@ from dynamo.errors import (
 )
 from dynamo.http.errors import HttpResponse, error_response, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
+from dynamo.http.route_description import (
+    FILE_DELETE,
+    FILE_WRITE,
+    ParameterTypes,
+    ResponseSpec,
+    describe,
+    documented,
+)
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import PutRequest
@@ -108,6 +115,7 @@ class FilesApi:
         body={OCTET_STREAM: Binary},
         responses={200: ResponseSpec(_StoredFileJson, headers={**ETAG_HEADER, **NODE_HEADERS})},
         errors=(NoSuchFile, *_WRITE_ERRORS),
+        unaudited=FILE_WRITE,
     )
     async def put_object(self, request: Request, bucket: str, key: str) -> HttpResponse:
         """Store a file.
@@ -156,6 +164,7 @@ class FilesApi:
             204: ResponseSpec(None, "The file was deleted, or did not exist.", NODE_HEADERS)
         },
         errors=(NoSuchFile, *_WRITE_ERRORS),
+        unaudited=FILE_DELETE,
     )
     async def delete_object(self, request: Request, bucket: str, key: str) -> HttpResponse:
         """Delete a file."""

@@ -18,7 +18,7 @@ from dynamo.client.login import read_login, read_piped_line, store_login
 from dynamo.client.node_client import NodeClient, quote_segment
 from dynamo.client.option_types import DURATION
 from dynamo.client.paths import STORED_PATH, StoredPath, parse_path
-from dynamo.client.session import Session, confirm, with_cluster, with_yes_option
+from dynamo.client.session import Session, confirm, warn, with_cluster, with_yes_option
 from dynamo.client.terminal import print_table
 from dynamo.features.access.commands.key_import import import_keys
 from dynamo.features.access.commands.key_lookup import (
@@ -29,6 +29,7 @@ from dynamo.features.access.commands.key_lookup import (
     find_key,
 )
 from dynamo.features.access.commands.key_policy import check, policy
+from dynamo.features.access.rules.grant_review import list_grant_warnings
 from dynamo.text.keys import join_id_and_secret
 from dynamo.text.phrases import (
     escape_control_chars,
@@ -364,6 +365,8 @@ def _add_grants(client: NodeClient, key_id: str, grants: Iterable[tuple[StoredPa
     for target, right in grants:
         path = _grants_path(client, target.bucket, key_id)
         client.request("PUT", path, body={"right": right, "prefix": target.key or None})
+        for warning in list_grant_warnings(target.bucket, target.key):
+            warn(escape_control_chars(warning.message))
 
 
 def _grants_path(client: NodeClient, bucket: str, key_id: str) -> str:

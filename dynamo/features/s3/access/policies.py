@@ -6,17 +6,12 @@ from typing import get_args
 
 import msgspec
 
-from dynamo.features.access.new_policy import (
-    enforce_public_access_block,
-    require_storable,
-)
 from dynamo.features.access.rules.acl import Ownership
 from dynamo.features.access.rules.bucket_rules import (
     BLOCK,
     OWNERSHIP,
     POLICY,
     PublicAccessBlock,
-    parse_new_policy,
     rules_from_properties,
     rules_of,
 )
@@ -60,14 +55,9 @@ async def put_policy(store: S3Store, call: S3Call) -> HttpResponse:
         policy_json = decode_text(await read_verified_body(store, call))
     except BadText as error:
         raise S3Error(400, "MalformedPolicy", f"The policy {error}.") from None
-    policy = parse_new_policy(policy_json, call.bucket)
-    require_storable(policy, store.coordinator.buckets)
-
-    def edit(properties: BucketProperties) -> dict[str, str]:
-        enforce_public_access_block(policy, call.bucket, properties)
-        return {POLICY: policy_json}
-
-    await change_configuration(store, call, edit)
+    if not policy_json:
+        raise S3Error(400, "MalformedPolicy", "The policy is empty.")
+    await change_configuration(store, call, {POLICY: policy_json})
     return HttpResponse(204, [])
 
 

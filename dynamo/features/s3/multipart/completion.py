@@ -47,6 +47,7 @@ from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
 from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.http.errors import HttpResponse
+from dynamo.http.route_description import FILE_WRITE
 from dynamo.kernel.coordinator.client_disconnects import run_shielded
 from dynamo.kernel.coordinator.requests import STRICT, PutRequest, Upload, WriteResult
 from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX, SYSTEM_META_PREFIX
@@ -83,7 +84,7 @@ class _ListedPart:
     """Checksums by algorithm, in base64."""
 
 
-@operations.route("POST /bucket/key?uploadId", "PutObject")
+@operations.route("POST /bucket/key?uploadId", "PutObject", unaudited=FILE_WRITE)
 async def complete_upload(store: S3Store, call: S3Call) -> HttpResponse:
     """Assemble the object from the listed parts.
 
@@ -239,7 +240,7 @@ async def _claim_and_write(
     return write_result
 
 
-@operations.route("DELETE /bucket/key?uploadId", "AbortMultipartUpload")
+@operations.route("DELETE /bucket/key?uploadId", "AbortMultipartUpload", unaudited=FILE_WRITE)
 async def abort_upload(store: S3Store, call: S3Call) -> HttpResponse:
     """Delete an upload and its parts. A retry of the same request succeeds again."""
     call.access.require("write", call.bucket, call.key)

@@ -28,6 +28,7 @@ from dynamo.features.s3.uploads import DEFAULT_TYPE
 from dynamo.features.s3.xml import element, xml_response
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request_body import BufferedBody
+from dynamo.http.route_description import FILE_WRITE
 from dynamo.kernel.coordinator.requests import STRICT, PutRequest, Upload
 from dynamo.kernel.model.formats.upload_names import make_upload_id, marker_key
 from dynamo.rest.parameters import read_idempotent_attempt
@@ -35,7 +36,7 @@ from dynamo.rest.parameters import read_idempotent_attempt
 operations = Operations()
 
 
-@operations.route("POST /bucket/key?uploads", "PutObject")
+@operations.route("POST /bucket/key?uploads", "PutObject", unaudited=FILE_WRITE)
 async def create_upload(store: S3Store, call: S3Call) -> HttpResponse:
     """Start a multipart upload. A retry of the same request returns the same upload id."""
     meta = authorize_creation(call)

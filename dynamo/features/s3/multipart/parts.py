@@ -31,6 +31,7 @@ from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_upload
 from dynamo.http.errors import HttpResponse
+from dynamo.http.route_description import FILE_WRITE
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, FILE_BYTES_MAX, StreamedBody
 from dynamo.kernel.coordinator.client_disconnects import require_client
 from dynamo.kernel.coordinator.requests import Upload
@@ -44,7 +45,7 @@ _RANGE = re.compile(r"bytes=([0-9]{1,18})-([0-9]{1,18})")
 operations = Operations()
 
 
-@operations.route("PUT /bucket/key?partNumber&uploadId", "PutObject")
+@operations.route("PUT /bucket/key?partNumber&uploadId", "PutObject", unaudited=FILE_WRITE)
 async def put_part(store: S3Store, call: S3Call) -> HttpResponse:
     """Store one part. A part that is sent again replaces the earlier one."""
 

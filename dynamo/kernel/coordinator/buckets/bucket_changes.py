@@ -277,6 +277,18 @@ class BucketCoordinator:
 
         await self._change_by_ballot(bucket, derive, deadline, never_disconnects)
 
+    async def check_change(self, bucket: Bucket, properties: BucketProperties) -> Bucket:
+        """Return the state that a creation or update would store, or raise as it would."""
+        check_configuration_size(properties)
+        if bucket.exists:
+            await self._guard_replication_drop(bucket, properties)
+            new_state = bucket.change(bucket.stamp, properties)
+        else:
+            check_generation_limit(bucket)
+            new_state = bucket.create(bucket.stamp, self.stamps.wall_ms(), properties)
+        self._check_limits(bucket, new_state)
+        return new_state
+
     async def delete(
         self,
         name: str,

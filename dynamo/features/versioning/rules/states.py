@@ -1,0 +1,16 @@
+"""The names that `/v1` has for the states of versioning."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from dynamo.features.versioning.rules.file_versions import versioning_of
+from dynamo.kernel.model.bucket import BucketProperties
+
+Versioning = Literal["off", "on", "paused"]
+
+STATES: dict[str, Versioning] = {"": "off", "Enabled": "on", "Suspended": "paused"}
+
+
+def versioning_state(properties: BucketProperties) -> Versioning:
+    return STATES[versioning_of(properties)]
