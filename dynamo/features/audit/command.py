@@ -99,12 +99,8 @@ def command(
         if len(entries) >= limit:
             break
     if not session.as_json:
-        if entries and values:
-            _print_with_values(entries, now)
-        elif entries:
-            print_table(
-                COLUMNS, [_format_row(entry, now) for entry in entries], wrapped="BY ACTION TARGET"
-            )
+        if entries:
+            _print_entries(entries, now, with_values=values)
         else:
             advice = " For a prefix, end the path with a slash." * bool(
                 target and not target.is_folder
@@ -133,7 +129,11 @@ def _read_time(option: str, text: str, now: float) -> str:
         raise Failure(f"--{option} {text!r} {error}.", EXIT_USAGE) from None
 
 
-def _print_with_values(entries: Iterable[Mapping[str, Any]], now: float) -> None:
+def _print_entries(entries: Iterable[Mapping[str, Any]], now: float, *, with_values: bool) -> None:
+    if not with_values:
+        rows = [_format_row(entry, now) for entry in entries]
+        print_table(COLUMNS, rows, wrapped="BY ACTION TARGET")
+        return
     for entry in entries:
         lines = ["  ".join(_format_row(entry, now))]
         lines += [f"    {_format_change(change)}" for change in entry.get("changes", ())]
