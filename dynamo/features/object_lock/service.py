@@ -14,13 +14,14 @@ from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.store import find_version
 from dynamo.features.s3.stored_objects import authorize_not_found
 from dynamo.features.versioning.version_changes import update_attributes
-from dynamo.http.request import Request
+from dynamo.http.request import AuditNote, Request
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, Attempt
 from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD, RETENTION
 from dynamo.kernel.model.formats.versions import supports_object_lock
 from dynamo.kernel.model.record import Version
+from dynamo.text.setting_changes import SettingChange
 
 
 class NoObjectLock(CallersFault):
@@ -88,7 +89,7 @@ class VersionLocks:
                     access.arguments, lock_mode=retention.mode, retain_until_ms=retention.until_ms
                 )
             )
-        version_id, _ = await self._find("PutObjectRetention")
+        version_id = await self._begin_change("PutObjectRetention")
         if bypass:
             access.require("BypassGovernanceRetention", self.bucket, self.key)
         now_ms = self.coordinator.wall_ms()
@@ -99,6 +100,9 @@ class VersionLocks:
             old = retention_of(version)
             if old is not None and not can_change_retention(old, retention, now_ms, bypass=bypass):
                 raise RetentionLocked(old)
+            self.request.record_change(
+                SettingChange("retention", _audit_value(old), _audit_value(retention))
+            )
             return {RETENTION: "" if retention is None else retention.encode()}
 
         return await self._update(version_id, edit, attempt)
@@ -107,12 +111,24 @@ class VersionLocks:
         status = "ON" if is_on else "OFF"
         access = access_of(self.request)
         access.set_arguments(replace(access.arguments, legal_hold=status))
-        version_id, _ = await self._find("PutObjectLegalHold")
+        version_id = await self._begin_change("PutObjectLegalHold")
 
         def edit(version: Version) -> dict[str, str]:
+            was_on = text_of(version.notes, LEGAL_HOLD) == "ON"
+            self.request.record_change(SettingChange("legal_hold", was_on, is_on))
             return {LEGAL_HOLD: status}
 
         return await self._update(version_id, edit, attempt)
+
+    async def _begin_change(self, action: str) -> str:
+        """Authorize a change, name it in the audit log, and return the ID of its version."""
+        note = AuditNote(
+            action, f"{self.bucket}/{self.key}", is_change=True, version_id=self.version_id
+        )
+        self.request.audit_note = note
+        version_id, _ = await self._find(action)
+        self.request.audit_note = replace(note, version_id=version_id)
+        return version_id
 
     async def _find(self, action: str) -> tuple[str, Version]:
         """Read the version, and authorize `action` against its ACL and tags."""
@@ -142,3 +158,7 @@ class VersionLocks:
             attempt=attempt,
             client_left=self.request.check_client_left,
         )
+
+
+def _audit_value(retention: Retention | None) -> dict[str, str] | None:
+    return None if retention is None else {"mode": retention.mode, "until": retention.until}
