@@ -15,6 +15,7 @@ from dynamo.client.session import Session
 SECTIONS = {
     "Monitoring": ("status", "doctor", "watch", "trace", "audit", "where"),
     "Files": ("ls", "cat", "cp", "rm", "versions", "restore", "link", "bucket", "connect"),
+    "Object lock": ("retention", "legal-hold"),
     "Configuration": ("apply",),
     "Backup and replication": ("backup", "snapshot", "mirror", "remote", "aside"),
     "Events": ("webhook",),
@@ -36,12 +37,14 @@ MODULES = {
     "disk": "dynamo.features.disks.command",
     "issuer": "dynamo.features.identity.commands.issuer",
     "key": "dynamo.features.access.commands.key",
+    "legal-hold": "dynamo.features.object_lock.commands.legal_hold",
     "link": "dynamo.features.access.commands.link",
     "mirror": "dynamo.features.mirrors.commands.mirror",
     "orphans": "dynamo.features.erasure_coding.command",
     "rebuild": "dynamo.features.rebuild.command",
     "remote": "dynamo.features.mirrors.commands.remote",
     "restore": "dynamo.features.restore.command",
+    "retention": "dynamo.features.object_lock.commands.retention",
     "scrub": "dynamo.features.scrub.command",
     "secret": "dynamo.features.secret_rotation.command",
     "snapshot": "dynamo.features.snapshots.command",
@@ -53,6 +56,7 @@ MODULES = {
 """The modules of the subcommands that are not in `dynamo.cli.commands`."""
 
 EXTENSIONS = {
+    "bucket": "dynamo.cli.commands.bucket_protection",
     "key": "dynamo.features.identity.commands.trust",
     "ring": "dynamo.cli.commands.ring_replace",
 }

@@ -106,7 +106,7 @@ def _is_admin_path(path: str) -> bool:
     return (
         segments[:1] in ([segment] for segment in _ADMIN_SEGMENTS)
         or segments in (["ring"], ["ring", "plan"])
-        or (segments[:1] == ["buckets"] and segments[2:3] == ["keys"])
+        or (segments[:1] == ["buckets"] and segments[2:3] in (["keys"], ["access"]))
     )
 
 

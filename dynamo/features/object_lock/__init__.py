@@ -7,4 +7,5 @@ confirmation    asks before a command selects COMPLIANCE mode
 service         reads and changes the locks of a version, with their permission checks
 api             `/v1` routes for those locks
 s3_operations   `?object-lock`, `?retention`, `?legal-hold`, and the lock headers
+commands        `dynamo retention` and `dynamo legal-hold`
 """

@@ -5,12 +5,20 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+import click
+
 from dynamo.client.paths import StoredPath
 from dynamo.client.session import confirm
 from dynamo.features.object_lock.periods import format_default_retention, format_end, format_period
 from dynamo.text.phrases import escape_control_chars
 
 Json = Mapping[str, Any]
+
+with_mode_option = click.option(
+    "--mode",
+    type=click.Choice(["GOVERNANCE", "COMPLIANCE"], case_sensitive=False),
+    help="Bucket owners can bypass governance mode. Nobody can undo compliance mode.",
+)
 
 
 def confirm_default_retention(

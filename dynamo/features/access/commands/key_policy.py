@@ -41,7 +41,7 @@ def policy(session: Session, key: str, file: BinaryIO | None, remove: bool) -> N
     if file is None:
         client.request("DELETE", path)
     else:
-        client.request("PUT", path, body=_read_policy(file))
+        client.request("PUT", path, body=parse_document(read_policy_file(file)))
         warn_if_open(client)
     stored_policy = find_key(client, access_key["id"])["policy"]
     if session.as_json:
@@ -60,16 +60,19 @@ def policy(session: Session, key: str, file: BinaryIO | None, remove: bool) -> N
         click.echo(f"The key keeps these grants: {escape_control_chars(grants)}", err=True)
 
 
-def _read_policy(file: BinaryIO) -> dict[str, Any]:
+def read_policy_file(file: BinaryIO) -> str:
+    """Return the text of a policy. Raise `Failure` unless it is a JSON object."""
     data = file.read(POLICY_BYTES_MAX + 1)
     if len(data) > POLICY_BYTES_MAX:
         raise Failure(f"A policy has at most {POLICY_BYTES_MAX} bytes.", EXIT_USAGE)
     try:
-        return parse_document(decode_text(data))
+        text = decode_text(data)
+        parse_document(text)
     except BadText as error:
         raise Failure(f"The policy {error}.", EXIT_USAGE) from None
     except PolicyError as error:
         raise Failure(str(error), EXIT_USAGE) from None
+    return text
 
 
 def _print_warnings(key_policy: Json | None) -> None:

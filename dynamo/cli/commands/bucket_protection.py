@@ -1,0 +1,170 @@
+"""The subcommands `dynamo bucket lock`, `policy` and `access`."""
+
+from __future__ import annotations
+
+import json
+from typing import Any, BinaryIO
+
+import click
+
+from dynamo.client.change_warnings import print_warnings
+from dynamo.client.failure import EXIT_DENIED, Failure
+from dynamo.client.node_client import NodeClient, quote_segment
+from dynamo.client.option_types import QuantityType
+from dynamo.client.paths import BUCKET_NAME
+from dynamo.client.session import (
+    Session,
+    confirm_or_warn,
+    warn,
+    with_cluster,
+    with_yes_option,
+)
+from dynamo.client.terminal import print_text
+from dynamo.features.access.commands.key_lookup import warn_if_open
+from dynamo.features.access.commands.key_policy import read_policy_file
+from dynamo.features.object_lock.confirmation import confirm_default_retention, with_mode_option
+from dynamo.features.object_lock.periods import format_default_retention, read_period
+from dynamo.text.phrases import escape_control_chars, format_access_key
+
+Json = dict[str, Any]
+
+
+@click.command("lock")
+@click.argument("name", type=BUCKET_NAME)
+@click.option("--enable", is_flag=True, help="Enable object lock. --mode implies this.")
+@with_mode_option
+@click.option(
+    "--for",
+    "period",
+    type=QuantityType("time", read_period),
+    help="How long each new version is locked, such as 30d or 7y.",
+)
+@click.option("--no-default", is_flag=True, help="Stop locking new versions by default.")
+@with_yes_option
+@with_cluster
+def lock(session: Session, name: str, mode: str | None, period: Json | None, **flags: bool) -> None:
+    """Show or set a bucket's object lock and default retention.
+
+    Object lock switches versioning on, and neither can be switched off again. A default retention
+    applies only to later uploads. `dynamo retention` locks an existing file.
+    """
+    if (mode is None) != (period is None):
+        raise click.UsageError("A default retention needs both --mode and --for.")
+    if period and flags["no_default"]:
+        raise click.UsageError("Give either --mode and --for, or --no-default.")
+    change: Json = {"locks": True} if period or flags["enable"] else {}
+    if period or flags["no_default"]:
+        change["default_retention"] = period and {"mode": mode, **period}
+    client = session.client()
+    settings = client.request("GET", _bucket_route(name, "settings")).json()
+    if "default_retention" not in settings:
+        raise _older_release_failure("show a bucket's default retention")
+    if change:
+        settings |= _change_lock(client, name, settings, change, yes=flags["yes"])
+    if session.as_json:
+        click.echo(json.dumps({field: settings[field] for field in ("locks", "default_retention")}))
+    elif settings["locks"]:
+        default = format_default_retention(settings["default_retention"])
+        click.echo(f"Object lock is on. Default retention: {default}.")
+    else:
+        click.echo("Object lock is off.")
+
+
+def _change_lock(client: NodeClient, name: str, settings: Json, change: Json, *, yes: bool) -> Any:
+    """Preview a change, ask about what cannot be undone, and return the changed settings."""
+    path = _bucket_route(name, "settings")
+    if "locks" in change and settings["versioning"] != "on":
+        change = change | {"versioning": "on"}
+    try:
+        preview = client.request("PUT", path, body=change | {"dry_run": True}).json()
+    except Failure as failure:
+        if failure.code != "bad_body":
+            raise
+        raise _older_release_failure("set object lock, except through S3") from None
+    for warning in preview.get("warnings", ()):
+        message = escape_control_chars(warning["message"])
+        if warning["kind"] != "irreversible":
+            warn(message)
+        elif warning["setting"] != "default_retention":  # That one has its own question below.
+            confirm_or_warn(message, yes)
+    old_default = settings["default_retention"]
+    confirm_default_retention(name, old_default, change.get("default_retention"), yes=yes)
+    return client.request("PUT", path, body=change).json()
+
+
+@click.command("policy")
+@click.argument("name", type=BUCKET_NAME)
+@click.argument("file", type=click.File("rb"), required=False)
+@click.option("--remove", is_flag=True, help="Remove the policy. Grants stay.")
+@with_cluster
+def policy(session: Session, name: str, file: BinaryIO | None, remove: bool) -> None:
+    """Show, replace or remove the policy of a bucket.
+
+    FILE has the new policy as JSON; - is standard input.
+    """
+    if file is not None and remove:
+        raise click.UsageError("Give either FILE or --remove.")
+    client = session.client()
+    path = _bucket_route(name, "settings")
+    if file is None and not remove:
+        _print_policy(client.request("GET", path).json(), as_json=session.as_json)
+        return
+    text = None if file is None else read_policy_file(file)
+    response = client.request("PUT", path, body={"policy": text})
+    session.report_result(response, f"The policy is {'removed' if remove else 'set'}.")
+    print_warnings(response)
+    if not remove:
+        warn_if_open(client)
+
+
+def _print_policy(settings: Json, *, as_json: bool) -> None:
+    if "lifecycle" not in settings:
+        raise _older_release_failure("show a bucket's policy")
+    if "policy" not in settings:
+        raise Failure(
+            "You may not read this bucket's policy. That needs s3:GetBucketPolicy.", EXIT_DENIED
+        )
+    if as_json:
+        click.echo(json.dumps({"policy": settings["policy"]}))
+    elif settings["policy"] is None:
+        click.echo("The bucket has no policy.", err=True)
+    else:
+        click.echo(json.dumps(json.loads(settings["policy"]), indent=2))
+
+
+@click.command("access")
+@click.argument("name", type=BUCKET_NAME)
+@with_cluster
+def access(session: Session, name: str) -> None:
+    """Show who can use a bucket, given all grants and policies.
+
+    `dynamo key check` decides a single request, with values for its conditions.
+    """
+    try:
+        response = session.client().request("GET", _bucket_route(name, "access"))
+    except Failure as failure:
+        if failure.code != "no_such_route":
+            raise
+        raise _older_release_failure("show who can use a bucket") from None
+    if session.as_json:
+        session.print_response(response)
+        return
+    report = response.json()
+    for client in report["clients"]:
+        key_id = client["key"]
+        print_text(format_access_key(key_id, client["name"]) if key_id else "Anonymous clients")
+        for sentence in client["summary"]:
+            print_text(sentence, prefix="  ")
+    for note in report["notes"]:
+        print_text(note)
+
+
+def _bucket_route(name: str, route: str) -> str:
+    return f"/v1/buckets/{quote_segment(name)}/{route}"
+
+
+def _older_release_failure(activity: str) -> Failure:
+    return Failure(f"This node's release cannot {activity}. Upgrade it first.")
+
+
+SUBCOMMANDS = (lock, policy, access)

@@ -1,0 +1,1 @@
+"""The subcommands `dynamo retention` and `dynamo legal-hold`."""

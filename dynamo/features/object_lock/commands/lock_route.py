@@ -1,0 +1,45 @@
+"""Requests for one lock of a version."""
+
+from __future__ import annotations
+
+from typing import Literal, NamedTuple
+
+import click
+
+from dynamo.client.failure import Failure
+from dynamo.client.node_client import NodeAnswer, NodeClient, quote_segment
+from dynamo.client.paths import StoredPath
+
+with_version_option = click.option(
+    "--version", metavar="ID", help="A version from `dynamo versions`, instead of the current one."
+)
+
+
+class LockRoute(NamedTuple):
+    client: NodeClient
+    lock: Literal["retention", "legal-hold"]
+    file: StoredPath
+    version_id: str | None
+
+    def request(self, method: str, body: object = None) -> NodeAnswer:
+        bucket, key = map(quote_segment, self.file)
+        query = {} if self.version_id is None else {"version": self.version_id}
+        try:
+            return self.client.request(
+                method, f"/v1/buckets/{bucket}/{self.lock}/{key}", query, body=body
+            )
+        except Failure as failure:
+            if failure.code != "no_such_route":
+                raise
+            raise Failure(
+                "This node's release has locks only in its S3 API. Upgrade it, or use an S3 client."
+            ) from None
+
+    def pin_version(self) -> LockRoute:
+        """Name the current version, so that an upload during a prompt is not locked instead."""
+        try:
+            return self._replace(version_id=self.request("GET").json()["version"])
+        except Failure as failure:
+            if not failure.is_refusal:
+                raise
+            return self  # A key may be allowed to set a lock that it cannot read.
