@@ -32,11 +32,12 @@ class CommandedS3Cluster(S3Cluster):
         """The method, target and body of each request of the last command."""
         self.before_request: Callable[[str, str, bytes], object] = lambda *_: None
         self.is_reachable = True
+        self.wall_clock: Callable[[], float] = self.reactor.seconds
 
     def dynamo(self, line: str, stdin: str | bytes = "", key: str = "", **variables: str) -> Result:
         """Run a command line without its first word, as the admin or with `key`."""
         clock = self.reactor.seconds
-        session = Session(Timing(clock, self.cluster.pass_time, clock))
+        session = Session(Timing(clock, self.cluster.pass_time, self.wall_clock))
         node = f"http://{LOOPBACK}:{API_PORT}"  # Elsewhere, a credential needs TLS.
         session.login = NO_LOGIN._replace(node=node, key=key, admin_token="" if key else ADMIN)
         self.requests = []
