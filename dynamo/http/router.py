@@ -33,7 +33,15 @@ clients that half-close immediately. Routes that store files use a stricter limi
 PEER_ROUTES = "/peer/"
 
 HEALTH_PATHS = frozenset(
-    (b"/healthz", b"/readyz", b"/metrics", b"/v1/problems", b"/peer/hello", b"/peer/state")
+    (
+        b"/healthz",
+        b"/readyz",
+        b"/metrics",
+        b"/v1/problems",
+        b"/v1/cluster/health",
+        b"/peer/hello",
+        b"/peer/state",
+    )
 ) | {
     b"/minio/health/" + check + slash
     for check in (b"live", b"ready", b"cluster", b"cluster/read")

@@ -20,6 +20,7 @@ from dynamo.features.secret_rotation import messages as secret_rotation
 from dynamo.features.shared_settings import messages as shared_settings
 from dynamo.features.trace import messages as trace
 from dynamo.kernel.peers.message_table import MessageDecoderTable
+from dynamo.ops.health import messages as health
 
 PEER_MESSAGES = MessageDecoderTable(
     access.MESSAGES,
@@ -31,6 +32,7 @@ PEER_MESSAGES = MessageDecoderTable(
     disks.MESSAGES,
     feed.MESSAGES,
     first_release.MESSAGES,
+    health.MESSAGES,
     multicore.MESSAGES,
     rebuild.MESSAGES,
     rollback.MESSAGES,

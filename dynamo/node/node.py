@@ -104,6 +104,7 @@ class Node(Service):
             self.config.http.trusted_proxies,
             features.settings.inherited_access,
         )
+        self._ops.health.client_ports = self.client_ports
 
     def stopService(self) -> Deferred[None]:
         super().stopService()

@@ -8,6 +8,7 @@ from functools import partial
 from dynamo import __version__
 from dynamo.config import Config
 from dynamo.features.multicore.host_problems import HostProblemCollector
+from dynamo.features.snapshots.service import SnapshotHoldService
 from dynamo.http.certificates import ReloadingCertificate, SelfIssuedCertificate
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
@@ -26,6 +27,9 @@ from dynamo.ops.events.cluster_watch import ClusterStatePublisher
 from dynamo.ops.events.event_streams import EventStreamServer
 from dynamo.ops.events.events_api import EventsApi
 from dynamo.ops.gauges import kernel_gauges
+from dynamo.ops.health.api import HealthApi
+from dynamo.ops.health.messages import HealthRead
+from dynamo.ops.health.service import HealthCollector
 from dynamo.ops.problems.api import ProblemsApi
 from dynamo.ops.problems.examiner import HealthSnapshotter
 from dynamo.ops.problems.identity_problems import IdentityProblemSource
@@ -72,11 +76,14 @@ class NodeMonitoring:
             startup_sources=features.startup_sources,
         )
         self._problems = HostProblemCollector(features.processes, self.self_check)
+        self.health = HealthCollector(self.self_check, self._problems)
+        self._health_api = HealthApi(self.health, env.wall_clock)
+        kernel.replica.local.handlers[HealthRead] = self.health.handle_read
         view = cluster.view
         name = config.cluster.name
         self._notices = notices = ClusterNoticeCollector(view, env.reactor)
         cluster_watch = ClusterStatePublisher(
-            notices.events, view, self._problems, notices.receive, env.reactor
+            notices.events, view, self._problems, self._health_api, notices.receive, env.reactor
         )
         hello = {"node": host_of(view.name), "version": __version__, "cluster": name}
         boot_id = cluster.identity.boot
@@ -98,7 +105,8 @@ class NodeMonitoring:
         ring_changes = kernel.cluster.ring_changes
         notices = self._notices
         read_progress = partial(change_progress, kernel)
-        yield OperatorApi(kernel, config, self_check, requires_keys=self._requires_keys).app
+        holds = SnapshotHoldService(kernel)
+        yield OperatorApi(kernel, config, self_check, holds, requires_keys=self._requires_keys).app
         replica_count = config.replication.n
         yield RingApi(
             view,
@@ -112,6 +120,7 @@ class NodeMonitoring:
         ).app
         yield RedundancyApi(self_check.redundancy).app
         yield ProblemsApi(self._problems).app
+        yield self._health_api.app
         yield BackgroundApi(kernel.background.runner, self_check.processes).app
         yield EventsApi(notices.events, self.streams, notices.fetch_all, self_check.processes).app
         yield RingOverviewApi(view, env.reactor).app

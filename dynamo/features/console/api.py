@@ -18,6 +18,8 @@ from dynamo.http.errors import JSON, HttpResponse, NoSuchRoute, NotForS3, json_r
 from dynamo.http.request import Request
 from dynamo.http.route_description import ResponseSpec, describe, documented
 from dynamo.http.site import ApiRoutes
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.ops.cluster.routing_api import read_cluster_id
 from dynamo.rest.conditional_requests import is_not_modified
 from dynamo.rest.parameters import ETAG_HEADER, IF_NONE_MATCH_HEADER, NOT_MODIFIED
 
@@ -49,11 +51,14 @@ POLICY = (
 
 
 class _Greeting(msgspec.Struct, kw_only=True):
-    """The API's entry points. `node` and `cluster` are omitted for unauthenticated clients."""
+    """The API's entry points. Names and ids are omitted for unauthenticated clients."""
 
     service: str = "dynamo"
     node: str | UnsetType = UNSET
     cluster: str | UnsetType = UNSET
+    cluster_id: str | UnsetType = UNSET
+    """As in `/v1/cluster`."""
+
     openapi: str = "/openapi.json"
     """The path of the OpenAPI document."""
 
@@ -77,6 +82,8 @@ class ConsoleApi:
     """The node's name."""
 
     cluster: str
+    view: ClusterView | None = None
+    """None in the demo's load balancer, which is no member."""
 
     def __attrs_post_init__(self) -> None:
         read_files()  # An upgrade may replace the files while this node still runs.
@@ -122,6 +129,8 @@ class ConsoleApi:
     def _entry_points_response(self, request: Request) -> HttpResponse:
         is_anonymous = request.access.kind == "nobody"
         content = _Greeting() if is_anonymous else _Greeting(node=self.name, cluster=self.cluster)
+        if self.view is not None and not is_anonymous:
+            content.cluster_id = read_cluster_id(self.view)
         return json_response(content, headers=[_VARY_HEADER])
 
     @app.route("/console", methods=["GET"])

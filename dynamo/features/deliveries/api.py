@@ -14,6 +14,7 @@ from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
+from dynamo.http.shared_result import MAX_AGE_HEADER, SharedResult, read_max_age
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.metrics import Gauge
 
@@ -31,14 +32,19 @@ class DeliveriesApi:
     coordinator: Coordinator
     deliveries: DeliveryService
 
+    _statuses: SharedResult[list[DeliveryStatus]] = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._statuses = SharedResult(self.coordinator.clock, self.deliveries.read_statuses)
+
     app = ApiRoutes()
 
     @app.route("/v1/deliveries", methods=["GET"])
-    @describe("Changes", responses={200: _Deliveries})
+    @describe("Changes", headers=MAX_AGE_HEADER, responses={200: _Deliveries})
     async def list_all_deliveries(self, request: Request) -> HttpResponse:
         """Get the state of the webhooks and mirrors of all buckets."""
         await self.coordinator.list_buckets()  # Fails if this node has not joined yet.
-        return json_response(_Deliveries(await self.deliveries.read_statuses()))
+        return json_response(_Deliveries(await self._statuses.get(read_max_age(request))))
 
     @app.route("/v1/buckets/<bucket>/deliveries", methods=["GET"])
     @describe("Changes", needs="GetBucketNotification", responses={200: _Deliveries})

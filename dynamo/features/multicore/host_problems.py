@@ -99,7 +99,6 @@ class HostProblemCollector:
         if age >= STALE_S:
             self._peer_problems = {}
         if age >= REFRESH_S:
-            self.check.redundancy.refresh_soon()
             Deferred.fromCoroutine(self._try_fetching_peer_problems())
         if not self._peer_problems:
             return self.check.problems()

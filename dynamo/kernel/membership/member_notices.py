@@ -29,7 +29,7 @@ class HostEventReporter:
         self._running: dict[str, set[str]] = {host_of(me): {me}}
         """The processes of each host that are up."""
 
-        self._down_since: dict[str, float] = {}
+        self.down_since: dict[str, float] = {}
         """When each host that is down went down."""
 
         self._replaced: dict[str, tuple[float, set[str]]] = {}
@@ -53,7 +53,7 @@ class HostEventReporter:
         live_processes = self._running.setdefault(host, set())
         if member.is_running:
             is_only_process = not live_processes - {member.name}
-            down_since = self._down_since.pop(host, None)
+            down_since = self.down_since.pop(host, None)
             live_processes.add(member.name)
             self.died_at.pop(member.name, None)
             if change.event == "replaced" and self._claim_replacement_notice(member.name, now):
@@ -67,7 +67,7 @@ class HostEventReporter:
             return None
         live_processes.discard(member.name)
         if not live_processes:
-            self._down_since.setdefault(host, now)
+            self.down_since.setdefault(host, now)
         # `dynamo.ops.events.ring_notices` reports members that leave the ring.
         if old_record is None or not old_record.is_running or member.has_left:
             return None

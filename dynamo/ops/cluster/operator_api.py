@@ -14,6 +14,7 @@ from dynamo.http.errors import JSON, RETRY_AFTER, HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import ResponseSpec, describe
 from dynamo.http.shared_page import SharedPage
+from dynamo.http.shared_result import MAX_AGE_HEADER, SharedResult, read_max_age
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.coordinator.inspection import INSPECT_TIMEOUT_S, inspect_key
@@ -49,7 +50,8 @@ from dynamo.ops.cluster.roster import (
     list_rejecting_hosts,
     read_evicted_statuses,
 )
-from dynamo.ops.problems.self_check import SelfCheck
+from dynamo.ops.cluster.routing_api import read_cluster_id
+from dynamo.ops.problems.self_check import ProblemSource, SelfCheck
 from dynamo.ops.startup_log import security_warnings
 from dynamo.rest.permissions import permissions_of
 from dynamo.runtime.outcomes import gather_results
@@ -65,11 +67,21 @@ class OperatorApi:
     """The routes for operators. `requires_keys` is True if clients need an access key."""
 
     def __init__(
-        self, kernel: Kernel, config: Config, self_check: SelfCheck, *, requires_keys: bool
+        self,
+        kernel: Kernel,
+        config: Config,
+        self_check: SelfCheck,
+        holds: ProblemSource,
+        *,
+        requires_keys: bool,
     ) -> None:
         self.kernel = kernel
         self.view = kernel.cluster.view
         self.self_check = self_check
+        self._holds = holds
+        self._started_at = kernel.env.reactor.seconds()
+        self._handshakes = SharedResult(kernel.env.reactor, self.view.refresh)
+        self._capacity = SharedResult(kernel.env.reactor, self_check.capacity.report)
         self._requires_keys = requires_keys
         self._warnings = tuple(security_warnings(config, requires_keys=requires_keys))
         metrics_page = SharedPage(kernel.env.reactor, kernel.env.metrics.iter_text)
@@ -134,16 +146,16 @@ class OperatorApi:
         return HttpResponse(200, METRICS_HEADERS, await self.self_check.processes.metrics_page())
 
     @app.route("/v1/room", methods=["GET"])
-    @describe("Cluster", responses={200: RoomJson})
+    @describe("Cluster", headers=MAX_AGE_HEADER, responses={200: RoomJson})
     async def get_room(self, request: Request) -> HttpResponse:
         """Get the used and free capacity, the largest buckets, and a forecast."""
-        return json_response(await self.self_check.capacity.report())
+        return json_response(await self._capacity.get(read_max_age(request)))
 
     @app.route("/v1/cluster", methods=["GET"])
-    @describe("Cluster", responses={200: ClusterJson})
+    @describe("Cluster", headers=MAX_AGE_HEADER, responses={200: ClusterJson})
     async def get_cluster(self, request: Request) -> HttpResponse:
         """Get all known nodes, and the ring change in progress."""
-        await self.view.refresh()
+        await self._handshakes.get(read_max_age(request))
         ring = self.view.ring
         hosts = group_by_host(self.view.members())
         evicted_hosts = group_by_host(read_evicted_statuses(self.view))
@@ -164,8 +176,18 @@ class OperatorApi:
             evicted_members=[host_json(processes, ring) for processes in evicted_hosts.values()],
             mismatched=list_rejecting_hosts(self.view),
             isolation=describe_isolation(self.view) or UNSET,
+            cluster_id=read_cluster_id(self.view),
+            holds=[f"{hold.says} {hold.means}" for hold in self._holds.problems()],
+            evicted_down_since={host: self._find_down_time(host) for host in evicted_hosts},
         )
         return json_response(cluster_json)
+
+    def _find_down_time(self, host: str) -> str:
+        env = self.kernel.env
+        downtime_s = env.reactor.seconds() - self.view.notices.down_since.get(
+            host, self._started_at
+        )
+        return timestamp(int((env.wall_clock() - downtime_s) * 1000))
 
     def _last_backup(self) -> BackupAgeJson | None:
         if (backup := read_last_backup(self.kernel.storage.buckets.get(LAST_BACKUP))) is None:

@@ -98,6 +98,15 @@ class ClusterJson(msgspec.Struct):
     isolation: str | UnsetType = UNSET
     """If set, why this node is cut off from its cluster. The others then only seem to be down."""
 
+    cluster_id: str = ""
+    """Differs between clusters of the same name. It is empty until this node has joined one."""
+
+    holds: Sequence[str] = ()
+    """Sentences about a hold for snapshots, which delays ring changes and hints."""
+
+    evicted_down_since: dict[str, Timestamp] = {}
+    """For each of `evicted_members`, a time since which this node has not seen it up."""
+
 
 class ComparedPartitionJson(msgspec.Struct):
     """The anti-entropy status of a partition."""

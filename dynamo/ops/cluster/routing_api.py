@@ -46,6 +46,16 @@ class _BucketRingJson(msgspec.Struct):
     """For each partition, the positions of its owners in `addresses`."""
 
 
+def read_cluster_id(view: ClusterView) -> str:
+    """Return an id that a cluster keeps for life, or "" if this node has not joined one."""
+    return _hash_id(view.layout.lineage) if view.layout.version else ""
+
+
+def _hash_id(birth: int) -> str:
+    """Hide a lineage id, with which the oldest clusters sign context tokens."""
+    return blake2b(b"%d" % birth, digest_size=8).hexdigest()
+
+
 @attrs.define(eq=False)
 class RoutingApi:
     view: ClusterView
@@ -72,8 +82,7 @@ class RoutingApi:
             member.name: member.api for member in self.view.members() if self._is_serving(member)
         }
         bucket_ring = _BucketRingJson(
-            # The oldest clusters sign context tokens with their lineage id, so it is hashed.
-            cluster_id=blake2b(b"%d" % self.view.layout.birth, digest_size=8).hexdigest(),
+            cluster_id=_hash_id(self.view.layout.birth),
             bucket_id=bucket_record.bucket_id.hex(),
             n=bucket_record.properties.n or ring.copies,
             addresses=[addresses.get(member.name) for member in ring.members],

@@ -21,6 +21,7 @@ from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.ops.cluster.host_status import group_by_host
 from dynamo.ops.cluster.member_json import MemberJson, host_json, traffic_json
 from dynamo.ops.events.event_log import EventLog
+from dynamo.ops.health.api import HealthApi
 from dynamo.ops.problems.api import HostProblemProvider, problems_json
 
 ROUND_S = 2.0
@@ -39,6 +40,7 @@ class ClusterStatePublisher:
     log: EventLog
     view: Membership
     problems: HostProblemProvider
+    health: HealthApi
     receive_notices: Callable[[Iterable[NodeInfo]], None]
     """Adds the events that members report about themselves to the log."""
 
@@ -66,7 +68,9 @@ class ClusterStatePublisher:
         self._poll_ring()
         if self._publish_members():
             self.log.set_state("traffic", "", encode(traffic_json(self._hosts.values())))
-        self.log.set_state("problems", "", encode(problems_json(self.problems)))
+        own_problems = self.problems.latest()
+        self.log.set_state("problems", "", encode(problems_json(self.problems, own_problems)))
+        self.log.set_state("health", "", encode(self.health.poll(own_problems)))
         self._query_next_host_stats()
 
     def _poll_ring(self) -> None:

@@ -77,6 +77,7 @@ class EventsApi:
         - `hello`: the node, its version and the cluster
         - `members`: the members that have changed, as in `/v1/cluster`
         - `problems`: the response of `/v1/problems`
+        - `health`: the response of `/v1/cluster/health`
         - `ring`: the ring version and the stage of its change. Reload `/v1/ring`
         - `traffic`: client request statistics for the whole cluster
         - `happened`: a human-readable notice

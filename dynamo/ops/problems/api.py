@@ -27,7 +27,7 @@ PARAMETERS: ParameterTypes = {
 }
 
 
-class _ProblemJson(msgspec.Struct):
+class ProblemJson(msgspec.Struct):
     code: str
     """A stable, machine-readable problem code."""
 
@@ -46,7 +46,7 @@ class _ProblemJson(msgspec.Struct):
 class ProblemsJson(msgspec.Struct):
     """The problems, the worst first, the state of the partitions, and the tolerated failures."""
 
-    problems: list[_ProblemJson]
+    problems: list[ProblemJson]
     partitions: Partitions
     tolerance: FailureTolerance | None
     """Null if it could not be computed, which is the problem `check_failed`."""
@@ -81,16 +81,16 @@ class ProblemsApi:
     async def list_problems(self, request: Request) -> HttpResponse:
         """List the current problems, with their impact and remedies."""
         await self.problems.refresh(is_local=b"scope=node" in request.head.query.split(b"&"))
-        return json_response(problems_json(self.problems))
+        return json_response(problems_json(self.problems, self.problems.latest()))
 
 
-def problems_json(source: HostProblemProvider) -> ProblemsJson:
-    problems = [_problem_json(*timed_problem) for timed_problem in source.latest()]
+def problems_json(source: HostProblemProvider, timed_problems: list[TimedProblem]) -> ProblemsJson:
+    problems = [problem_json(*timed_problem) for timed_problem in timed_problems]
     return ProblemsJson(problems, source.partitions(), source.tolerance())
 
 
-def _problem_json(problem: Problem, since: float) -> _ProblemJson:
-    return _ProblemJson(
+def problem_json(problem: Problem, since: float) -> ProblemJson:
+    return ProblemJson(
         code=problem.code,
         severity=problem.severity,
         since=timestamp(int(since * 1000)),

@@ -1,0 +1,26 @@
+"""Peer messages for gathering the health of all nodes."""
+
+from __future__ import annotations
+
+from dynamo.kernel.wire.message import PeerReply, PeerRequest, RequestLane
+from dynamo.kernel.wire.protocol import RELEASE_0_9
+from dynamo.ops.problems.rules.snapshot import TimedProblem
+
+
+class HealthReply(PeerReply, frozen=True, tag=172):
+    problems: list[TimedProblem]
+    """The worst first."""
+
+    not_ready_reason: str
+    """Why no process of the host serves clients, or ""."""
+
+
+class HealthRead(PeerRequest[HealthReply], frozen=True, tag=172):
+    """Ask a member for the problems of all processes of its host."""
+
+    lane = RequestLane(4)
+    since = RELEASE_0_9
+    reaches_outdated = True
+
+
+MESSAGES = (HealthRead, HealthReply)

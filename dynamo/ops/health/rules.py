@@ -1,0 +1,74 @@
+"""Merges the problems that several nodes report.
+
+Problems are the JSON objects of `GET /v1/problems`. Commands apply the same rules to the nodes that
+they ask themselves, so this module does not import the kernel.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Mapping
+from typing import Any
+
+Json = Mapping[str, Any]
+
+HEALTH_UNKNOWN = "health_unknown"
+
+REDUNDANCY_CODES = ("redundancy_degraded", "redundancy_unknown")
+
+SURVEY_CODES = (
+    *REDUNDANCY_CODES,
+    *("fragments_missing", "files_lost", "partitions_unreadable", "buckets_unavailable"),
+)
+"""The results of a redundancy survey. Only the node that was asked first has a current one."""
+
+MAINTENANCE_PREFIXES = ("rebuild_", "snapshot_")
+"""Begin the codes of automatic rebuilds and of the hold for snapshots, which every node reports."""
+
+_SEVERITY_RANKS = {"bad": 0, "warn": 1}
+
+
+def rank_severity(problem: Json) -> int:
+    """Return a sort key that puts the worst problem first."""
+    return _SEVERITY_RANKS.get(problem["severity"], 2)
+
+
+def merge_reports(
+    known_problems: Iterable[Json], reports: Mapping[str, Iterable[Json]], nodes: Container[str]
+) -> list[Json]:
+    """Add each node's problems, except known ones and those about another of the `nodes`."""
+    problems = list(known_problems)
+    known_keys = set(map(_identify_problem, problems))
+    for name in sorted(reports):
+        own_problems = [p for p in reports[name] if p["about"] == name or p["about"] not in nodes]
+        problems += (p for p in own_problems if _identify_problem(p) not in known_keys)
+        known_keys.update(map(_identify_problem, own_problems))
+    return problems
+
+
+def _identify_problem(problem: Json) -> object:
+    """Return what two nodes' reports of the same problem share. Countdowns differ slightly."""
+    is_shared = problem["code"].startswith(MAINTENANCE_PREFIXES)
+    return (problem["code"], problem["about"]) if is_shared else problem["says"]
+
+
+def make_unknown_problem(node: str, state: str) -> Json:
+    """Return the problem of a node that is up, but whose report is missing."""
+    severity = "note"
+    if state == "older":
+        reason = "An older release passes on no problems between nodes."
+        remedy = f"Finish the upgrade, or run `dynamo doctor` where it reaches {node} directly."
+    elif state == "pending":
+        reason = "It has not been asked yet."
+        remedy = "Check again in a few seconds."
+    else:
+        severity = "warn"
+        reason = "It does not respond." if state == "silent" else "It could not be asked."
+        remedy = f"If this persists, check that {node} is running, and read its log."
+    return {
+        "code": HEALTH_UNKNOWN,
+        "severity": severity,
+        "about": node,
+        "says": f"The health of {node} is unknown. {reason}",
+        "means": "Problems that only this node knows, such as a full disk, are not shown.",
+        "do": [{"text": remedy, "command": ""}],
+    }

@@ -1,0 +1,121 @@
+"""Reports this host's health to other nodes, and gathers theirs. Nothing is sent unasked."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Literal, Protocol
+
+from twisted.internet.defer import Deferred
+
+from dynamo.http.shared_result import SharedResult
+from dynamo.kernel.hosts import host_of, members_by_host
+from dynamo.kernel.membership.peer_health import PeerHealth
+from dynamo.kernel.replica.fan_out import query_members
+from dynamo.ops.health.messages import HealthRead, HealthReply
+from dynamo.ops.health.rules import SURVEY_CODES
+from dynamo.ops.problems.api import HostProblemProvider
+from dynamo.ops.problems.self_check import SelfCheck
+from dynamo.ops.redundancy.watch import INTERVAL_PER_MEMBER_S, INTERVAL_S
+
+TIMEOUT_S = 2.5
+"""The deadline for all reports. It exceeds that with which a host asks its own processes."""
+
+STALE_INTERVALS = 5
+"""Event streams do not show reports that are older than this many intervals."""
+
+PROBLEMS_MAX = 200
+"""The number of problems in one report."""
+
+MissingReason = Literal["silent", "unreachable", "older", "pending"]
+Reports = Mapping[str, HealthReply | MissingReason]
+"""Each host's report, or why it is missing."""
+
+
+class ListeningPorts(Protocol):
+    @property
+    def is_open(self) -> bool: ...
+
+
+class HealthCollector:
+    """The health reports of all hosts that are up."""
+
+    def __init__(self, check: SelfCheck, host_problems: HostProblemProvider) -> None:
+        self.view = check.view
+        self.host_problems = host_problems
+        self.client_ports: ListeningPorts | None = None
+        """None until the ports are built, which needs all routes."""
+        self._check = check
+        self._reports = SharedResult(check.clock, self._gather_reports)
+        self._survey = SharedResult(check.clock, host_problems.refresh)
+        check.processes.topics["readiness"] = self._encode_readiness
+
+    def handle_read(self, request: HealthRead) -> Deferred[HealthReply]:
+        return Deferred.fromCoroutine(self._build_report())
+
+    async def refresh(self, max_age_s: float) -> Reports:
+        """Gather the reports, and survey the redundancy meanwhile."""
+        survey = Deferred.fromCoroutine(self._survey.get(max_age_s))
+        reports = await self._reports.get(max_age_s)
+        await survey
+        return self._select_running(reports)
+
+    def poll(self) -> Reports:
+        """Return the last reports without waiting, and renew them and the redundancy survey."""
+        self._check.redundancy.refresh_soon()
+        interval_s = max(INTERVAL_S, INTERVAL_PER_MEMBER_S * len(self.view.ring.members))
+        Deferred.fromCoroutine(
+            self._check.checks.run_async("other nodes", lambda: self._reports.get(interval_s))
+        )
+        return self._select_running(self._reports.peek(STALE_INTERVALS * interval_s) or {})
+
+    def _select_running(self, reports: Reports) -> Reports:
+        """Account for the hosts that have stopped or started since they were asked."""
+        return {host: reports.get(host, "pending") for host in self._choose_reporters()}
+
+    def _choose_reporters(self) -> dict[str, str]:
+        """Return the process to ask on each host that is up."""
+        view = self.view
+        peers = view.peers.visible_peers(view.layout)
+        hosts = members_by_host(sorted(peer.member.name for peer in peers if peer.is_running))
+        reporters = {host: max(names, key=view.is_healthy) for host, names in hosts.items()}
+        return reporters | {host_of(view.name): view.name}
+
+    async def _gather_reports(self) -> Reports:
+        view = self.view
+        reports: dict[str, HealthReply | MissingReason] = {}
+        names = []
+        for host, name in self._choose_reporters().items():
+            if view.protocol.version_of(name) < HealthRead.since:
+                reports[host] = "older"
+            elif view.peers.health(name) is PeerHealth.UNREACHABLE:
+                reports[host] = "unreachable"
+            else:
+                names.append(name)
+        clock = self._check.clock
+        replies, errors = await query_members(view, clock, names, HealthRead(), TIMEOUT_S)
+        for name in names:
+            reason: MissingReason = "unreachable" if name in errors else "silent"
+            reports[host_of(name)] = replies.get(name, reason)
+        return reports
+
+    async def _build_report(self) -> HealthReply:
+        readiness = Deferred.fromCoroutine(self._check_host_readiness())
+        await self.host_problems.refresh(is_local=True)
+        problems = [p for p in self.host_problems.latest() if p[0].code not in SURVEY_CODES]
+        return HealthReply(problems[:PROBLEMS_MAX], await readiness)
+
+    async def _check_host_readiness(self) -> str:
+        """Return why the host is not ready, or "". One process is enough to serve its clients."""
+        if not (reason := self._describe_readiness()):
+            return ""
+        other_reasons = await self._check.processes.query_others("readiness")
+        return reason if all(other_reasons.values()) else ""
+
+    def _describe_readiness(self) -> str:
+        if problem := self._check.host_readiness_problem():
+            return problem.says
+        is_open = self.client_ports is not None and self.client_ports.is_open
+        return "" if is_open else "Its client ports are closed."
+
+    async def _encode_readiness(self, _: str) -> bytes:
+        return self._describe_readiness().encode()
