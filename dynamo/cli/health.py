@@ -8,18 +8,19 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from dynamo.cli.diagnosis import OUTAGE_CODES, describe_tolerance, merge_outage_problems
+from dynamo.cli.verdict import fetch_readiness, fetch_verdict
 from dynamo.client.failure import EXIT_CRITICAL, EXIT_DENIED, EXIT_WARNING, Failure
-from dynamo.client.network_errors import NetworkError, Unreachable
+from dynamo.client.network_errors import Unreachable
 from dynamo.client.node_client import NodeAnswer, NodeClient
-from dynamo.client.roster import describe_absence
+from dynamo.client.roster import describe_absence, is_in_ring
 from dynamo.client.session import Session
-from dynamo.client.threads import run_in_threads
 from dynamo.features.disks.status_table import list_disks
 from dynamo.features.erasure_coding.cli_output import describe_pending_fragments, fetch_codes
+from dynamo.ops.health.rules import rank_severity
 from dynamo.text.phrases import (
     escape_control_chars,
     format_count,
@@ -30,27 +31,14 @@ from dynamo.text.phrases import (
 
 Json = Mapping[str, Any]
 
-QUERIED_MEMBERS_MAX = 64
-"""The maximum number of members queried for their local problems."""
-CONCURRENT_QUERIES = 8
-MEMBER_TIMEOUT_S = 2.0
-
 _EXIT_STATUSES = {"bad": EXIT_CRITICAL, "warn": EXIT_WARNING}
 _DISK_STATES = {"away": "is down", "joining": "is being filled", "leaving": "is being removed"}
-_SEVERITY_RANKS = {"bad": 0, "warn": 1}
 
-DISK_STATES = {"disk_hangs": "disk hung", "disk_fails": "disk failing"}
+DISK_STATES = {"disk_hangs": "disk hung", "disk_fails": "disk failing", "disk_full": "disk full"}
 """State labels by problem code, for a node whose only disk is faulty."""
 
 SLOW_STATES = {"disk_slow": "slow disk", "node_slow": "slow", "processors_starved": "overloaded"}
 """State labels by problem code, for a slow node."""
-
-REDUNDANCY_CODES = ("redundancy_degraded", "redundancy_unknown")
-_CLUSTER_WIDE_CODES = (*REDUNDANCY_CODES, "fragments_missing", "files_lost", *OUTAGE_CODES[1:])
-"""Cluster-wide problems, which are taken only from the first node queried."""
-
-MAINTENANCE_PREFIXES = ("rebuild_", "snapshot_")
-"""Begin the codes of automatic rebuilds and of the hold for snapshots, which every node reports."""
 
 _CAUSE_RANKS = {
     **dict.fromkeys(OUTAGE_CODES, -1),
@@ -76,126 +64,13 @@ class Diagnosis(NamedTuple):
 
 
 def diagnose(session: Session, client: NodeClient, cluster: Json) -> Diagnosis:
-    """Return the cluster's problems, and the failures that it tolerates.
-
-    Only a node itself knows the state of its disk and tasks. So one node is queried for all
-    problems, and the others for their local ones.
-    """
-    response = client.request("GET", "/v1/problems", accept=(404, 500))
-    problems: list[Json] = (
-        response.json()["problems"]
-        if response.status == 200
-        else list(_infer_problems(client, cluster, has_failed=response.status == 500))
+    """Return the cluster's problems, and the failures that it tolerates."""
+    verdict = fetch_verdict(session, client, cluster)
+    problems = sorted(
+        verdict.problems, key=lambda p: (rank_severity(p), _CAUSE_RANKS.get(p["code"], 2))
     )
-    members = {member["name"] for member in cluster["members"]}
-    peers = [
-        member
-        for member in cluster["members"]
-        if member["liveness"] == "alive" and member["name"] != cluster["node"]
-    ]
-    local_problems: dict[str, list[Json]] = {}
-    has_survey = response.status == 200 and "unknown" in response.json().get("partitions", ())
-
-    def query_member(member: Json) -> None:
-        member_problems = [
-            p
-            for p in _fetch_local_problems(session, member)
-            if not (has_survey and p["code"] in _CLUSTER_WIDE_CODES)
-        ]
-        local_problems[member["name"]] = [
-            p for p in member_problems if p["about"] not in members - {member["name"]}
-        ]
-
-    run_in_threads(
-        peers[:QUERIED_MEMBERS_MAX], lambda: query_member, min(len(peers), CONCURRENT_QUERIES)
-    )
-    reported_keys = set(map(_problem_dedup_key, problems))
-    for name in sorted(local_problems):
-        problems += [
-            problem
-            for problem in local_problems[name]
-            if _problem_dedup_key(problem) not in reported_keys
-        ]
-        reported_keys.update(map(_problem_dedup_key, local_problems[name]))
-    problems.sort(
-        key=lambda p: (_SEVERITY_RANKS.get(p["severity"], 2), _CAUSE_RANKS.get(p["code"], 2))
-    )
-    knows_cluster = response.status == 200 and not cluster.get("isolation")
-    tolerance = response.json().get("tolerance") if knows_cluster else None
+    tolerance = None if cluster.get("isolation") else verdict.tolerance
     return Diagnosis(problems, describe_tolerance(tolerance) if tolerance else "")
-
-
-def _fetch_local_problems(session: Session, member: Json) -> list[Json]:
-    try:
-        client = session.client_of(member["api"], MEMBER_TIMEOUT_S)
-        response = client.request("GET", "/v1/problems", {"scope": "node"}, accept=(500,))
-        if response.status == 500:
-            return [_failed_check_problem(member["name"])]
-        return list(response.json()["problems"])
-    except Failure:
-        return []  # The member may be unreachable from this machine only.
-
-
-def _failed_check_problem(node: str) -> Json:
-    message = f"{node} failed to list its problems, so its health is unknown."
-    return _make_problem("check_failed", "warn", node, message, f"Read the log of {node}.")
-
-
-def _problem_dedup_key(problem: Json) -> object:
-    """Return what two nodes' reports of the same problem share. Countdowns differ slightly."""
-    is_shared = problem["code"].startswith(MAINTENANCE_PREFIXES)
-    return (problem["code"], problem["about"]) if is_shared else problem["says"]
-
-
-def _infer_problems(client: NodeClient, cluster: Json, *, has_failed: bool) -> Iterator[Json]:
-    """Infer problems from membership and readiness, if `/v1/problems` is missing or has failed."""
-    node = cluster["node"]
-    members = [m for m in cluster["members"] if is_in_ring(m)]
-    for name in (m["name"] for m in members if m["liveness"] in ("dead", "left")):
-        yield _make_problem("node_away", "warn", name, f"{name} is down.", f"Start {name} again.")
-    if reason := not_ready_reason(client):
-        # No file is affected if the node only joins or leaves.
-        is_active = any(m["name"] == node and m["role"] == "active" for m in members)
-        message = f"{node} is not ready. {reason}"
-        yield _make_problem("not_ready", "bad" if is_active else "warn", node, message)
-    if has_failed:
-        yield _failed_check_problem(node)
-        return
-    yield _make_problem(
-        "older_release",
-        "note",
-        node,
-        no_problems_route_message(node),
-        "Query a node that runs a newer release.",
-    )
-
-
-def _make_problem(code: str, severity: str, about: str, message: str, *remedies: str) -> Json:
-    actions = [{"text": remedy, "command": ""} for remedy in remedies]
-    return {
-        "code": code,
-        "severity": severity,
-        "about": about,
-        "says": message,
-        "means": "",
-        "do": actions,
-    }
-
-
-def not_ready_reason(client: NodeClient) -> str:
-    """Return why a node does not serve clients yet, or "" if it does."""
-    try:
-        response = client.get_once("/readyz")
-    except NetworkError as error:
-        if error.is_refused:
-            return "It is not running."  # The other members may need seconds to notice.
-        return ""  # The node may be unreachable from this machine only.
-    return client.make_failure(response).message if response.status == 503 else ""
-
-
-def no_problems_route_message(node: str) -> str:
-    """Return the message for a node whose release lacks `/v1/problems`."""
-    return f"{node} runs an older release, which does not report its problems, such as a full disk."
 
 
 def format_remedy_command(session: Session, command: str) -> str:
@@ -258,15 +133,23 @@ def _missing_processes(member: Json) -> list[str]:
     ]
 
 
-def is_in_ring(member: Json) -> bool:
-    """Return False if the member has left the ring, or was stopped before it joined."""
-    return bool(member["liveness"] != "left" or member.get("partitions"))
+class WaitState(NamedTuple):
+    """The result of one check of `dynamo wait`."""
+
+    response: NodeAnswer | None
+    """The response of `/v1/cluster`, or None if there was none."""
+
+    reason: str
+    """Why to keep waiting, or ""."""
+
+    caveats: Sequence[str] = ()
+    """What keeps the cluster from being called healthy, but is no reason to wait."""
 
 
 def check_cluster(
     session: Session, drained_processes: set[str], may_be_unready: Container[str] = ()
-) -> tuple[NodeAnswer | None, str]:
-    """Return the `/v1/cluster` response, and the reason to keep waiting ("" if healthy).
+) -> WaitState:
+    """Check once whether the cluster is healthy.
 
     `drained_processes` accumulates those that have drained their hints since all members came up.
     Their later hints are ignored, because late responses in a busy cluster always create some.
@@ -278,11 +161,11 @@ def check_cluster(
         response = session.client().fetch_cluster()
         cluster = response.json()
     except Unreachable as failure:
-        return None, f"{failure.summary} It may still be starting."
+        return WaitState(None, f"{failure.summary} It may still be starting.")
     except Failure as failure:
         if failure.exit_code == EXIT_DENIED:
             raise  # Waiting cannot fix an authorization error.
-        return None, failure.message
+        return WaitState(None, failure.message)
     processes = [process for member in cluster["members"] for process in processes_of(member)]
     if any(process["liveness"] != "alive" for process in processes):
         drained_processes.clear()
@@ -291,27 +174,31 @@ def check_cluster(
     pending_work = list_restart_blockers(cluster, drained_processes)
     if pending_work:
         if cluster.get("change") or any(process["hints"] for process in processes):
-            pending_work += describe_hold(session.client())
-        return response, escape_control_chars(" ".join(pending_work))
-    for member in cluster["members"]:
-        if is_in_ring(member) and member["name"] not in may_be_unready:
-            reason = not_ready_reason(session.client_of(member["api"], MEMBER_TIMEOUT_S))
-            if reason:
-                return response, escape_control_chars(f"{member['name']} is not ready. {reason}")
+            pending_work += (
+                cluster["holds"] if "holds" in cluster else describe_hold(session.client())
+            )
+        return WaitState(response, escape_control_chars(" ".join(pending_work)))
+    members = [m for m in cluster["members"] if is_in_ring(m) and m["name"] not in may_be_unready]
     try:
+        readiness = fetch_readiness(session, members)
+        if readiness.obstacle:
+            return WaitState(response, escape_control_chars(readiness.obstacle))
         redundancy = fetch_redundancy(session.client())
         fragment_work = describe_pending_fragments(fetch_codes(session.client()))
     except Failure as failure:
-        return response, failure.message
+        return WaitState(response, failure.message)
     if redundancy is None or redundancy["settled"]:
-        return response, fragment_work
+        caveats = [*readiness.caveats, *(redundancy["reasons"] if redundancy else ())]
+        return WaitState(response, fragment_work, caveats)
     reasons = escape_control_chars(" ".join(redundancy["reasons"]))
     if redundancy["files_lost"] and not fragment_work:
         raise Failure(
             f"{reasons} Lost files are not repaired automatically. See `dynamo doctor`.",
             EXIT_CRITICAL,
         )
-    return response, f"{reasons} {fragment_work or 'If this persists, run `dynamo doctor`.'}"
+    return WaitState(
+        response, f"{reasons} {fragment_work or 'If this persists, run `dynamo doctor`.'}"
+    )
 
 
 def describe_hold(client: NodeClient) -> list[str]:
@@ -337,7 +224,6 @@ def list_restart_blockers(cluster: Json, drained_processes: Container[str] = ())
     """
     members = [member for member in cluster["members"] if is_in_ring(member)]
     down_nodes = [member["name"] for member in members if member["liveness"] != "alive"]
-    recovering_nodes = [member["name"] for member in members if member.get("refill")]
     down_processes = [
         name for m in members if m["name"] not in down_nodes for name in _missing_processes(m)
     ]
@@ -366,9 +252,8 @@ def list_restart_blockers(cluster: Json, drained_processes: Container[str] = ())
         elif state_text := _DISK_STATES.get(disk["state"]):
             state_text = "is evicted" if disk["name"] in evicted else state_text
             reasons.append(f"The disk {disk['folder'] or disk['name']} of {node} {state_text}.")
-    if recovering_nodes:
-        verb = "is" if len(recovering_nodes) == 1 else "are"
-        reasons.append(f"{render_names(recovering_nodes)} {verb} still recovering lost data.")
+    if recovery := describe_recovery(cluster):
+        reasons.append(recovery)
     if hints := sum(hint_counts.values()):
         verb = "holds" if len(hint_holders) == 1 else "hold"
         reasons.append(
@@ -380,6 +265,13 @@ def list_restart_blockers(cluster: Json, drained_processes: Container[str] = ())
     elif joining := [name for name in joining if name not in evicted_disks]:
         reasons.append(_describe_joiners(joining, evicted))
     return reasons
+
+
+def describe_recovery(cluster: Json) -> str:
+    """Return a sentence about the nodes that are recovering lost data, or ""."""
+    names = [m["name"] for m in cluster["members"] if is_in_ring(m) and m.get("refill")]
+    verb = "is" if len(names) == 1 else "are"
+    return f"{render_names(names)} {verb} still recovering lost data." if names else ""
 
 
 def _describe_joiners(names: list[str], evicted: Container[str]) -> str:

@@ -30,6 +30,9 @@ class CachedCluster(NamedTuple):
     day: int
     """When the cluster was last seen, in days since the epoch."""
 
+    cluster_id: str = ""
+    """Tells clusters of the same name apart. Older releases report none."""
+
 
 def member_cache_file() -> str | None:
     """Return the path of the member cache, or None if the user has no home directory."""
@@ -61,6 +64,9 @@ class MemberCache:
         clusters = self._read()
         if self._path is None or clusters.get(seed_url) == trimmed_cluster:
             return
+        for url in cluster.members:
+            if url in clusters and clusters[url].cluster_id != cluster.cluster_id:
+                del clusters[url]  # A former cluster had this address.
         recent_clusters = BoundedMap[str, CachedCluster](CLUSTERS_MAX)
         recent_clusters.update([*clusters.items(), (seed_url, trimmed_cluster)])
         text = json.dumps(
@@ -79,7 +85,10 @@ class MemberCache:
                 document = json.loads(file.read(FILE_BYTES_MAX))
             return {
                 str(url): CachedCluster(
-                    str(fields["name"]), list(map(str, fields["members"])), fields["day"]
+                    str(fields["name"]),
+                    list(map(str, fields["members"])),
+                    fields["day"],
+                    str(fields.get("cluster_id", "")),
                 )
                 for url, fields in document.items()
             }

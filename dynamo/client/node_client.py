@@ -20,6 +20,7 @@ from urllib.parse import quote, urlencode
 
 from dynamo.client.attempts import RetryState
 from dynamo.client.failure import EXIT_FAILURE, EXIT_STATUSES, EXIT_TEMPFAIL, Failure
+from dynamo.client.known_members import CachedCluster
 from dynamo.client.login import NO_LOGIN, Login
 from dynamo.client.network_errors import COMMAND_ADVICE, ErrorAdvice, NetworkError, explain_outage
 from dynamo.client.node_list import NodeList, display_url
@@ -45,6 +46,8 @@ BODY_BYTES_MAX = 1024**3
 
 _FATAL_CODES = ("no_such_bucket", "storage_full")
 """Error codes that would fail every remaining file of a copy."""
+
+_ACCEPT_JSON = {"Accept": "application/json"}
 
 _UNKNOWN_OUTCOME = "The request may have been carried out. Check that before you repeat it."
 
@@ -212,6 +215,9 @@ class NodeClient:
                     continue
                 # After a probe, the server is not about to close the connection as idle.
                 self._probe(node, is_forced=not repeat)
+                if self.nodes.needs_members and path != "/v1/cluster":
+                    self._discover_members()  # The probe has found a new cluster.
+                    self._thread_state.attempts = attempts
                 is_probed = True
                 request_headers = {
                     **self._auth_header(node, target, credential_index),
@@ -315,9 +321,8 @@ class NodeClient:
         return response
 
     def _send_probe(self, node: str, path: str, timeout_s: float) -> NodeAnswer:
-        headers = {"Accept": "application/json"}
         timeout_s = min(timeout_s, self._read_timeout_s)
-        return read_all(self._pools.send(node, "GET", path, headers, None, timeout_s))
+        return read_all(self._pools.send(node, "GET", path, _ACCEPT_JSON, None, timeout_s))
 
     def _discover_members(self) -> None:
         """Discover the nodes available for failover."""
@@ -336,7 +341,8 @@ class NodeClient:
         response = self.request("GET", "/v1/access", accept=(404,))
         if response.status == 404:
             self.fetch_cluster()
-        self.nodes.learn_addresses(response.json())
+        greeting = self.request("GET", "/", headers=_ACCEPT_JSON)
+        self.nodes.learn_addresses(response.json(), _json_field(greeting, "cluster_id"))
 
     def _auth_header(self, node: str, target: str, index: int = 0) -> dict[str, str]:
         """Return the header with the user's credential for a request, if there is one."""
@@ -352,19 +358,28 @@ class NodeClient:
         ):
             return
         response = self._send_probe(node, "/", PROBE_TIMEOUT_S)
-        if not expected_cluster or node.startswith("https:"):
-            return  # The TLS certificate has already authenticated the node.
-        # A node that requires keys hides its cluster name. If it belongs to another cluster, it
-        # will reject the user's key.
-        hides_cluster = _json_field(response, "service") == "dynamo" and not _json_field(
-            response, "cluster"
+        if expected_cluster is None:
+            self.nodes.check_cached_id(_json_field(response, "cluster_id"))
+        elif not self._is_in_cluster(node, response, expected_cluster):
+            reason = f"it is no longer in the cluster {expected_cluster.name}"
+            if _json_field(response, "cluster") == expected_cluster.name:
+                reason = f"it is not in the same cluster named {expected_cluster.name}"
+            raise NetworkError(OSError(reason), is_sent=False)
+
+    def _is_in_cluster(self, node: str, greeting: NodeAnswer, cluster: CachedCluster) -> bool:
+        """Compare the cluster's id, or else its name, with a node's anonymous greeting."""
+        is_hidden = _json_field(greeting, "service") == "dynamo" and not _json_field(
+            greeting, "cluster"
         )
-        if not (hides_cluster and self._login.has_credentials) and (
-            _json_field(response, "cluster") != expected_cluster
-        ):
-            raise NetworkError(
-                OSError(f"it is no longer in the cluster {expected_cluster}"), is_sent=False
-            )
+        if is_hidden and cluster.cluster_id:
+            headers = _ACCEPT_JSON | self._auth_header(node, "/v1/cluster")
+            greeting = read_all(self._pools.send(node, "GET", "/", headers, None, PROBE_TIMEOUT_S))
+        name = _json_field(greeting, "cluster")
+        if name and cluster.cluster_id and "cluster_id" in greeting.json():
+            return _json_field(greeting, "cluster_id") == cluster.cluster_id
+        # Without an id, the certificate or the user's credential has to tell clusters apart.
+        is_authenticated = node.startswith("https:") or (is_hidden and self._login.has_credentials)
+        return is_authenticated or name == cluster.name
 
     def _accept_response(
         self, attempts: RetryState, response: StreamedResponse, repeat: bool

@@ -61,8 +61,10 @@ class NodeList:
         self._cache = cache or MemberCache(None)
         self._day = int(now // 86400)
         self._urls = [self._seed_url]
-        self._cached_name = ""
-        """The cluster name, if the member list came from the cache."""
+        self._cluster: CachedCluster | None = None
+        """The cluster to which the other addresses belonged when they were learned."""
+        self._is_seed_advertised = False
+        """True if the preferred address too comes from that cluster, and not from the user."""
         self.current_url = self._seed_url
         """The URL that requests currently go to."""
 
@@ -84,6 +86,9 @@ class NodeList:
         self.has_responded = False
         """True once a node has served a request. From then on, an outage is worth waiting for."""
 
+        self.has_seed_responded = False
+        self._cached_id = cached_cluster.cluster_id if cached_cluster else ""
+
         self._failures: dict[str, str] = {}
         """How each address has failed, until it is used again."""
 
@@ -101,26 +106,33 @@ class NodeList:
                 cluster["node"], ""
             )
             self._set_members(
-                str(cluster["cluster"]), [member["api"] for member in members], advertised_address
+                str(cluster["cluster"]),
+                str(cluster.get("cluster_id", "")),
+                [member["api"] for member in members],
+                advertised_address,
             )
         except (KeyError, TypeError, AttributeError):
             return
 
-    def learn_addresses(self, access: Any) -> None:
+    def learn_addresses(self, access: Any, cluster_id: str) -> None:
         """Cache the nodes from a `GET /v1/access` response."""
         try:
             addresses = list(access["nodes"])
-            self._set_members(str(access["cluster"]), addresses, addresses[0])
+            self._set_members(str(access["cluster"]), cluster_id, addresses, addresses[0])
         except (KeyError, TypeError, IndexError):
             return
 
-    def _set_members(self, name: str, addresses: list[str], advertised_address: str) -> None:
+    def _set_members(
+        self, name: str, cluster_id: str, addresses: list[str], advertised_address: str
+    ) -> None:
         """Cache a cluster. `advertised_address` is that of the queried node."""
         scheme = urlsplit(self._seed_url).scheme
         urls = [f"{scheme}://{address}" for address in addresses]
-        cluster = CachedCluster(name, urls, self._day)
+        cluster = CachedCluster(name, urls, self._day, cluster_id)
         self._urls = list(dict.fromkeys((self._seed_url, *urls)))
-        self._cached_name = ""
+        self._cluster = cluster
+        self._cached_id = cluster_id
+        self.needs_members = False
         if self.current_url == self._seed_url and not _is_tunnel(
             self._seed_url, advertised_address
         ):
@@ -132,19 +144,40 @@ class NodeList:
             cached_cluster = self._cache.find(self._seed_url)
             if cached_cluster is not None:
                 self._urls = list(dict.fromkeys((self._seed_url, *cached_cluster.members)))
-                self._cached_name = cached_cluster.name
+                self._cluster = cached_cluster
         return [url for url in self._urls if url not in excluded_urls]
 
     def is_discovered(self, url: str) -> bool:
         """Return True for an owner's address that a program has not given."""
         return self.is_fixed and url not in self._urls
 
-    def expected_cluster(self, url: str) -> str:
-        """Return the name of the cluster that the node `url` must belong to, or "" if any will do.
+    def expected_cluster(self, url: str) -> CachedCluster | None:
+        """Return the cluster that the node `url` must belong to, or None if any will do.
 
         Another cluster may use a remembered address by now.
         """
-        return "" if url == self._seed_url else self._cached_name
+        return self._cluster if url != self._seed_url or self._is_seed_advertised else None
+
+    def adopt_cluster(self, source: NodeList) -> None:
+        """Require the preferred node to be in the cluster of `source`, if that has an id."""
+        if source._cluster is not None and source._cluster.cluster_id:
+            self._cluster = source._cluster
+            self._is_seed_advertised = True
+
+    def check_cached_id(self, cluster_id: str) -> None:
+        """Ask for new members if the preferred node is no longer in the cached cluster."""
+        if cluster_id and self._cached_id not in ("", cluster_id):
+            self._cached_id = cluster_id
+            self.needs_members = True
+
+    def is_seed(self, address: str) -> bool:
+        """Return True if an advertised HOST:PORT is the preferred address."""
+        return address == urlsplit(self._seed_url).netloc
+
+    def return_to_seed(self) -> None:
+        """Try the preferred node again with the next request."""
+        self._failures.pop(self._seed_url, None)
+        self.current_url = self._seed_url
 
     def rank(self, path: str) -> list[str]:
         """Return the addresses for a request, best first."""
@@ -171,6 +204,7 @@ class NodeList:
 
     def mark_healthy(self, url: str) -> None:
         self.has_responded = True
+        self.has_seed_responded |= url == self._seed_url
 
     def mark_failed(self, url: str, reason: str, *, is_restarting: bool = False) -> None:
         """`is_restarting` means that the node is stopped or not ready, which is cheap to check."""

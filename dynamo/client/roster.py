@@ -36,6 +36,11 @@ def is_evicted(cluster: Json, name: str) -> bool:
     return name in cluster.get("evicted", ())
 
 
+def is_in_ring(member: Json) -> bool:
+    """Return False if the member has left the ring, or was stopped before it joined."""
+    return bool(member["liveness"] != "left" or member.get("partitions"))
+
+
 def is_running(member: Json) -> bool:
     return member["liveness"] in ("alive", "suspect")
 

@@ -37,6 +37,11 @@ class Session:
 
         self.timing = timing or REAL_TIME
 
+    @property
+    def has_node_option(self) -> bool:
+        """True if the address was given for this command, and not for the cluster in general."""
+        return self.node not in ("", os.environ.get("DYNAMO_NODE"))
+
     @cached_property
     def login(self) -> Login:
         """The user's credentials and the preferred node's URL."""
@@ -68,6 +73,12 @@ class Session:
         if scheme == "https" and self.nodes.has_responded:
             member.cluster_ca = self._cluster_ca
         return self._client(member, read_timeout_s, MEMBER_ADVICE)
+
+    def client_of_member(self, address: str, read_timeout_s: float = READ_TIMEOUT_S) -> NodeClient:
+        """Return a client for an advertised address, which may lead elsewhere from this machine."""
+        client = self.client_of(address, read_timeout_s)
+        client.nodes.adopt_cluster(self.nodes)
+        return client
 
     @cached_property
     def _cluster_ca(self) -> str:

@@ -2,11 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import Future
 from threading import Lock, Thread
 from typing import TypeVar
 
 T = TypeVar("T")
+
+CONCURRENT_CALLS = 8
+
+
+def run_calls(calls: Sequence[Callable[[], T]]) -> list[Future[T]]:
+    """Make calls in parallel, and return their outcomes. An error does not stop the others."""
+    outcomes = [Future[T]() for _ in calls]
+
+    def run_call(index: int) -> None:
+        try:
+            outcomes[index].set_result(calls[index]())
+        except Exception as error:
+            outcomes[index].set_exception(error)
+
+    run_in_threads(range(len(calls)), lambda: run_call, min(len(calls), CONCURRENT_CALLS))
+    return outcomes
 
 
 def run_in_threads(

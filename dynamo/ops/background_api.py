@@ -16,6 +16,7 @@ from dynamo.http.route_description import describe, documented
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.background.runner import Runner, TaskStatus, ThrottleStatus
 from dynamo.kernel.model.names import decode_path
+from dynamo.ops.cluster.addressee import NODE_HEADER, OTHER_NODE, require_addressee
 from dynamo.ops.processes import HostProcesses
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 from dynamo.rest.write_headers import reject_unsupported_headers
@@ -60,7 +61,8 @@ _DESCRIBE_COMMAND = describe(
     "Node",
     path={"task": documented(str, "The name of a task in `/v1/background`.")},
     responses={200: _Task},
-    errors=(NoSuchTask,),
+    headers=NODE_HEADER,
+    errors=(NoSuchTask, OTHER_NODE),
 )
 
 
@@ -80,9 +82,10 @@ class BackgroundApi:
     app = ApiRoutes()
 
     @app.route("/v1/background", methods=["GET"])
-    @describe("Node", responses={200: _BackgroundJson})
+    @describe("Node", headers=NODE_HEADER, responses={200: _BackgroundJson}, errors=(OTHER_NODE,))
     async def list_tasks(self, request: Request) -> HttpResponse:
         """List the background tasks of this node."""
+        require_addressee(request, self.processes.process_name)
         reports = _decode_reports(await self.processes.query_all("background"))
         by_task: dict[str, dict[str, TaskStatus]] = {}
         for process, work in reports.items():
@@ -118,6 +121,7 @@ class BackgroundApi:
         """Pause, hurry or resume a task in all processes. Raise `NoSuchTask` if it is unknown."""
         read_query(request, NO_PARAMETERS)
         reject_unsupported_headers(request.head.fields)
+        require_addressee(request, self.processes.process_name)
         name = decode_path(encoded_name.encode())
         responses, unresponsive = await self.processes.command_all(command, name)
         if unresponsive:

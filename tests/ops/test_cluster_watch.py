@@ -27,6 +27,7 @@ class Watcher:
                 partitions=lambda: Partitions(8),
                 tolerance=lambda: FailureTolerance(2, 1),
             ),
+            SimpleNamespace(poll=lambda problems: {}),
             lambda infos: None,
             node.cluster.clock,
         )
@@ -50,9 +51,15 @@ def test_a_client_hears_once_of_each_change() -> None:
     cluster.pass_time(5)
     client = Watcher(n1)
     first = client.look() or []
-    assert [kind for kind, _ in first] == ["ring", *["members"] * 3, "traffic", "problems"]
+    assert [kind for kind, _ in first] == [
+        "ring",
+        *["members"] * 3,
+        "traffic",
+        "problems",
+        "health",
+    ]
     assert first[0][1] == {"version": n1.view.ring.version, "stage": "steady"}
-    assert first[-1][1] == {
+    assert first[-2][1] == {
         "problems": [],
         "partitions": {"whole": 8, "short": 0, "unreadable": 0, "unknown": 0},
         "tolerance": {"durability": 2, "availability": 1},

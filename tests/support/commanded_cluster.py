@@ -39,7 +39,7 @@ class CommandedCluster(Cluster):
         session.node = f"{host.machine.ip}:{API_PORT}"
         with (
             patch.object(ConnectionPools, "send", self._send),
-            patch("dynamo.cli.health.CONCURRENT_QUERIES", 1),
+            patch("dynamo.client.threads.CONCURRENT_CALLS", 1),
             patch("dynamo.client.session.member_cache_file", lambda: None),
             patch("dynamo.cli.commands.doctor.exists", lambda path, if_unknown: False),
         ):

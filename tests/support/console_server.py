@@ -118,6 +118,8 @@ class Handler(BaseHTTPRequestHandler):
                 ("cluster" | "keys" | "ring" | "problems" | "background" | "repair") as name,
             ]:
                 return getattr(cluster, name)()
+            case ["v1", "cluster", "health"]:
+                return cluster.problems()
             case ["v1", "deleted-buckets"]:
                 return {"buckets": [], "grace_seconds": 86400}
             case ["v1", "deliveries"]:

@@ -9,10 +9,10 @@ from typing import Any
 import click
 
 from dynamo.cli.health import (
+    describe_recovery,
     diagnose,
     exit_status,
     format_remedy_command,
-    no_problems_route_message,
 )
 from dynamo.cli.host_checks import (
     CheckResult,
@@ -22,6 +22,7 @@ from dynamo.cli.host_checks import (
 )
 from dynamo.cli.rollback import check_rollback, has_mixed_releases
 from dynamo.cli.setup.unit import DEFAULT_CONF
+from dynamo.cli.verdict import fetch_verdict, no_problems_route_message
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.network_errors import Unreachable
 from dynamo.client.node_client import NodeClient
@@ -49,7 +50,7 @@ def command(session: Session, conf: str | None, rollback: bool) -> None:
     """Diagnose problems, explain their impact and suggest fixes.
 
     Use this for troubleshooting. It checks the whole cluster and this machine. The exit status is
-    the same as for `dynamo status`. With --json, it prints the problems reported by one node.
+    the same as for `dynamo status`. With --json, it prints the problems that one node gathers.
     """
     if session.as_json and rollback:
         raise click.UsageError("--rollback has no JSON. Scripts can read GET /v1/rollback.")
@@ -72,7 +73,10 @@ def command(session: Session, conf: str | None, rollback: bool) -> None:
         for problem in problems:
             _print_problem(session, problem, ring_commands)
         if not problems:
-            click.echo(f"The cluster {escape_control_chars(cluster['cluster'])} is healthy.")
+            click.echo(
+                describe_recovery(cluster)
+                or f"The cluster {escape_control_chars(cluster['cluster'])} is healthy."
+            )
         if diagnosis.tolerance:
             print_text(diagnosis.tolerance)
         severities += problems
@@ -105,13 +109,16 @@ def _explain_failure(session: Session, failure: Failure, conf: str | None) -> st
 
 
 def _print_json(session: Session, client: NodeClient) -> int:
-    """Print one node's problems, and return the exit status."""
-    response = client.request("GET", "/v1/problems", accept=(404,))
-    if response.status == 404:
-        node = escape_control_chars(client.fetch_cluster().json()["node"])
+    """Print the problems that one node has gathered, and return the exit status."""
+    cluster = client.fetch_cluster().json()
+    verdict = fetch_verdict(session, client, cluster)
+    if verdict.response.status == 404:
+        node = escape_control_chars(cluster["node"])
         raise Failure(f"{no_problems_route_message(node)} Leave out --json.", EXIT_NOT_FOUND)
-    session.print_response(response)
-    return exit_status(response.json()["problems"])
+    if verdict.response.status != 200:
+        raise client.make_failure(verdict.response)
+    session.print_response(verdict.response)
+    return exit_status(verdict.problems)
 
 
 def _print_problem(session: Session, problem: Mapping[str, Any], ring_commands: set[str]) -> None:

@@ -11,7 +11,7 @@ import click
 from dynamo.cli.health import describe_hold, describe_ring_change
 from dynamo.client.completion import complete_member
 from dynamo.client.failure import EXIT_TEMPFAIL, EXIT_WARNING, Failure
-from dynamo.client.node_client import NodeClient
+from dynamo.client.node_client import NodeAnswer, NodeClient, quote_segment
 from dynamo.client.roster import find_node, is_evicted, require_same_secret
 from dynamo.client.session import Session, confirm, warn, with_cluster, with_yes_option
 from dynamo.client.terminal import ProgressBar
@@ -106,10 +106,7 @@ def leave_ring(session: Session, name: str, force: bool, yes: bool) -> None:
     client = session.client()
     member = _find_ring_node(client, name)
     _confirm_plan(session, "leave", [name], force, yes)
-    member_client = session.client_of(member["api"])
-    response = member_client.request(
-        "POST", "/v1/cluster/leave", body={"force": force}, repeat=False
-    )
+    response = _send_leave(session, member, {"force": force})
     if session.as_json:
         session.print_response(response)
         return
@@ -160,11 +157,14 @@ def remove_nodes(
 def cancel_leave(session: Session, name: str) -> None:
     """Cancel the decommissioning of a node."""
     member = _find_ring_node(session.client(), name)
-    member_client = session.client_of(member["api"])
-    response = member_client.request(
-        "POST", "/v1/cluster/leave", body={"cancel": True}, repeat=False
-    )
+    response = _send_leave(session, member, {"cancel": True})
     session.report_result(response, f"{escape_control_chars(name)} stays in the ring.")
+
+
+def _send_leave(session: Session, member: Json, body: Json) -> NodeAnswer:
+    client = session.client_of_member(member["api"])
+    headers = {"Dynamo-Node": quote_segment(member["name"])}
+    return client.request("POST", "/v1/cluster/leave", body=body, headers=headers, repeat=False)
 
 
 def _find_ring_node(client: NodeClient, name: str) -> Json:

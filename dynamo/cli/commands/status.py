@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from email.utils import parsedate_to_datetime
 from typing import Any
 
@@ -12,25 +12,25 @@ from dynamo.cli.capacity import capacity_lines
 from dynamo.cli.deleted_buckets import fetch_deleted, print_deleted
 from dynamo.cli.health import (
     DISK_STATES,
-    MAINTENANCE_PREFIXES,
-    REDUNDANCY_CODES,
     SLOW_STATES,
+    describe_recovery,
     describe_ring_change,
     diagnose,
     down_since,
     exit_status,
     format_remedy_command,
-    is_in_ring,
     processes_of,
     state_label,
 )
-from dynamo.client.roster import is_evicted, is_running, list_absent_evicted
+from dynamo.client.roster import is_evicted, is_in_ring, is_running, list_absent_evicted
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import STYLES, print_table, print_text
+from dynamo.client.threads import run_calls
 from dynamo.features.backup.status_line import describe_last_backup
 from dynamo.features.deliveries.status_table import print_deliveries
 from dynamo.features.disks.status_table import list_disks, print_disks
 from dynamo.features.erasure_coding.cli_output import fetch_codes, print_codes
+from dynamo.ops.health.rules import HEALTH_UNKNOWN, MAINTENANCE_PREFIXES, REDUNDANCY_CODES
 from dynamo.text.phrases import (
     MISSING,
     escape_control_chars,
@@ -52,6 +52,9 @@ _PROMINENT_CODES = (
     "certificate_differs",
     *MAINTENANCE_PREFIXES,
 )
+
+_CAVEAT_CODES = (*REDUNDANCY_CODES, HEALTH_UNKNOWN)
+"""Even as notes, these keep the cluster from being called healthy."""
 
 _CUT_OFF_STATES = {
     "secret_differs": "other secret",
@@ -86,16 +89,26 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     client = session.client()
     response = client.fetch_cluster()
     cluster = response.json()
-    diagnosis = diagnose(session, client, cluster)
-    problems = diagnosis.problems
     if session.as_json:
+        status = exit_status(diagnose(session, client, cluster).problems)
         session.print_response(response)
-        click.get_current_context().exit(exit_status(problems))
+        click.get_current_context().exit(status)
+    # A frozen member delays each of these requests. Older releases lack some of the routes.
+    calls: list[Callable[[], Any]] = [
+        lambda: diagnose(session, client, cluster),
+        lambda: client.request("GET", "/v1/deliveries", accept=(404,)),
+        lambda: fetch_codes(client, with_savings=True),
+        lambda: fetch_deleted(client),
+        lambda: client.request("GET", "/v1/room", accept=(404,)),
+    ]
+    health, deliveries, codes, deleted_buckets, capacity = run_calls(calls)
+    diagnosis = health.result()
+    problems = diagnosis.problems
     members = [member for member in cluster["members"] if is_in_ring(member)]
     members += ({**node, "objects": None, "hints": 0} for node in list_absent_evicted(cluster))
     messages = diagnosis.messages
     worst_problem = next((problem for problem in messages if problem["severity"] in STYLES), None)
-    _print_headline(cluster["cluster"], worst_problem, problems)
+    _print_headline(cluster, worst_problem, problems)
     if diagnosis.tolerance:
         print_text(diagnosis.tolerance)
     now = parsedate_to_datetime(response.headers["Date"]).timestamp()
@@ -106,15 +119,14 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     _print_disks(members, cluster.get("evicted", ()), everybody)
     if cluster.get("change"):
         print_text(describe_ring_change(cluster["change"]))
-    delivery_response = client.request("GET", "/v1/deliveries", accept=(404,))
+    delivery_response = deliveries.result()
     if delivery_response.status == 200:
         print_deliveries(delivery_response.json()["deliveries"], now, everything=everybody)
-    print_codes(fetch_codes(client, with_savings=True), show_all=everybody)
-    print_deleted(fetch_deleted(client), now, everything=everybody)
+    print_codes(codes.result(), show_all=everybody)
+    print_deleted(deleted_buckets.result(), now, everything=everybody)
     if "last_backup" in cluster:  # Releases before 0.5 do not record it.
         print_text(describe_last_backup(cluster["last_backup"]))
-    # Older releases lack the route.
-    capacity_response = client.request("GET", "/v1/room", accept=(404,))
+    capacity_response = capacity.result()
     for line in capacity_lines(capacity_response.json()) if capacity_response.status == 200 else ():
         print_text(line)
     for problem in messages:
@@ -130,7 +142,7 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
 
 
 def _find_degraded_states(members: list[Any], problems: list[Any]) -> dict[str, str]:
-    """Return the state to show for each node that is slow, outdated or has a disk problem."""
+    """Return the state to show for each node that is unknown, slow, outdated or has a bad disk."""
     slow_states = {p["about"]: SLOW_STATES[p["code"]] for p in problems if p["code"] in SLOW_STATES}
     single_disk_nodes = {member["name"] for member in members if not member.get("disks")}
     disk_problems = (
@@ -139,8 +151,17 @@ def _find_degraded_states(members: list[Any], problems: list[Any]) -> dict[str, 
     outdated_states = {
         p["about"]: "outdated" for p in problems if p["code"] == "directory_outdated"
     }
+    healthy_nodes = {member["name"] for member in members if state_label(member) == "healthy"}
+    unknown_states = {
+        p["about"]: "unknown"
+        for p in problems
+        if p["code"] == HEALTH_UNKNOWN and p["about"] in healthy_nodes
+    }
     return (
-        slow_states | outdated_states | {p["about"]: DISK_STATES[p["code"]] for p in disk_problems}
+        unknown_states
+        | slow_states
+        | outdated_states
+        | {p["about"]: DISK_STATES[p["code"]] for p in disk_problems}
     )
 
 
@@ -165,15 +186,17 @@ def _find_excluded_states(
 
 
 def _print_headline(
-    cluster: str, worst_problem: Mapping[str, Any] | None, problems: Sequence[Mapping[str, Any]]
+    cluster: Mapping[str, Any],
+    worst_problem: Mapping[str, Any] | None,
+    problems: Sequence[Mapping[str, Any]],
 ) -> None:
-    caveats = (escape_control_chars(p["says"]) for p in problems if p["code"] in REDUNDANCY_CODES)
-    headline = next(caveats, "Healthy.")
+    caveats = [p["says"] for p in problems if p["code"] in _CAVEAT_CODES]
+    headline = escape_control_chars(describe_recovery(cluster) or next(iter(caveats), "Healthy."))
     if worst_problem is not None:
         headline = click.style(
             escape_control_chars(worst_problem["says"]), fg=STYLES[worst_problem["severity"]]
         )
-    click.echo(f"{escape_control_chars(cluster)}: {headline}")
+    click.echo(f"{escape_control_chars(cluster['cluster'])}: {headline}")
     if worst_problem is not None and worst_problem["code"] == "quorum_lost":
         print_text(worst_problem["means"])  # It names the buckets.
 

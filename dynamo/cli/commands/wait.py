@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import click
 
-from dynamo.cli.health import check_cluster, fetch_redundancy
+from dynamo.cli.health import WaitState, check_cluster
 from dynamo.client.failure import Failure
+from dynamo.client.node_list import display_url
 from dynamo.client.option_types import SECONDS
 from dynamo.client.roster import describe_absence, list_absent_evicted
 from dynamo.client.session import Session, with_cluster
@@ -33,6 +34,7 @@ def command(session: Session, timeout: float) -> None:
     The command returns when all members are up, no hints are pending, no ring change is in
     progress, and every partition has all its replicas and fragments. Run it after each node of a
     rolling restart or rolling upgrade. It does not wait for an evicted node that is down.
+    An address given with --node must itself respond.
     """
     timing = session.timing
     started_at = timing.now()
@@ -43,7 +45,7 @@ def command(session: Session, timeout: float) -> None:
     drained_processes = set[str]()
     with ProgressBar(timing) as bar:
         while True:
-            response, wait_reason = check_cluster(session, drained_processes)
+            response, wait_reason, caveats = _check_through_given_node(session, drained_processes)
             now = timing.now()
             if response is not None and not wait_reason:
                 break
@@ -64,13 +66,39 @@ def command(session: Session, timeout: float) -> None:
             timing.sleep(min(POLL_S, timeout))
     if session.as_json:
         session.print_response(response)
+    if not session.nodes.has_seed_responded:
+        node_name = escape_control_chars(response.json()["node"])
+        click.echo(
+            f"{display_url(session.login.node)} is not responding. Asked {node_name} instead.",
+            err=True,
+        )
     evicted_nodes = list_absent_evicted(response.json())
     subject = "The other nodes" if evicted_nodes else "All nodes"
     for node in evicted_nodes:
         click.echo(describe_absence(response.json(), node["name"]), err=True)
-    if (redundancy := fetch_redundancy(session.client())) and redundancy["state"] != "healthy":
-        click.echo(
-            escape_control_chars(" ".join([f"{subject} are up.", *redundancy["reasons"]])), err=True
-        )
+    if caveats:
+        click.echo(escape_control_chars(" ".join([f"{subject} are up.", *caveats])), err=True)
     elif not session.as_json:
         click.echo(f"{subject} are healthy.", err=True)
+
+
+def _check_through_given_node(session: Session, drained_processes: set[str]) -> WaitState:
+    """Check the cluster. Other members cannot vouch for a node that is not one of them yet."""
+    nodes = session.nodes
+    if session.has_node_option and not nodes.has_seed_responded:
+        nodes.return_to_seed()
+    state = check_cluster(session, drained_processes)
+    if (
+        state.reason
+        or not state.response
+        or nodes.has_seed_responded
+        or not session.has_node_option
+    ):
+        return state
+    if any(nodes.is_seed(node["api"]) for node in list_absent_evicted(state.response.json())):
+        return state
+    address = display_url(session.login.node)
+    return WaitState(
+        None,
+        f"No node responds at {address}. It may still be starting. If it has left, name another.",
+    )

@@ -6,8 +6,9 @@ from collections.abc import Container, Sequence
 
 import attrs
 
-from dynamo.cli.health import MEMBER_TIMEOUT_S, check_cluster
+from dynamo.cli.health import check_cluster
 from dynamo.cli.rollout.rules import HealthReport, NodeStatus
+from dynamo.cli.verdict import MEMBER_TIMEOUT_S
 from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.client.login import Login
 from dynamo.client.network_errors import NetworkError
@@ -44,7 +45,7 @@ class Nodes:
         for pod in pods:
             session = self.open_session(pod)
             try:
-                response, reason = check_cluster(session, drained_processes, may_be_unready)
+                response, reason, _ = check_cluster(session, drained_processes, may_be_unready)
             except Failure as failure:
                 if failure.exit_code != EXIT_DENIED:
                     raise

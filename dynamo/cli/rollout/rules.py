@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from dynamo.cli.health import Json, is_in_ring, processes_of
+from dynamo.cli.health import Json, processes_of
 from dynamo.cli.rollout.kubernetes import Pod
-from dynamo.client.roster import is_running, list_absent_evicted
+from dynamo.client.roster import is_in_ring, is_running, list_absent_evicted
 
 NOT_JOINED_CODES = ("not_joined", "configuration_differs")
 """The readiness problems of a node that serves no client at all."""

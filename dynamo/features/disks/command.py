@@ -189,7 +189,7 @@ def _client_of(session: Session, name: str) -> NodeClient:
         raise Failure(
             f"{describe_absence(cluster, name)} Start it first; it can run with failed disks."
         )
-    return session.client_of(node["api"])
+    return session.client_of_member(node["api"])
 
 
 def _send_change(client: NodeClient, change: Json) -> NodeAnswer:

@@ -29,6 +29,7 @@ from dynamo.kernel.model.record import Record
 from dynamo.kernel.wire.peer_messages import InspectReply
 from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
 from dynamo.ops.change_progress import change_progress
+from dynamo.ops.cluster.addressee import NODE_HEADER, OTHER_NODE, require_addressee
 from dynamo.ops.cluster.host_status import group_by_host, host_status
 from dynamo.ops.cluster.member_json import host_json
 from dynamo.ops.cluster.operator_json import (
@@ -217,9 +218,10 @@ class OperatorApi:
         )
 
     @app.route("/v1/repair", methods=["GET"])
-    @describe("Node", responses={200: RepairJson})
+    @describe("Node", headers=NODE_HEADER, responses={200: RepairJson}, errors=(OTHER_NODE,))
     async def get_repair(self, request: Request) -> HttpResponse:
         """Get the time at which each partition was last in sync on all its owners."""
+        require_addressee(request, self.view.name)
         parts = (await self.self_check.processes.query_all("repair")).values()
         body = b'{"partitions":[%b]}' % b",".join(filter(None, parts))
         return HttpResponse(200, [(b"Content-Type", JSON)], body)

@@ -47,6 +47,7 @@ from dynamo.kernel.ring.layout.change_plan import (
 from dynamo.kernel.ring.layout.data_requirements import Moving
 from dynamo.kernel.ring.layout.layout import Layout, Stage
 from dynamo.kernel.ring.ring import Ring, RingMember
+from dynamo.ops.cluster.addressee import NODE_HEADER, require_addressee
 from dynamo.ops.erasure_coding_forecasts import (
     ErasureCodingForecast,
     ErasureCodingForecaster,
@@ -301,6 +302,7 @@ class RingApi:
     @app.route("/v1/cluster/leave", methods=["POST"])
     @describe(
         "Cluster",
+        headers=NODE_HEADER,
         body=_LeaveJson,
         responses={202: _StartedChangeJson},
         errors=(NoSuchMember, _REFUSED),
@@ -308,6 +310,7 @@ class RingApi:
     async def leave_cluster(self, request: Request) -> HttpResponse:
         """Start or cancel the decommissioning of this node."""
         body = await read_json(request, _LeaveJson)
+        require_addressee(request, self.view.name)
         if body.cancel and body.force:
             raise BadRequest("bad_body", "Specify either cancel or force, not both.")
         name = host_of(self.view.name)

@@ -3,6 +3,7 @@ import {html, nothing, svg} from "./vendor/lit-html.js";
 import {get} from "./api.js";
 import {redraw} from "./drawing.js";
 import {count, names, size} from "./format.js";
+import {acceptAge} from "./node_requests.js";
 
 const FRESH_MS = 15000;
 const BUCKETS_MAX = 4;
@@ -38,9 +39,10 @@ async function refresh() {
   isDue = false;
   try {
     const signal = AbortSignal.timeout(FRESH_MS);
-    const room = await get("v1/room", {signal});
+    const headers = acceptAge(told?.used == null ? 0 : FRESH_MS);
+    const room = await get("v1/room", {signal, headers});
     const hasCodes = Object.keys(room.fits_coded ?? {}).length;
-    coded = hasCodes ? (await get("v1/codes", {signal})).buckets.filter(bucket => bucket.in_use !== "off") : [];
+    coded = hasCodes ? (await get("v1/codes", {signal, headers})).buckets.filter(bucket => bucket.in_use !== "off") : [];
     told = room;
     error = null;
   } catch (caught) {

@@ -3,6 +3,7 @@
 // across all tabs.
 import {get, send} from "./api.js";
 import {followEvents} from "./event_stream.js";
+import {acceptAge} from "./node_requests.js";
 import {byName, meetNodes} from "./ring_shapes.js";
 
 const TICK_MS = 1000;
@@ -29,6 +30,8 @@ export const cluster = {
   evictedMembers: [],
   change: null,
   problems: [],
+  /** True while the reports of some nodes are awaited. */
+  isChecking: false,
   partitions: null,
   /** How many more nodes may fail: `durability` and `availability`. */
   tolerance: null,
@@ -60,6 +63,8 @@ let stream = null;
 let streamNode = null;
 /** The last event id, so that a page that was hidden receives the events it missed. */
 const seen = {id: null};
+/** True if the stream has the problems of all nodes. An older release sends only its own. */
+let hasHealth = false;
 let streamAfter = 0;
 let isConnected = false;
 /** The first ring request. It does not wait for the stream, which saves a round trip. */
@@ -155,6 +160,7 @@ const EVENTS = {
   hello(told) {
     cluster.outdated ||= cluster.version !== null && cluster.version !== told.version;
     if (cluster.node !== told.node) cluster.members = cluster.members.map(withoutPing);
+    hasHealth &&= cluster.version === told.version;
     streamNode = told.node;
     Object.assign(cluster, {name: told.cluster, node: told.node, version: told.version});
   },
@@ -164,7 +170,11 @@ const EVENTS = {
     if (cluster.evicted.length) readAll();
   },
   members: takeMembers,
-  problems: takeProblems,
+  problems: told => hasHealth || takeProblems(told),
+  health(told) {
+    hasHealth = true;
+    takeProblems(told);
+  },
   ring(told) {
     renewRing(told);
     if (told.stage === "steady") cluster.change = null;
@@ -214,7 +224,9 @@ function noteReturn(name) {
 }
 
 function takeProblems(told) {
-  cluster.problems = told.problems;
+  const pending = (told.nodes ?? []).filter(node => node.state === "pending").map(node => node.name);
+  cluster.isChecking = pending.length > 0;
+  cluster.problems = told.problems.filter(found => found.code !== "health_unknown" || !pending.includes(found.about));
   cluster.partitions = told.partitions;
   cluster.tolerance = told.tolerance ?? null;
 }
@@ -260,16 +272,20 @@ function lose(error) {
   cluster.lost = error.name === "TimeoutError" ? "The node is not responding." : error.message;
 }
 
+/** Return the problems of all nodes, or those of one if it runs an older release. */
+const readHealth = options => get("v1/cluster/health", options)
+  .catch(error => (error.status === 404 ? get("v1/problems", options) : Promise.reject(error)));
+
 async function readAll() {
-  const signal = AbortSignal.timeout(ANSWER_MS * 3);
+  const options = {signal: AbortSignal.timeout(ANSWER_MS * 3), headers: acceptAge(ASK_MS)};
   try {
-    const [told, problems] = await Promise.all([get("v1/cluster", {signal}), get("v1/problems", {signal})]);
+    const [told, problems] = await Promise.all([get("v1/cluster", options), streamNode && hasHealth ? null : readHealth(options)]);
     const node = streamNode ?? told.node;
     const members = node === told.node ? told.members : told.members.map(asStreamed);
     Object.assign(cluster, {name: told.cluster, node, change: told.change, members});
     Object.assign(cluster, {evicted: told.evicted ?? [], evictedMembers: told.evicted_members ?? []});
     sortMembers();
-    takeProblems(problems);
+    if (problems) takeProblems(problems);
     answered();
     if (!cluster.ring) await readRing();
   } catch (error) {

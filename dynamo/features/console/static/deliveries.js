@@ -5,6 +5,7 @@ import {now} from "./cluster_state.js";
 import {redraw} from "./drawing.js";
 import {readable} from "./file_names.js";
 import {count, duration, files, names} from "./format.js";
+import {acceptAge} from "./node_requests.js";
 
 const FRESH_MS = 3000;
 /** The polling interval when there are no deliveries. */
@@ -29,7 +30,7 @@ function follow(path) {
 async function refresh(mine) {
   mine.isDue = false;
   try {
-    const {deliveries} = await get(mine.path, {signal: AbortSignal.timeout(IDLE_MS)});
+    const {deliveries} = await get(mine.path, {signal: AbortSignal.timeout(IDLE_MS), headers: acceptAge(mine.deliveries.length ? FRESH_MS : 0)});
     Object.assign(mine, {deliveries: deliveries.sort(byUrgency), error: null});
   } catch (error) {
     mine.error = error;

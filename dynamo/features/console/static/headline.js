@@ -1,10 +1,10 @@
 // The headline of the Cluster page: the worst problem, what it means, and what to do.
 import {html, nothing} from "./vendor/lit-html.js";
-import {post} from "./api.js";
 import {cluster} from "./cluster_state.js";
 import {movedShare} from "./cluster_ring.js";
 import {withSigns} from "./file_names.js";
 import {count, duration, names, percent, size} from "./format.js";
+import {askMember} from "./node_requests.js";
 import {planChange} from "./ring_change.js";
 import {hasCodedFiles} from "./capacity.js";
 
@@ -74,8 +74,8 @@ function withAction(found) {
   if (found.code === "node_away") {
     return {...found, action: html`<button @click=${() => planChange("remove", found.about)}>Remove or replace…</button>`};
   }
-  if (found.code === "task_paused") {
-    const resume = () => post(`v1/background/${encodeURIComponent(found.about)}/resume`);
+  if (found.code === "task_paused" && (found.node ?? cluster.node) === cluster.node) {
+    const resume = () => askMember(cluster.node, "POST", `v1/background/${encodeURIComponent(found.about)}/resume`, {});
     return {...found, action: html`<button @click=${resume}>Resume it</button>`};
   }
   return found;
@@ -103,7 +103,7 @@ function change() {
   // The ring overview is per node, so it omits transfers between the processes of one node.
   const done = joining.length || leaving.length || !regrouping.length ? percent(movedShare()) : `${count(partitions)} partitions to go`;
   const time = left == null ? "" : `, about ${duration(left)} left`;
-  const stay = () => post("v1/cluster/leave", {cancel: true});
+  const stay = () => askMember(cluster.node, "POST", "v1/cluster/leave", {cancel: true});
   return {
     action: leaving.includes(cluster.node) ? html`<button @click=${stay}>Keep ${cluster.node}</button>` : nothing,
     quiet: true, severity: "note", says: `${who}: ${done}${time}.`,
@@ -113,6 +113,9 @@ function change() {
 
 function well() {
   if (!cluster.members.length || !cluster.partitions) return {severity: "none", says: "Loading…", means: ""};
+  const recovering = cluster.members.filter(member => member.refill).map(member => member.name);
+  if (recovering.length) return {severity: "note", says: `Recovering the lost data of ${names(recovering, 3)}.`, means: ""};
+  if (cluster.isChecking) return {severity: "none", says: "Checking the nodes…", means: ""};
   const {short, unreadable, unknown} = cluster.partitions;
   if (short || unreadable || unknown) return {severity: "none", says: "Checking redundancy…", means: ""};
   const nodes = cluster.members.length;

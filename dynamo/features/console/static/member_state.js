@@ -9,9 +9,9 @@ const RANKS = ["away", "silent", "partial", "slow", "full", "restoring", "joinin
 /** Count a node's processes that are not alive. A single-process node lists none. */
 const missingProcesses = ({processes = []}) => processes.filter(process => process.liveness !== "alive").length;
 
-const SLOW = {
+const IMPAIRMENTS = {
   node_slow: "slow", processors_starved: "overloaded", disk_slow: "slow disk", disk_hangs: "disk hung",
-  directory_outdated: "outdated",
+  disk_fails: "disk failing", disk_full: "disk full", directory_outdated: "outdated", health_unknown: "unknown",
 };
 
 /** Why a node that is running seems to be down or unresponsive. */
@@ -20,8 +20,8 @@ const CAUSES = {
   directory_outdated: "outdated",
 };
 
-/** Return how a member is slow or outdated, or undefined if it is neither. */
-const slownessOf = ({name}) => SLOW[cluster.problems.find(found => found.about === name && found.code in SLOW)?.code];
+/** Return how a member is impaired although it is up, or undefined. */
+const impairmentOf = ({name}) => IMPAIRMENTS[cluster.problems.find(found => found.about === name && found.code in IMPAIRMENTS)?.code];
 
 /** Return how many disks of a node cannot be used. */
 const missingDisks = ({disks = []}) => disks.filter(disk => disk.state === "away").length;
@@ -33,7 +33,7 @@ export function kindOf(member) {
   if (member.liveness === "dead" || member.liveness === "left") return "away";
   if (member.liveness === "suspect") return "silent";
   if (missingDisks(member) || missingProcesses(member)) return "partial";
-  if (slownessOf(member)) return "slow";
+  if (impairmentOf(member)) return "slow";
   if ([member.disk, ...(member.disks ?? [])].some(isNearlyFull)) return "full";
   if (member.refill) return "restoring";
   return member.role === "active" ? "well" : member.role;
@@ -51,7 +51,7 @@ const WORDS = {
   silent: () => "unresponsive",
   partial: member => (missingDisks(member) ? `${missingDisks(member)} of ${member.disks.length} disks down`
     : `${missingProcesses(member)} of ${member.processes.length} processes down`),
-  slow: slownessOf,
+  slow: impairmentOf,
   full: () => "disk nearly full",
   restoring: () => "recovering",
   joining: () => "joining",

@@ -1,9 +1,9 @@
 // The background tasks and anti-entropy status of the node that serves the page.
 import {html, nothing} from "./vendor/lit-html.js";
-import {get, post} from "./api.js";
-import {now} from "./cluster_state.js";
+import {cluster, now} from "./cluster_state.js";
 import {redraw} from "./drawing.js";
 import {count, duration, percent} from "./format.js";
+import {askMember} from "./node_requests.js";
 
 const WORDS = {
   handoff: "Hinted handoff",
@@ -30,17 +30,19 @@ const WORDS = {
 };
 const REPAIR_EVERY = 15;
 
-const told = {background: null, repair: null, error: ""};
+const told = {background: null, repair: null, error: "", unseen: ""};
 let asks = 0;
 
 /** Poll the tasks and, less often because the response is large, the repair status. */
 export async function askNode() {
   if (document.hidden) return;
   try {
-    told.background = await get("v1/background");
-    if (asks++ % REPAIR_EVERY === 0) told.repair = summary((await get("v1/repair")).partitions);
-  } catch {
-    return; // `lostNode` already shows the error.
+    told.background = await askMember(cluster.node ?? "", "GET", "v1/background");
+    if (asks++ % REPAIR_EVERY === 0) told.repair = summary((await askMember(cluster.node ?? "", "GET", "v1/repair")).partitions);
+    told.unseen = "";
+  } catch (error) {
+    if (error.code !== "other_node") return; // `lostNode` already shows the error.
+    Object.assign(told, {repair: null, unseen: error.message});
   }
   redraw();
 }
@@ -57,6 +59,7 @@ function summary(partitions) {
 
 /** Return the background tasks with buttons to pause and resume them. */
 export function backgroundWork() {
+  if (told.unseen) return html`<p class="notice">${told.unseen}</p>`;
   if (!told.background) return nothing;
   const {tasks, admission} = told.background;
   return html`<section class="card" aria-labelledby="work-title">
@@ -85,7 +88,7 @@ function task({name, state, left, seconds_left: seconds}) {
 }
 
 async function change(name, verb) {
-  const {error = ""} = await post(`v1/background/${encodeURIComponent(name)}/${verb}`).then(() => ({}), failed => ({error: failed.message}));
+  const {error = ""} = await askMember(cluster.node, "POST", `v1/background/${encodeURIComponent(name)}/${verb}`, {}).then(() => ({}), failed => ({error: failed.message}));
   told.error = error;
   askNode();
 }

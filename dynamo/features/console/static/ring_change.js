@@ -3,6 +3,7 @@ import {html, nothing, render} from "./vendor/lit-html.js";
 import {get, post} from "./api.js";
 import {cluster, memberNamed} from "./cluster_state.js";
 import {duration, size} from "./format.js";
+import {askMember} from "./node_requests.js";
 import {consoleOf} from "./serving_node.js";
 
 const QUESTIONS = {
@@ -49,10 +50,10 @@ async function change(kind, name, told) {
   if (kind === "remove") {
     await post("v1/cluster/remove", {name, ...told});
   } else {
-    // A leave request must go to the leaving node, but a proxy may route it elsewhere.
+    // A proxy may route the request to another node, and one of an older release would then leave.
     const {node} = await get("healthz");
     if (node !== name) throw new Error(`This address now leads to ${node}, not ${name}. Reload the page.`);
-    await post("v1/cluster/leave", told);
+    await askMember(name, "POST", "v1/cluster/leave", told);
   }
   dialog.close();
   return {};

@@ -1,0 +1,188 @@
+"""Fetches the problems and the readiness of all nodes for `dynamo status`, `doctor` and `wait`.
+
+One node gathers them. The command itself asks only the nodes that this one cannot ask, which are
+all if it runs an older release.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
+
+from dynamo.client.failure import Failure
+from dynamo.client.network_errors import NetworkError
+from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.client.roster import is_in_ring
+from dynamo.client.session import Session
+from dynamo.client.threads import run_calls
+from dynamo.ops.health.rules import (
+    HEALTH_UNKNOWN,
+    SURVEY_CODES,
+    Json,
+    make_unknown_problem,
+    merge_reports,
+)
+
+QUERIED_MEMBERS_MAX = 64
+"""The maximum number of members queried for their local problems."""
+
+MEMBER_TIMEOUT_S = 2.0
+
+_UNASKED_STATES = ("older", "pending", "unreachable")
+"""The states in which a node's API port may respond. A silent node would only delay the command."""
+
+
+class Verdict(NamedTuple):
+    """What the nodes report."""
+
+    problems: list[Json]
+    tolerance: Json | None
+    response: NodeAnswer
+    """The response of the node that was asked first."""
+
+
+class Readiness(NamedTuple):
+    """Whether the nodes serve clients."""
+
+    obstacle: str
+    """Why one of them does not, or ""."""
+
+    caveats: Sequence[str] = ()
+    """Why the cluster cannot be called healthy even so."""
+
+
+def fetch_verdict(session: Session, client: NodeClient, cluster: Json) -> Verdict:
+    """Return the problems of all nodes. A node that nobody could ask is one of them."""
+    response = _request_health(client)
+    if response.status == 200:
+        report = response.json()
+        problems = report["problems"]
+        unasked = [node["name"] for node in report["nodes"] if node["state"] in _UNASKED_STATES]
+    else:
+        state = "older" if response.status == 404 else "unreachable"
+        response = client.request("GET", "/v1/problems", accept=(404, 500))
+        report = response.json() if response.status == 200 else {}
+        problems = (
+            report["problems"]
+            if response.status == 200
+            else list(_infer_problems(client, cluster, has_failed=response.status == 500))
+        )
+        unasked = [name for name in _list_live_addresses(cluster) if name != cluster["node"]]
+        problems += (make_unknown_problem(name, state) for name in unasked)
+    skipped_codes = SURVEY_CODES if "unknown" in report.get("partitions", ()) else ()
+    reports = {
+        name: [problem for problem in member_problems if problem["code"] not in skipped_codes]
+        for name, member_problems in _ask_members(session, cluster, unasked).items()
+    }
+    problems = [p for p in problems if p["code"] != HEALTH_UNKNOWN or p["about"] not in reports]
+    names = {member["name"] for member in cluster["members"]}
+    return Verdict(merge_reports(problems, reports, names), report.get("tolerance"), response)
+
+
+def fetch_readiness(session: Session, members: Sequence[Json]) -> Readiness:
+    """Check that these members serve clients. Only one of an older release may stay unchecked."""
+    response = _request_health(session.client())
+    report = response.json() if response.status == 200 else {"nodes": [], "problems": []}
+    nodes = {node["name"]: node for node in report["nodes"]}
+    default_node = {"state": "older" if response.status == 404 else "unreachable"}
+    caveats = [problem["says"] for problem in report["problems"] if problem["severity"] == "bad"]
+    for member in members:
+        name = member["name"]
+        node = nodes.get(name, default_node)
+        state = node["state"]
+        reason = node["reason"] if state in ("ready", "not_ready") else None
+        if state in _UNASKED_STATES:
+            reason = _ask_readiness(session.client_of_member(member["api"], MEMBER_TIMEOUT_S))
+        if reason:
+            return Readiness(f"{name} is not ready. {reason}")
+        if reason is None:
+            message = make_unknown_problem(name, state)["says"]
+            if state != "older":
+                return Readiness(message)
+            caveats.append(message)
+    return Readiness("", caveats)
+
+
+def _request_health(client: NodeClient) -> NodeAnswer:
+    return client.request("GET", "/v1/cluster/health", accept=(404, 500))
+
+
+def _list_live_addresses(cluster: Json) -> dict[str, str]:
+    return {m["name"]: m["api"] for m in cluster["members"] if m["liveness"] == "alive"}
+
+
+def _ask_members(session: Session, cluster: Json, names: Sequence[str]) -> dict[str, list[Json]]:
+    """Return the problems of those members that respond at their own address."""
+    addresses = _list_live_addresses(cluster)
+    live_names = [name for name in names if name in addresses][:QUERIED_MEMBERS_MAX]
+    calls = [partial(_ask_problems, session, name, addresses[name]) for name in live_names]
+    reports = {}
+    for name, outcome in zip(live_names, run_calls(calls), strict=True):
+        with suppress(Failure):
+            reports[name] = outcome.result()
+    return reports
+
+
+def _ask_problems(session: Session, name: str, address: str) -> list[Json]:
+    client = session.client_of_member(address, MEMBER_TIMEOUT_S)
+    response = client.request("GET", "/v1/problems", {"scope": "node"}, accept=(500,))
+    if response.status == 500:
+        return [_failed_check_problem(name)]
+    return list(response.json()["problems"])
+
+
+def _ask_readiness(client: NodeClient) -> str | None:
+    """Return why a node does not serve clients, "" if it does, or None if that is unknown."""
+    try:
+        response = client.get_once("/readyz")
+    except NetworkError as error:
+        # The other members may need seconds to notice that it has stopped.
+        return "It is not running." if error.is_refused else None
+    return client.make_failure(response).message if response.status == 503 else ""
+
+
+def _failed_check_problem(node: str) -> Json:
+    message = f"{node} failed to list its problems, so its health is unknown."
+    return _make_problem("check_failed", "warn", node, message, f"Read the log of {node}.")
+
+
+def _infer_problems(client: NodeClient, cluster: Json, *, has_failed: bool) -> Iterator[Json]:
+    """Infer problems from membership and readiness, if `/v1/problems` is missing or has failed."""
+    node = cluster["node"]
+    members = [m for m in cluster["members"] if is_in_ring(m)]
+    for name in (m["name"] for m in members if m["liveness"] in ("dead", "left")):
+        yield _make_problem("node_away", "warn", name, f"{name} is down.", f"Start {name} again.")
+    if reason := _ask_readiness(client):
+        # No file is affected if the node only joins or leaves.
+        is_active = any(m["name"] == node and m["role"] == "active" for m in members)
+        message = f"{node} is not ready. {reason}"
+        yield _make_problem("not_ready", "bad" if is_active else "warn", node, message)
+    if has_failed:
+        yield _failed_check_problem(node)
+        return
+    yield _make_problem(
+        "older_release",
+        "note",
+        node,
+        no_problems_route_message(node),
+        "Query a node that runs a newer release.",
+    )
+
+
+def _make_problem(code: str, severity: str, about: str, message: str, *remedies: str) -> Json:
+    actions = [{"text": remedy, "command": ""} for remedy in remedies]
+    return {
+        "code": code,
+        "severity": severity,
+        "about": about,
+        "says": message,
+        "means": "",
+        "do": actions,
+    }
+
+
+def no_problems_route_message(node: str) -> str:
+    """Return the message for a node whose release lacks `/v1/problems`."""
+    return f"{node} runs an older release, which does not report its problems, such as a full disk."
