@@ -255,3 +255,46 @@ def test_cluster_port_address_is_recognized(store: ScriptedNode) -> None:
         result = run_command(verb, url=store.url)
         assert result.exit_code == 1
         assert "is not the API port of a node" in result.stderr
+
+
+def give_id(node: ScriptedNode, cluster_id: str, *, hides_it: bool = False) -> None:
+    node.cluster["cluster_id"] = cluster_id
+    greeting = Reply(200, {"service": "dynamo", "cluster": "demo", "cluster_id": cluster_id})
+    node.prepared["GET /"] = [Reply(200, {"service": "dynamo"})] * hides_it + [greeting]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("hides_id", [False, True])
+@pytest.mark.parametrize(("other_id", "status"), [("first", 0), ("second", 1), ("", 1)])
+def test_failover_stays_in_the_cluster_with_the_same_id(other, other_id, status, hides_id) -> None:
+    with scripted_node() as first:
+        introduce(first, other)
+        give_id(first, "first")
+        run_command("ls", url=first.url)
+    give_id(other, other_id, hides_it=hides_id)
+    assert run_command("ls", url=first.url).exit_code == status
+    assert bool(other.requests()) == (status == 0)
+
+
+@pytest.mark.long
+def test_any_command_notices_that_its_node_is_in_a_new_cluster(other: ScriptedNode) -> None:
+    with scripted_node() as first:
+        introduce(first, other)
+        for cluster_id in ("first", "second"):
+            give_id(first, cluster_id)
+            run_command("ls", url=first.url)
+    give_id(other, "second")
+    assert run_command("ls", url=first.url).exit_code == 0
+
+
+@pytest.mark.long
+def test_wait_needs_the_node_that_it_was_asked_about(other: ScriptedNode, monkeypatch) -> None:
+    with scripted_node() as first:
+        introduce(first, other)
+        run_command("ls", url=first.url)
+    del other.members[0]
+    result = run_command("wait", "--node", first.url, "--timeout", "1")
+    assert (result.exit_code, "No node responds at" in result.stderr) == (1, True)
+    monkeypatch.setenv("DYNAMO_NODE", first.url)
+    result = run_command("wait")
+    assert (result.exit_code, "Asked n2 instead." in result.stderr) == (0, True)

@@ -30,7 +30,7 @@ NOTE = {**SHORT, "code": "joining", "severity": "note", "says": "n4 is joining."
 def make_trouble(store: ScriptedNode) -> None:
     """Let n3 be away. n1 runs a new release, n2 an old one."""
     store.members[0] |= {"version": "0.2.0", "disk": {"size": 1000, "free": 700}, "hints": 412}
-    store.members += [member("n2"), member("n3", liveness="dead", zone="z3")]
+    store.members += [member("n2", api=store.members[0]["api"]), member("n3", liveness="dead", zone="z3")]
     store.problems = [SHORT, AWAY]
 
 
@@ -406,3 +406,18 @@ def test_advice_uses_the_address_that_works_for_the_user(store: ScriptedNode, ve
     assert f"remove n2 --node {store.url}\n" in run_command(verb, "--node", store.url).stdout
     store_login(Login(store.url))
     assert "dynamo ring remove n2\n" in run_command(verb).stdout
+
+
+@pytest.mark.parametrize("verb", ["status", "doctor"])
+def test_a_recovery_is_not_called_healthy(store: ScriptedNode, verb: str) -> None:
+    store.members[0]["refill"] = {"partitions_left": 4}
+    result = run_command(verb, url=store.url)
+    assert result.exit_code == 0
+    assert result.stdout.splitlines()[0].endswith("n1 is still recovering lost data.")
+
+
+def test_wait_learns_of_a_hold_without_another_request(store: ScriptedNode) -> None:
+    store.members[0]["hints"] = 1
+    store.cluster["holds"] = ["The hold lasts."]
+    assert "The hold lasts." in run_command("wait", "--timeout", "1", url=store.url).stderr
+    assert {request.path for request in store.requests()} == {"/v1/cluster"}

@@ -126,6 +126,8 @@ class ScriptedNode:
             "/v1/cluster": {**self.cluster, "members": self.members},
             "/v1/problems": {"problems": self.problems},
         }
+        if seen.path == "/v1/cluster/health":  # The real node knows no scripted member.
+            return problem(404, "no_such_route", "Nothing is served here.")
         if seen.path in fixed:
             return Reply(200, fixed[seen.path])
         target = f"{seen.path}?{urlencode(seen.query, quote_via=quote)}".removesuffix("?")

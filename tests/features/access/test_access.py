@@ -163,6 +163,7 @@ ROWS: dict[str, frozenset[str]] = {
     "POST /v1/disks/salvage": NOBODY_ELSE,
     "POST /v1/cluster/remove": NOBODY_ELSE,
     "GET /v1/cluster/settings": NOBODY_ELSE,
+    "GET /v1/cluster/health": NOBODY_ELSE,
     "GET /v1/problems": NOBODY_ELSE,
     "GET /v1/redundancy": NOBODY_ELSE,
     "GET /v1/rollback": NOBODY_ELSE,

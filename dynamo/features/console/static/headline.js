@@ -43,7 +43,8 @@ function tolerance() {
   const data = durability < 0 ? "some data is missing or not verified" : `${durability} without losing data`;
   const caveat = s3 < 0 ? ", but S3 requests would already fail" : s3 < availability ? `, or ${s3} with S3 clients` : "";
   const requests = availability < 0 ? "requests already fail" : `${availability} without failing requests${caveat}`;
-  return html`<p class="tolerance">Further node failures tolerated: ${data}; ${requests}.</p>`;
+  const sharing = (cluster.tolerance.shared_disks ?? []).map(nodes => ` ${names(nodes, 5)} share a disk, and fail together.`);
+  return html`<p class="tolerance">Further node failures tolerated: ${data}; ${requests}.${sharing}</p>`;
 }
 
 /** Return the problems, the worst first. Within a severity, failing requests and outages come first, and their effects last. */
