@@ -24,6 +24,7 @@ from dynamo.ops.health.rules import (
     make_unknown_problem,
     merge_reports,
 )
+from dynamo.text.phrases import render_names
 
 QUERIED_MEMBERS_MAX = 64
 """The maximum number of members queried for their local problems."""
@@ -58,7 +59,7 @@ def fetch_verdict(session: Session, client: NodeClient, cluster: Json) -> Verdic
     response = _request_health(client)
     if response.status == 200:
         report = response.json()
-        problems = report["problems"]
+        problems: list[Json] = report["problems"]
         unasked = [node["name"] for node in report["nodes"] if node["state"] in _UNASKED_STATES]
     else:
         state = "older" if response.status == 404 else "unreachable"
@@ -70,7 +71,7 @@ def fetch_verdict(session: Session, client: NodeClient, cluster: Json) -> Verdic
             else list(_infer_problems(client, cluster, has_failed=response.status == 500))
         )
         unasked = [name for name in _list_live_addresses(cluster) if name != cluster["node"]]
-        problems += (make_unknown_problem(name, state) for name in unasked)
+        problems += [make_unknown_problem(name, state) for name in unasked]
     skipped_codes = SURVEY_CODES if "unknown" in report.get("partitions", ()) else ()
     reports = {
         name: [problem for problem in member_problems if problem["code"] not in skipped_codes]
@@ -88,6 +89,7 @@ def fetch_readiness(session: Session, members: Sequence[Json]) -> Readiness:
     nodes = {node["name"]: node for node in report["nodes"]}
     default_node = {"state": "older" if response.status == 404 else "unreachable"}
     caveats = [problem["says"] for problem in report["problems"] if problem["severity"] == "bad"]
+    unchecked_nodes = []
     for member in members:
         name = member["name"]
         node = nodes.get(name, default_node)
@@ -98,10 +100,11 @@ def fetch_readiness(session: Session, members: Sequence[Json]) -> Readiness:
         if reason:
             return Readiness(f"{name} is not ready. {reason}")
         if reason is None:
-            message = make_unknown_problem(name, state)["says"]
             if state != "older":
-                return Readiness(message)
-            caveats.append(message)
+                return Readiness(make_unknown_problem(name, state)["says"])
+            unchecked_nodes.append(name)
+    if unchecked_nodes:
+        caveats.append(make_unknown_problem(render_names(unchecked_nodes), "older")["says"])
     return Readiness("", caveats)
 
 

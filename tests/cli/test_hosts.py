@@ -7,7 +7,7 @@ from tests.support.scripted_node import ScriptedNode, member, run_command
 
 def add_host(store: ScriptedNode, **second) -> None:
     processes = [member("n2", objects=10), member("n2/2", objects=20, **second)]
-    store.members.append(member("n2", objects=30, processes=processes))
+    store.members.append(member("n2", api=store.members[0]["api"], objects=30, processes=processes))
 
 
 def rows(store: ScriptedNode, *options: str) -> list[str]:

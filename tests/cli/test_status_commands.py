@@ -30,7 +30,10 @@ NOTE = {**SHORT, "code": "joining", "severity": "note", "says": "n4 is joining."
 def make_trouble(store: ScriptedNode) -> None:
     """Let n3 be away. n1 runs a new release, n2 an old one."""
     store.members[0] |= {"version": "0.2.0", "disk": {"size": 1000, "free": 700}, "hints": 412}
-    store.members += [member("n2", api=store.members[0]["api"]), member("n3", liveness="dead", zone="z3")]
+    store.members += [
+        member("n2", api=store.members[0]["api"]),
+        member("n3", liveness="dead", zone="z3"),
+    ]
     store.problems = [SHORT, AWAY]
 
 

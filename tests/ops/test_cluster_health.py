@@ -3,12 +3,14 @@
 import json
 import os
 from socket import gaierror
+from types import SimpleNamespace
 
 import pytest
 from twisted.internet.defer import Deferred
 
 from dynamo.client.network_errors import NetworkError
 from dynamo.errors import StorageFault
+from dynamo.features.erasure_coding.rules.problems import fragments_orphaned
 from dynamo.kernel.peers.peer_link import PeerLink
 from dynamo.ops.health.messages import HealthRead
 from dynamo.sim.clients.http_client import request_bytes
@@ -94,7 +96,9 @@ def test_a_node_without_a_report_is_never_healthy():
 def test_an_older_node_is_asked_directly_or_is_unknown_without_a_warning(monkeypatch):
     cluster = BalancedFleet()
     protocol = cluster.world.node("n1").view.protocol
-    monkeypatch.setattr(type(protocol), "version_of", lambda _, name: HealthRead.since - (name == "n3"))
+    monkeypatch.setattr(
+        type(protocol), "version_of", lambda _, name: HealthRead.since - (name == "n3")
+    )
     for line in ("status", "doctor", "wait"):
         assert "The health of n3 is unknown." in cluster.say(line, 0)
     cluster.reaches_members = True
@@ -109,6 +113,14 @@ def test_a_host_reports_for_all_its_processes():
     cluster.run(6)
     assert "of n3 is full." in cluster.say("status", 11)
     assert "healthy" not in cluster.say("wait --timeout 1").replace("not healthy", "")
+
+
+def test_the_headline_adds_up_the_orphaned_fragments():
+    cluster = BalancedFleet()
+    for name in ("n2", "n3"):
+        source = SimpleNamespace(problems=[fragments_orphaned(name, 1, 20_000)].copy)
+        cluster.world.node(name).self_check.features.append(source)
+    assert "40 kB of fragments" in cluster.say("status", 10).partition(" NODE ")[0]
 
 
 def test_only_a_client_that_accepts_it_gets_an_earlier_report():
@@ -145,7 +157,9 @@ def test_ten_consoles_cause_no_more_peer_requests_than_one(monkeypatch):
             cluster._client.send(cluster.world.address("n1"), stream, timeout_s=14.9)
         end = cluster.time + 18
         for _ in range(consoles):
-            cluster.request(request_bytes(b"GET", b"/v1/room", [(b"Cache-Control", b"max-age=15")]), "n1")
+            cluster.request(
+                request_bytes(b"GET", b"/v1/room", [(b"Cache-Control", b"max-age=15")]), "n1"
+            )
             cluster.run(1)
         cluster.run(end - cluster.time)
         return calls.count("/peer/ops"), calls.count("/peer/hello?for=n1")

@@ -15,7 +15,13 @@ from dynamo.http.shared_result import MAX_AGE_HEADER, read_max_age
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.hosts import host_of
 from dynamo.ops.health.messages import HealthReply
-from dynamo.ops.health.rules import Json, make_unknown_problem, merge_reports, rank_severity
+from dynamo.ops.health.rules import (
+    Json,
+    add_up_orphans,
+    make_unknown_problem,
+    merge_reports,
+    rank_severity,
+)
 from dynamo.ops.health.service import HealthCollector, MissingReason, Reports
 from dynamo.ops.problems.api import ProblemJson, problem_json
 from dynamo.ops.problems.rules.snapshot import FailureTolerance, Partitions, TimedProblem
@@ -85,7 +91,9 @@ class HealthApi:
         problems = merge_reports(_list_problems(own_host, own_problems), other_problems, hosts)
         problems += ({**problem, "node": own_host} for problem in self._describe_unknown(reports))
         return ClusterHealthJson(
-            msgspec.convert(sorted(problems, key=rank_severity), list[_NodeProblemJson]),
+            msgspec.convert(
+                sorted(add_up_orphans(problems), key=rank_severity), list[_NodeProblemJson]
+            ),
             self.collector.host_problems.partitions(),
             self.collector.host_problems.tolerance(),
             [_describe_node(host, reports[host]) for host in sorted(reports)],
@@ -103,7 +111,11 @@ class HealthApi:
 
 def _list_problems(host: str, problems: Iterable[TimedProblem]) -> list[Json]:
     return [
-        {**msgspec.to_builtins(problem_json(problem, since)), "node": host}
+        {
+            **msgspec.to_builtins(problem_json(problem, since)),
+            "node": host,
+            "size_bytes": problem.size_bytes,
+        }
         for problem, since in problems
     ]
 

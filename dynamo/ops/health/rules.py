@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Mapping
 from typing import Any
 
+from dynamo.text.phrases import format_names, format_size
+
 Json = Mapping[str, Any]
 
 HEALTH_UNKNOWN = "health_unknown"
@@ -49,6 +51,20 @@ def _identify_problem(problem: Json) -> object:
     """Return what two nodes' reports of the same problem share. Countdowns differ slightly."""
     is_shared = problem["code"].startswith(MAINTENANCE_PREFIXES)
     return (problem["code"], problem["about"]) if is_shared else problem["says"]
+
+
+def add_up_orphans(problems: list[Json]) -> list[Json]:
+    """Replace the members' shares of the orphaned fragments with their sum."""
+    shares = [problem for problem in problems if problem["code"] == "fragments_orphaned"]
+    if len(shares) < 2:
+        return problems
+    size = format_size(sum(share["size_bytes"] for share in shares))
+    nodes = format_names({share["about"] for share in shares})
+    message = (
+        f"{size} of fragments belong to files that no node has a record of (found by {nodes})."
+    )
+    total = {**shares[0], "about": "cluster", "says": message}
+    return [total if p is shares[0] else p for p in problems if p not in shares[1:]]
 
 
 def make_unknown_problem(node: str, state: str) -> Json:

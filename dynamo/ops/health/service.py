@@ -11,6 +11,7 @@ from dynamo.http.shared_result import SharedResult
 from dynamo.kernel.hosts import host_of, members_by_host
 from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.replica.fan_out import query_members
+from dynamo.kernel.wire.protocol import HEALTH_REPORTS
 from dynamo.ops.health.messages import HealthRead, HealthReply
 from dynamo.ops.health.rules import SURVEY_CODES
 from dynamo.ops.problems.api import HostProblemProvider
@@ -85,7 +86,7 @@ class HealthCollector:
         reports: dict[str, HealthReply | MissingReason] = {}
         names = []
         for host, name in self._choose_reporters().items():
-            if view.protocol.version_of(name) < HealthRead.since:
+            if view.protocol.version_of(name) < HEALTH_REPORTS:
                 reports[host] = "older"
             elif view.peers.health(name) is PeerHealth.UNREACHABLE:
                 reports[host] = "unreachable"

@@ -52,4 +52,6 @@ def fragments_orphaned(member: str, files: int, size: int) -> Problem:
         Remedy("List the files that all nodes have found.", "dynamo orphans list"),
         Remedy("If you need none of them, free the space.", "dynamo orphans discard"),
     )
-    return Problem("fragments_orphaned", "warn", host_of(member), summary, impact, remedies)
+    return Problem(
+        "fragments_orphaned", "warn", host_of(member), summary, impact, remedies, size_bytes=size
+    )
