@@ -276,7 +276,7 @@ class FeatureServices:
         yield from self.access.routes()
         yield from self.identity.routes()
         yield SecretApi(self.secret, config.cluster.name, config.cluster.tls.cert is not None).app
-        yield ConsoleApi(host_of(view.name), config.cluster.name).app
+        yield ConsoleApi(host_of(view.name), config.cluster.name, view).app
 
     def build_s3_app(self, self_check: SelfCheck) -> ApiRoutes:
         """Return the web application of the S3 port."""

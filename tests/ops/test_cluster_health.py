@@ -123,6 +123,21 @@ def test_the_headline_adds_up_the_orphaned_fragments():
     assert "40 kB of fragments" in cluster.say("status", 10).partition(" NODE ")[0]
 
 
+def test_audit_misses_an_evicted_node_only_for_a_period_in_which_it_was_up():
+    cluster = BalancedFleet(4, rebuild_after=5)
+    cluster.fail("n4")
+    cluster.await_ring(cluster.members_except("n4"))
+    assert "Its log was not searched." in cluster.say("audit --since 2s", 0)
+    assert "The entries of n4 are missing" in cluster.say("audit --since 1h", 75)
+
+
+def test_clusters_of_the_same_name_greet_with_different_ids():
+    clusters = [CommandedCluster(1, seed=seed) for seed in (1, 2)]
+    ids = [cluster.ask("/v1/cluster")["cluster_id"] for cluster in clusters]
+    assert ids == [cluster.ask("/")["cluster_id"] for cluster in clusters]
+    assert ids[0] != ids[1]
+
+
 def test_only_a_client_that_accepts_it_gets_an_earlier_report():
     cluster = BalancedFleet()
     cluster.break_disk("n3", "Input/output error")

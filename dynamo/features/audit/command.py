@@ -12,7 +12,7 @@ from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_TEMPFAIL, EXIT_USAGE, Fai
 from dynamo.client.node_client import NodeAnswer
 from dynamo.client.paging import paginate
 from dynamo.client.paths import STORED_PATH, parse_path
-from dynamo.client.session import Session, with_cluster
+from dynamo.client.session import Session, warn, with_cluster
 from dynamo.client.terminal import print_table
 from dynamo.text.phrases import (
     MISSING,
@@ -108,8 +108,23 @@ def command(
             click.echo(f"No matching entries.{advice}", err=True)
         for warning in _list_warnings(entries, page, now):
             click.echo(warning, err=True)
+    if silent_nodes and "since" in query:
+        absent_nodes = _list_absent_since(client.fetch_cluster().json(), query["since"])
+        for name in map(escape_control_chars, absent_nodes):
+            warn(f"{name} is evicted, and was not seen in this period. Its log was not searched.")
+        silent_nodes = {
+            name: reason
+            for name, reason in silent_nodes.items()
+            if name.partition("/")[0] not in absent_nodes
+        }
     if silent_nodes:
         raise Failure(_describe_missing_nodes(silent_nodes), EXIT_TEMPFAIL)
+
+
+def _list_absent_since(cluster: Mapping[str, Any], since: str) -> list[str]:
+    """Return the evicted nodes that went down before `since`. One with another secret is up."""
+    down_times = cluster.get("evicted_down_since", {}).items()
+    return [name for name, time in down_times if time < since and name not in cluster["mismatched"]]
 
 
 def _describe_missing_nodes(silent_nodes: dict[str, str]) -> str:
