@@ -70,7 +70,7 @@ _NO_SPACE = OperationRefused("too_little_room", "The erasure-coded files would n
 _TOO_OLD = OperationRefused("members_too_old", "A member runs a release without erasure coding.")
 
 
-class _CodeChange(msgspec.Struct, forbid_unknown_fields=True):
+class CodeChange(msgspec.Struct, forbid_unknown_fields=True):
     """A change to a bucket's erasure coding. Omitted fields keep their values."""
 
     code: Annotated[str, Meta(description='a code such as "4+2", or "off"')] | UnsetType = UNSET
@@ -239,35 +239,16 @@ class ErasureCodingApi:
         "Buckets",
         needs="configure",
         headers=IDEMPOTENCY_HEADER,
-        body=_CodeChange,
+        body=CodeChange,
         responses={200: _Code},
         errors=(_LESS_SAFE, _NO_SPACE, _TOO_OLD, ResultReplaced, SettingsFull),
     )
     async def set_code(self, request: Request, bucket: str) -> HttpResponse:
         """Set a bucket's erasure coding scheme. Large files are encoded in the background."""
         name = decode_bucket(bucket)
-        protocol = self.plans.view.protocol
-        change = await read_json(request, _CodeChange, code="bad_code", label="code")
-        bucket_config = await self.coordinator.find_bucket(name)
-        copies = self.plans.records.buckets.default_copies
-        setting = change.apply_to(bucket_config.properties, copies)
-        if setting.code != code_setting_of(bucket_config.properties).code and not change.force:
-            await self._require_safe(self._preview_plan(bucket_config, setting))
-
-        def edit(properties: BucketProperties) -> dict[str, str]:
-            new_setting = change.apply_to(properties, copies)
-            if new_setting.k > 1 and not protocol.all_support(CODED_FILES):
-                outdated_hosts = format_names(hosts_of(protocol.members_before(CODED_FILES)))
-                raise OperationRefused(
-                    _TOO_OLD.code,
-                    f"Upgrade {outdated_hosts} first. Erasure coding needs release 0.4.",
-                )
-            return (
-                {}
-                if new_setting.text == (properties.document(CODE) or OFF)
-                else {CODE: new_setting.text}
-            )
-
+        change = await read_json(request, CodeChange, code="bad_code", label="code")
+        await self.check_change(await self.coordinator.find_bucket(name), change)
+        edit = partial(self._encode_change, change)
         updated_bucket = await self.coordinator.change_documents(
             name,
             edit,
@@ -305,6 +286,23 @@ class ErasureCodingApi:
             plan, stored_key.encode(), replies, dict(zip(contents, locations, strict=True))
         )
         return json_response(_Fragments(plan.in_use, versions))
+
+    async def check_change(self, bucket: Bucket, change: CodeChange) -> dict[str, str]:
+        """Return the configuration entries that a change would write, or raise its refusal."""
+        setting = change.apply_to(bucket.properties, self.plans.records.buckets.default_copies)
+        if setting.code != code_setting_of(bucket.properties).code and not change.force:
+            await self._require_safe(self._preview_plan(bucket, setting))
+        return self._encode_change(change, bucket.properties)
+
+    def _encode_change(self, change: CodeChange, properties: BucketProperties) -> dict[str, str]:
+        setting = change.apply_to(properties, self.plans.records.buckets.default_copies)
+        protocol = self.plans.view.protocol
+        if setting.k > 1 and not protocol.all_support(CODED_FILES):
+            outdated_hosts = format_names(hosts_of(protocol.members_before(CODED_FILES)))
+            raise OperationRefused(
+                _TOO_OLD.code, f"Upgrade {outdated_hosts} first. Erasure coding needs release 0.4."
+            )
+        return {} if setting.text == (properties.document(CODE) or OFF) else {CODE: setting.text}
 
     def _preview_plan(self, bucket: Bucket, setting: CodeSetting) -> CodePlan:
         """Return the plan that a bucket would have with another setting."""
