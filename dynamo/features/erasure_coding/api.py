@@ -43,11 +43,11 @@ from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.redundancy.rules.shards import Location, count_tolerable_failures, group_shards
 from dynamo.kernel.wire.protocol import CODED_FILES
 from dynamo.kernel.wire.redundancy_messages import FileRef
+from dynamo.rest.bucket_editor import BucketEditor
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import (
     IDEMPOTENCY_HEADER,
     NO_PARAMETERS,
-    read_idempotent_attempt,
     read_query,
 )
 from dynamo.rest.permissions import permissions_of
@@ -249,12 +249,7 @@ class ErasureCodingApi:
         change = await read_json(request, CodeChange, code="bad_code", label="code")
         await self.check_change(await self.coordinator.find_bucket(name), change)
         edit = partial(self._encode_change, change)
-        updated_bucket = await self.coordinator.change_documents(
-            name,
-            edit,
-            attempt=read_idempotent_attempt(request),
-            client_left=request.check_client_left,
-        )
+        updated_bucket = await BucketEditor(self.coordinator, request, name).change_documents(edit)
         return json_response((await self._describe_buckets([updated_bucket]))[0])
 
     @app.route("/v1/buckets/<bucket>/fragments/<rest:key>", methods=["GET"])
