@@ -1,7 +1,7 @@
 """S3 Object Lock: retention periods and legal holds.
 
 rules           when a version is protected, and how its retention may change
-buckets         prevents deleting a non-empty bucket that has object lock
+buckets         applies the default retention, and prevents deleting a non-empty bucket
 periods         parses and formats retention periods
 confirmation    asks before a command selects COMPLIANCE mode
 service         reads and changes the locks of a version, with their permission checks

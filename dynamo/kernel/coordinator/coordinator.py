@@ -43,7 +43,12 @@ from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.conditions import Condition, PermissionGuard
 from dynamo.kernel.model.formats.authors import with_author
-from dynamo.kernel.model.formats.versions import NULL, keeps_versions, record_key
+from dynamo.kernel.model.formats.versions import (
+    NULL,
+    keeps_versions,
+    record_key,
+    supports_object_lock,
+)
 from dynamo.kernel.model.record import IDEMPOTENT_ID_BYTES, Context, Version
 from dynamo.kernel.wire.context_token import ContextTokenCodec
 
@@ -113,6 +118,9 @@ class Coordinator(BucketOperations):
             if has_quota and length is None:
                 await self._require_capacity(bucket, request, draft.size)
             bucket = self.replicas.refresh_bucket(bucket)  # The bucket or ring may have changed.
+            if bucket.properties.documents and supports_object_lock(bucket.properties):
+                locks = require_extension(self.extensions.locks, "object lock")
+                draft = locks.apply_default(bucket, key, draft, self.wall_ms())
             write = self._make_write(bucket, request, draft, late_context, body.transfer)
             result = await self._write(bucket, key, write, conditional)
         except BaseException:

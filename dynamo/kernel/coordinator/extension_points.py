@@ -105,8 +105,11 @@ class QuotaCheck(Protocol):
         """Return how far `added_bytes` would put a bucket over its quota: 0 or less if they fit."""
 
 
-class BucketDeletionGuard(Protocol):
-    """Can veto the deletion of a bucket. Implemented by `dynamo.features.object_lock`."""
+class ObjectLockGuard(Protocol):
+    """Protects buckets with object lock. Implemented by `dynamo.features.object_lock`."""
+
+    def apply_default(self, bucket: Bucket, key: str, draft: Version, now_ms: int) -> Version:
+        """Return an upload with the bucket's default retention, unless it has its own."""
 
     def refusal(self, bucket: Bucket) -> Exception | None:
         """Return the error to raise if the bucket is not empty, or None if its files may be
@@ -184,7 +187,7 @@ class CoordinatorExtensions:
     versioned: Files | None = None
     conditional: ConditionalWrites | None = None
     quotas: QuotaCheck | None = None
-    locks: BucketDeletionGuard | None = None
+    locks: ObjectLockGuard | None = None
     settings: SettingsReview | None = None
     cipher: Cipher | None = None
     coded: ErasureCodedReader | None = None

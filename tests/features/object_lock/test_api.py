@@ -6,7 +6,11 @@ import json
 
 import pytest
 
-from tests.features.access.test_identity_policies import xml
+from dynamo.features.object_lock.buckets import LockedBucketGuard
+from dynamo.kernel.model.formats.upload_names import marker_key
+from dynamo.kernel.model.record import Version
+from tests.features.access.test_identity_policies import form, xml
+from tests.support.cluster import API_PORT
 
 pytestmark = pytest.mark.long
 
@@ -118,3 +122,32 @@ def test_a_file_stays_readable_with_a_retention_beyond_the_year_9999(node, bucke
     assert set_retention(node, "s3", bucket, owner, retention, False)
     assert node.s3("GET", f"/{bucket}/a", b"", owner).body == b"text"
     assert "9999-12-31" in node.dynamo(f"retention {bucket}/a", key=owner).stdout
+
+
+def test_every_upload_gets_the_default_retention(node, bucket, owner) -> None:
+    node.succeed(f"bucket lock {bucket} --mode governance --for 30d")
+    objects = f"/v1/buckets/{bucket}/objects"
+    form_type = {"Content-Type": "multipart/form-data; boundary=b"}
+    for name, method, path, body, headers in (
+        ("small", "PUT", f"{objects}/small", b"text", {}),
+        ("large", "PUT", f"{objects}/large", bytes(100_000), {}),
+        ("once", "PUT", f"{objects}/once", b"text", {"If-None-Match": "*"}),
+        ("form", "POST", "/create/file/", form(bucket=bucket, name="form", file="text"), form_type),
+    ):
+        fields = headers | {"Authorization": f"Bearer {owner}", "Idempotency-Key": name}
+        for _ in range(2):
+            assert node.ask(method, path, body, fields, port=API_PORT).status == 200
+        (version_id,) = node.s3("GET", f"/{bucket}?versions&prefix={name}", b"", owner).texts(
+            "Version/VersionId"
+        )
+        assert (
+            node.s3("DELETE", f"/{bucket}/{name}?versionId={version_id}", b"", owner).status == 403
+        )
+        assert "30 days from now" in node.dynamo(f"retention {bucket}/{name}", key=owner).stdout
+
+
+def test_internal_records_get_no_default_retention(node, bucket) -> None:
+    node.succeed(f"bucket lock {bucket} --mode governance --for 30d")
+    state = node.cluster.nodes["n1"].buckets.get(bucket)
+    draft = Version("", 0, 0, b"", 0, "")
+    assert LockedBucketGuard().apply_default(state, marker_key("a", "0" * 32), draft, 0) == draft

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from dynamo.errors import NoSuchBucket
 from dynamo.kernel.coordinator.buckets.bucket_closing import BucketCloser
 from dynamo.kernel.coordinator.buckets.deleted_buckets import DeletedBucketService
-from dynamo.kernel.coordinator.extension_points import BucketDeletionGuard
+from dynamo.kernel.coordinator.extension_points import ObjectLockGuard
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import Attempt, never_disconnects
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
@@ -16,7 +16,7 @@ from dynamo.kernel.model.bucket import Bucket, BucketProperties
 class BucketOperations:
     """The half of `Coordinator` that creates, changes, finds and deletes buckets."""
 
-    def __init__(self, replicas: Replicas, locks: BucketDeletionGuard | None) -> None:
+    def __init__(self, replicas: Replicas, locks: ObjectLockGuard | None) -> None:
         self.replicas = replicas
         self.locks = locks
         self.buckets = replicas.buckets
