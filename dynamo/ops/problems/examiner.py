@@ -102,8 +102,7 @@ class HealthSnapshotter:
         """Return the present state of this node and its peers, from which problems are derived."""
         config = self._config
         tombstone_collector = self._background.tombstone_collector
-        listen = config.listen
-        exposed_address = "" if listen.cluster.is_loopback else str(listen.cluster)
+        exposed_address = "" if config.listen.cluster.is_loopback else str(config.listen.cluster)
         scrub = self._background.scrub.schedule
         tombstones_wait = self._debounce("tombstones", tombstone_collector.wait_reason)
         copy_counts = self._view.copy_counts()
@@ -139,7 +138,7 @@ class HealthSnapshotter:
             tombstones_wait=tombstones_wait,
             late_scrub_age_s=scrub.age() if scrub.is_late() else 0.0,
             log_fault=last_write_error(),
-            flooded_at=str(listen.cluster) if self._view.gossip.is_flooded else "",
+            flooded_at=str(config.listen.cluster) if self._view.gossip.is_flooded else "",
             releases=self._detect_mixed_releases(),
             crowded=self._high_sibling_counts(),
             open_at="" if config.cluster.secrets else exposed_address,
