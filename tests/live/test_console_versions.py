@@ -27,6 +27,13 @@ FOLDER = "<img src=x onerror=alert(1)>\u202e\n#?%2F/"
 NAMES = ("a.txt", "../up", "deep//" + "ä" * 300)
 NAME_OF_FOCUS = "(e => e.ariaLabel || e.name || e.innerText || '')(document.activeElement)"
 DIALOG_FITS = "(d => !d || d.scrollWidth <= d.clientWidth)(document.querySelector('dialog[open]'))"
+WARNINGS = {
+    "Expiry": "Deletes sooner",
+    "Old versions": "Deletes sooner",
+    "Web site": "Has no effect",
+    "Replicas": "Lowers redundancy",
+    "Public access": "Opens access",
+}
 
 
 class Owner:
@@ -189,6 +196,9 @@ async def test_each_setting_is_described_and_takes_effect(node, browser):
         tab_to(page, "Cancel")
         page.press("Tab")
         page.press("Enter")
+        if setting in WARNINGS:
+            page.wait_for_text(WARNINGS[setting], SOON_S)
+            use(page, "Make the change")
         page.wait("!document.querySelector('dialog[open]')", SOON_S)
         page.wait_for_text(state, SOON_S)
     look_at(page)

@@ -5,7 +5,7 @@ export const LOGGED_OUT = new Set(["no_credentials", "unknown_key", "key_expired
   "session_expired", "session_revoked", "bad_session"]);
 
 /** Routes that need an access key rather than the admin token. */
-const OF_FILES = /^v1\/(links|ring\/[^/]+\/|buckets\/[^/]+\/(objects|versions|deleted|restore|tags|zip|fragments))/;
+const OF_FILES = /^v1\/(links|ring\/[^/]+\/|buckets\/[^/]+\/(objects|versions|deleted|restore|tags|retention|legal-hold|zip|fragments))/;
 
 let credentials = {};
 let refused = () => {};

@@ -22,14 +22,15 @@ const PAGES = {
   settings: () => import("./settings_page.js"),
   keys: () => import("./keys_page.js"),
   activity: () => import("./activity_page.js"),
+  audit: () => import("./audit_page.js"),
   where: () => import("./where_page.js"),
   api: () => import("./api_page.js"),
   login: () => import("./login_page.js"),
 };
 /** The menu entries for each kind of user. */
 const MENU = {
-  everybody: [["", "Cluster"], ["files", "Files"], ["activity", "Activity"], ["api", "API"]],
-  admin: [["", "Cluster"], ["files", "Files"], ["keys", "Keys"], ["activity", "Activity"], ["api", "API"]],
+  everybody: [["", "Cluster"], ["files", "Files"], ["activity", "Activity"], ["audit", "Audit"], ["api", "API"]],
+  admin: [["", "Cluster"], ["files", "Files"], ["keys", "Keys"], ["activity", "Activity"], ["audit", "Audit"], ["api", "API"]],
   key: [["files", "Files"], ["api", "API"]],
   nobody: [],
 };

@@ -2,6 +2,7 @@
 import {html, nothing} from "./vendor/lit-html.js";
 import {get, pathOf, post, send} from "./api.js";
 import {properties, propertyFields} from "./bucket_properties.js";
+import {putAndWarn} from "./change_warnings.js";
 import {clientExamples} from "./client_examples.js";
 import {undoHint} from "./deleted_buckets.js";
 import {openDialog} from "./dialog.js";
@@ -39,7 +40,7 @@ export function makeBucket(changed) {
       if (known) throw new Error(`There is a bucket “${readable(fields.name)}” already.`);
       const path = pathOf(fields.name);
       const implied = fields.s3 ? S3_PROPERTIES : fields.versions ? {conflicts: "latest"} : {};
-      await post(path, properties({}, {...fields, ...implied}), "PUT");
+      await putAndWarn(path, properties({}, {...fields, ...implied}));
       if (fields.versions) await post(`${path}/settings`, {versioning: "on", old_versions: {days: KEPT_DAYS}}, "PUT");
       // The admin token created the bucket, so the user's key has no permission on it yet.
       if (session.hasToken && session.key) await letKeyOwn(fields.name);

@@ -1,20 +1,25 @@
-// The dialog that lists, grants and revokes the permissions on a bucket.
+// The dialog that shows who can use a bucket, and adds and removes its grants.
 import {html, nothing} from "./vendor/lit-html.js";
-import {get, pathOf, post, send} from "./api.js";
+import {get, pathOf, send} from "./api.js";
+import {accessReport, readAccess} from "./bucket_access.js";
+import {putAndWarn} from "./change_warnings.js";
 import {openDialog} from "./dialog.js";
 import {readable} from "./file_names.js";
 import {session} from "./session.js";
 
-const VERBS = {read: "may read", write: "may write", owner: "owns it"};
+const VERBS = {read: "has a grant to read", write: "has a grant to write", owner: "has a grant as an owner"};
 
-export function showPermissions(bucket) {
+/** `closed()` is called when the dialog has closed. */
+export function showPermissions(bucket, closed) {
   const path = `${pathOf(bucket)}/keys`;
-  const state = {told: null, names: new Map(), error: ""};
+  const state = {told: null, access: null, names: new Map(), error: ""};
   const attempt = async work => {
     state.error = "";
     try {
       await work();
-      state.told = await get(path);
+      Object.assign(state, {told: await get(path), access: null});
+      dialog.draw();
+      state.access = await readAccess(bucket);
     } catch (error) {
       state.error = error.message;
     }
@@ -26,8 +31,13 @@ export function showPermissions(bucket) {
     title: html`Permissions on <bdi>${readable(bucket)}</bdi>`,
     button: "Allow",
     staysOpen: true,
+    isWide: true,
+    closed,
     isReady: ({key}) => Boolean(key?.trim()),
     content: () => html`
+      <h3>Who can use this bucket</h3>
+      <div>${state.error && !state.access ? nothing : accessReport(state.access)}</div>
+      <h3>Grants</h3>
       ${state.error ? html`<p class="notice bad" role="alert">${state.error}</p>` : nothing}
       ${state.told ? list(state, take) : html`<p class="dim">Loading…</p>`}
       <label>Allow this key <input name="key" list="known-keys" autocomplete="off" placeholder="its id"></label>
@@ -35,7 +45,7 @@ export function showPermissions(bucket) {
       <label>It may <select name="right"><option value="read">read</option><option value="write">write</option><option value="owner">own the bucket</option></select></label>
       <label>Only files that begin with <input name="prefix" autocomplete="off" placeholder="all files"></label>`,
     act: ({key, right, prefix}) => attempt(() =>
-      post(`${path}/${encodeURIComponent(key.trim())}`, {right, prefix: prefix || null}, "PUT")),
+      putAndWarn(`${path}/${encodeURIComponent(key.trim())}`, {right, prefix: prefix || null})),
   });
   attempt(async () => {
     // Only the admin sees the names of all keys.
@@ -45,13 +55,13 @@ export function showPermissions(bucket) {
 }
 
 function list({told, names}, take) {
-  const name = id => html`<b>${names.get(id) || id}</b>`;
+  const name = id => html`<b><bdi>${readable(names.get(id) || id)}</bdi></b>`;
   const rights = told.rights.filter(({key, right}) => key !== told.owner || right !== "owner");
   return html`<ul class="holders-of-rights">
     ${told.owner ? html`<li><span>${name(told.owner)} created the bucket and owns it</span></li>` : nothing}
     ${rights.map(found => html`<li><span>${name(found.key)} ${VERBS[found.right]}${found.prefix ? html` what begins with <bdi>${readable(found.prefix)}</bdi>` : nothing}</span>
       <button type="button" class="quiet" aria-label="Revoke this permission from ${names.get(found.key) || found.key}" @click=${() => take(found)}>✕</button></li>`)}
     ${told.in_all_buckets.map(found => html`<li><span>${name(found.key)} ${VERBS[found.right]}${found.prefix ? html` what begins with <bdi>${readable(found.prefix)}</bdi>` : nothing}, as in all buckets</span></li>`)}
-    ${told.owner || rights.length || told.in_all_buckets.length ? nothing : html`<li class="dim">No key has permissions on this bucket yet.</li>`}
+    ${told.owner || rights.length || told.in_all_buckets.length ? nothing : html`<li class="dim">No key has a grant in this bucket yet.</li>`}
   </ul>`;
 }

@@ -8,9 +8,9 @@ let dialogs = 0;
  *
  * `act(fields)` gets the values of the form when its button is pressed. The dialog closes when `act`
  * has ended, or shows the message of its error. With `staysOpen` it shows an empty form again instead.
- * `isReady(fields)` says if the button may be pressed.
+ * `isReady(fields)` says if the button may be pressed. `closed()` is called when the dialog has closed.
  */
-export function openDialog({title, content, button, act, staysOpen = false, isReady = () => true, isDangerous = false, isWide = false}) {
+export function openDialog({title, content, button, act, closed, staysOpen = false, isReady = () => true, isDangerous = false, isWide = false}) {
   const dialog = document.createElement("dialog");
   const titleId = `dialog-${(dialogs += 1)}`;
   dialog.classList.toggle("wide", isWide);
@@ -36,7 +36,7 @@ export function openDialog({title, content, button, act, staysOpen = false, isRe
     } catch (error) {
       Object.assign(state, {error: error.message, isBusy: false});
       draw();
-      if (!dialog.open) open(); // The user closed the dialog and would miss the error.
+      if (!dialog.open && state.error) open(); // The user closed the dialog and would miss the error.
       dialog.querySelector(".buttons").scrollIntoView({block: "nearest"}); // A long form would hide it.
     }
   };
@@ -59,6 +59,7 @@ export function openDialog({title, content, button, act, staysOpen = false, isRe
   dialog.addEventListener("close", () => {
     if (dialog.open) return; // The event comes late. By now an error may have opened the dialog again.
     dialog.remove();
+    closed?.();
     keepFocus();
   });
   draw();
@@ -66,6 +67,11 @@ export function openDialog({title, content, button, act, staysOpen = false, isRe
   open();
   return {draw, close: () => dialog.close(), isOpen: () => dialog.open};
 }
+
+/** Return a radio button with an explanation. `first` is the value that is chosen at the start. */
+export const choice = (name, value, first, text, more) => html`<label class="choice">
+  <input type="radio" name=${name} value=${value} ?checked=${value === first} ?autofocus=${value === first}>
+  <span><b>${text}</b><span class="dim">${more}</span></span></label>`;
 
 /** Focus the page heading if the next render removes the focused element. */
 export function keepFocus(next = () => document.querySelector("main h1")) {

@@ -6,8 +6,9 @@ import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";
 import {opennessOf} from "./bucket_list.js";
 import {copies, followReplicas} from "./file_replicas.js";
-import {currentAuthor, fileHistory, readHistory, wasDeleted} from "./file_history.js";
+import {currentAuthor, currentLock, fileHistory, readHistory, wasDeleted} from "./file_history.js";
 import {listing, load} from "./file_listing.js";
+import {fileLock} from "./file_lock.js";
 import {linkTo, nameOnDisk, readable, shortName} from "./file_names.js";
 import {kindOf, preview, readText} from "./file_preview.js";
 import {fileTags, readTags} from "./file_tags.js";
@@ -138,6 +139,7 @@ function one(file) {
     </div>
     ${preview(file)}
     <p class="dim wrap">${size(file.size)}, changed ${day(file.modified)} ${byAuthor(currentAuthor(), false)}</p>
+    ${fileLock(currentLock())}
     ${fileTags(bucket, key)}`;
 }
 

@@ -4,6 +4,7 @@ import {encodeKey, get, pathOf} from "./api.js";
 import {byAuthor} from "./authors.js";
 import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";
+import {fileLock, readLock} from "./file_lock.js";
 import {nameOnDisk} from "./file_names.js";
 import {preview, readText} from "./file_preview.js";
 import {size, time} from "./format.js";
@@ -13,7 +14,7 @@ import {may, session} from "./session.js";
 const PAGE = 20;
 
 /** `shown` has the id of the version that is open, and its `file` or an `error` when they are read. */
-const past = {bucket: "", key: null, versions: [], next: null, author: null, shown: null, news: null, isBusy: false};
+const past = {bucket: "", key: null, versions: [], next: null, author: null, lock: null, shown: null, news: null, isBusy: false};
 
 /** Return true if the newest version of the open file is a delete marker. */
 export const wasDeleted = () => past.versions[0]?.deleted ?? false;
@@ -21,12 +22,24 @@ export const wasDeleted = () => past.versions[0]?.deleted ?? false;
 /** Return who has stored the open file, if that is known. */
 export const currentAuthor = () => past.author;
 
+/** Return the locks of the current version, or null. */
+export const currentLock = () => past.lock;
+
+async function readCurrentLock(bucket, key) {
+  const lock = await readLock(bucket, key);
+  if (bucket !== past.bucket || key !== past.key) return;
+  // An open dialog updates the object that it was given.
+  past.lock = lock && past.lock && lock.version === past.lock.version ? Object.assign(past.lock, lock) : lock;
+  redraw();
+}
+
 /** Read the newest versions of a file, or those after the version `after`. */
 export async function readHistory(bucket, key, after = "") {
-  if (bucket !== past.bucket || key !== past.key) Object.assign(past, {bucket, key, versions: [], next: null, author: null, shown: null, news: null});
+  if (bucket !== past.bucket || key !== past.key) Object.assign(past, {bucket, key, versions: [], next: null, author: null, lock: null, shown: null, news: null});
   if (key === null || session.client === "nobody") return;
   // The user may lack permission to list versions, and older releases have no such route.
   const told = await get(`${pathOf(bucket)}/versions/${encodeKey(key)}?limit=${PAGE}&start_after=${after}`).catch(() => null);
+  if (!after && (!told || told.versioning === "on")) readCurrentLock(bucket, key);
   if (!told || bucket !== past.bucket || key !== past.key) return;
   if (!after) past.author = told.versions[0]?.author;
   if (told.versioning !== "off") Object.assign(past, {versions: [...(after ? past.versions : []), ...told.versions], next: told.next});
@@ -63,10 +76,10 @@ function historyRow(version, read, changed) {
   </li>`;
 }
 
-function opened({file, error}, key) {
+function opened({file, lock, error}, key) {
   if (error) return html`<p class="notice bad" role="alert">${error}</p>`;
   if (!file) return html`<p class="dim">Reading…</p>`;
-  return html`${preview(file)}<p><a href=${file.link} download=${nameOnDisk(key)}>Download this version</a></p>`;
+  return html`${preview(file)}<p><a href=${file.link} download=${nameOnDisk(key)}>Download this version</a></p>${fileLock(lock)}`;
 }
 
 async function toggle(version, read) {
@@ -74,9 +87,9 @@ async function toggle(version, read) {
   redraw();
   if (!shown) return;
   try {
-    const file = await read(version);
+    const [file, lock] = await Promise.all([read(version), readLock(past.bucket, past.key, version.id)]);
     if (file.kind === "text") file.text = await readText(file.path, file.size);
-    shown.file = file;
+    Object.assign(shown, {file, lock});
   } catch (error) {
     shown.error = error.message;
   }

@@ -46,6 +46,9 @@ export function time(iso, now = new Date()) {
   return `${then.toLocaleDateString("en-GB", {day: "numeric", month: "short", year})} ${clock}`;
 }
 
+/** Return a time with its year and zone, such as "31 Jan 2027, 12:00:00 UTC". */
+export const exactTime = iso => new Date(iso).toLocaleString("en-GB", {dateStyle: "medium", timeStyle: "long"});
+
 /** Return a day as people say it, such as "today 15:37", "yesterday 9:05" or "12 Dec". */
 export function day(iso, now = new Date()) {
   if (!iso) return "–";

@@ -1,6 +1,7 @@
 // A key's permissions on each bucket, as a table of checkboxes.
 import {html, nothing} from "./vendor/lit-html.js";
-import {pathOf, post, send} from "./api.js";
+import {pathOf, send} from "./api.js";
+import {putAndWarn} from "./change_warnings.js";
 import {redraw} from "./drawing.js";
 import {readable} from "./file_names.js";
 import {count} from "./format.js";
@@ -72,7 +73,7 @@ async function change(key, {bucket, right, prefix}, isGiven, changed) {
   const id = encodeURIComponent(key.id);
   const path = bucket === null ? `v1/keys/${id}/rights` : `${pathOf(bucket)}/keys/${id}`;
   try {
-    if (isGiven) await post(path, {right, prefix: prefix || null}, "PUT");
+    if (isGiven) await putAndWarn(path, {right, prefix: prefix || null});
     else await send("DELETE", `${path}?${new URLSearchParams({right, prefix: prefix ?? ""})}`);
   } catch (error) {
     state.error = error.message;

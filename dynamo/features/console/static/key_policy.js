@@ -2,15 +2,15 @@
 import {html, nothing} from "./vendor/lit-html.js";
 import {send} from "./api.js";
 import {openDialog} from "./dialog.js";
+import {policyField, policyText} from "./policy_text.js";
 
 const pathOfPolicy = key => `v1/keys/${encodeURIComponent(key.id)}/policy`;
-const indented = text => JSON.stringify(JSON.parse(text), null, 2);
-const EXAMPLE = indented('{"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::photos/*"}]}');
+const EXAMPLE = {Effect: "Allow", Action: "s3:GetObject", Resource: "arn:aws:s3:::photos/*"};
 
 /** Return the policy section of a key. `changed()` is called after a change. */
 export function keyPolicy(key, changed) {
   const {documents = {}, session, minio_user: user, warnings = []} = key.policy ?? {};
-  const shown = (title, text) => html`<details ?open=${!user}><summary>${title}</summary><pre class="policy" tabindex="0">${indented(text)}</pre></details>`;
+  const shown = (title, text) => html`<details ?open=${!user}><summary>${title}</summary>${policyText(text)}</details>`;
   return html`<h3>Policy</h3>
     ${key.policy ? nothing : html`<p class="dim">None. An IAM policy can allow or deny individual actions.</p>`}
     ${user ? html`<p class="dim">Imported from the MinIO user <bdi>${user}</bdi>.</p>` : nothing}
@@ -29,7 +29,7 @@ function edit(key, changed) {
     isWide: true,
     content: () => html`<p>An Allow adds to the key's grants. A Deny overrides every permission.</p>
       ${key.policy?.minio_user ? html`<p class="notice">This replaces all imported policies, including a session policy. MinIO's evaluation rules then no longer apply.</p>` : nothing}
-      <label>IAM policy <textarea class="policy" name="policy" rows="16" required autofocus spellcheck="false" placeholder=${EXAMPLE} .defaultValue=${current ? indented(current) : ""}></textarea></label>`,
+      ${policyField("IAM policy", current, EXAMPLE)}`,
     act: ({policy}) => send("PUT", pathOfPolicy(key), {body: policy, headers: {"Content-Type": "application/json"}}).then(changed),
   });
 }

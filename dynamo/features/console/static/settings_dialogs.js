@@ -3,11 +3,14 @@
 import {html, nothing} from "./vendor/lit-html.js";
 import {get, pathOf, post} from "./api.js";
 import {properties, propertyFields} from "./bucket_properties.js";
+import {editRules, putProperties, putSettings} from "./change_warnings.js";
 import {now} from "./cluster_state.js";
-import {openDialog} from "./dialog.js";
+import {choice, openDialog} from "./dialog.js";
 import {readable} from "./file_names.js";
 import {days, duration, files, size} from "./format.js";
 import {guessBytes, sizeText, wholeField, wholeOf} from "./number_fields.js";
+import {policyField} from "./policy_text.js";
+import {modeChoices} from "./retention_fields.js";
 
 const GB = 1e9;
 const DAY_MS = 86400000;
@@ -23,14 +26,6 @@ export const OPEN = {
 const AGES = [0, 3600, 86400, 7 * 86400, 30 * 86400];
 const METHODS = {read: ["GET", "HEAD"], write: ["GET", "HEAD", "PUT", "POST"], all: ["GET", "HEAD", "PUT", "POST", "DELETE"]};
 
-const putSettings = (bucket, settings) => post(`${pathOf(bucket.name)}/settings`, settings, "PUT");
-const putProperties = (bucket, changed) => post(pathOf(bucket.name), changed, "PUT");
-
-/** Reload a list of rules before editing it, to preserve concurrent changes. */
-async function editRules(bucket, name, edit) {
-  await putSettings(bucket, {[name]: edit((await get(`${pathOf(bucket.name)}/settings`))[name])});
-}
-
 /** Open a dialog. `effect(fields)` says what `save(fields)` will do. `first` has the fields at the start. */
 function ask(changed, {first = {}, form = () => nothing, effect, save, button = "Save", ...more}) {
   const content = ({fields}) => {
@@ -39,10 +34,6 @@ function ask(changed, {first = {}, form = () => nothing, effect, save, button = 
   };
   return openDialog({...more, button, content, act: fields => save(fields).finally(changed)});
 }
-
-const choice = (name, value, first, text, more) => html`<label class="choice">
-  <input type="radio" name=${name} value=${value} ?checked=${value === first} ?autofocus=${value === first}>
-  <span><b>${text}</b><span class="dim">${more}</span></span></label>`;
 
 /** Describe the files that match a prefix. */
 export const filesOf = prefix => (prefix ? html`Files that begin with “<bdi>${readable(prefix)}</bdi>”` : "All files");
@@ -71,6 +62,47 @@ export function versioning(bucket, changed) {
       const rule = fields.days ? {days: wholeOf(fields.days), kept: wholeOf(fields.kept)} : null;
       await putSettings(bucket, {versioning: fields.state, old_versions: rule});
     },
+  });
+}
+
+export function objectLock(bucket, changed) {
+  const {locks, default_retention: old} = bucket;
+  const first = {mode: old?.mode ?? ""};
+  const unitOption = unit => html`<option ?selected=${Boolean(old?.[unit])}>${unit}</option>`;
+  ask(changed, {
+    title: "Object lock",
+    first,
+    form: ({mode}) => html`<p>Choose the retention that each new version gets, unless its upload names another.</p>
+      ${choice("mode", "", first.mode, "No default retention", "Programs and people lock single versions.")}
+      ${modeChoices(first.mode)}
+      ${mode ? html`<div class="period-fields"><label>Keep each version for ${wholeField("period", old?.days ?? old?.years, "", true)}</label>
+        <select name="unit" aria-label="Unit">${["days", "years"].map(unitOption)}</select></div>` : nothing}`,
+    effect: () => (locks ? "They keep the retention that they have."
+      : "They are not locked until you give them a retention or a legal hold. Object lock and versioning stay on permanently."),
+    save: ({mode, period, unit}) => putSettings(bucket, {
+      ...(bucket.versioning !== "on" && {versioning: "on"}), locks: true, default_retention: mode ? {mode, [unit]: wholeOf(period)} : null}),
+  });
+}
+
+export function editPolicy(bucket, changed) {
+  const example = {Effect: "Allow", Principal: {AWS: "KEY_ID"}, Action: "s3:GetObject", Resource: `arn:aws:s3:::${bucket.name}/*`};
+  openDialog({
+    title: html`Policy of <bdi>${readable(bucket.name)}</bdi>`,
+    button: "Save",
+    isWide: true,
+    content: () => html`<p>An Allow adds to the grants. A Deny overrides them, also for the bucket's owner.</p>
+      ${policyField("Bucket policy", bucket.policy, example)}`,
+    act: ({policy}) => putSettings(bucket, {policy}).finally(changed),
+  });
+}
+
+export function removePolicy(bucket, changed) {
+  ask(changed, {
+    title: "Remove the bucket policy?",
+    button: "Remove it",
+    isDangerous: true,
+    effect: () => "Clients that only the policy admits lose their access, and its Deny statements no longer protect the files.",
+    save: () => putSettings(bucket, {policy: null}),
   });
 }
 

@@ -1,13 +1,17 @@
 // The settings of a bucket. Each is a sentence, with a button that changes it.
 import {html, nothing} from "./vendor/lit-html.js";
 import {get, pathOf} from "./api.js";
+import {accessReport, readAccess} from "./bucket_access.js";
+import {showPermissions} from "./bucket_permissions.js";
 import {s3Address} from "./client_examples.js";
 import {askAgain, deliveriesOf} from "./deliveries.js";
 import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";
 import {linkTo, readable} from "./file_names.js";
 import {count, days, names, size} from "./format.js";
-import {session} from "./session.js";
+import {policyText} from "./policy_text.js";
+import {MODES} from "./retention_fields.js";
+import {owns, session} from "./session.js";
 import * as change from "./settings_dialogs.js";
 import {addMirror, addWebhook, removeMirror, removeWebhook} from "./target_dialogs.js";
 
@@ -30,11 +34,20 @@ async function read() {
       get(path), get(`${path}/settings`), get(`${path}/webhooks`).catch(() => null), get("v1/mirrors"), readCode(mine)]);
     Object.assign(mine, {bucket: {...properties, ...settings, code, webhooks, mirrors: mirrors.filter(({bucket}) => bucket === mine.name)}, error: ""});
     askAgain();
+    readClients(mine);
   } catch (error) {
-    mine.error = error.message;
+    Object.assign(mine, {error: error.message, isDenied: error.code === "access_denied"});
+    if (mine.isDenied) mine.bucket = null;
   }
   redraw();
   keepFocus();
+}
+
+/** Load who can use the bucket. With many keys that takes a while, so the settings do not wait for it. */
+async function readClients(mine) {
+  const {bucket} = mine;
+  bucket.access = await readAccess(mine.name);
+  redraw();
 }
 
 /**
@@ -59,12 +72,14 @@ export function show([name = ""]) {
     known = {name, bucket: null, error: ""};
     read();
   }
-  const {bucket, error} = known;
+  const {bucket, error, isDenied} = known;
   return html`<div class="files settings">
     <div class="row head"><h1 class="crumbs" tabindex="-1"><a href="#/files/">Files</a><span class="dim">/</span>
       <a href=${linkTo(name)}><bdi>${readable(name)}</bdi></a><span class="dim">/</span><b>Settings</b></h1></div>
     ${error ? html`<p class="notice bad" role="alert">${error} <button @click=${read}>Try again</button></p>` : nothing}
-    ${bucket ? html`<div class="card">${[versions, expiry, quota, openness, website, sites, encryption, copies, erasureCode, webhooks, mirrors].map(part => part(bucket))}</div>`
+    ${error && isDenied && owns(name) ? html`<p class="empty">If the bucket's policy has locked you out, you can still remove it.<br>
+      <button @click=${() => change.removePolicy({name}, read)}>Remove the policy…</button></p>` : nothing}
+    ${bucket ? html`<div class="card">${[versions, objectLock, expiry, quota, openness, policy, clients, website, sites, encryption, copies, erasureCode, webhooks, mirrors].map(part => part(bucket))}</div>`
       : error ? nothing : html`<p class="card empty late dim" role="status">Loading the settings…</p>`}
   </div>`;
 }
@@ -73,7 +88,7 @@ export function show([name = ""]) {
 function setting({name, term, state, isOn, button = "Change…", open}, text) {
   return html`<section class="setting" aria-label=${name}>
     <div><h2>${name}</h2><span class="dim">${term}</span></div>
-    <div><p><b class="setting-state ${isOn ? "on" : ""}">${state}</b></p>${text}</div>
+    <div>${state ? html`<p><b class="setting-state ${isOn ? "on" : ""}">${state}</b></p>` : nothing}${text}</div>
     ${open ? html`<button aria-label="${name}: ${button}" @click=${() => open(known.bucket, read)}>${button}</button>` : nothing}
   </section>`;
 }
@@ -93,6 +108,33 @@ function versions({versioning, old_versions: old, other_rules: others}) {
   }[versioning];
   return setting({name: "Old versions", term: "Versioning", state, isOn: versioning === "on",
     button: versioning === "on" ? "Change…" : "Switch on…", open: change.versioning}, explained(text));
+}
+
+function objectLock({locks, default_retention: retention, conflicts}) {
+  const head = {name: "Object lock", term: "Retention, legal hold", isOn: locks, open: change.objectLock};
+  if (!locks) {
+    const canLock = conflicts === "latest";
+    return setting({...head, state: "Off", button: "Switch on…", open: canLock && head.open},
+      explained(`A lock keeps a version from being deleted.${canLock ? "" : " To use locks, first switch on old versions."}`));
+  }
+  if (!retention) return setting({...head, state: "On, without a default retention"}, explained("Only versions with their own retention or a legal hold are protected."));
+  const [mode, meaning] = MODES[retention.mode];
+  const period = retention.years ? `${count(retention.years)} ${retention.years === 1 ? "year" : "years"}` : days(retention.days);
+  return setting({...head, state: `${mode} mode, for ${period}`}, explained(`This is the default for new versions. ${meaning}`));
+}
+
+function policy(bucket) {
+  const head = {name: "Policy", term: "Bucket policy", isOn: bucket.policy};
+  if (bucket.policy === undefined) return setting({...head, state: "Not shown"}, explained("Reading the policy needs the permission s3:GetBucketPolicy."));
+  if (!bucket.policy) return setting({...head, state: "None", button: "Set…", open: change.editPolicy}, explained("A policy can allow or deny single actions, also by prefix or condition."));
+  const state = session.client === "everybody" ? "Not enforced, because access control is off" : "Set";
+  return setting({...head, state, button: "Edit…", open: change.editPolicy}, html`${policyText(bucket.policy)}
+    <button class="quiet" @click=${() => change.removePolicy(bucket, read)}>Remove the policy…</button>`);
+}
+
+function clients({name, access}) {
+  const open = session.client !== "everybody" && !access?.error && (() => showPermissions(name, read));
+  return setting({name: "Who can use this bucket", term: "Grants and policies together", button: "Grants…", open}, accessReport(access));
 }
 
 function expiry(bucket) {
@@ -116,11 +158,11 @@ function openness({public: open, public_by_policy: byPolicy, public_blocked: isB
   if (session.client === "everybody") {
     return setting({...head, state: "Everybody may read and write", isOn: true}, explained("Access control is off for all buckets of this cluster."));
   }
-  const state = isBlocked && open ? "Blocked" : open ? change.OPEN[open][0] : byPolicy ? "As set through S3" : change.OPEN[""][0];
+  const state = isBlocked && open ? "Blocked" : open ? change.OPEN[open][0] : byPolicy ? "As the policy or ACL allows" : change.OPEN[""][0];
   return setting({...head, state, isOn: open && !isBlocked, open: change.openness}, html`
-    ${isBlocked && open ? explained("A public access block that was set through S3 overrides this setting.")
+    ${isBlocked && open ? explained("The bucket's public access block overrides this setting.")
       : byPolicy && !open ? nothing : explained(change.OPEN[open ?? ""][1])}
-    ${byPolicy ? html`<p class="warn">A policy or an ACL that was set through S3 grants public access.</p>` : nothing}`);
+    ${byPolicy ? html`<p class="warn">The bucket's policy or ACL grants public access${isBlocked ? ", but its public access block restricts the policy" : ""}.</p>` : nothing}`);
 }
 
 /** Return the address of a bucket's site, or null if no host name can have the bucket's name. */

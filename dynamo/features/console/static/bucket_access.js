@@ -1,0 +1,34 @@
+// Who can use a bucket. The node evaluates the grants and policies, and words the result.
+import {html, nothing} from "./vendor/lit-html.js";
+import {get, pathOf} from "./api.js";
+import {readable, withSigns} from "./file_names.js";
+import {count, day} from "./format.js";
+
+const CLIENTS_SHOWN = 10;
+
+/** Return the report on a bucket, or `{error}`. */
+export const readAccess = bucket => get(`${pathOf(bucket)}/access`).catch(error => ({error: error.message}));
+
+/** Render a result of `readAccess`, which is null until loaded. */
+export function accessReport(report) {
+  if (!report) return html`<p class="dim">Loading…</p>`;
+  if (report.error) return html`<p class="warn">This cannot be shown. ${report.error}</p>`;
+  const list = clients => html`<ul class="bucket-clients">${clients.map(clientRow)}</ul>`;
+  const rest = report.clients.slice(CLIENTS_SHOWN);
+  return html`${list(report.clients.slice(0, CLIENTS_SHOWN))}
+    ${rest.length ? html`<details><summary>${count(rest.length)} more</summary>${list(rest)}</details>` : nothing}
+    <p class="dim">${report.notes.join(" ")}</p>`;
+}
+
+function clientRow({key, name, state, expires, summary, permissions}) {
+  const rules = Object.values(permissions).flat();
+  const badge = (isShown, text, kind = "") => (isShown ? html`<span class="badge ${kind}">${text}</span>` : nothing);
+  return html`<li><div class="links">
+      ${key === null ? html`<b><i>Anonymous clients</i></b>` : html`<b><bdi>${readable(name || key)}</bdi></b>`}
+      ${name && name !== key ? html`<code class="dim">${readable(key)}</code>` : nothing}
+      ${badge(key === null && rules.some(({allowed}) => allowed !== "no"), "public")}
+      ${badge(rules.some(({allowed}) => allowed === "conditional"), "conditional")}
+      ${badge(rules.some(({prefix}) => prefix), "by prefix", "calm")}
+      ${badge(state !== "active" || expires, state === "active" ? `expires ${day(expires)}` : state, "calm")}
+    </div>${summary.map(sentence => html`<p>${withSigns(sentence)}</p>`)}</li>`;
+}

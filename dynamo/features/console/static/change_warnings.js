@@ -1,0 +1,61 @@
+// Sends changes of a bucket, and shows the node's warnings about them.
+import {html, nothing} from "./vendor/lit-html.js";
+import {get, pathOf, post} from "./api.js";
+import {openDialog} from "./dialog.js";
+import {withSigns} from "./file_names.js";
+
+const HEADINGS = {
+  deletes_sooner: "Deletes sooner", opens_more: "Opens access", lowers_redundancy: "Lowers redundancy",
+  weakens_protection: "Weakens protection", no_effect: "Has no effect", irreversible: "Permanent",
+};
+
+const warningList = warnings => html`<ul class="warnings">${warnings.map(({kind, message}) =>
+  html`<li class="notice"><b>${HEADINGS[kind] ?? "Warning"}</b><p>${withSigns(message)}</p></li>`)}</ul>`;
+
+/** Ask whether to continue. If the user declines, throw an error without a message, which keeps the form open. */
+export function confirmWarnings(warnings) {
+  const isPermanent = warnings.some(({kind}) => kind === "irreversible");
+  return new Promise((confirm, decline) => openDialog({
+    title: "Make this change?",
+    button: "Make the change",
+    isDangerous: true,
+    isReady: ({understood}) => !isPermanent || Boolean(understood),
+    content: () => html`${warningList(warnings)}
+      ${isPermanent ? html`<label class="choice"><input type="checkbox" name="understood"><span><b>I understand that this cannot be undone</b></span></label>` : nothing}`,
+    act: confirm,
+    closed: () => decline(new Error()),
+  }));
+}
+
+/** Send a PUT, and show those of its warnings that are not among the `confirmed` ones. */
+export async function putAndWarn(path, change, confirmed = []) {
+  const {warnings = []} = await post(path, change, "PUT");
+  const unseen = warnings.filter(({message}) => !confirmed.some(warning => warning.message === message));
+  if (unseen.length) openDialog({title: "Saved, with a warning", content: () => warningList(unseen)});
+}
+
+async function previewWarnings(path, change) {
+  try {
+    return (await post(path, {...change, dry_run: true}, "PUT")).warnings ?? [];
+  } catch (error) {
+    // An older node has no dry run. A balancer may send the change to a newer one, so a lock must not continue.
+    const isOlderNode = error.status === 400 && error.message.includes("dry_run");
+    if (isOlderNode && !change.locks) return [];
+    throw error;
+  }
+}
+
+async function confirmAndPut(path, buildChange) {
+  const warnings = await previewWarnings(path, await buildChange());
+  if (warnings.length) await confirmWarnings(warnings);
+  await putAndWarn(path, await buildChange(), warnings);
+}
+
+export const putSettings = (bucket, settings) => confirmAndPut(`${pathOf(bucket.name)}/settings`, () => settings);
+export const putProperties = (bucket, properties) => confirmAndPut(pathOf(bucket.name), () => properties);
+
+/** Edit a list of rules. It is read again after the confirmation, to preserve concurrent changes. */
+export function editRules(bucket, name, edit) {
+  const path = `${pathOf(bucket.name)}/settings`;
+  return confirmAndPut(path, async () => ({[name]: edit((await get(path))[name])}));
+}

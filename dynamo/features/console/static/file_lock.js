@@ -1,0 +1,109 @@
+// The retention and the legal hold of a version, and the dialogs that change them.
+import {html, nothing} from "./vendor/lit-html.js";
+import {encodeKey, get, pathOf, post} from "./api.js";
+import {confirmWarnings} from "./change_warnings.js";
+import {now} from "./cluster_state.js";
+import {choice, openDialog} from "./dialog.js";
+import {redraw} from "./drawing.js";
+import {readable} from "./file_names.js";
+import {days, duration, exactTime} from "./format.js";
+import {MODES, modeChoices} from "./retention_fields.js";
+import {may} from "./session.js";
+
+const DAY_S = 86400;
+
+const pathTo = ({bucket, key, version}, part) => `${pathOf(bucket)}/${part}/${encodeKey(key)}${version ? `?${new URLSearchParams({version})}` : ""}`;
+
+/**
+ * Return the locks of a version, by default the current one, or null if it can have none.
+ * `retention` and `hold` are the node's responses, or `{error}`.
+ */
+export async function readLock(bucket, key, version = "") {
+  const lock = {bucket, key, version};
+  for (const [name, part] of [["retention", "retention"], ["hold", "legal-hold"]]) {
+    lock[name] = await get(pathTo(lock, part)).catch(error => ({error}));
+    if (lock[name].error?.code === "no_object_lock" || lock[name].error?.status === 404) return null;
+    // Changes name this version, so that they cannot lock a newer upload.
+    lock.version ||= lock[name].version;
+  }
+  // A key that may read neither cannot tell whether the bucket has object lock.
+  return [lock.retention, lock.hold].every(({error}) => error?.status === 403) ? null : lock;
+}
+
+async function putLock(lock, part, change) {
+  try {
+    await post(pathTo(lock, part), change, "PUT");
+  } finally {
+    Object.assign(lock, await readLock(lock.bucket, lock.key, lock.version));
+    redraw();
+  }
+}
+
+/** Render a result of `readLock`. */
+export function fileLock(lock) {
+  if (!lock) return nothing;
+  const {retention} = lock.retention;
+  const isHeld = lock.hold.legal_hold;
+  const row = (name, {error}, isOn, text, button, open) => html`<div class="row">
+    <p><b class="setting-state ${isOn ? "on" : ""}">${name}</b><br>
+      <span class="dim">${error ? (error.status === 403 ? "Your key may not see this." : `This cannot be read. ${error.message}`) : text}</span></p>
+    ${!error && may("write", lock.bucket, lock.key)
+      ? html`<button class="quiet" aria-label="${name}: ${button}" @click=${() => open(lock)}>${button}</button>` : nothing}</div>`;
+  const period = retention ? `${MODES[retention.mode][0]}, ${retention.active ? "until" : "ended"} ${exactTime(retention.until)}` : "None";
+  return html`<div class="file-lock">
+    ${row("Retention", lock.retention, retention?.active, period, retention?.active ? "Change…" : "Set…", editRetention)}
+    ${row("Legal hold", lock.hold, isHeld, isHeld ? "On, until somebody removes it" : "Off", isHeld ? "Remove…" : "Place…", toggleHold)}
+  </div>`;
+}
+
+/** Return a time as the value of a `datetime-local` field. */
+const localValue = iso => new Date(Date.parse(iso) - new Date(iso).getTimezoneOffset() * 60000).toISOString().slice(0, 16);
+
+function describeEnd(until) {
+  const seconds = (Date.parse(until) - now()) / 1000;
+  const years = seconds > 730 * DAY_S ? `, or about ${Math.round(seconds / DAY_S / 365)} years,` : "";
+  return `${exactTime(until)} (${seconds > 2 * DAY_S ? days(Math.round(seconds / DAY_S)) : duration(seconds)}${years} from now)`;
+}
+
+function editRetention(lock) {
+  const old = lock.retention.retention?.active ? lock.retention.retention : null;
+  const first = {mode: old?.mode ?? "GOVERNANCE", until: old ? localValue(old.until) : ""};
+  const isCompliance = old?.mode === "COMPLIANCE";
+  // The field has no seconds, so an untouched one would shorten the period.
+  const endOf = until => (old && until === first.until ? old.until : new Date(until).toJSON());
+  const needsBypass = ({mode, until}) => old?.mode === "GOVERNANCE" && (mode !== old.mode || Date.parse(endOf(until)) < Date.parse(old.until));
+  const form = fields => html`
+    ${modeChoices(first.mode, isCompliance ? [old.mode] : undefined)}
+    ${old && !isCompliance ? choice("mode", "", first.mode, "No retention", "Whoever may delete versions can delete this one.") : nothing}
+    <label ?hidden=${!fields.mode}>Keep this version until, in your time zone
+      <input type="datetime-local" name="until" required ?disabled=${!fields.mode} max="9999-12-30T00:00" value=${first.until}></label>
+    ${isCompliance ? html`<p class="dim">Compliance retention can only be extended.</p>` : nothing}
+    ${needsBypass(fields) ? html`<label class="choice"><input type="checkbox" name="bypass" required><span><b>Bypass the governance retention</b>
+      <span class="dim">Shortening it or changing its mode needs s3:BypassGovernanceRetention.</span></span></label>` : nothing}`;
+  openDialog({
+    title: html`Retention of <bdi>${readable(lock.key)}</bdi>`,
+    button: "Save",
+    content: ({fields}) => form({...first, ...fields}),
+    act: async ({mode, until, bypass}) => {
+      const retention = mode ? {mode, until: endOf(until)} : null;
+      if (retention && Date.parse(retention.until) <= now()) throw new Error("Choose a time in the future.");
+      if (mode === "COMPLIANCE") {
+        await confirmWarnings([{kind: "irreversible", message: "COMPLIANCE mode cannot be undone. Nobody, not even the admin, can delete "
+          + `this version of ${lock.bucket}/${lock.key} until ${describeEnd(retention.until)}, or shorten that period.`}]);
+      }
+      await putLock(lock, "retention", {retention, bypass_governance: Boolean(bypass)});
+    },
+  });
+}
+
+function toggleHold(lock) {
+  const isHeld = lock.hold.legal_hold;
+  openDialog({
+    title: html`${isHeld ? "Remove the legal hold from" : "Place a legal hold on"} <bdi>${readable(lock.key)}</bdi>?`,
+    button: isHeld ? "Remove the hold" : "Place the hold",
+    isDangerous: isHeld,
+    content: () => html`<p>${isHeld ? "Clients and lifecycle rules can then delete this version, unless a retention protects it."
+      : "Nobody can delete this version until the hold is removed. Any key that may place a hold may also remove it."}</p>`,
+    act: () => putLock(lock, "legal-hold", {legal_hold: !isHeld}),
+  });
+}
