@@ -51,6 +51,7 @@ def lock(days: int, setup: dict | None) -> Change:
     return Change(
         {"default_retention": {"mode": "GOVERNANCE", "days": days}},
         ("object-lock", xml("ObjectLockConfiguration", rule, ObjectLockEnabled="Enabled")),
+        f"lock BUCKET --mode governance --for {days}d --yes",
         setup=setup,
     )
 
@@ -88,7 +89,10 @@ CHANGES = {
         declaration={"lifecycle": {"Rules": [RULE]}},
     ),
     "policy": Change(
-        {"policy": json.dumps(POLICY)}, ("policy", json.dumps(POLICY)), "", {"policy": POLICY}
+        {"policy": json.dumps(POLICY)},
+        ("policy", json.dumps(POLICY)),
+        "policy BUCKET -",
+        {"policy": POLICY},
     ),
     "cors": Change(
         {"cors": [{"origins": ["*"], "methods": ["GET"]}]},

@@ -10,9 +10,10 @@ import click
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import quote_segment
 from dynamo.client.paths import parse_path
-from dynamo.client.session import Session, with_cluster
+from dynamo.client.session import Session, warn, with_cluster
 from dynamo.features.access.commands.key_lookup import Json, describe_grants, find_key, warn_if_open
 from dynamo.features.access.rules.bucket_policy import POLICY_BYTES_MAX, parse_document
+from dynamo.features.access.rules.policy_changes import list_key_policy_warnings
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.text.decoding import BadText, decode_text
 from dynamo.text.phrases import escape_control_chars
@@ -48,6 +49,11 @@ def policy(session: Session, key: str, file: BinaryIO | None, remove: bool) -> N
         _print_policy(stored_policy, as_json=True)
     click.echo(f"The policy is {'removed' if remove else 'set'}.", err=True)
     _print_warnings(stored_policy)
+    documents = (
+        p["documents"].values() if p else () for p in (access_key["policy"], stored_policy)
+    )
+    for warning in list_key_policy_warnings(access_key["id"], *documents):
+        warn(escape_control_chars(warning.message))
     if (access_key["policy"] or {}).get("minio_user"):
         click.echo(
             "Warning: The imported policies, including any session policy, are gone. MinIO's "
