@@ -9,7 +9,9 @@ from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.node_list import display_url
 from dynamo.features.access.commands.key_lookup import fetch_keys
 from dynamo.features.apply.rules.declaration import ALL_BUCKETS, Declaration, Entry
-from dynamo.features.apply.rules.plan import Json, State, Step, is_covered, list_grants, make_path
+from dynamo.features.apply.rules.key_plan import is_covered
+from dynamo.features.apply.rules.state import Json, State, list_grants
+from dynamo.features.apply.rules.steps import Step, make_path
 
 
 def read_state(client: NodeClient, declaration: Declaration) -> State:

@@ -19,7 +19,8 @@ from dynamo.client.option_types import SECONDS
 from dynamo.client.session import Session, warn, with_cluster
 from dynamo.features.apply.cluster import read_state, send_step
 from dynamo.features.apply.rules.declaration import Declaration, parse_declaration
-from dynamo.features.apply.rules.plan import Note, Plan, Step, make_plan
+from dynamo.features.apply.rules.plan import make_plan
+from dynamo.features.apply.rules.steps import Note, Plan, Step
 from dynamo.features.apply.rules.yaml_tree import FileError
 from dynamo.text.decoding import BadText, decode_text
 from dynamo.text.phrases import escape_control_chars, format_count

@@ -13,7 +13,9 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from dynamo.features.apply.rules.declaration import Declaration, parse_declaration
-from dynamo.features.apply.rules.plan import State, Step, make_plan
+from dynamo.features.apply.rules.plan import make_plan
+from dynamo.features.apply.rules.state import State
+from dynamo.features.apply.rules.steps import Step
 
 BUCKETS = ("one", "two")
 KEYS = ("ann", "bob")
