@@ -37,6 +37,7 @@ _ADMIN_SEGMENTS = (
     "redundancy",
     "rollback",
     "scrub",
+    "apply",
     "aside",
     "orphans",
     "merge-conflicts",

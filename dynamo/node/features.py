@@ -17,6 +17,7 @@ from dynamo.config.first_start import Preparation
 from dynamo.features.access.permissions import require_tag_access
 from dynamo.features.access.service import AccessControl
 from dynamo.features.access.setup import log_new_cluster
+from dynamo.features.apply.api import ApplyApi
 from dynamo.features.aside.api import AsideApi
 from dynamo.features.aside.service import AsideService
 from dynamo.features.audit.api import AuditApi
@@ -253,12 +254,14 @@ class FeatureServices:
         )
         yield BackupApi(catalog).app
         yield LastBackupApi(coordinator).app
-        yield ErasureCodingApi(
+        codes = ErasureCodingApi(
             coordinator,
             self.erasure_coding.plans,
             self.erasure_coding.status,
             self.erasure_coding.forecasts,
-        ).app
+        )
+        yield codes.app
+        yield ApplyApi(coordinator, self.access.keys, codes).app
         yield OrphansApi(self._kernel.background.purge_rounds).app
         yield SettingsApi(coordinator).app
         yield FileTagsApi(coordinator, require_tag_access).app

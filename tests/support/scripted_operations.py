@@ -149,7 +149,10 @@ def administer(send: Send, site: Site, disk: Path) -> None:
     send("PUT", "/v1/keys/{key_id}/import", json.dumps(imported).encode())
     send("PUT", "/v1/keys/{key_id}/policy", policy.encode())
     post("/v1/keys/{key_id}/check", action="read", bucket="saved", key="file")
+    send("PUT", "/v1/keys/{key_id}/expiry", b'{"expires": "90d"}')
     post("/v1/keys/{key_id}/disable")
+    post("/v1/apply/check", steps=[{"bucket": "saved", "settings": {"versioning": "on"}}])
+    send("GET", "/v1/apply/survey", b"")
 
     first, *_, last = site.names
     for node in site.cluster.up:

@@ -41,6 +41,8 @@ apply:
   extraEnv: []
   # True allows the changes that need --force.
   force: false
+  # True confirms a default retention in compliance mode, which cannot be undone.
+  compliance: false
 
 # Further host names by which clients reach the nodes, such as that of a load balancer.
 hostNames: []

@@ -34,8 +34,9 @@ SERVICE_ACCOUNT_DIR = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 @click.option("--nodes", required=True, type=int, help="The number of nodes after the upgrade.")
 @click.option("--file", default="-", help="The file for `dynamo apply`.")
 @click.option("--force", is_flag=True, help="Pass --force to `dynamo apply`.")
+@click.option("--yes", is_flag=True, help="Pass --yes to `dynamo apply`.")
 def command(
-    phase: str, conf: str, name: str, domain: str, nodes: int, file: str, force: bool
+    phase: str, conf: str, name: str, domain: str, nodes: int, file: str, force: bool, yes: bool
 ) -> None:
     """Check an upgrade before it changes anything (pre), replace the pods (post), or apply a file.
 
@@ -51,7 +52,7 @@ def command(
     if phase == "apply":
         pods = [f"{name}-{ordinal}" for ordinal in range(nodes)]
         waiter = Waiter(REAL_TIME, namespace=domain.split(".")[1], pod=pods[0])
-        apply_file(cluster, pods, waiter, [file, "--force"] if force else [file])
+        apply_file(cluster, pods, waiter, [file, *["--force"] * force, *["--yes"] * yes])
     elif phase == "pre":
         Rollout(_find_stateful_set(name), cluster, REAL_TIME).prepare(nodes)
     else:

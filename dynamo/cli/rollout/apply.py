@@ -34,6 +34,7 @@ def apply_file(nodes: Nodes, pods: Sequence[str], waiter: Waiter, arguments: lis
             root.main(["apply", *arguments], "dynamo", standalone_mode=False, obj=session)
     except Failure as failure:
         advice = "\nFor --force, set the value apply.force." * ("--force" in failure.message)
+        advice += "\nFor --yes, set the value apply.compliance." * ("--yes" in failure.message)
         message = waiter.qualify_commands(failure.message) + advice
         raise Failure(message, failure.exit_code) from None
     finally:

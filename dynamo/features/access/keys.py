@@ -174,7 +174,7 @@ class AccessKeyManager:
         """
         if key_id is not None:
             check_key_id(key_id)
-        self._check_policy(policy)
+        self.check_policy(policy)
         new_key = NewKey(key_id or self._new_id(), self.choose_secret(secret))
         with marking_rejections():
             entry = await self.buckets.read_latest(key_entry_name(new_key.id))
@@ -242,10 +242,11 @@ class AccessKeyManager:
 
     async def set_policy(self, key_id: str, policy: KeyPolicy | None) -> None:
         """Replace or remove the identity policy of a key. Raises `PolicyError` and `NoSuchKey`."""
-        self._check_policy(policy)
+        self.check_policy(policy)
         await self.change(key_id, lambda key: msgspec.structs.replace(key, policy=policy))
 
-    def _check_policy(self, policy: KeyPolicy | None) -> None:
+    def check_policy(self, policy: KeyPolicy | None) -> None:
+        """Raise `PolicyError` or `UnsupportedFeature` if no key can have this policy."""
         if policy is not None:
             documents = validate_policy(policy)
             self.require_policy_support()
@@ -363,28 +364,30 @@ class AccessKeyManager:
         """
         if right.key_id not in self.table.keys:
             raise NoSuchKey(right.key_id)
-        if len(right.entry_name.encode()) > NAME_BYTES_MAX:
-            raise BadRequest("bad_parameter", "The prefix and the key ID are too long together.")
-        if right.bucket_id == ALL_BUCKETS:
-            self.buckets.require_protocol_version(
-                GLOBAL_GRANTS, "A grant for all buckets needs release 0.4"
-            )
         is_new = not self.buckets.table.get(right.entry_name).exists
-        if (
-            is_new
-            and self.table.count_grants(right.bucket_id, right.key_id) >= GRANTS_PER_BUCKET_MAX
-        ):
-            raise BadRequest(
-                "too_many_rights",
-                f"This key already has {GRANTS_PER_BUCKET_MAX} grants in the bucket. "
-                "Remove one first.",
-            )
+        other_count = self.table.count_grants(right.bucket_id, right.key_id) if is_new else 0
+        self.check_grant(right, other_count)
         if is_new:
             self._record_grant(right, is_added=True)
         content = BucketProperties(entry=b"")
         await self.buckets.create_or_update(
             right.entry_name, content, change=True, attempt=attempt, client_left=client_left
         )
+
+    def check_grant(self, right: Right, other_count: int) -> None:
+        """Raise if a key with `other_count` grants in the bucket cannot get this one."""
+        if len(right.entry_name.encode()) > NAME_BYTES_MAX:
+            raise BadRequest("bad_parameter", "The prefix and the key ID are too long together.")
+        if right.bucket_id == ALL_BUCKETS:
+            self.buckets.require_protocol_version(
+                GLOBAL_GRANTS, "A grant for all buckets needs release 0.4"
+            )
+        if other_count >= GRANTS_PER_BUCKET_MAX:
+            raise BadRequest(
+                "too_many_rights",
+                f"This key already has {GRANTS_PER_BUCKET_MAX} grants in the bucket. "
+                "Remove one first.",
+            )
 
     async def disallow(
         self,

@@ -127,6 +127,11 @@ class _KeyRotationJson(msgspec.Struct, forbid_unknown_fields=True):
     """Seconds for which the old secret remains valid."""
 
 
+class _KeyExpiryJson(msgspec.Struct, forbid_unknown_fields=True):
+    expires: str | None
+    """An RFC 3339 timestamp, a duration from now such as `90d`, or null for no expiry."""
+
+
 class _NewTokenJson(msgspec.Struct, forbid_unknown_fields=True):
     token: Annotated[
         str, msgspec.Meta(min_length=TOKEN_CHARS_MIN, max_length=255, pattern="^[!-~]+$")
@@ -326,6 +331,24 @@ class KeysApi:
             decode_path(key_id.encode()), params.secret, until_ms, author
         )
         return self._secret_response(new_key, 200)
+
+    @app.route("/v1/keys/<key_id>/expiry", methods=["PUT"])
+    @describe(
+        "Keys",
+        path=KEY_ID,
+        body=_KeyExpiryJson,
+        responses={204: ResponseSpec(None, "All nodes that are up apply the new expiry.")},
+        errors=(NoSuchKey,),
+    )
+    async def set_key_expiry(self, request: Request, key_id: str) -> HttpResponse:
+        """Change when an access key expires. An expired key can become valid again."""
+        expiry = (await read_json(request, _KeyExpiryJson)).expires
+        expires_ms = None if expiry is None else read_expiry_ms(expiry, self._wall_clock())
+        await self._keys.for_request(request).change(
+            decode_path(key_id.encode()),
+            lambda key: msgspec.structs.replace(key, expires_ms=expires_ms),
+        )
+        return HttpResponse(204, [])
 
     def _secret_response(self, new_key: NewKey, status: int) -> HttpResponse:
         if new_key.id not in self._keys.table.keys:

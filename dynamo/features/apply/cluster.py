@@ -2,36 +2,51 @@
 
 from __future__ import annotations
 
+import json
+from collections.abc import Iterator, Mapping
 from typing import Any
 
+import msgspec
+
 from dynamo.client.failure import Failure
-from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.client.node_client import NodeClient
 from dynamo.client.node_list import display_url
 from dynamo.features.access.commands.key_lookup import fetch_keys
+from dynamo.features.apply.rules.bucket_plan import note_refusal
 from dynamo.features.apply.rules.declaration import ALL_BUCKETS, Declaration, Entry
+from dynamo.features.apply.rules.documents import encode_policy
 from dynamo.features.apply.rules.key_plan import is_covered
 from dynamo.features.apply.rules.state import Json, State, list_grants
-from dynamo.features.apply.rules.steps import Step, make_path
+from dynamo.features.apply.rules.steps import WHOLE_FILE, Note, Plan, Step, make_path
+from dynamo.features.apply.rules.survey import CHECK_BYTES_MAX, AccessSurvey
 
 
-def read_state(client: NodeClient, declaration: Declaration) -> State:
+def read_state(client: NodeClient, declaration: Declaration, now: float) -> State:
     """Read the state. Only a majority can confirm that a bucket or a key is absent."""
     # This fails early without the admin token, without a majority, and on an older node.
     _check_new_key(client, {})
     refusals = {}
     for key in declaration.keys.values():
-        if key.secret and (code := _check_new_key(client, {"id": key.name, "secret": key.secret})):
+        code = _check_new_key(client, {"id": key.name, "secret": key.secret})
+        if code == "key_revoked" or (code and key.secret):
             refusals[key.name] = code
-    buckets = {
-        name: bucket
-        for name in declaration.list_named_buckets()
-        if (bucket := _read_bucket(client, name, declaration.buckets.get(name))) is not None
-    }
+    buckets = {}
+    for name in declaration.list_named_buckets():
+        if (bucket := _get_optional(client, make_path("buckets", name))) is not None:
+            if entry := declaration.buckets.get(name):
+                bucket |= _read_settings(client, name, has_code="code" in entry.settings)
+            buckets[name] = bucket
     # The reads above have brought the node's lists up to date.
     keys = {key["id"]: key for key in fetch_keys(client)}
+    named_keys = {
+        name: list(_find_named_keys(client, declaration, entry, keys))
+        for name, entry in declaration.keys.items()
+        if name not in keys and name not in refusals
+    }
     creators = {}
     for key in declaration.keys.values():
-        for grant in set(list_grants(keys.get(key.name, {}))) - set(key.grants):
+        key_id = next(iter(named_keys.get(key.name, ())), key.name)
+        for grant in set(list_grants(keys.get(key_id, {}))) - set(key.grants):
             is_ownership = grant.right == "owner" and grant.bucket != ALL_BUCKETS
             if is_ownership and is_covered(key, grant, buckets):
                 grants = client.request("GET", make_path("buckets", grant.bucket, "keys")).json()
@@ -39,16 +54,57 @@ def read_state(client: NodeClient, declaration: Declaration) -> State:
     deleted_buckets = []
     if declaration.buckets.keys() - buckets.keys():
         deleted_buckets = client.request("GET", "/v1/deleted-buckets").json()["buckets"]
-    return State(buckets, keys, {bucket["name"] for bucket in deleted_buckets}, refusals, creators)
+    survey = _read_survey(client)
+    return State(
+        buckets,
+        keys,
+        {bucket["name"] for bucket in deleted_buckets},
+        refusals,
+        creators,
+        named_keys,
+        survey or _estimate_survey(client, keys),
+        is_open=client.request("GET", "/v1/access").json()["access"] == "open",
+        is_outdated=survey is None,
+        now=now,
+    )
+
+
+def read_whole_state(client: NodeClient) -> State:
+    """Read all buckets and keys."""
+    _check_new_key(client, {})
+    buckets = {
+        bucket["name"]: bucket | _read_settings(client, bucket["name"], has_code=True)
+        for bucket in client.request("GET", "/v1/buckets").json()["buckets"]
+    }
+    keys = {key["id"]: key for key in fetch_keys(client)}
+    survey = _read_survey(client)
+    is_outdated = survey is None or any("tags" not in bucket for bucket in buckets.values())
+    return State(buckets, keys, survey=survey or AccessSurvey(), is_outdated=is_outdated)
+
+
+def check_steps(client: NodeClient, plan: Plan) -> None:
+    """Add the refusals that the cluster's limits, its layout or an older member would cause."""
+    steps = [step for step in plan.steps if step.probe]
+    body = {"steps": [step.probe for step in steps]}
+    if len(json.dumps(body)) > CHECK_BYTES_MAX:
+        message = "The changes are too large to check against the cluster's limits. Split the file."
+        plan.warnings.append(Note(WHOLE_FILE, message))
+    elif steps:
+        response = client.request("POST", "/v1/apply/check", body=body, accept=(404,))
+        # Release 0.8.0 lacks the route. A load balancer may choose such a node for any request.
+        for refusal in response.json().get("refusals", ()):
+            plan.blockers.append(note_refusal(steps[refusal["step"]], refusal["detail"]))
 
 
 def send_step(client: NodeClient, step: Step) -> None:
     """Send a step. Each is idempotent, so the client may repeat it."""
+    # The body may be a policy that is within the size limit only in this encoding.
+    content = b"" if step.body is None else encode_policy(step.body).encode()
+    headers = {"Content-Type": "application/json", "Content-Length": str(len(content))}
     try:
-        client.request(step.method, step.path, body=step.body)
+        client.request(step.method, step.path, blocks=lambda: (content,), headers=headers)
     except Failure as failure:
-        reason = failure.message.replace("ask again with force", "add --force")
-        message = f"The {step.subject} could not be changed. {reason}"
+        message = note_refusal(step, failure.message).message
         if failure.is_refusal:  # The token was accepted, so a setting forbids the change.
             raise Failure(message, code=failure.code) from None
         raise Failure(message, failure.exit_code, failure.code) from None
@@ -64,20 +120,45 @@ def _check_new_key(client: NodeClient, fields: Json) -> str:
     return code
 
 
-def _read_bucket(client: NodeClient, name: str, entry: Entry | None) -> dict[str, Any] | None:
-    path = make_path("buckets", name)
-    response: NodeAnswer = client.request("GET", path, accept=(404,))
-    if response.status == 404:
-        return None
-    bucket: dict[str, Any] = response.json()
-    if entry is not None:
-        bucket |= client.request("GET", f"{path}/settings").json()
-        if "lifecycle" not in bucket:
-            raise _outdated_node(client)
-        if "code" in entry.settings:
-            code = client.request("GET", f"{path}/code").json()
-            bucket |= {"code": code["code"], "after_s": code["after_s"]}
-    return bucket
+def _find_named_keys(
+    client: NodeClient, declaration: Declaration, entry: Entry, keys: Mapping[str, Json]
+) -> Iterator[str]:
+    for key_id, key in keys.items():
+        if key["name"] != entry.name or key_id in declaration.keys:
+            continue
+        if not entry.secret or not _check_new_key(client, {"id": key_id, "secret": entry.secret}):
+            yield key_id
+
+
+def _get_optional(client: NodeClient, path: str) -> dict[str, Any] | None:
+    response = client.request("GET", path, accept=(404,))
+    return None if response.status == 404 else dict(response.json())
+
+
+def _read_settings(client: NodeClient, name: str, *, has_code: bool) -> dict[str, Any]:
+    settings: dict[str, Any] = client.request("GET", make_path("buckets", name, "settings")).json()
+    if "lifecycle" not in settings:
+        raise _outdated_node(client)
+    if has_code:
+        code = client.request("GET", make_path("buckets", name, "code")).json()
+        settings |= {"code": code["code"], "after_s": code["after_s"]}
+    return settings
+
+
+def _read_survey(client: NodeClient) -> AccessSurvey | None:
+    """Return None if the node runs release 0.8.0."""
+    survey = _get_optional(client, "/v1/apply/survey")
+    return None if survey is None else msgspec.convert(survey, AccessSurvey)
+
+
+def _estimate_survey(client: NodeClient, keys: Mapping[str, Json]) -> AccessSurvey:
+    buckets = client.request("GET", "/v1/buckets").json()["buckets"]
+    return AccessSurvey(
+        public_buckets=[bucket["name"] for bucket in buckets if bucket["public"]],
+        initial_keys=[
+            k["id"] for k in keys.values() if k["create_buckets"] and not k["created_by"]
+        ],
+    )
 
 
 def _outdated_node(client: NodeClient) -> Failure:

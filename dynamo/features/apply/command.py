@@ -5,10 +5,10 @@ from __future__ import annotations
 import errno
 import json
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from math import inf
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, TypeVar
 
 import attrs
 import click
@@ -16,14 +16,18 @@ import click
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.option_types import SECONDS
-from dynamo.client.session import Session, warn, with_cluster
-from dynamo.features.apply.cluster import read_state, send_step
+from dynamo.client.session import Session, warn, with_cluster, with_yes_option
+from dynamo.features.apply.cluster import check_steps, read_state, read_whole_state, send_step
 from dynamo.features.apply.rules.declaration import Declaration, parse_declaration
+from dynamo.features.apply.rules.export import export_state
 from dynamo.features.apply.rules.plan import make_plan
-from dynamo.features.apply.rules.steps import Note, Plan, Step
+from dynamo.features.apply.rules.steps import WHOLE_FILE, Note, Plan, Step
 from dynamo.features.apply.rules.yaml_tree import FileError
+from dynamo.features.object_lock.confirmation import confirm_default_retention
 from dynamo.text.decoding import BadText, decode_text
 from dynamo.text.phrases import escape_control_chars, format_count
+
+T = TypeVar("T")
 
 FILE_BYTES_MAX = 16 * 1024 * 1024
 RETRY_S = 1.0
@@ -36,8 +40,10 @@ _RACE_CODES = ("key_exists", "key_revoked", "no_such_key", "no_such_bucket", "re
 
 
 @click.command()
-@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True))
+@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True), required=False)
 @click.option("--dry-run", is_flag=True, help="Print the differences, and change nothing.")
+@click.option("--strict", is_flag=True, help="Change nothing if there is a warning.")
+@click.option("--export", is_flag=True, help="Print the present state as a file, without secrets.")
 @click.option(
     "--force",
     is_flag=True,
@@ -53,45 +59,64 @@ _RACE_CODES = ("key_exists", "key_revoked", "no_such_key", "no_such_bucket", "re
     metavar="SECONDS",
     help="How long to keep trying while the cluster is starting or unavailable.",
 )
+@with_yes_option
 @with_cluster
-def command(session: Session, file: str, dry_run: bool, force: bool, wait_s: float) -> None:
+def command(session: Session, file: str | None, export: bool, wait_s: float, **flags: bool) -> None:
     """Make the buckets and access keys match a YAML file.
 
-    Only what FILE names is changed. No bucket or key is deleted, and no secret is replaced. FILE
-    may be - for standard input. The format is described in docs/reference/apply.md.
+    Only what FILE names is changed. No bucket is deleted, and no secret is replaced. FILE may be -
+    for standard input. The format is described in docs/reference/apply.md.
     """
-    run = _Run(session, "standard input" if file == "-" else file, _load(file), dry_run, force)
+    if export and (file is not None or session.as_json or flags["dry_run"]):
+        raise click.UsageError("--export prints YAML. Use it as in `dynamo apply --export > FILE`.")
+    if export:
+        _export(session, wait_s, is_strict=flags["strict"])
+    elif file is None:
+        raise click.UsageError("Missing argument 'FILE'.")
+    else:
+        label = "standard input" if file == "-" else file
+        _Run(session, label, _load(file, label), **flags).execute(wait_s)
+
+
+def _export(session: Session, wait_s: float, *, is_strict: bool) -> None:
+    export = export_state(_call_as_admin(session, wait_s, read_whole_state))
+    for warning in export.warnings:
+        warn(escape_control_chars(warning))
+    if is_strict and export.warnings:
+        raise Failure("--strict refuses an incomplete export.")
+    click.echo(export.text.encode(), nl=False)
+
+
+def _call_as_admin(session: Session, wait_s: float, action: Callable[[NodeClient], T]) -> T:
+    """Call `action`. Start again while the cluster is unavailable, for up to `wait_s`."""
     session.wait_for_authority(wait_s)
     if session.login.admin_token:
         # A key of the login would own the new buckets, and might not see all settings.
         session.login = session.login._replace(key="")
-    try:
-        plan = run.converge(wait_s)
-    except Failure as failure:
-        if run.has_sent_step:
-            failure.add_advice("The file is partly applied. It is safe to run the command again.")
-        raise
-    finally:
-        if session.as_json:
-            click.echo(json.dumps({"dry_run": dry_run, "changes": run.changes}))
-    for warning in run.format_notes(plan.warnings):
-        warn(warning)
-    if plan.blockers:
-        outcome = "The file is partly applied." if run.has_sent_step else "Nothing was changed."
-        raise Failure("\n".join([*run.format_notes(plan.blockers + plan.skipped_keys), outcome]))
-    count = format_count(len(run.changes), "change")
-    summary = f"{count} would be made." if dry_run else f"{count} made."
-    if plan.skipped_keys:
-        raise Failure("\n".join([*run.format_notes(plan.skipped_keys), summary]))
-    click.echo(summary if run.changes else "The cluster matches the file.", err=True)
+    timing = session.timing
+    client = session.client()
+    deadline = inf
+    is_waiting = False
+    while True:
+        attempted_at = timing.now()
+        try:
+            return action(client)
+        except Failure as failure:
+            if not is_waiting:
+                deadline = attempted_at + wait_s
+            if not failure.is_temporary or timing.now() >= deadline:
+                raise
+            if not is_waiting:
+                click.echo(f"Waiting for the cluster. {failure.message}", err=True)
+            is_waiting = True
+        timing.sleep(RETRY_S)
 
 
-def _load(file: str) -> Declaration:
+def _load(file: str, label: str) -> Declaration:
     def read_file(path: str) -> bytes:
         with (Path(file).parent / path).open("rb") as stream:
             return _read_limited(stream)
 
-    label = "standard input" if file == "-" else file
     try:
         with click.open_file(file, "rb") as stream:
             text = decode_text(_read_limited(stream))  # type: ignore[arg-type]
@@ -118,43 +143,52 @@ class _Run:
     session: Session
     label: str
     declaration: Declaration
-    is_dry_run: bool
+    dry_run: bool
+    strict: bool
     force: bool
-    changes: list[dict[str, str]] = attrs.field(factory=list)
-    has_sent_step: bool = False
+    yes: bool
+    changes: list[dict[str, str]] = attrs.field(factory=list, init=False)
+    warnings: dict[Note, bool] = attrs.field(factory=dict, init=False)
+    """The warnings of all passes, and whether each was printed."""
 
-    def converge(self, wait_s: float) -> Plan:
-        """Apply the file. Start again while the cluster is unavailable, for up to `wait_s`."""
-        timing = self.session.timing
-        client = self.session.client()
-        deadline = inf
-        is_waiting = False
-        while True:
-            attempted_at = timing.now()
-            try:
-                return self._apply(client)
-            except Failure as failure:
-                if not is_waiting:
-                    deadline = attempted_at + wait_s
-                if not failure.is_temporary or timing.now() >= deadline:
-                    raise
-                if not is_waiting:
-                    click.echo(f"Waiting for the cluster. {failure.message}", err=True)
-                is_waiting = True
-            timing.sleep(RETRY_S)
+    confirmed_buckets: set[str] = attrs.field(factory=set, init=False)
+    has_sent_step: bool = attrs.field(default=False, init=False)
 
-    def _apply(self, client: NodeClient) -> Plan:
+    def execute(self, wait_s: float) -> None:
+        try:
+            plan = _call_as_admin(self.session, wait_s, self._converge)
+        except Failure as failure:
+            if self.has_sent_step:
+                failure.add_advice(
+                    "The file is partly applied, so keys may lack permissions. Remove the cause, "
+                    "and run the command again."
+                )
+            raise
+        finally:
+            self._print_warnings()
+            if self.session.as_json:
+                report = {"dry_run": self.dry_run, "changes": self.changes}
+                click.echo(json.dumps(report | {"warnings": self._format(self.warnings)}))
+        if plan.blockers:
+            outcome = (
+                "The file is partly applied." if self.has_sent_step else "Nothing was changed."
+            )
+            raise Failure("\n".join([*self._format(plan.blockers + plan.skipped_keys), outcome]))
+        count = format_count(len(self.changes), "change")
+        summary = f"{count} would be made." if self.dry_run else f"{count} made."
+        if plan.skipped_keys:
+            raise Failure("\n".join([*self._format(plan.skipped_keys), summary]))
+        click.echo(summary if self.changes else "The cluster matches the file.", err=True)
+
+    def _converge(self, client: NodeClient) -> Plan:
         """Plan and send steps until none is left. Return the last plan."""
         for _ in range(PASSES_MAX):
-            plan = make_plan(
-                self.declaration, read_state(client, self.declaration), force=self.force
-            )
-            if self.is_dry_run:
-                for step in plan.steps:
-                    self._report(step)
-            if self.is_dry_run or plan.blockers or not plan.steps:
-                self._warn_if_open(client)
+            plan = self._make_plan(client)
+            if self.dry_run:
+                self._preview(plan)
+            if self.dry_run or plan.blockers or not plan.steps:
                 return plan
+            self._confirm(plan)
             try:
                 for step in plan.steps:
                     self.has_sent_step = True
@@ -165,18 +199,50 @@ class _Run:
                     raise
         raise Failure("Another client keeps changing these buckets or keys.")
 
+    def _make_plan(self, client: NodeClient) -> Plan:
+        state = read_state(client, self.declaration, self.session.timing.wall())
+        plan = make_plan(self.declaration, state, force=self.force)
+        if not plan.blockers and not state.is_outdated:
+            check_steps(client, plan)
+        for warning in plan.warnings:
+            self.warnings.setdefault(warning, False)
+        # To stop halfway would leave keys without their permissions.
+        if self.strict and not self.has_sent_step and (plan.warnings or plan.skipped_keys):
+            message = "--strict refuses a run with warnings. Correct the file, or omit --strict."
+            plan.blockers.append(Note(WHOLE_FILE, message))
+        return plan
+
+    def _preview(self, plan: Plan) -> None:
+        for step in plan.steps:
+            self._report(step)
+        if not self.yes and any(new and new["mode"] == "COMPLIANCE" for *_, new in plan.retentions):
+            click.echo("The run will ask before COMPLIANCE mode. A script needs --yes.", err=True)
+
+    def _confirm(self, plan: Plan) -> None:
+        """Ask about each retention once. Its text is among the warnings, also with --yes."""
+        for bucket, old, new in () if self.yes else plan.retentions:
+            if bucket not in self.confirmed_buckets:
+                self._print_warnings()
+                confirm_default_retention(bucket, old, new, yes=False)
+                self.confirmed_buckets.add(bucket)
+
     def _report(self, step: Step) -> None:
+        subject = step.entry.subject
         for change in step.changes:
-            self.changes.append({"subject": step.subject, "change": change})
-            lines = f"{step.subject}: {change}".split("\n")
-            if not self.session.as_json:
-                # The user has just written the rules, and needs them only for a comparison.
-                for line in lines if self.is_dry_run else lines[:1]:
-                    click.echo(escape_control_chars(line))
+            self.changes.append({"subject": subject, "change": change})
+            lines = f"{subject}: {change}".split("\n")
+            if not self.dry_run and all(line.startswith("  + ") for line in lines[1:]):
+                del lines[1:]  # The user has just written these rules, and they replace none.
+            for line in () if self.session.as_json else lines:
+                click.echo(escape_control_chars(line))
 
-    def _warn_if_open(self, client: NodeClient) -> None:
-        if self.declaration.keys and client.request("GET", "/v1/access").json()["access"] == "open":
-            warn("Keys and policies restrict nobody until you set `access: keys` on all nodes.")
+    def _print_warnings(self) -> None:
+        for text in self._format(note for note, is_done in self.warnings.items() if not is_done):
+            warn(text)
+        self.warnings = dict.fromkeys(self.warnings, True)
 
-    def format_notes(self, notes: Iterable[Note]) -> list[str]:
-        return [escape_control_chars(f"{self.label}:{line}: {text}") for line, text in notes]
+    def _format(self, notes: Iterable[Note]) -> list[str]:
+        return [
+            escape_control_chars(text if line == WHOLE_FILE else f"{self.label}:{line}: {text}")
+            for line, text in dict.fromkeys(notes)
+        ]

@@ -183,7 +183,12 @@ def _read_filter(rule: ElementTree.Element) -> Filter:
     filter_element = rule.find("Filter")
     if (prefix is None) == (filter_element is None):
         raise malformed_xml(
-            "A rule has either a Filter or a Prefix. An empty Filter means all files."
+            "A rule has either a Filter or a Prefix. "
+            + (
+                'For all files, add "Filter": {}, or <Filter/> in XML.'
+                if prefix is None
+                else "Keep one."
+            )
         )
     if filter_element is None:
         return Filter(prefix=prefix, form="")

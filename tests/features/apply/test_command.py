@@ -7,20 +7,16 @@ import re
 import subprocess
 import sys
 from collections.abc import Iterator
-from itertools import count
 from pathlib import Path
 
 import pytest
-from click.testing import Result
 
 from dynamo.features.access import keys_api
 from dynamo.features.access.rules.entries import KeyPolicy
 from dynamo.features.apply import command
+from tests.features.apply.application import PLAIN, SECRET, Application, is_write, list_writes
 from tests.support.s3_commands import CommandedS3Cluster
 from tests.support.sources import ROOT
-
-SECRET = "a-secret-that-must-stay-hidden"
-_numbers = count(1)
 
 GUARDED = """
 buckets:
@@ -41,51 +37,6 @@ keys:
         - {Effect: Deny, Action: "s3:PutObject", Resource: "arn:aws:s3:::BUCKET/b/*"}
 """
 """A file in which each kind of policy restricts what the others allow."""
-
-PLAIN = "buckets: {BUCKET: }\nkeys: {KEY: {secret_env: APP_SECRET, read: [BUCKET]}}"
-
-
-class Application:
-    """A bucket name and a key ID that no other test uses. They replace BUCKET and KEY in texts."""
-
-    def __init__(self, cluster: CommandedS3Cluster) -> None:
-        self.cluster = cluster
-        self.bucket = f"bucket{next(_numbers)}"
-        self.key = f"key-of-{self.bucket}"
-
-    def fill(self, text: str) -> str:
-        return text.replace("BUCKET", self.bucket).replace("KEY", self.key)
-
-    def run(self, line: str, stdin: str = "") -> Result:
-        return self.cluster.succeed(self.fill(line), stdin)
-
-    def apply(self, text: str, options: str = "", status: int = 0) -> Result:
-        result = self.cluster.dynamo(f"apply - {options}", self.fill(text), APP_SECRET=SECRET)
-        assert result.exit_code == status, result.output
-        assert SECRET not in result.output
-        return result
-
-    def assert_matches(self, text: str) -> None:
-        result = self.apply(text)
-        assert result.stderr.endswith("The cluster matches the file.\n")
-        assert list_writes(self.cluster) == []
-
-    def can(self, method: str, path: str, secret: str = SECRET) -> bool:
-        return self.cluster.s3(method, self.fill(path), token=f"{self.key}.{secret}").status < 300
-
-    def grants(self) -> list[str]:
-        (key,) = (key for key in self.cluster.read("/v1/keys")["keys"] if key["id"] == self.key)
-        rights = (*key["rights"], *key["in_all_buckets"])
-        texts = (f"{r['right']} {r.get('bucket', '*')}/{r['prefix'] or ''}" for r in rights)
-        return sorted(text.replace(self.bucket, "BUCKET") for text in texts)
-
-
-def is_write(method: str, body: bytes) -> bool:
-    return method != "GET" and b'"dry_run": true' not in body
-
-
-def list_writes(cluster: CommandedS3Cluster) -> list[str]:
-    return [target for method, target, body in cluster.requests if is_write(method, body)]
 
 
 @pytest.fixture(scope="module")
@@ -136,7 +87,7 @@ def test_every_setting_is_stored_once_and_can_be_removed(app) -> None:
       BUCKET: {n: default, r: default, max: none, public: no, versioning: off, encryption: no,
                cors: none, lifecycle: none, policy: none}
     """
-    assert len(app.apply(text).stdout.splitlines()) == 9
+    assert app.apply(text).stderr.endswith("\n9 changes made.\n")
     app.assert_matches(text)
 
 
@@ -144,10 +95,10 @@ def test_dry_run_prints_the_differences_and_writes_nothing(app) -> None:
     lifecycle = "buckets: {BUCKET: {lifecycle: {Rules: [{Status: Enabled, Filter: {}, %s}]}}}"
     app.apply(lifecycle % "Expiration: {Days: 7}")
     result = app.apply(lifecycle % "Expiration: {Days: 1}", "--dry-run")
-    rule = '{"ID": "rule-1", "Status": "Enabled", "Filter": {}, "Expiration": {"Days": %d}}'
-    assert result.output == app.fill(
-        f"bucket BUCKET: set lifecycle\n  - {rule % 7}\n  + {rule % 1}\n1 change would be made.\n"
+    assert result.stdout == app.fill(
+        "bucket BUCKET: set lifecycle\n  rule rule-1 (all files): expiry 7 d -> 1 d\n"
     )
+    assert result.stderr.endswith("1 change would be made.\n")
     planned = json.loads(app.apply(GUARDED, "--dry-run --json").stdout)["changes"]
     assert list_writes(app.cluster) == []
     assert json.loads(app.apply(GUARDED, "--json").stdout)["changes"] == planned
@@ -412,7 +363,7 @@ def test_settings_that_override_public_are_named(app) -> None:
         b"<RestrictPublicBuckets>true</RestrictPublicBuckets></PublicAccessBlockConfiguration>"
     )
     assert app.cluster.s3("PUT", app.fill("/BUCKET?publicAccessBlock"), block).status == 200
-    assert "stays private" in app.apply("buckets: {BUCKET: {public: read}}").stderr
+    assert "`public` has no effect" in app.apply("buckets: {BUCKET: {public: read}}").stderr
     statement = '{Effect: Allow, Principal: "*", Action: "s3:GetObject", Resource: "*"}'
     text = f"buckets: {{BUCKET: {{policy: {{Statement: [{statement}]}}}}}}"
     assert "public access block" in app.apply(text, status=1).stderr

@@ -16,6 +16,7 @@ from dynamo.features.apply.rules.declaration import Declaration, parse_declarati
 from dynamo.features.apply.rules.plan import make_plan
 from dynamo.features.apply.rules.state import State
 from dynamo.features.apply.rules.steps import Step
+from dynamo.features.bucket_settings.rules.preview import preview_change
 
 BUCKETS = ("one", "two")
 KEYS = ("ann", "bob")
@@ -84,16 +85,17 @@ class Model:
         body = dict(step.body or parse_qsl(query, keep_blank_values=True))
         match step.method, *map(unquote, path.split("/")[2:]):
             case "PUT", "buckets", name:
-                defaults = {"n": None, "r": None, "w": None, "versioning": "off", "locks": False}
-                self.buckets.setdefault(name, defaults).update(body)
+                self.buckets[name] = preview_change(name, self.buckets.get(name), body).state
             case "PUT", "buckets", name, "settings":
                 assert all(
                     s["Principal"]["AWS"] in self.keys for s in _statements(body.get("policy"))
                 )
-                self.buckets[name].update(body)
+                self.buckets[name] = preview_change(name, self.buckets[name], body).state
             case "POST", "keys":
                 policy = body["policy"] and {"minio_user": None, "documents": {"": body["policy"]}}
-                self.keys.setdefault(body["id"], {**body, "rights": [], "policy": policy})
+                self.keys.setdefault(
+                    body["id"], {**body, "rights": [], "disabled": False, "policy": policy}
+                )
             case method, "keys", key, "policy":
                 policy = {"minio_user": None, "documents": {"": json.dumps(body)}}
                 self.keys[key]["policy"] = policy if method == "PUT" else None
@@ -133,6 +135,7 @@ def _statements(text: str | None) -> list[Any]:
     return json.loads(text)["Statement"] if text else []
 
 
+@pytest.mark.long
 @settings(max_examples=150)
 @given(st.none() | declarations, declarations)
 @example(

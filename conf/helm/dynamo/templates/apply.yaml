@@ -10,6 +10,9 @@ no such hook: an earlier file might need --force, and must not keep the earlier 
 {{- if $apply.force }}
 {{- $arguments = append $arguments "--force" }}
 {{- end }}
+{{- if $apply.compliance }}
+{{- $arguments = append $arguments "--yes" }}
+{{- end }}
 {{- $pod := include "dynamo.jobPod" (dict "root" . "purpose" "apply" "arguments" $arguments "configMap" $name "env" $apply.extraEnv "envFrom" $apply.envFrom) }}
 apiVersion: v1
 kind: ConfigMap

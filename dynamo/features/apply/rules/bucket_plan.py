@@ -1,19 +1,30 @@
-"""Plans the changes of one bucket."""
+"""Plans the changes of one bucket. The node's own rules judge each step."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from shlex import quote
 from typing import Any
 
-from dynamo.features.access.rules.bucket_policy import parse_document, parse_policy
+import attrs
+
+from dynamo.errors import CallersFault
 from dynamo.features.apply.rules.declaration import Entry
-from dynamo.features.apply.rules.descriptions import (
-    describe_change,
+from dynamo.features.apply.rules.descriptions import describe_change
+from dynamo.features.apply.rules.documents import encode_policy, normalize_policy
+from dynamo.features.apply.rules.leftovers import review_public_access
+from dynamo.features.apply.rules.mappings import BLOCK_FLAGS
+from dynamo.features.apply.rules.state import Json, State, has_public_policy
+from dynamo.features.apply.rules.steps import (
+    Note,
+    Phase,
+    Plan,
+    RetentionChange,
+    Step,
+    make_path,
+    note_outdated_node,
 )
-from dynamo.features.apply.rules.documents import encode_policy
-from dynamo.features.apply.rules.state import Json, State
-from dynamo.features.apply.rules.steps import Note, Phase, Plan, Step, make_path
+from dynamo.features.bucket_settings.rules.preview import preview_change
 from dynamo.features.lifecycle.retention import list_earlier_expiries
 from dynamo.text.bucket_kinds import (
     S3_NAME_RULE,
@@ -22,23 +33,156 @@ from dynamo.text.bucket_kinds import (
     is_s3_bucket_name,
 )
 
+_BLOCK = "public_access_block"
 _PROPERTIES = ("n", "r", "w", "conflicts", "quorum", "max")
-_SETTINGS = ("versioning", "keep_old", "encryption", "cors", "lifecycle")
-_API_NAMES = {"max": "max_bytes", "keep_old": "old_versions", "code_after": "after_s"}
-_PUBLIC_LEVELS = (None, "read", "list")
-_NEW_BUCKET: Json = {
-    **S3_PROPERTIES,
-    "versioning": "off",
-    "encryption": False,
-    "cors": [],
-    "lifecycle": {"Rules": []},
-    "code": "off",
+_SETTINGS = ("versioning", "object_lock", "keep_old", "encryption", "cors", "lifecycle", "tags")
+_SINCE_0_9 = ("object_lock", "default_retention", "website", "tags", _BLOCK)
+_API_NAMES = {
+    "max": "max_bytes",
+    "keep_old": "old_versions",
+    "code_after": "after_s",
+    "object_lock": "locks",
 }
+_FILE_NAMES = {field: name for name, field in _API_NAMES.items()}
+_PUBLIC_LEVELS = (None, "read", "list")
 
 
-def check_bucket(bucket: Entry, state: State, force: bool) -> Iterator[Note]:
+def plan_bucket(plan: Plan, bucket: Entry, state: State, force: bool) -> None:
+    existing = state.buckets.get(bucket.name)
+    current = existing or {**preview_change(bucket.name, None, S3_PROPERTIES).state, "code": "off"}
+    planner = _BucketPlanner(bucket, current)
+    steps = sorted(planner.list_steps(is_new=existing is None), key=lambda step: step.phase)
+    plan.steps += [*steps, *planner.change(Phase.CODES, "code", "code", "code_after", force=force)]
+    plan.blockers += _check_kind(bucket, state, force)
+    if state.is_outdated:
+        plan.blockers += [
+            note_outdated_node(bucket, n) for n in _SINCE_0_9 if planner.is_changed(n)
+        ]
+    if planner.is_changed("default_retention"):
+        old, new = (settings["default_retention"] for settings in (current, bucket.settings))
+        plan.retentions.append(RetentionChange(bucket.name, old, new))
+    _check_keep_old(plan, bucket, current)
+    result = current
+    for step in steps:
+        try:
+            result = preview_change(bucket.name, result, step.body or {}).state
+        except CallersFault as error:
+            plan.blockers.append(note_refusal(step, str(error)))
+            return
+    plan.warnings += _review_steps(bucket, state, steps)
+    plan.warnings += _review_omissions(bucket, current, result)
+    plan.warnings += review_public_access(bucket, result, state)
+
+
+def note_refusal(step: Step, reason: str) -> Note:
+    """Place the reason for which a node refuses a step at the setting that it probably means."""
+    names = [_FILE_NAMES.get(field, field) for field in step.body or ()]
+    names.sort(key=lambda name: name.replace("_", " ") not in reason.lower())
+    line = step.entry.line_of(names[0]) if names else step.entry.source.line
+    advice = reason.replace("ask again with force", "add --force")
+    return Note(line, f"The {step.entry.subject} cannot be changed. {advice}")
+
+
+@attrs.frozen
+class _BucketPlanner:
+    bucket: Entry
+    current: Json
+
+    def list_steps(self, *, is_new: bool) -> Iterator[Step]:
+        declared = self.bucket.settings
+        if is_new:
+            changes, body = self._compare(*_PROPERTIES)
+            yield self._make_step(
+                Phase.BUCKETS, "", ["create", *changes], {**S3_PROPERTIES, **body}
+            )
+        else:
+            yield from self.change(Phase.BUCKETS, "", *_PROPERTIES)
+        if declared.get("versioning") == "paused" and self.current["versioning"] == "off":
+            yield self._make_step(Phase.BUCKETS, "settings", [], {"versioning": "on"})
+        if self.current["default_retention"]:
+            yield from self.change(Phase.BUCKETS, "settings", *_SETTINGS)
+            yield from self.change(Phase.PROTECTION, "settings", "default_retention")
+        else:
+            yield from self.change(Phase.BUCKETS, "settings", *_SETTINGS, "default_retention")
+        old_level, new_level = (
+            _PUBLIC_LEVELS.index(s.get("public")) for s in (self.current, declared)
+        )
+        yield from self.change(
+            Phase.PUBLIC_ACCESS if new_level > old_level else Phase.BUCKETS, "", "public"
+        )
+        phase = Phase.PUBLIC_ACCESS if declared.get("website") else Phase.BUCKETS
+        yield from self.change(phase, "settings", "website")
+        yield from self.change(Phase.BUCKET_POLICIES, "settings", "policy")
+        if self.is_changed(_BLOCK):
+            yield from self._change_block()
+
+    def _change_block(self) -> Iterator[Step]:
+        """Set flags first, and clear them last. `BlockPublicPolicy` lets the file's policy pass."""
+        old, new = (
+            settings.get(_BLOCK) or dict.fromkeys(BLOCK_FLAGS.values(), False)
+            for settings in (self.current, self.bucket.settings)
+        )
+        strictest = {flag: old[flag] or new[flag] for flag in old}
+        stages = {Phase.BUCKETS: strictest}
+        if has_public_policy(self.bucket.name, self._compare("policy")[1]):
+            flag = "block_public_policy"
+            stages[Phase.BUCKETS] = strictest | {flag: old[flag]}
+            stages[Phase.PROTECTION] = strictest | {flag: old[flag] and new[flag]}
+        for phase, block in (stages | {Phase.PUBLIC_ACCESS: new}).items():
+            if block == new:
+                yield from self.change(phase, "settings", _BLOCK)
+                return
+            if block != old:
+                yield self._make_step(phase, "settings", [], {_BLOCK: block})
+            old = block
+
+    def change(self, phase: Phase, route: str, *names: str, **options: Any) -> Iterator[Step]:
+        """Yield a request for those of the settings `names` that differ, if any do."""
+        changes, body = self._compare(*names)
+        if changes:
+            yield self._make_step(phase, route, changes, body | options)
+
+    def is_changed(self, name: str) -> bool:
+        return bool(self._compare(name)[0])
+
+    def _compare(self, *names: str) -> tuple[list[str], dict[str, Any]]:
+        """Return the descriptions and the request body for the settings that differ."""
+        changes = []
+        body = {}
+        for name in (name for name in names if name in self.bucket.settings):
+            field = _API_NAMES.get(name, name)
+            old = self.current.get(field)
+            new = self.bucket.settings[name]
+            value = _encode_value(name, new)
+            if name == "policy":
+                old, new = map(normalize_policy, (old, new))
+            elif name == "versioning" and new != "paused":
+                old = old == "on"
+            if new != old:
+                changes.append(describe_change(name, old, new))
+                body[field] = value
+        return changes, body
+
+    def _make_step(self, phase: Phase, route: str, changes: list[str], body: Json) -> Step:
+        path = f"{make_path('buckets', self.bucket.name)}/{route}".removesuffix("/")
+        probe = {"bucket": self.bucket.name, route or "properties": body}
+        return Step(phase, self.bucket, changes, "PUT", path, body, probe)
+
+
+def _encode_value(name: str, value: Any) -> Any:
+    if name == "versioning":
+        return {True: "on", False: "off"}.get(value, value)
+    if name == "policy" and value:
+        return encode_policy(value)
+    if name == "website" and value and "moved" not in value:
+        return {"rules": [], **value}  # The node keeps the rules that a request omits.
+    return value
+
+
+def _check_kind(bucket: Entry, state: State, force: bool) -> Iterator[Note]:
+    """Refuse a creation or a conversion that the node accepts, but that is probably a mistake."""
     name = bucket.name
-    declared = bucket.settings
+    conflicts = bucket.settings.get("conflicts")
     if (current := state.buckets.get(name)) is None:
         if name in state.deleted_buckets and not force:
             yield Note(
@@ -46,26 +190,14 @@ def check_bucket(bucket: Entry, state: State, force: bool) -> Iterator[Note]:
                 f"{name} was deleted, and `dynamo bucket undelete {quote(name)}` can still restore "
                 "it. To create an empty bucket instead, add --force.",
             )
-        if not is_s3_bucket_name(name) and declared.get("conflicts") != "siblings":
+        if not is_s3_bucket_name(name) and conflicts is None:
             yield Note(bucket.source.line, f"The name of a new S3 bucket has {S3_NAME_RULE}.")
-        return
-    if current["conflicts"] == "siblings":
-        if declared.get("conflicts") == "latest" and not force:
-            message = "keep only the newest one with `conflicts: latest`. To accept it, add --force"
-            yield Note(bucket.line_of("conflicts"), f"Files in {name} with siblings {message}.")
-        elif declared.get("versioning") and declared.get("conflicts") != "latest":
-            message = f"Versioning requires last-write-wins, but {name} keeps siblings."
-            yield Note(bucket.line_of("versioning"), f"{message} {advise_conversion(name)}")
-    elif declared.get("conflicts") == "siblings" and current["versioning"] != "off":
-        yield Note(bucket.line_of("conflicts"), f"{name} has versions, so it cannot keep siblings.")
-    if current["locks"] and declared.get("versioning") is False:
-        yield Note(bucket.line_of("versioning"), f"{name} has object lock, which needs versioning.")
-    counts = {**current, **declared}
-    if any(isinstance(counts[q], int) and counts[q] > (counts["n"] or counts[q]) for q in "rw"):
-        yield Note(bucket.source.line, f"{name} would have an r or w above its n. Give all three.")
+    elif current["conflicts"] == "siblings" and conflicts == "latest" and not force:
+        message = "keep only the newest one with `conflicts: latest`. To accept it, add --force"
+        yield Note(bucket.line_of("conflicts"), f"Files in {name} with siblings {message}.")
 
 
-def check_retention(plan: Plan, bucket: Entry, current: Json) -> None:
+def _check_keep_old(plan: Plan, bucket: Entry, current: Json) -> None:
     """Report the rules that the file does not name, and that would override its `keep_old`."""
     if "keep_old" in bucket.settings:
         for expiry in list_earlier_expiries(current, bucket.settings["keep_old"]):
@@ -74,66 +206,27 @@ def check_retention(plan: Plan, bucket: Entry, current: Json) -> None:
             notes.append(Note(bucket.line_of("keep_old"), message))
 
 
-def check_public(bucket: Entry, current: Json) -> Iterator[Note]:
-    """Report the settings that override `public`."""
-    if "public" not in bucket.settings:
-        return
-    if bucket.settings["public"] and current.get("public_blocked"):
-        message = f"{bucket.name} stays private until you delete its public access block."
-        yield Note(bucket.line_of("public"), message)
-    elif not bucket.settings["public"] and current.get("public_by_policy"):
-        message = f"The policy or ACL of {bucket.name} still gives anonymous clients access."
-        yield Note(bucket.line_of("public"), message)
+def _review_steps(bucket: Entry, state: State, steps: list[Step]) -> Iterator[Note]:
+    """Return the node's warnings about the steps as a whole, so none concerns an interim state."""
+    body = {field: value for step in steps for field, value in (step.body or {}).items()}
+    if body.get(_BLOCK) and has_public_policy(bucket.name, body):
+        # A single request cannot set both this flag and the policy.
+        body[_BLOCK] = {**body[_BLOCK], "block_public_policy": False}
+    existing = state.buckets.get(bucket.name)
+    preview = preview_change(bucket.name, existing, body, state.survey.default_n)
+    for warning in (*preview.warnings, *preview.contradictions):
+        name = _FILE_NAMES.get(warning.setting, warning.setting)
+        if name == "lifecycle" and name not in bucket.settings:
+            name = "keep_old"
+        yield Note(bucket.line_of(name), warning.message)
 
 
-def plan_bucket(bucket: Entry, existing: Json | None, force: bool) -> Iterator[Step]:
-    current = {**(existing or _NEW_BUCKET)}
-    current["versioning"] = current["versioning"] == "on"
-    subject = f"bucket {bucket.name}"
-    path = make_path("buckets", bucket.name)
-
-    def compare(*names: str) -> tuple[list[str], dict[str, Any]]:
-        changes: list[str] = []
-        body = {}
-        for name in (name for name in names if name in bucket.settings):
-            field = _API_NAMES.get(name, name)
-            if (value := bucket.settings[name]) != current.get(field):
-                changes.append(describe_change(name, current.get(field), value))
-                body[field] = ("on" if value else "off") if name == "versioning" else value
-        return changes, body
-
-    changes, body = compare(*_PROPERTIES)
-    if existing is None:
-        yield Step(
-            Phase.BUCKETS, subject, ["create", *changes], "PUT", path, {**S3_PROPERTIES, **body}
-        )
-    elif changes:
-        yield Step(Phase.BUCKETS, subject, changes, "PUT", path, body)
-    changes, body = compare(*_SETTINGS)
-    if changes:
-        yield Step(Phase.BUCKETS, subject, changes, "PUT", f"{path}/settings", body)
-    changes, body = compare("public")
-    if changes:
-        old_level, new_level = (_PUBLIC_LEVELS.index(s.get("public")) for s in (current, body))
-        phase = Phase.PUBLIC_ACCESS if new_level > old_level else Phase.BUCKETS
-        yield Step(phase, subject, changes, "PUT", path, body)
-    changes, body = compare("code", "code_after")
-    if changes:
-        yield Step(Phase.CODES, subject, changes, "PUT", f"{path}/code", {**body, "force": force})
-
-
-def plan_bucket_policy(plan: Plan, bucket: Entry, current: Json, key_ids: Collection[str]) -> None:
-    if "policy" not in bucket.settings:
-        return
-    old_policy = parse_document(current["policy"]) if current.get("policy") else None
-    text = bucket.settings["policy"] and encode_policy(bucket.settings["policy"])
-    if old_policy == (new_policy := text and parse_document(text)):
-        return
-    for key_id in sorted(parse_policy(text, bucket.name).key_ids) if text else ():
-        if key_id not in key_ids:
-            message = f"The Principal {key_id} is not an access key, or was revoked. Remove it."
-            plan.blockers.append(Note(bucket.line_of("policy"), message))
-    changes = [describe_change("policy", old_policy, new_policy)]
-    path = make_path("buckets", bucket.name, "settings")
-    subject = f"bucket {bucket.name}"
-    plan.steps.append(Step(Phase.BUCKET_POLICIES, subject, changes, "PUT", path, {"policy": text}))
+def _review_omissions(bucket: Entry, current: Json, result: Json) -> Iterator[Note]:
+    fields = bucket.source.fields()
+    if result["conflicts"] == "siblings" and not {"conflicts", "versioning"} & fields.keys():
+        message = f"{bucket.name} keeps siblings, and so refuses conditional writes."
+        yield Note(bucket.source.line, f"{message} {advise_conversion(bucket.name)}")
+    if current["old_versions"] and not result["old_versions"] and "keep_old" not in fields:
+        retention = f"keep_old: {current['old_versions']['days']}d"
+        message = f"lifecycle replaces all rules of {bucket.name}, and so removes `{retention}`."
+        yield Note(bucket.line_of("lifecycle"), f"{message} To keep it, add that line.")

@@ -6,16 +6,18 @@ import json
 import re
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import attrs
 from msgspec import UNSET
 
-from dynamo.errors import BadRequest
+from dynamo.errors import BadRequest, CallersFault
 from dynamo.features.access.rules.bucket_rules import parse_new_policy
 from dynamo.features.access.rules.entries import PREFIX_BYTES_MAX, RIGHTS
 from dynamo.features.apply.rules import documents
+from dynamo.features.apply.rules.mappings import READERS, SWITCH, read_keyword
 from dynamo.features.apply.rules.yaml_tree import Value, parse_tree
+from dynamo.features.bucket_settings.rules.preview import preview_change
 from dynamo.features.erasure_coding.rules.scheme import AFTER_S_MAX, parse_code_setting
 from dynamo.features.lifecycle.aws_format import rules_to_json
 from dynamo.features.lifecycle.retention import list_earlier_expiries
@@ -24,8 +26,10 @@ from dynamo.features.lifecycle.settings import OldVersions, change_rules, descri
 from dynamo.kernel.model.bucket import DOCUMENTS_BYTES_MAX, REPLICAS_MAX, BucketProperties
 from dynamo.kernel.model.names import check_bucket
 from dynamo.text import quantities
+from dynamo.text.bucket_kinds import S3_PROPERTIES
 from dynamo.text.decoding import BadText, decode_text
 from dynamo.text.keys import ID_RULE, SECRET_RULE, is_key_id, is_key_secret
+from dynamo.text.timestamps import read_deadline, timestamp
 
 ALL_BUCKETS = "*"
 
@@ -46,7 +50,10 @@ class Grant(NamedTuple):
 class Entry:
     """A declared bucket or key. `settings` has only what the file names."""
 
+    kind: Literal["bucket", "key"]
     name: str
+    """The name of a bucket, or the ID of a key."""
+
     settings: Mapping[str, Any]
     source: Value
     secret: str | None = attrs.field(default=None, repr=False)
@@ -54,6 +61,20 @@ class Entry:
     def line_of(self, setting: str) -> int:
         fields = self.source.fields()
         return (fields.get(setting) or fields.get(f"{setting}_file") or self.source).line
+
+    def find_fixed_difference(self, key: Mapping[str, Any]) -> str:
+        """Return a setting that differs from an existing key's and cannot change, or ""."""
+        names = ("name", "create_buckets")
+        return next((name for name in names if self.settings.get(name, key[name]) != key[name]), "")
+
+    @property
+    def subject(self) -> str:
+        key_id = "" if self.name == self.source.name else f" ({self.name})"
+        return f"{self.kind} {self.source.name}{key_id}"
+
+    @property
+    def is_revoked(self) -> bool:
+        return bool(self.settings.get("revoked"))
 
     @property
     def grants(self) -> list[Grant]:
@@ -68,7 +89,7 @@ class Declaration:
     def list_named_buckets(self) -> list[str]:
         """Return the buckets that are declared or have a declared grant."""
         granted = (grant.bucket for key in self.keys.values() for grant in key.grants)
-        return [name for name in dict.fromkeys((*self.buckets, *granted)) if name != ALL_BUCKETS]
+        return list(dict.fromkeys((*self.buckets, *(n for n in granted if n != ALL_BUCKETS))))
 
 
 def _read_integer(text: str, lowest: int, highest: int) -> int:
@@ -99,8 +120,20 @@ def _read_name(text: str) -> str:
     return text
 
 
+def _read_expiry(text: str) -> str:
+    """Read a time that is the same for every run, on every machine. A date begins in UTC."""
+    if not re.match("[0-9]{4}-[0-9]{2}-[0-9]{2}", text):
+        raise ValueError("takes a fixed time, such as 2027-01-31 or 2027-01-31T12:00:00Z")
+    time = text if ":" in text else f"{text}T00:00:00Z"
+    try:
+        return timestamp(read_deadline(time, 0, is_local=False))
+    except ValueError:
+        raise ValueError(
+            "takes a valid date, or a time with a zone: 2027-01-31T12:00:00Z"
+        ) from None
+
+
 _read_count = partial(_read_integer, lowest=1, highest=REPLICAS_MAX)
-_SWITCH = {"true": True, "false": False, "on": True, "off": False, "yes": True, "no": False}
 _Option = tuple[Mapping[str, Any], Callable[[str], Any] | None]
 """The keywords of a setting with their values, and the function that reads any other text."""
 
@@ -112,13 +145,20 @@ _BUCKET_OPTIONS: dict[str, _Option] = {
     "quorum": ({"default": None, "sloppy": "sloppy", "strict": "strict"}, None),
     "public": ({"no": None, "false": None, "read": "read", "list": "list"}, None),
     "max": ({"none": None}, _read_quota),
-    "versioning": (_SWITCH, None),
+    "versioning": ({**SWITCH, "paused": "paused"}, None),
+    "object_lock": (SWITCH, None),
     "keep_old": ({"always": None}, _read_retention),
-    "encryption": (_SWITCH, None),
+    "encryption": (SWITCH, None),
     "code": ({"off": "off"}, lambda text: parse_code_setting(text.replace(" ", ""), 0).code),
     "code_after": ({"0": 0}, _read_code_age),
 }
-_KEY_OPTIONS: dict[str, _Option] = {"name": ({}, _read_name), "create_buckets": (_SWITCH, None)}
+_KEY_OPTIONS: dict[str, _Option] = {
+    "name": ({}, _read_name),
+    "create_buckets": (SWITCH, None),
+    "expires": ({"never": None, "none": None}, _read_expiry),
+    "revoked": (SWITCH, None),
+    "secret_optional": (SWITCH, None),
+}
 _SECRET_SOURCES = ("secret_env", "secret_file")
 
 
@@ -148,9 +188,15 @@ def _read_bucket(bucket: Value, read_file: FileReader) -> Entry:
         "lifecycle": documents.parse_lifecycle,
         "policy": parse_policy,
     }
-    fields = bucket.fields([*_BUCKET_OPTIONS, *parsers, *(f"{name}_file" for name in parsers)])
+    fields = bucket.fields(
+        [*_BUCKET_OPTIONS, *READERS, *parsers, *(f"{name}_file" for name in parsers)]
+    )
     settings = _read_options(fields, _BUCKET_OPTIONS)
     settings |= _read_documents(fields, parsers, read_file)
+    settings |= {name: _read_mapping(bucket, fields[name]) for name in READERS if name in fields}
+    for name, need in (("default_retention", "object_lock"), ("object_lock", "versioning")):
+        if settings.get(name) and settings.setdefault(need, True) is not True:
+            raise fields[need].error(f"{name} needs `{need}: true`.")
     for name in ("r", "w"):
         if isinstance(settings.get(name), int) and settings[name] > (settings.get("n") or 1 << 30):
             raise fields[name].error(f"{name} cannot be more than n.")
@@ -164,7 +210,16 @@ def _read_bucket(bucket: Value, read_file: FileReader) -> Entry:
         settings["lifecycle"] = _join_lifecycle(settings, fields)
     if len(json.dumps(settings, ensure_ascii=False).encode()) > DOCUMENTS_BYTES_MAX:
         raise bucket.error(f"The rules of a bucket have at most {DOCUMENTS_BYTES_MAX} bytes.")
-    return Entry(bucket.name, settings, bucket)
+    return Entry("bucket", bucket.name, settings, bucket)
+
+
+def _read_mapping(bucket: Value, value: Value) -> Any:
+    """Return a setting as the node would store it, and refuse it if the node would."""
+    body = {**S3_PROPERTIES, "versioning": "on", value.name: READERS[value.name](value)}
+    try:
+        return preview_change(bucket.name, None, body).state[value.name]
+    except CallersFault as error:
+        raise value.error(str(error)) from None
 
 
 def _join_lifecycle(settings: dict[str, Any], fields: Mapping[str, Value]) -> dict[str, Any]:
@@ -189,14 +244,19 @@ def _read_key(key: Value, environ: Mapping[str, str], read_file: FileReader) -> 
         raise key.error(f"The ID of a key is {ID_RULE}.")
     fields = key.fields([*_SECRET_SOURCES, *RIGHTS, *_KEY_OPTIONS, "policy", "policy_file"])
     settings = _read_options(fields, _KEY_OPTIONS)
+    if settings.get("revoked"):
+        # The rest of the entry may stay, although its secret and its buckets are gone.
+        return Entry("key", key.name, {"revoked": True}, key)
     settings |= _read_documents(fields, {"policy": documents.parse_key_policy}, read_file)
     for right in fields.keys() & RIGHTS:
         settings[right] = list(dict.fromkeys(map(_read_grant, fields[right].items())))
     sources = [fields[name] for name in _SECRET_SOURCES if name in fields]
     if len(sources) > 1:
         raise sources[1].error("Give either secret_env or secret_file.")
+    if settings.pop("secret_optional", False) and "secret_env" in fields:
+        sources = [source for source in sources if source.text() in environ]
     secret = _read_secret(sources[0], environ, read_file) if sources else None
-    return Entry(key.name, settings, key, secret)
+    return Entry("key", key.name, settings, key, secret)
 
 
 def _read_options(fields: Mapping[str, Value], options: Mapping[str, _Option]) -> dict[str, Any]:
@@ -204,10 +264,8 @@ def _read_options(fields: Mapping[str, Value], options: Mapping[str, _Option]) -
     for name in (name for name in options if name in fields):
         keywords, read = options[name]
         text = fields[name].text()
-        if text.lower() in keywords:
-            settings[name] = keywords[text.lower()]
-        elif read is None:
-            raise fields[name].error(f"{name} must be one of: {', '.join(keywords)}.")
+        if read is None or text.lower() in keywords:
+            settings[name] = read_keyword(fields[name], keywords)
         else:
             try:
                 settings[name] = read(text)

@@ -11,7 +11,11 @@ import msgspec
 
 from dynamo.errors import BadRequest, CallersFault
 from dynamo.features.access.rules import cors
-from dynamo.features.access.rules.bucket_policy import POLICY_BYTES_MAX, parse_identity_policy
+from dynamo.features.access.rules.bucket_policy import (
+    POLICY_BYTES_MAX,
+    parse_document,
+    parse_identity_policy,
+)
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.apply.rules.yaml_tree import FileError, Value, parse_tree
 from dynamo.features.lifecycle.aws_format import rules_from_json
@@ -23,7 +27,7 @@ T = TypeVar("T")
 _LISTS = ("Statement", "Rules", "CORSRules")
 
 
-class _AwsCorsRule(msgspec.Struct, forbid_unknown_fields=True):
+class _AwsCorsRule(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
     origins: tuple[str, ...] = msgspec.field(name="AllowedOrigins")
     methods: tuple[str, ...] = msgspec.field(name="AllowedMethods")
     headers: tuple[str, ...] = msgspec.field(name="AllowedHeaders", default=())
@@ -69,6 +73,12 @@ def parse_cors(document: Any) -> list[Any]:
     return list(json.loads(cors.encode_json_rules(rules))) if rules else []
 
 
+def format_cors(rules: list[Any]) -> Any:
+    """Convert CORS rules to AWS's form; the inverse of `parse_cors`."""
+    values = map(msgspec.structs.astuple, msgspec.convert(rules, list[cors.CorsRule]))
+    return json.loads(msgspec.json.encode(_AwsCors([_AwsCorsRule(*rule) for rule in values])))
+
+
 def parse_lifecycle(document: Any) -> list[LifecycleRule]:
     return rules_from_json(document if isinstance(document, dict) else {"Rules": document})
 
@@ -82,7 +92,18 @@ def parse_key_policy(document: Any) -> Any:
 
 
 def encode_policy(document: Any) -> str:
-    return json.dumps(document, ensure_ascii=False)
+    text = json.dumps(document, ensure_ascii=False)
+    if len(text.encode()) > POLICY_BYTES_MAX:
+        return json.dumps(document, ensure_ascii=False, separators=(",", ":"))
+    return text
+
+
+def normalize_policy(policy: Any) -> dict[str, Any] | None:
+    """Return a policy or its text in a form for comparisons. As in the file, fractions are text."""
+    if not policy:
+        return None
+    document = parse_document(policy if isinstance(policy, str) else encode_policy(policy))
+    return dict(json.loads(json.dumps(document), parse_float=str))
 
 
 def _parse_tree(tree: Value, parse: Callable[[Any], T]) -> T:

@@ -7,101 +7,156 @@ from collections.abc import Collection, Iterator
 from shlex import quote
 from urllib import parse
 
-from dynamo.features.access.rules.bucket_policy import parse_document
+import attrs
+
+from dynamo.features.access.rules.entries import KeyPolicy
+from dynamo.features.access.rules.grant_review import list_grant_warnings
+from dynamo.features.access.rules.identity_policy import list_policy_warnings
+from dynamo.features.access.rules.policy_changes import list_key_policy_warnings
+from dynamo.features.apply.rules import interim_policies
 from dynamo.features.apply.rules.declaration import ALL_BUCKETS, Entry, Grant
-from dynamo.features.apply.rules.descriptions import (
-    describe_change,
+from dynamo.features.apply.rules.descriptions import describe_change
+from dynamo.features.apply.rules.documents import encode_policy, normalize_policy
+from dynamo.features.apply.rules.interim_policies import SUSPENSION
+from dynamo.features.apply.rules.state import (
+    OPAQUE_POLICY,
+    Json,
+    State,
+    list_grants,
+    read_key_policy,
 )
-from dynamo.features.apply.rules.documents import encode_policy
-from dynamo.features.apply.rules.state import Json, State, list_grants
-from dynamo.features.apply.rules.steps import Note, Phase, Plan, Step, make_path
-
-_OPAQUE_POLICY = encode_policy(
-    {"Statement": [{"Sid": "ImportedOrRestored", "Effect": "Deny", "Action": "*", "Resource": "*"}]}
-)
-"""Stands for a policy that an import or a restore has composed. It may deny anything."""
+from dynamo.features.apply.rules.steps import Note, Phase, Plan, Step, make_path, note_outdated_node
 
 
-def explain_skip(key: Entry, state: State) -> str:
-    """Return why a key cannot be made to match, or ""."""
-    refusal = state.key_refusals.get(key.name)
-    current = state.keys.get(key.name, {})
-    if refusal == "key_revoked":
-        return "It was revoked. Remove it from the file, or give it a new ID and secret."
-    if refusal == "key_exists":
-        return (
-            "It has another secret in the cluster. Provide that one, or replace it with "
-            f"`dynamo key rotate {quote(key.name)} --secret -`."
-        )
-    if refusal or current.get("disabled"):
-        return "An import has disabled it. Give it a new ID and secret."
-    for name in ("name", "create_buckets") if current else ():
-        if key.settings.get(name, current[name]) != current[name]:
-            return f"Its {name} is {json.dumps(current[name])}, and cannot change after creation."
-    return ""
+@attrs.frozen
+class KeyPlanner:
+    """Plans keys, given what the same run does to the buckets."""
 
+    state: State
+    named_buckets: Collection[str]
+    new_buckets: Collection[str]
+    changed_policies: Collection[str]
+    """The buckets whose policy changes."""
 
-def has_pending_restrictions(key: Entry, state: State, named_buckets: Collection[str]) -> bool:
-    """Return True if the file changes the policy of an existing key, or removes a grant."""
-    if key.name not in state.keys:
-        return False
-    plan = Plan(list(plan_key(key, state.keys[key.name], changes_bucket_policies=True)))
-    plan_grants(plan, key, state, named_buckets)
-    return any(step.phase == Phase.RESTRICTIONS for step in plan.steps)
+    def plan_key(self, plan: Plan, key: Entry) -> None:
+        exists = key.name in self.state.keys
+        line = key.source.line
+        if key.is_revoked:
+            if exists:
+                plan.steps.append(_make_step(Phase.REVOCATIONS, key, ["revoke"], "DELETE"))
+            return
+        for grant in key.grants:
+            is_known = grant.bucket in self.new_buckets or grant.bucket in self.state.buckets
+            if not is_known and grant.bucket != ALL_BUCKETS:
+                message = f"There is no bucket {grant.bucket}. Add it to `buckets`."
+                plan.blockers.append(Note(key.line_of(grant.right), message))
+        if key.secret is None and not exists:
+            plan.blockers.append(Note(line, _explain_absence(key)))
+        elif reason := _explain_skip(key, self.state):
+            plan.skipped_keys.append(Note(line, f"The key {key.name} is left as it is. {reason}"))
+            if self.changed_policies and exists and self._has_pending_restrictions(key):
+                message = f"No bucket policy can change while {key.name} keeps its old permissions."
+                plan.blockers.append(Note(line, message))
+        else:
+            self._plan_changes(plan, key)
 
+    def _has_pending_restrictions(self, key: Entry) -> bool:
+        plan = Plan()
+        self._plan_changes(plan, key)
+        return any(step.phase < Phase.BUCKET_POLICIES for step in plan.steps)
 
-def plan_key(key: Entry, existing: Json | None, changes_bucket_policies: bool) -> Iterator[Step]:
-    def make_step(phase: Phase, changes: list[str], policy: Json | None) -> Step:
-        path = make_path("keys", key.name, "policy")
-        return Step(phase, f"key {key.name}", changes, "PUT" if policy else "DELETE", path, policy)
+    def _plan_changes(self, plan: Plan, key: Entry) -> None:
+        existing = self.state.keys.get(key.name, {})
+        plan.steps += self._plan_policy(key, existing) if existing else self._plan_creation(key)
+        plan.warnings += _review_policy(key, existing)
+        self._plan_expiry(plan, key, existing)
+        self._plan_grants(plan, key, existing)
 
-    old_policy = _read_key_policy(existing)
-    document = key.settings.get("policy", old_policy)
-    new_policy = document and parse_document(encode_policy(document))
-    changes = [describe_change("policy", old_policy, new_policy)]
-    # An Allow in one policy may rely on a Deny in another, and no request changes both.
-    interim_policy = _intersect(old_policy, new_policy) if changes_bucket_policies else new_policy
-    if existing is None and interim_policy == new_policy:
-        yield _create_key(key, document, changes if document else [])
-    elif new_policy != old_policy:
-        if existing is None:
-            yield _create_key(key, interim_policy, [])
-        elif changes_bucket_policies:
-            yield make_step(Phase.RESTRICTIONS, [], interim_policy)
-        yield make_step(Phase.PERMISSIONS, changes, document)
+    def _plan_creation(self, key: Entry) -> Iterator[Step]:
+        document = key.settings.get("policy")
+        policy = normalize_policy(document)
+        changes = [describe_change("policy", None, policy)] if policy else []
+        first_policy = interim_policies.intersect(None, policy) if self.changed_policies else policy
+        if any(map(self.state.can_admit_any_key, self.changed_policies)):
+            # A bucket policy can deny the key only once it exists.
+            first_policy = SUSPENSION
+        if first_policy == policy:
+            yield _create_key(key, document, changes)
+        else:
+            yield _create_key(key, first_policy, [])
+            yield _set_policy(Phase.PERMISSIONS, key, changes, document)
 
+    def _plan_policy(self, key: Entry, existing: Json) -> Iterator[Step]:
+        old_policy = read_key_policy(existing)
+        document = key.settings.get("policy", None if old_policy == SUSPENSION else old_policy)
+        new_policy = normalize_policy(document)
+        if new_policy == old_policy:
+            return
+        if self.new_buckets and (
+            existing["in_all_buckets"]
+            or old_policy == OPAQUE_POLICY
+            or interim_policies.can_allow(old_policy, self.new_buckets)
+        ):
+            interim_policy = interim_policies.deny_buckets(old_policy, self.new_buckets)
+            if old_policy != SUSPENSION:
+                yield _set_policy(Phase.REVOCATIONS, key, [], interim_policy)
+        if self.changed_policies:
+            # An Allow in one policy may rely on a Deny in another, and no request changes both.
+            common_policy = interim_policies.intersect(old_policy, new_policy)
+            yield _set_policy(Phase.RESTRICTIONS, key, [], common_policy)
+        changes = [describe_change("policy", old_policy, new_policy)]
+        yield _set_policy(Phase.PERMISSIONS, key, changes, document)
 
-def _create_key(key: Entry, policy: Json | None, changes: list[str]) -> Step:
-    body = {
-        "id": key.name,
-        "name": key.settings.get("name", key.name),
-        "secret": key.secret,
-        "create_buckets": key.settings.get("create_buckets", False),
-        "policy": policy and encode_policy(policy),
-        "reuse_id": False,
-    }
-    creation = "create, with permission to create buckets" if body["create_buckets"] else "create"
-    subject = f"key {key.name}"
-    return Step(Phase.RESTRICTIONS, subject, [creation, *changes], "POST", "/v1/keys", body)
+    def _plan_expiry(self, plan: Plan, key: Entry, existing: Json) -> None:
+        old_expiry = existing.get("expires")
+        new_expiry = key.settings.get("expires", old_expiry)
+        if new_expiry == old_expiry:
+            return
+        line = key.line_of("expires")
+        is_extended = old_expiry is not None and (new_expiry is None or new_expiry > old_expiry)
+        if self.state.has_passed(new_expiry):
+            message = f"The expiry of the key {key.name} is in the past, so nobody can use it."
+            plan.warnings.append(Note(line, message))
+        elif is_extended:
+            effect = "again" if self.state.has_passed(old_expiry) else "for longer"
+            plan.warnings.append(Note(line, f"The key {key.name} will be valid {effect}."))
+        if existing and self.state.is_outdated:
+            plan.blockers.append(note_outdated_node(key, "expires"))
+        elif existing:
+            phase = Phase.EXTENSIONS if is_extended else Phase.REVOCATIONS
+            changes = [describe_change("expires", old_expiry, new_expiry)]
+            body = {"expires": new_expiry}
+            plan.steps.append(_make_step(phase, key, changes, "PUT", "expiry", body=body))
 
-
-def _read_key_policy(key: Json | None) -> Json | None:
-    if not (policy := key and key["policy"]):
-        return None
-    is_plain = not policy["minio_user"] and policy["documents"].keys() == {""}
-    return parse_document(policy["documents"][""] if is_plain else _OPAQUE_POLICY)
-
-
-def _intersect(old_policy: Json | None, new_policy: Json | None) -> Json | None:
-    """Return a policy with the Deny statements of both policies, and the others that they share."""
-    old, new = (policy["Statement"] if policy else [] for policy in (old_policy, new_policy))
-    statements = [s for s in new if s["Effect"] == "Deny" or s in old]
-    statements += [s for s in old if s["Effect"] == "Deny" and s not in new]
-    return (
-        {**(old_policy or {}), **(new_policy or {}), "Statement": statements}
-        if statements
-        else None
-    )
+    def _plan_grants(self, plan: Plan, key: Entry, existing: Json) -> None:
+        old_grants = dict.fromkeys(list_grants(existing))
+        new_grants = dict.fromkeys(key.grants)
+        if read_key_policy(existing) == SUSPENSION:
+            existing = {**existing, "policy": None}
+        extras = [
+            f"expires {existing[name]}" if name == "expires" else name
+            for name in ("policy", "create_buckets", "expires")
+            if existing.get(name) and name not in key.settings
+        ]
+        for grant in (grant for grant in old_grants if grant not in new_grants):
+            if grant.right == "owner" and self.state.creators.get(grant.bucket) == key.name:
+                extras.append(f"{grant} (it has created that bucket, and owns it for good)")
+            elif is_covered(key, grant, self.named_buckets):
+                is_early = grant.bucket == ALL_BUCKETS and self.new_buckets
+                phase = Phase.REVOCATIONS if is_early else Phase.RESTRICTIONS
+                plan.steps.append(_change_grant(phase, key, "disallow", grant))
+            else:
+                extras.append(str(grant))
+        for grant in new_grants:
+            if grant not in old_grants:
+                plan.steps.append(_change_grant(Phase.PERMISSIONS, key, "allow", grant))
+            for warning in list_grant_warnings(grant.bucket, grant.prefix):
+                plan.warnings.append(Note(key.line_of(grant.right), warning.message))
+        if extras:
+            message = f"The key {key.name} keeps what the file does not name: {', '.join(extras)}."
+            if any(grant in extras for grant in map(str, old_grants)):
+                message += f" `dynamo key disallow {quote(key.name)} BUCKET` removes grants."
+            plan.warnings.append(Note(key.source.line, message))
 
 
 def is_covered(key: Entry, grant: Grant, named_buckets: Collection[str]) -> bool:
@@ -110,39 +165,92 @@ def is_covered(key: Entry, grant: Grant, named_buckets: Collection[str]) -> bool
     return grants is not None and (not grants or grant.bucket in named_buckets)
 
 
-def plan_grants(plan: Plan, key: Entry, state: State, named_buckets: Collection[str]) -> None:
-    def make_step(phase: Phase, action: str, grant: Grant) -> Step:
-        path = make_path("buckets", grant.bucket, "keys", key.name)
-        if grant.bucket == ALL_BUCKETS:
-            path = make_path("keys", key.name, "rights")
-        fields = {"right": grant.right, "prefix": grant.prefix}
-        changes = [f"{action} {grant}"]
-        if action == "allow":
-            return Step(phase, f"key {key.name}", changes, "PUT", path, fields)
-        query = parse.urlencode(fields, quote_via=parse.quote)
-        return Step(phase, f"key {key.name}", changes, "DELETE", f"{path}?{query}")
+def _explain_absence(key: Entry) -> str:
+    advice = "add secret_env or secret_file"
+    if "secret_env" in key.source.fields():
+        advice = "set the variable that secret_env names"
+    return f"There is no key {key.name}. To create it, {advice}."
 
-    existing = state.keys.get(key.name, {})
-    old_grants = dict.fromkeys(list_grants(existing))
-    new_grants = dict.fromkeys(key.grants)
-    extras = [
-        f"expires {existing[name]}" if name == "expires" else name
-        for name in ("policy", "create_buckets", "expires")
-        if existing.get(name) and name not in key.settings
-    ]
-    for grant in (grant for grant in old_grants if grant not in new_grants):
-        is_fixed = grant.right == "owner" and state.creators.get(grant.bucket) == key.name
-        if is_fixed:
-            extras.append(f"{grant} (it has created that bucket, and owns it for good)")
-        elif is_covered(key, grant, named_buckets):
-            plan.steps.append(make_step(Phase.RESTRICTIONS, "disallow", grant))
-        else:
-            extras.append(str(grant))
-    plan.steps += [
-        make_step(Phase.PERMISSIONS, "allow", g) for g in new_grants if g not in old_grants
-    ]
-    if extras:
-        message = f"The key {key.name} keeps what the file does not name: {', '.join(extras)}."
-        if any(grant in extras for grant in map(str, old_grants)):
-            message += f" `dynamo key disallow {quote(key.name)} BUCKET` removes grants."
-        plan.warnings.append(Note(key.source.line, message))
+
+def _explain_skip(key: Entry, state: State) -> str:
+    """Return why a key cannot be made to match, or ""."""
+    refusal = state.key_refusals.get(key.name)
+    current = state.keys.get(key.name, {})
+    if refusal == "key_revoked":
+        return "It was revoked. Write `revoked: true`, or give it a new ID and secret."
+    if refusal == "key_exists":
+        return (
+            "It has another secret in the cluster. Provide that one, or replace it with "
+            f"`dynamo key rotate {quote(key.name)} --secret -`."
+        )
+    if refusal or current.get("disabled"):
+        return "An import has disabled it. Give it a new ID and secret."
+    if current and (name := key.find_fixed_difference(current)):
+        return f"Its {name} is {json.dumps(current[name])}, and cannot change after creation."
+    return ""
+
+
+def _review_policy(key: Entry, existing: Json) -> Iterator[Note]:
+    if "policy" not in key.settings:
+        return
+    line = key.line_of("policy")
+    texts = [encode_policy(key.settings["policy"])] if key.settings["policy"] else []
+    for text in texts:
+        for mistake in list_policy_warnings(KeyPolicy((("", text),))):
+            yield Note(line, f"Check the policy of key {key.name}. {mistake}")
+    if read_key_policy(existing) not in (None, SUSPENSION):
+        old_texts = existing["policy"]["documents"].values()
+        for warning in list_key_policy_warnings(key.name, old_texts, texts):
+            yield Note(line, warning.message)
+
+
+def _make_step(
+    phase: Phase,
+    key: Entry,
+    changes: list[str],
+    method: str,
+    *segments: str,
+    body: Json | None = None,
+    probe: Json | None = None,
+) -> Step:
+    path = make_path("keys", key.name, *segments)
+    return Step(phase, key, changes, method, path, body, probe)
+
+
+def _set_policy(phase: Phase, key: Entry, changes: list[str], policy: Json | None) -> Step:
+    method = "PUT" if policy else "DELETE"
+    return _make_step(phase, key, changes, method, "policy", body=policy, probe=_probe(policy))
+
+
+def _probe(policy: Json | None) -> Json | None:
+    return policy and {"key_policy": encode_policy(policy)}
+
+
+def _create_key(key: Entry, policy: Json | None, changes: list[str]) -> Step:
+    body = {
+        "id": key.name,
+        "name": key.settings.get("name", key.name),
+        "secret": key.secret,
+        "create_buckets": key.settings.get("create_buckets", False),
+        "expires": key.settings.get("expires"),
+        "policy": policy and encode_policy(policy),
+        "reuse_id": False,
+    }
+    lines = ["create, with permission to create buckets" if body["create_buckets"] else "create"]
+    if body["expires"]:
+        lines.append(describe_change("expires", None, body["expires"]))
+    return Step(Phase.RESTRICTIONS, key, lines + changes, "POST", "/v1/keys", body, _probe(policy))
+
+
+def _change_grant(phase: Phase, key: Entry, action: str, grant: Grant) -> Step:
+    fields = {"right": grant.right, "prefix": grant.prefix}
+    probe: dict[str, object] = {action: {"key": key.name, **fields}}
+    path = make_path("keys", key.name, "rights")
+    if grant.bucket != ALL_BUCKETS:
+        path = make_path("buckets", grant.bucket, "keys", key.name)
+        probe["bucket"] = grant.bucket
+    changes = [f"{action} {grant}"]
+    if action == "allow":
+        return Step(phase, key, changes, "PUT", path, fields, probe)
+    query = parse.urlencode(fields, quote_via=parse.quote)
+    return Step(phase, key, changes, "DELETE", f"{path}?{query}", None, probe)

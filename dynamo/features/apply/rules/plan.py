@@ -1,65 +1,75 @@
 """Compares a declaration with the cluster's state, and lists the requests that make them equal.
 
 Whatever takes a permission away comes before whatever gives one. So after any number of steps, a
-key has no permission that it neither had nor is declared to have.
+client has no permission that it neither had nor is declared to have.
 """
 
 from __future__ import annotations
 
-from dynamo.features.apply.rules.bucket_plan import (
-    check_bucket,
-    check_public,
-    check_retention,
-    plan_bucket,
-    plan_bucket_policy,
-)
-from dynamo.features.apply.rules.declaration import ALL_BUCKETS, Declaration
-from dynamo.features.apply.rules.key_plan import (
-    explain_skip,
-    has_pending_restrictions,
-    plan_grants,
-    plan_key,
-)
+from collections.abc import Iterator, Mapping, Sequence
+
+from dynamo.features.access.rules.bucket_policy import parse_policy
+from dynamo.features.access.rules.statements import Policy
+from dynamo.features.apply.rules.bucket_plan import plan_bucket
+from dynamo.features.apply.rules.declaration import ALL_BUCKETS, Declaration, Entry
+from dynamo.features.apply.rules.documents import encode_policy
+from dynamo.features.apply.rules.key_plan import KeyPlanner
+from dynamo.features.apply.rules.leftovers import review_other_buckets, review_other_keys
+from dynamo.features.apply.rules.named_keys import resolve_key
 from dynamo.features.apply.rules.state import State
-from dynamo.features.apply.rules.steps import Note, Phase, Plan
-from dynamo.text.bucket_kinds import (
-    advise_conversion,
-)
+from dynamo.features.apply.rules.steps import WHOLE_FILE, Note, Phase, Plan
+from dynamo.text.keys import is_session_arn
 
 
 def make_plan(declaration: Declaration, state: State, *, force: bool) -> Plan:
     plan = Plan()
-    key_ids = state.keys.keys() | (declaration.keys.keys() - state.key_refusals.keys())
     for bucket in declaration.buckets.values():
-        plan.blockers += check_bucket(bucket, state, force)
-        plan.steps += plan_bucket(bucket, state.buckets.get(bucket.name), force)
-        plan_bucket_policy(plan, bucket, state.buckets.get(bucket.name, {}), key_ids)
-        check_retention(plan, bucket, state.buckets.get(bucket.name, {}))
-        plan.warnings += check_public(bucket, state.buckets.get(bucket.name, {}))
-        is_rest_bucket = state.buckets.get(bucket.name, {}).get("conflicts") == "siblings"
-        if is_rest_bucket and not {"conflicts", "versioning"} & bucket.settings.keys():
-            message = f"{bucket.name} keeps siblings, and so refuses conditional writes."
-            advice = advise_conversion(bucket.name)
-            plan.warnings.append(Note(bucket.source.line, f"{message} {advice}"))
-    changes_policies = any(step.phase == Phase.BUCKET_POLICIES for step in plan.steps)
-    named_buckets = {ALL_BUCKETS, *declaration.list_named_buckets()}
-    for key in declaration.keys.values():
-        for grant in key.grants:
-            is_known = grant.bucket in declaration.buckets or grant.bucket in state.buckets
-            if not is_known and grant.bucket != ALL_BUCKETS:
-                message = f"There is no bucket {grant.bucket}. Add it to `buckets`."
-                plan.blockers.append(Note(key.line_of(grant.right), message))
-        if key.secret is None and key.name not in state.keys:
-            message = f"There is no key {key.name}. To create it, add secret_env or secret_file."
-            plan.blockers.append(Note(key.source.line, message))
-        elif reason := explain_skip(key, state):
-            message = f"The key {key.name} is left as it is. {reason}"
-            plan.skipped_keys.append(Note(key.source.line, message))
-            if changes_policies and has_pending_restrictions(key, state, named_buckets):
-                message = f"No bucket policy can change while {key.name} keeps its old permissions."
-                plan.blockers.append(Note(key.source.line, message))
-        else:
-            plan.steps += plan_key(key, state.keys.get(key.name), changes_policies)
-            plan_grants(plan, key, state, named_buckets)
+        plan_bucket(plan, bucket, state, force)
+    policies = {
+        name: parse_policy(encode_policy(bucket.settings["policy"]), name)
+        for name, bucket in declaration.buckets.items()
+        if bucket.settings.get("policy")
+    }
+    principals = {key_id for policy in policies.values() for key_id in policy.key_ids}
+    resolved_keys = (resolve_key(plan, key, state, principals) for key in declaration.keys.values())
+    keys = [key for key in resolved_keys if key is not None]
+    changed_policies = [s.entry.name for s in plan.steps if s.phase == Phase.BUCKET_POLICIES]
+    key_names = _list_final_keys(keys, state)
+    for name in (name for name in changed_policies if name in policies):
+        plan.blockers += _check_principals(declaration.buckets[name], policies[name], key_names)
+    planner = KeyPlanner(
+        state,
+        named_buckets={ALL_BUCKETS, *declaration.list_named_buckets()},
+        new_buckets=declaration.buckets.keys() - state.buckets.keys(),
+        changed_policies=changed_policies,
+    )
+    for key in keys:
+        planner.plan_key(plan, key)
+    plan.warnings += review_other_buckets(declaration, state)
+    plan.warnings += review_other_keys(keys, state)
+    if (keys or policies) and state.is_open:
+        message = "Keys and policies restrict nobody until you set `access: keys` on all nodes."
+        plan.warnings.append(Note(WHOLE_FILE, message))
     plan.steps.sort(key=lambda step: step.phase)
     return plan
+
+
+def _list_final_keys(keys: Sequence[Entry], state: State) -> dict[str, str]:
+    """Return the name of each key that exists after the run, by its ID."""
+    names = {key_id: key["name"] for key_id, key in state.keys.items()}
+    for key in keys:
+        if key.is_revoked:
+            names.pop(key.name, None)
+        elif key.name not in state.key_refusals:
+            names.setdefault(key.name, key.settings.get("name", key.name))
+    return names
+
+
+def _check_principals(bucket: Entry, policy: Policy, names: Mapping[str, str]) -> Iterator[Note]:
+    arns = {arn for statement in policy.statements for arn in statement.session_arns}
+    unknown_arns = {a for a in arns if not any(is_session_arn(a, *key) for key in names.items())}
+    for principal in sorted(policy.key_ids.difference(names) | unknown_arns):
+        message = f"The Principal {principal} is not an access key, or was revoked. Remove it."
+        if key_ids := [key_id for key_id, name in names.items() if name == principal]:
+            message = f"The Principal {principal} is the name of a key. Write its ID, {key_ids[0]}."
+        yield Note(bucket.line_of("policy"), message)

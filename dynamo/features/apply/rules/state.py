@@ -7,9 +7,20 @@ from typing import Any
 
 import attrs
 
+from dynamo.features.access.rules.bucket_policy import parse_policy
+from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.apply.rules.declaration import ALL_BUCKETS, Grant
+from dynamo.features.apply.rules.documents import normalize_policy
+from dynamo.features.apply.rules.survey import AccessSurvey
+from dynamo.text.timestamps import timestamp
 
 Json = Mapping[str, Any]
+
+
+OPAQUE_POLICY: Json = {
+    "Statement": [{"Sid": "ImportedOrRestored", "Effect": "Deny", "Action": "*", "Resource": "*"}]
+}
+"""Stands for a policy that an import or a restore has composed. It may deny anything."""
 
 
 @attrs.frozen
@@ -26,6 +37,49 @@ class State:
 
     creators: Mapping[str, str] = attrs.field(factory=dict)
     """The key that has created a bucket, for those whose ownership the file would remove."""
+
+    named_keys: Mapping[str, list[str]] = attrs.field(factory=dict)
+    """For an entry whose ID was never used, the other keys with that name and with its secret."""
+
+    survey: AccessSurvey = attrs.field(factory=AccessSurvey)
+    is_open: bool = False
+    is_outdated: bool = False
+    """True if the node runs release 0.8.0."""
+
+    now: float = 0.0
+    """Unix time."""
+
+    def has_passed(self, expiry: str | None) -> bool:
+        return expiry is not None and expiry <= timestamp(int(self.now * 1000))
+
+    def has_public_acl(self, name: str) -> bool:
+        bucket = self.buckets.get(name, {})
+        if self.is_outdated:
+            return bool(bucket.get("public_by_policy")) and not has_public_policy(name, bucket)
+        return name in self.survey.public_acls
+
+    def can_admit_any_key(self, name: str) -> bool:
+        """Return False if a bucket certainly refuses a new key that has no permissions."""
+        bucket = self.buckets.get(name, {})
+        policy = normalize_policy(bucket.get("policy"))
+        has_allow = policy and any(s["Effect"] == "Allow" for s in policy["Statement"])
+        return bool(has_allow or bucket.get("public") or bucket.get("public_by_policy"))
+
+
+def has_public_policy(name: str, bucket: Json) -> bool:
+    try:
+        return bool(bucket.get("policy")) and parse_policy(bucket["policy"], name).is_public
+    except PolicyError:
+        return False  # With a policy that it cannot read, a node admits only the owner.
+
+
+def read_key_policy(key: Json) -> Json | None:
+    if not (policy := key.get("policy")):
+        return None
+    is_composed = (
+        policy["minio_user"] or policy.get("session") or policy["documents"].keys() != {""}
+    )
+    return OPAQUE_POLICY if is_composed else normalize_policy(policy["documents"][""])
 
 
 def list_grants(key: Json) -> list[Grant]:

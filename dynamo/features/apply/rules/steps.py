@@ -8,12 +8,22 @@ from urllib import parse
 
 import attrs
 
+from dynamo.features.apply.rules.declaration import Entry
 from dynamo.features.apply.rules.state import Json
+
+WHOLE_FILE = 0
+"""The line of a note about something that the file lacks."""
 
 
 class Phase(IntEnum):
+    REVOCATIONS = auto()
+    """Keys end or expire sooner, and lose what would reach into the new buckets."""
+
     BUCKETS = auto()
     RESTRICTIONS = auto()
+    PROTECTION = auto()
+    """A retention or a block changes only when keys have lost their old permissions."""
+
     BUCKET_POLICIES = auto()
     """These follow the creation of keys, because a policy can name only keys that exist."""
 
@@ -21,8 +31,11 @@ class Phase(IntEnum):
     PUBLIC_ACCESS = auto()
     """This applies to keys too, so it follows their policies, which may deny it."""
 
+    EXTENSIONS = auto()
+    """An expired key becomes valid again."""
+
     CODES = auto()
-    """These come last, because only the node can tell whether a scheme needs --force."""
+    """These come last, because release 0.8.0 cannot foresee whether a scheme needs --force."""
 
 
 @attrs.frozen
@@ -30,16 +43,24 @@ class Step:
     """A request, and the description of its effect. Interim steps have none."""
 
     phase: Phase
-    subject: str
+    entry: Entry
     changes: list[str]
     method: str
     path: str
     body: Json | None = attrs.field(default=None, repr=False)
+    probe: Json | None = None
+    """The step in the form of `POST /v1/apply/check`, if a limit of the cluster may refuse it."""
 
 
 class Note(NamedTuple):
     line: int
     message: str
+
+
+class RetentionChange(NamedTuple):
+    bucket: str
+    old: Json | None
+    new: Json | None
 
 
 @attrs.define
@@ -50,6 +71,13 @@ class Plan:
 
     skipped_keys: list[Note] = attrs.field(factory=list)
     warnings: list[Note] = attrs.field(factory=list)
+    retentions: list[RetentionChange] = attrs.field(factory=list)
+    """The changes of a default retention, which may need a confirmation."""
+
+
+def note_outdated_node(entry: Entry, setting: str) -> Note:
+    message = f"The node runs release 0.8.0, which cannot change {setting} through `dynamo apply`."
+    return Note(entry.line_of(setting), f"{message} Upgrade it, or choose another with --node.")
 
 
 def make_path(*segments: str) -> str:

@@ -70,11 +70,13 @@ class Preview:
     """The warnings that apply to the new state, even if they applied to the old one."""
 
 
-def preview_change(name: str, current: Json | None, body: Json) -> Preview:
+def preview_change(
+    name: str, current: Json | None, body: Json, default_n: int | None = None
+) -> Preview:
     """Apply properties and then settings to a bucket, or to a new one if `current` is None.
 
     Raise `CallersFault` as a node would, except for reasons outside the bucket, such as an unknown
-    principal.
+    principal. `default_n` is the cluster's replication factor, which `current` has too.
     """
     old = None if current is None else _read_state(name, current)
     properties = {field: value for field, value in body.items() if field in _PROPERTIES}
@@ -92,7 +94,7 @@ def preview_change(name: str, current: Json | None, body: Json) -> Preview:
         **{field: getattr(new, field) for field in _PROPERTIES},
         **msgspec.json.decode(msgspec.json.encode(describe_settings(name, new))),
     }
-    default_n = state.get("default_n")
+    default_n = state.get("default_n", default_n)
     defaults = ReplicationDefaults(default_n) if default_n else ReplicationDefaults()
     warnings = list_warnings(name, old, new, defaults)
     return Preview(state, list_changes(old, new), warnings, list_contradictions(name, new))

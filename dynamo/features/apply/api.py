@@ -1,0 +1,115 @@
+"""`/v1/apply`: what `dynamo apply` cannot learn from the buckets and keys that a file names."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import attrs
+import msgspec
+from twisted.internet.task import deferLater
+
+from dynamo.errors import CallersFault
+from dynamo.features.access.keys import AccessKeyManager
+from dynamo.features.access.rules.bucket_rules import OWNERSHIP, rules_of
+from dynamo.features.apply.rehearsal import PlannedStep, Rehearsal
+from dynamo.features.apply.rules.survey import CHECK_BYTES_MAX, AccessSurvey
+from dynamo.features.bootstrap.rules import BOOTSTRAP_PREFIX
+from dynamo.features.erasure_coding.api import ErasureCodingApi
+from dynamo.features.feed.rules.subscriptions import NOTIFICATION, REPLICATION
+from dynamo.http.errors import HttpResponse, json_response
+from dynamo.http.request import Request
+from dynamo.http.route_description import describe
+from dynamo.http.routes import ApiRoutes
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.rest.json_body import read_json
+from dynamo.rest.parameters import NO_PARAMETERS, read_query
+
+_STEPS_PER_TURN = 50
+_OTHER_DOCUMENTS = {OWNERSHIP: "object ownership", NOTIFICATION: "webhooks", REPLICATION: "mirrors"}
+
+
+class _PlannedStepsJson(msgspec.Struct, forbid_unknown_fields=True):
+    """Requests in their order. Each is checked as if those before it had been made."""
+
+    steps: list[PlannedStep]
+
+
+class _StepRefusalJson(msgspec.Struct):
+    step: int
+    """The position in `steps`, from 0."""
+
+    detail: str
+
+
+class _StepRefusalsJson(msgspec.Struct):
+    """The steps that would be refused. Later steps for their buckets are not checked."""
+
+    refusals: list[_StepRefusalJson]
+
+
+@attrs.define(eq=False)
+class ApplyApi:
+    coordinator: Coordinator
+    keys: AccessKeyManager
+    codes: ErasureCodingApi
+
+    app = ApiRoutes()
+
+    @app.route("/v1/apply/survey", methods=["GET"])
+    @describe("Buckets", responses={200: AccessSurvey})
+    async def survey_access(self, request: Request) -> HttpResponse:
+        """List the public buckets, and the keys and settings that `dynamo apply` does not make."""
+        read_query(request, NO_PARAMETERS)
+        survey = AccessSurvey(default_n=self.coordinator.buckets.defaults.n)
+        for bucket in await self.coordinator.list_buckets():
+            rules = rules_of(bucket)
+            has_public_acl = rules.has_acls and rules.acl.is_public
+            is_shared = bucket.properties.public or rules.has_public_policy
+            if has_public_acl:
+                survey.public_acls.append(bucket.name)
+            if (has_public_acl and not rules.block.ignore_public_acls) or (
+                is_shared and not rules.block.restrict_public_buckets
+            ):
+                survey.public_buckets.append(bucket.name)
+            if settings := list(_list_other_settings(bucket)):
+                survey.other_settings[bucket.name] = settings
+        survey.initial_keys = sorted(filter(self._is_initial, self.keys.table.keys))
+        return json_response(survey)
+
+    def _is_initial(self, key_id: str) -> bool:
+        is_configured = self.coordinator.buckets.table.get(BOOTSTRAP_PREFIX + key_id).exists
+        return is_configured or key_id == self.keys.table.first_key
+
+    @app.route("/v1/apply/check", methods=["POST"])
+    @describe(
+        "Buckets",
+        body=_PlannedStepsJson,
+        responses={200: _StepRefusalsJson},
+        unaudited="It changes nothing.",
+    )
+    async def check_steps(self, request: Request) -> HttpResponse:
+        """Check a series of changes against the cluster's limits, layout and releases.
+
+        Keys are assumed to exist.
+        """
+        steps = (await read_json(request, _PlannedStepsJson, CHECK_BYTES_MAX)).steps
+        self.coordinator.replicas.require_joined()
+        rehearsal = Rehearsal(self.keys, self.codes)
+        refusals = []
+        for index, step in enumerate(steps):
+            try:
+                await rehearsal.take(step)
+            except CallersFault as error:
+                refusals.append(_StepRefusalJson(index, str(error)))
+            if (index + 1) % _STEPS_PER_TURN == 0:
+                await deferLater(self.coordinator.clock, 0)  # type: ignore[arg-type]
+        return json_response(_StepRefusalsJson(refusals))
+
+
+def _list_other_settings(bucket: Bucket) -> Iterator[str]:
+    if not rules_of(bucket).acl.is_private:
+        yield "ACL"
+    for document, label in _OTHER_DOCUMENTS.items():
+        if bucket.properties.document(document):
+            yield label

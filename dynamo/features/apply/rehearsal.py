@@ -1,0 +1,132 @@
+"""Takes the steps of a plan on a copy of the bucket table, with the checks of the real requests."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from contextlib import suppress
+
+import msgspec
+
+from dynamo.errors import CallersFault, NoSuchBucket, SettingsFull
+from dynamo.features.access.keys import AccessKeyManager
+from dynamo.features.access.new_policy import require_policy_grammar
+from dynamo.features.access.rules.bucket_rules import POLICY, parse_new_policy
+from dynamo.features.access.rules.entries import ALL_BUCKETS, KeyPolicy, Right, RightName
+from dynamo.features.bucket_settings.rules.request import SettingsChange
+from dynamo.features.bucket_settings.rules.validation import check_documents
+from dynamo.features.erasure_coding.api import CodeChange, ErasureCodingApi
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.bucket_limits import (
+    bucket_id_of,
+    check_configuration_size,
+    estimate_entry_size,
+)
+from dynamo.kernel.model.names import check_bucket
+from dynamo.rest.bucket_properties import BucketChangeJson, overlay_documents
+
+
+class PlannedGrant(msgspec.Struct, forbid_unknown_fields=True):
+    key: str
+    right: RightName
+    prefix: str = ""
+
+
+class PlannedStep(msgspec.Struct, forbid_unknown_fields=True):
+    """The body of a request, in the field that names its kind."""
+
+    bucket: str = ""
+    """Empty for a key's policy, and for a grant in all buckets."""
+
+    properties: BucketChangeJson | None = None
+    settings: SettingsChange | None = None
+    code: CodeChange | None = None
+    allow: PlannedGrant | None = None
+    disallow: PlannedGrant | None = None
+    key_policy: str | None = None
+
+
+class Rehearsal:
+    def __init__(self, keys: AccessKeyManager, codes: ErasureCodingApi) -> None:
+        self._keys = keys
+        self._codes = codes
+        self._buckets = keys.buckets
+        self._live_buckets = dict(keys.buckets.table.live)
+        self._sizes = keys.buckets.table.sizes.copy()
+        self._changed_entries: dict[str, Bucket] = {}
+        self._added_grants = Counter[tuple[bytes, str]]()
+        self._refused_buckets = set[str]()
+
+    async def take(self, step: PlannedStep) -> None:
+        """Raise `CallersFault` as the request would, but only once for each bucket."""
+        if step.key_policy is not None:
+            self._keys.check_policy(KeyPolicy((("", step.key_policy),)))
+        if step.bucket in self._refused_buckets:
+            return
+        try:
+            if step.properties:
+                await self._change_properties(check_bucket(step.bucket), step.properties)
+            if step.settings:
+                bucket = self._find_bucket(step.bucket)
+                self._change_documents(bucket, step.settings.documents(bucket.properties))
+            if step.code:
+                bucket = self._find_bucket(step.bucket)
+                self._change_documents(bucket, await self._codes.check_change(bucket, step.code))
+            if step.disallow:
+                self._change_grant(step.bucket, step.disallow, is_added=False)
+            if step.allow:
+                self._change_grant(step.bucket, step.allow, is_added=True)
+        except CallersFault:
+            self._refused_buckets.add(step.bucket)
+            raise
+
+    async def _change_properties(self, name: str, change: BucketChangeJson) -> None:
+        bucket = self._get_entry(name)
+        properties = change.apply_to(bucket.properties if bucket.exists else BucketProperties())
+        with suppress(SettingsFull):  # Only `_store` knows what the earlier steps have freed.
+            await self._buckets.check_change(bucket, properties)
+        self._store(bucket, properties)
+
+    def _change_documents(self, bucket: Bucket, documents: Mapping[str, str]) -> None:
+        properties = overlay_documents(bucket.properties, documents)
+        check_documents(bucket.name, properties, documents)
+        check_configuration_size(properties)
+        if text := documents.get(POLICY):
+            require_policy_grammar(parse_new_policy(text, bucket.name), self._buckets)
+        self._store(bucket, properties)
+
+    def _change_grant(self, bucket: str, grant: PlannedGrant, *, is_added: bool) -> None:
+        bucket_id = self._find_bucket(bucket).bucket_id if bucket else ALL_BUCKETS
+        right = Right(bucket_id, grant.key, grant.right, grant.prefix)
+        entry = self._get_entry(right.entry_name)
+        if entry.exists == is_added:
+            return
+        if is_added:
+            stored_count = self._keys.table.count_grants(bucket_id, grant.key)
+            self._keys.check_grant(right, stored_count + self._added_grants[bucket_id, grant.key])
+        self._store(entry, BucketProperties() if is_added else None)
+        self._added_grants[bucket_id, grant.key] += 1 if is_added else -1
+
+    def _get_entry(self, name: str) -> Bucket:
+        return self._changed_entries.get(name) or self._buckets.table.get(name)
+
+    def _find_bucket(self, name: str) -> Bucket:
+        if not (bucket := self._get_entry(check_bucket(name))).exists:
+            raise NoSuchBucket(name)
+        return bucket
+
+    def _store(self, old: Bucket, properties: BucketProperties | None) -> None:
+        """Create, change or, without `properties`, delete an entry, if the limits allow it."""
+        if properties is None:
+            new = old.delete(old.stamp)
+        elif old.exists:
+            new = old.change(old.stamp, properties)
+        else:
+            new = old.create(old.stamp, 0, properties)
+        self._buckets.limits.require_capacity(self._live_buckets, self._sizes, old, new)
+        self._changed_entries[new.name] = new
+        self._sizes[bucket_id_of(new) or ALL_BUCKETS] += estimate_entry_size(
+            new
+        ) - estimate_entry_size(old)
+        if not new.is_system_entry:
+            self._live_buckets[new.bucket_id] = new

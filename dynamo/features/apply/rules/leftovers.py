@@ -1,0 +1,60 @@
+"""Warns of what stays public or valid although the file does not name it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from dynamo.features.apply.rules.declaration import Declaration, Entry
+from dynamo.features.apply.rules.state import Json, State, has_public_policy
+from dynamo.features.apply.rules.steps import WHOLE_FILE, Note
+from dynamo.text.phrases import format_access_key, render_names
+
+
+def review_public_access(bucket: Entry, result: Json, state: State) -> Iterator[Note]:
+    """Compare a bucket's entry with the anonymous access that it has after the run."""
+    name = bucket.name
+    declared = bucket.settings
+    line = bucket.line_of("public")
+    is_restricted = result["public_blocked"]
+    has_open_policy = has_public_policy(name, result) and not is_restricted
+    ignores_acl = (result.get("public_access_block") or {}).get("ignore_public_acls")
+    has_open_acl = state.has_public_acl(name) and not ignores_acl
+    if result["public"] and "public" not in declared and not is_restricted:
+        message = f"{name} stays public. Write `public: no`, or `public: {result['public']}`."
+        yield Note(line, message)
+    if has_open_policy and ("policy" not in declared or declared.get("public", "") is None):
+        advice = "" if "policy" in declared else " Declare it, or write `policy: none`."
+        yield Note(
+            line, f"The public policy of {name} still gives anonymous clients access.{advice}"
+        )
+    if has_open_acl:
+        advice = "To end that, write `public_access_block: {IgnorePublicAcls: true}`."
+        yield Note(line, f"The public ACL of {name} still gives anonymous clients access. {advice}")
+
+
+def review_other_buckets(declaration: Declaration, state: State) -> Iterator[Note]:
+    if names := [name for name in state.survey.public_buckets if name not in declaration.buckets]:
+        message = f"Buckets that the file does not declare stay public: {render_names(names)}."
+        yield Note(WHOLE_FILE, f"{message} Add them to `buckets`.")
+
+
+def review_other_keys(keys: Sequence[Entry], state: State) -> Iterator[Note]:
+    """Report the valid keys besides `keys`, and besides those that the cluster made for itself."""
+    known_ids = {*(key.name for key in keys), *state.survey.initial_keys}
+    lines = {key.source.name: key.source.line for key in keys}
+    labels = []
+    for key_id, key in state.keys.items():
+        name = key["name"]
+        if key_id in known_ids or key["disabled"] or state.has_passed(key["expires"]):
+            continue
+        if name in lines:
+            yield Note(
+                lines[name],
+                f"Another key has the name {name}, and stays valid. To change or revoke it, "
+                f"give it an entry under its ID, {key_id}.",
+            )
+        else:
+            labels.append(key_id if name == key_id else format_access_key(key_id, name))
+    if labels:
+        message = f"Keys that the file does not name stay valid: {render_names(labels)}."
+        yield Note(WHOLE_FILE, f"{message} Add them to `keys`, with `revoked: true` to end that.")

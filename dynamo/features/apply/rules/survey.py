@@ -1,0 +1,27 @@
+"""What the command and the routes under `/v1/apply` agree on."""
+
+from __future__ import annotations
+
+import msgspec
+
+CHECK_BYTES_MAX = 8 * 1024 * 1024
+"""The size limit of the steps that a node checks together."""
+
+
+class AccessSurvey(msgspec.Struct):
+    """What a file of `dynamo apply` may have left out."""
+
+    public_buckets: list[str] = []
+    """The buckets that their property `public`, their policy or their ACL opens to everybody."""
+
+    public_acls: list[str] = []
+    """The buckets with a public ACL, even if a public access block ignores it."""
+
+    initial_keys: list[str] = []
+    """The IDs of the cluster's first key and of its bootstrap keys."""
+
+    other_settings: dict[str, list[str]] = {}
+    """The names of the settings that a file cannot declare, for each bucket that has any."""
+
+    default_n: int | None = None
+    """The replication factor of a bucket that names none."""
