@@ -11,7 +11,7 @@ import json
 import secrets
 import threading
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from http.client import HTTPMessage
 from io import BytesIO
 from math import inf
@@ -201,7 +201,7 @@ class NodeClient:
         `is_new_key` states that the request's idempotency key has never been sent.
         """
         if self.nodes.needs_members:
-            self._discover_members()
+            self.discover_members()
         path = target.partition("?")[0]
         attempts = RetryState(method, path, headers, self.nodes, self._find_owners(path))
         self._thread_state.attempts = attempts
@@ -215,9 +215,6 @@ class NodeClient:
                     continue
                 # After a probe, the server is not about to close the connection as idle.
                 self._probe(node, is_forced=not repeat)
-                if self.nodes.needs_members and path != "/v1/cluster":
-                    self._discover_members()  # The probe has found a new cluster.
-                    self._thread_state.attempts = attempts
                 is_probed = True
                 request_headers = {
                     **self._auth_header(node, target, credential_index),
@@ -324,7 +321,7 @@ class NodeClient:
         timeout_s = min(timeout_s, self._read_timeout_s)
         return read_all(self._pools.send(node, "GET", path, _ACCEPT_JSON, None, timeout_s))
 
-    def _discover_members(self) -> None:
+    def discover_members(self) -> None:
         """Discover the nodes available for failover."""
         try:
             if self._login.key and not self._login.admin_token:
@@ -341,7 +338,7 @@ class NodeClient:
         response = self.request("GET", "/v1/access", accept=(404,))
         if response.status == 404:
             self.fetch_cluster()
-        greeting = self.request("GET", "/", headers=_ACCEPT_JSON)
+        greeting = self.request("GET", "/", headers=_ACCEPT_JSON, accept=(401, 403, 404))
         self.nodes.learn_addresses(response.json(), _json_field(greeting, "cluster_id"))
 
     def _auth_header(self, node: str, target: str, index: int = 0) -> dict[str, str]:
@@ -359,7 +356,10 @@ class NodeClient:
             return
         response = self._send_probe(node, "/", PROBE_TIMEOUT_S)
         if expected_cluster is None:
-            self.nodes.check_cached_id(_json_field(response, "cluster_id"))
+            if self.nodes.notice_new_cluster(_json_field(response, "cluster_id")):
+                # A client of its own leaves the state of the request in progress alone.
+                with closing(NodeClient(self.nodes, self.timing, self._login)) as client:
+                    client.discover_members()
         elif not self._is_in_cluster(node, response, expected_cluster):
             reason = f"it is no longer in the cluster {expected_cluster.name}"
             if _json_field(response, "cluster") == expected_cluster.name:

@@ -88,6 +88,7 @@ class NodeList:
 
         self.has_seed_responded = False
         self._cached_id = cached_cluster.cluster_id if cached_cluster else ""
+        """The cluster's id in the cache, until this command has learned the members itself."""
 
         self._failures: dict[str, str] = {}
         """How each address has failed, until it is used again."""
@@ -131,8 +132,7 @@ class NodeList:
         cluster = CachedCluster(name, urls, self._day, cluster_id)
         self._urls = list(dict.fromkeys((self._seed_url, *urls)))
         self._cluster = cluster
-        self._cached_id = cluster_id
-        self.needs_members = False
+        self._cached_id = ""
         if self.current_url == self._seed_url and not _is_tunnel(
             self._seed_url, advertised_address
         ):
@@ -164,11 +164,12 @@ class NodeList:
             self._cluster = source._cluster
             self._is_seed_advertised = True
 
-    def check_cached_id(self, cluster_id: str) -> None:
-        """Ask for new members if the preferred node is no longer in the cached cluster."""
-        if cluster_id and self._cached_id not in ("", cluster_id):
-            self._cached_id = cluster_id
-            self.needs_members = True
+    def notice_new_cluster(self, cluster_id: str) -> bool:
+        """Return True, once, if the preferred node is no longer in the cached cluster."""
+        is_new = bool(cluster_id) and self._cached_id not in ("", cluster_id)
+        if is_new:
+            self._cached_id = ""
+        return is_new
 
     def is_seed(self, address: str) -> bool:
         """Return True if an advertised HOST:PORT is the preferred address."""

@@ -79,21 +79,25 @@ class NodeMonitoring:
         self.health = HealthCollector(self.self_check, self._problems)
         self._health_api = HealthApi(self.health, env.wall_clock)
         kernel.replica.local.handlers[HealthRead] = self.health.handle_read
+        self._notices = ClusterNoticeCollector(kernel.cluster.view, env.reactor)
+        self.streams = self._build_streams()
+        env.metrics.add_gauges(partial(kernel_gauges, kernel))
+        # The self-check is last, so that it reports the failures of the same scrape.
+        for monitor in (capacity, redundancy, examiner.speed, self.self_check):
+            env.metrics.add_gauges(monitor.readings)
+
+    def _build_streams(self) -> EventStreamServer:
+        env = self._kernel.env
+        cluster = self._kernel.cluster
         view = cluster.view
-        name = config.cluster.name
-        self._notices = notices = ClusterNoticeCollector(view, env.reactor)
+        name = self._config.cluster.name
+        notices = self._notices
         cluster_watch = ClusterStatePublisher(
             notices.events, view, self._problems, self._health_api, notices.receive, env.reactor
         )
         hello = {"node": host_of(view.name), "version": __version__, "cluster": name}
         boot_id = cluster.identity.boot
-        self.streams = EventStreamServer(
-            notices.events, cluster_watch.poll, env.reactor, boot_id, hello
-        )
-        env.metrics.add_gauges(partial(kernel_gauges, kernel))
-        # The self-check is last, so that it reports the failures of the same scrape.
-        for monitor in (capacity, redundancy, examiner.speed, self.self_check):
-            env.metrics.add_gauges(monitor.readings)
+        return EventStreamServer(notices.events, cluster_watch.poll, env.reactor, boot_id, hello)
 
     def routes(self) -> Iterator[ApiRoutes]:
         """Yield the web applications for operators."""

@@ -129,15 +129,7 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     capacity_response = capacity.result()
     for line in capacity_lines(capacity_response.json()) if capacity_response.status == 200 else ():
         print_text(line)
-    for problem in messages:
-        if problem["code"].startswith(_PROMINENT_CODES) and problem is not worst_problem:
-            print_text(problem["says"])
-    if worst_problem is not None:
-        _print_remedies(session, worst_problem)
-    extra_count = len(messages) - (worst_problem is not None)
-    if extra_count:
-        amount = f"{extra_count} more" if worst_problem else format_count(extra_count, "notice")
-        click.echo(f"`dynamo doctor` shows {amount}.")
+    _print_advice(session, messages, worst_problem)
     click.get_current_context().exit(exit_status(problems))
 
 
@@ -281,6 +273,21 @@ def _format_row(member: Mapping[str, Any], state: str) -> tuple[str, ...]:
 
 def _format_latencies(member: Mapping[str, Any], columns: Mapping[str, str]) -> tuple[str, ...]:
     return tuple(render_latency(member.get(field)) for field in columns.values())
+
+
+def _print_advice(
+    session: Session, messages: Sequence[Mapping[str, Any]], worst_problem: Mapping[str, Any] | None
+) -> None:
+    """Print the prominent problems, the remedies for the worst one, and the number of others."""
+    for problem in messages:
+        if problem["code"].startswith(_PROMINENT_CODES) and problem is not worst_problem:
+            print_text(problem["says"])
+    if worst_problem is not None:
+        _print_remedies(session, worst_problem)
+    extra_count = len(messages) - (worst_problem is not None)
+    if extra_count:
+        amount = f"{extra_count} more" if worst_problem else format_count(extra_count, "notice")
+        click.echo(f"`dynamo doctor` shows {amount}.")
 
 
 def _print_remedies(session: Session, problem: Mapping[str, Any]) -> None:

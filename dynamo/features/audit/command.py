@@ -108,8 +108,13 @@ def command(
             click.echo(f"No matching entries.{advice}", err=True)
         for warning in _list_warnings(entries, page, now):
             click.echo(warning, err=True)
-    if silent_nodes and "since" in query:
-        absent_nodes = _list_absent_since(client.fetch_cluster().json(), query["since"])
+    _report_silent_nodes(session, silent_nodes, query.get("since", ""))
+
+
+def _report_silent_nodes(session: Session, silent_nodes: dict[str, str], since: str) -> None:
+    """Raise `Failure` if entries are missing. Only warn of a node that was absent throughout."""
+    if silent_nodes and since:
+        absent_nodes = _list_absent_since(session.client().fetch_cluster().json(), since)
         for name in map(escape_control_chars, absent_nodes):
             warn(f"{name} is evicted, and was not seen in this period. Its log was not searched.")
         silent_nodes = {

@@ -34,6 +34,7 @@ from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.routes import ApiRoutes
+from dynamo.http.shared_result import MAX_AGE_HEADER, SharedResult, read_max_age
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.hosts import host_of, hosts_of
@@ -208,15 +209,25 @@ class ErasureCodingApi:
     plans: CodePlanRegistry
     status: CodingStatusCollector
     forecasts: CodeForecaster
+    _all_codes: SharedResult[list[_Code]] = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._all_codes = SharedResult(self.coordinator.clock, self._describe_all_buckets)
+
     app = ApiRoutes()
 
     @app.route("/v1/codes", methods=["GET"])
-    @describe("Buckets", needs="any key", headers=_PREFER, responses={200: _Codes})
+    @describe(
+        "Buckets", needs="any key", headers={**_PREFER, **MAX_AGE_HEADER}, responses={200: _Codes}
+    )
     async def list_codes(self, request: Request) -> HttpResponse:
         """List the erasure coding scheme and space savings of each bucket that has one."""
         read_query(request, NO_PARAMETERS)
-        buckets = [b for b in await self.coordinator.list_buckets() if b.properties.document(CODE)]
-        buckets = list(filter(permissions_of(request).can_see_bucket, buckets))
+        if (max_age_s := read_max_age(request)) and request.access.kind in ("everybody", "admin"):
+            return json_response(_Codes(await self._all_codes.get(max_age_s)))
+        buckets = list(
+            filter(permissions_of(request).can_see_bucket, await self._list_coded_buckets())
+        )
         measures = request.header(b"prefer") != "return=minimal"
         return json_response(_Codes(await self._describe_buckets(buckets, measures=measures)))
 
@@ -317,6 +328,12 @@ class ErasureCodingApi:
             raise OperationRefused(
                 _NO_SPACE.code, f"{reason} Free some space first, or ask again with force."
             )
+
+    async def _list_coded_buckets(self) -> list[Bucket]:
+        return [b for b in await self.coordinator.list_buckets() if b.properties.document(CODE)]
+
+    async def _describe_all_buckets(self) -> list[_Code]:
+        return await self._describe_buckets(await self._list_coded_buckets())
 
     async def _describe_buckets(
         self, buckets: list[Bucket], *, measures: bool = True
