@@ -11,8 +11,7 @@ from dynamo.errors import BadRequest, CallersFault, NoSuchFile
 from dynamo.features.access.permissions import access_of, object_permissions
 from dynamo.features.object_lock.rules import Retention, can_change_retention, retention_of
 from dynamo.features.s3.errors import S3Error
-from dynamo.features.s3.store import find_version
-from dynamo.features.s3.stored_objects import authorize_not_found
+from dynamo.features.s3.version_lookup import authorize_not_found, find_version
 from dynamo.features.versioning.version_changes import update_attributes
 from dynamo.http.request import AuditNote, Request
 from dynamo.kernel.coordinator.coordinator import Coordinator

@@ -17,6 +17,7 @@ operations, which `dynamo.node.s3_port` registers.
     encryption                SSE-S3 and SSE-C headers; `?encryption` is in `bucket_encryption`
     access/                   ACLs, bucket policies and CORS
     bucket_configuration      reads and updates bucket configuration
+    version_lookup            finds a version, or the error for a missing one
     stored_objects            object lookups with authorization
     mutable_metadata          the tags, locks and ACL of a new object
     validation/               rejects headers, parameters and XML elements that cannot be ignored

@@ -6,28 +6,22 @@ from collections.abc import Callable, Mapping
 
 import attrs
 
-from dynamo.errors import NoSuchFile
 from dynamo.features.access.rules.entries import StoredKey
 from dynamo.features.encryption.service import Encryption
 from dynamo.features.s3.call import Headers
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.hooks import EventHooks, ExpiryHooks, LockHooks
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import STRICT, ReadResult, RequestOptions
 from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX
-from dynamo.kernel.model.formats.versions import NULL, is_delete_marker
-from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.record import Version
 from dynamo.kernel.redundancy.s3_usage import S3UsageTracker
-from dynamo.rest.object_response import http_date
 from dynamo.rest.write_headers import CONTENT_ENCODING, read_meta
 from dynamo.runtime.worker_threads import Executor, run_inline
 
 META_HEADER_PREFIX = b"x-amz-meta-"
 META_BYTES_MAX = 2048
 """Maximum total size of user metadata names and values, as on AWS."""
-
-_BRIEF_READ = RequestOptions(quorum="strict", brief=True)
 
 
 @attrs.frozen(kw_only=True)
@@ -52,39 +46,6 @@ class S3Store:
 
     in_thread: Executor = run_inline
     """Runs computations over large bodies in another thread."""
-
-
-async def find_version(
-    coordinator: Coordinator, bucket: str, key: str, version_id: str = "", *, brief: bool = False
-) -> tuple[ReadResult, Version]:
-    """Return an object's current version, or the one with `version_id`.
-
-    Raise `NoSuchFile` or `S3Error` if it is missing or a delete marker. `brief` selects a
-    metadata-only read.
-    """
-    options = _BRIEF_READ if brief else STRICT
-    read_result = await coordinator.get(bucket, key, options=options, version_id=version_id)
-    for version in read_result.record.versions:
-        if is_delete_marker(version):
-            raise _delete_marker_error(read_result, version, has_version_id=bool(version_id))
-    siblings = read_result.record.siblings()
-    if not siblings:
-        if version_id:
-            raise S3Error(404, "NoSuchVersion", "The specified version does not exist.")
-        raise NoSuchFile(bucket, key)
-    return read_result, siblings[0]
-
-
-def _delete_marker_error(
-    read_result: ReadResult, marker: Version, *, has_version_id: bool
-) -> S3Error:
-    """Return the error for an object whose version is a delete marker."""
-    headers = [(b"X-Amz-Delete-Marker", b"true"), *version_headers(read_result.version_id)]
-    if not has_version_id:
-        return S3Error(404, "NoSuchKey", f"The object {read_result.key!r} was deleted.", headers)
-    last_modified = http_date(wall_ms_of(marker.stamp) // 1000)
-    headers += [(b"Allow", b"DELETE"), (b"Last-Modified", last_modified.encode())]
-    return S3Error(405, "MethodNotAllowed", "A delete marker can only be deleted.", headers)
 
 
 def version_headers(version_id: str) -> Headers:

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from dynamo.errors import NoSuchFile
-from dynamo.features.access.permissions import RequestAccess, object_permissions
+from dynamo.features.access.permissions import object_permissions
 from dynamo.features.access.rules.operation import Arguments
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error
-from dynamo.features.s3.store import S3Store, find_version
+from dynamo.features.s3.store import S3Store
+from dynamo.features.s3.version_lookup import authorize_not_found, find_version
 from dynamo.features.versioning.version_changes import update_attributes
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult
 from dynamo.kernel.model.record import Version
@@ -44,16 +45,6 @@ async def find_authorized(
         raise
     access.require(action, bucket, key, object_permissions(version), arguments)
     return read_result, version
-
-
-def authorize_not_found(
-    access: RequestAccess, action: str, bucket: str, key: str, arguments: Arguments | None
-) -> None:
-    """Raise `AccessDenied` unless the client may learn that an object is missing."""
-    if not access.is_allowed("ListBucket", bucket, key):
-        # Return the same error as for an existing object.
-        access.require(action, bucket, key, None, arguments)
-    access.require("ListBucket", bucket, key)
 
 
 async def update_metadata(

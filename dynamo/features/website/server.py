@@ -15,8 +15,9 @@ from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.encryption import check_customer_key
 from dynamo.features.s3.errors import S3Error, status_and_code_of
 from dynamo.features.s3.redirects import REDIRECT_META
-from dynamo.features.s3.store import META_HEADER_PREFIX, S3Store, find_version
+from dynamo.features.s3.store import META_HEADER_PREFIX, S3Store
 from dynamo.features.s3.uploads import DEFAULT_TYPE
+from dynamo.features.s3.version_lookup import find_version
 from dynamo.features.website import rules
 from dynamo.features.website.hosts import WebsiteHostResolver, is_presigned
 from dynamo.features.website.rules import RequestUrl, Website

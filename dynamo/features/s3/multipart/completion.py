@@ -41,8 +41,9 @@ from dynamo.features.s3.multipart.stored_parts import (
     join_chunks,
 )
 from dynamo.features.s3.operations import Operations
-from dynamo.features.s3.store import S3Store, checksums_of, find_version, new_version_headers
+from dynamo.features.s3.store import S3Store, checksums_of, new_version_headers
 from dynamo.features.s3.uploads import read_condition, read_verified_body
+from dynamo.features.s3.version_lookup import find_version
 from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
 from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.file_versions import versioning_of

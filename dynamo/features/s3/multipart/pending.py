@@ -10,7 +10,8 @@ from dynamo.errors import NoSuchFile
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import DEFAULT_ALGORITHM, ChecksumType
 from dynamo.features.s3.errors import S3Error
-from dynamo.features.s3.store import S3Store, find_version
+from dynamo.features.s3.store import S3Store
+from dynamo.features.s3.version_lookup import find_version
 from dynamo.kernel.coordinator.client_disconnects import run_shielded
 from dynamo.kernel.coordinator.requests import STRICT, Attempt, ListEntry, PutRequest, Upload
 from dynamo.kernel.model.formats.metadata import SYSTEM_META_PREFIX
