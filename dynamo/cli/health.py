@@ -20,7 +20,6 @@ from dynamo.client.roster import describe_absence, is_in_ring
 from dynamo.client.session import Session
 from dynamo.features.disks.status_table import list_disks
 from dynamo.features.erasure_coding.cli_output import describe_pending_fragments, fetch_codes
-from dynamo.ops.health.rules import rank_severity
 from dynamo.text.phrases import (
     escape_control_chars,
     format_count,
@@ -28,6 +27,7 @@ from dynamo.text.phrases import (
     render_duration,
     render_names,
 )
+from dynamo.text.problem_reports import rank_severity
 
 Json = Mapping[str, Any]
 

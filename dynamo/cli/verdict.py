@@ -17,14 +17,14 @@ from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.roster import is_in_ring
 from dynamo.client.session import Session
 from dynamo.client.threads import run_calls
-from dynamo.ops.health.rules import (
+from dynamo.text.phrases import render_names
+from dynamo.text.problem_reports import (
     HEALTH_UNKNOWN,
     SURVEY_CODES,
     Json,
     make_unknown_problem,
     merge_reports,
 )
-from dynamo.text.phrases import render_names
 
 QUERIED_MEMBERS_MAX = 64
 """The maximum number of members queried for their local problems."""
@@ -75,7 +75,7 @@ def fetch_verdict(session: Session, client: NodeClient, cluster: Json) -> Verdic
     skipped_codes = SURVEY_CODES if "unknown" in report.get("partitions", ()) else ()
     reports = {
         name: [problem for problem in member_problems if problem["code"] not in skipped_codes]
-        for name, member_problems in _ask_members(session, cluster, unasked).items()
+        for name, member_problems in _query_members(session, cluster, unasked).items()
     }
     problems = [p for p in problems if p["code"] != HEALTH_UNKNOWN or p["about"] not in reports]
     names = {member["name"] for member in cluster["members"]}
@@ -96,7 +96,7 @@ def fetch_readiness(session: Session, members: Sequence[Json]) -> Readiness:
         state = node["state"]
         reason = node["reason"] if state in ("ready", "not_ready") else None
         if state in _UNASKED_STATES:
-            reason = _ask_readiness(session.client_of_member(member["api"], MEMBER_TIMEOUT_S))
+            reason = _query_readiness(session.client_of_member(member["api"], MEMBER_TIMEOUT_S))
         if reason:
             return Readiness(f"{name} is not ready. {reason}")
         if reason is None:
@@ -116,11 +116,11 @@ def _list_live_addresses(cluster: Json) -> dict[str, str]:
     return {m["name"]: m["api"] for m in cluster["members"] if m["liveness"] == "alive"}
 
 
-def _ask_members(session: Session, cluster: Json, names: Sequence[str]) -> dict[str, list[Json]]:
+def _query_members(session: Session, cluster: Json, names: Sequence[str]) -> dict[str, list[Json]]:
     """Return the problems of those members that respond at their own address."""
     addresses = _list_live_addresses(cluster)
     live_names = [name for name in names if name in addresses][:QUERIED_MEMBERS_MAX]
-    calls = [partial(_ask_problems, session, name, addresses[name]) for name in live_names]
+    calls = [partial(_query_problems, session, name, addresses[name]) for name in live_names]
     reports = {}
     for name, outcome in zip(live_names, run_calls(calls), strict=True):
         with suppress(Failure):
@@ -128,7 +128,7 @@ def _ask_members(session: Session, cluster: Json, names: Sequence[str]) -> dict[
     return reports
 
 
-def _ask_problems(session: Session, name: str, address: str) -> list[Json]:
+def _query_problems(session: Session, name: str, address: str) -> list[Json]:
     client = session.client_of_member(address, MEMBER_TIMEOUT_S)
     response = client.request("GET", "/v1/problems", {"scope": "node"}, accept=(500,))
     if response.status == 500:
@@ -136,7 +136,7 @@ def _ask_problems(session: Session, name: str, address: str) -> list[Json]:
     return list(response.json()["problems"])
 
 
-def _ask_readiness(client: NodeClient) -> str | None:
+def _query_readiness(client: NodeClient) -> str | None:
     """Return why a node does not serve clients, "" if it does, or None if that is unknown."""
     try:
         response = client.get_once("/readyz")
@@ -157,7 +157,7 @@ def _infer_problems(client: NodeClient, cluster: Json, *, has_failed: bool) -> I
     members = [m for m in cluster["members"] if is_in_ring(m)]
     for name in (m["name"] for m in members if m["liveness"] in ("dead", "left")):
         yield _make_problem("node_away", "warn", name, f"{name} is down.", f"Start {name} again.")
-    if reason := _ask_readiness(client):
+    if reason := _query_readiness(client):
         # No file is affected if the node only joins or leaves.
         is_active = any(m["name"] == node and m["role"] == "active" for m in members)
         message = f"{node} is not ready. {reason}"

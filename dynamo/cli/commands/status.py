@@ -30,7 +30,6 @@ from dynamo.features.backup.status_line import describe_last_backup
 from dynamo.features.deliveries.status_table import print_deliveries
 from dynamo.features.disks.status_table import list_disks, print_disks
 from dynamo.features.erasure_coding.cli_output import fetch_codes, print_codes
-from dynamo.ops.health.rules import HEALTH_UNKNOWN, MAINTENANCE_PREFIXES, REDUNDANCY_CODES
 from dynamo.text.phrases import (
     MISSING,
     escape_control_chars,
@@ -39,6 +38,7 @@ from dynamo.text.phrases import (
     render_names,
     render_number,
 )
+from dynamo.text.problem_reports import HEALTH_UNKNOWN, MAINTENANCE_PREFIXES, REDUNDANCY_CODES
 
 ROWS_MAX = 20
 """The maximum number of healthy nodes or disks listed without --all."""

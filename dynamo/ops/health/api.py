@@ -15,17 +15,17 @@ from dynamo.http.shared_result import MAX_AGE_HEADER, read_max_age
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.hosts import host_of
 from dynamo.ops.health.messages import HealthReply
-from dynamo.ops.health.rules import (
+from dynamo.ops.health.service import HealthCollector, MissingReason, Reports
+from dynamo.ops.problems.api import ProblemJson, problem_json
+from dynamo.ops.problems.rules.snapshot import FailureTolerance, Partitions, TimedProblem
+from dynamo.rest.parameters import NO_PARAMETERS, read_query
+from dynamo.text.problem_reports import (
     Json,
     add_up_orphans,
     make_unknown_problem,
     merge_reports,
     rank_severity,
 )
-from dynamo.ops.health.service import HealthCollector, MissingReason, Reports
-from dynamo.ops.problems.api import ProblemJson, problem_json
-from dynamo.ops.problems.rules.snapshot import FailureTolerance, Partitions, TimedProblem
-from dynamo.rest.parameters import NO_PARAMETERS, read_query
 from dynamo.text.timestamps import timestamp
 
 

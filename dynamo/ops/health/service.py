@@ -13,10 +13,10 @@ from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.replica.fan_out import query_members
 from dynamo.kernel.wire.protocol import HEALTH_REPORTS
 from dynamo.ops.health.messages import HealthRead, HealthReply
-from dynamo.ops.health.rules import SURVEY_CODES
 from dynamo.ops.problems.api import HostProblemProvider
 from dynamo.ops.problems.self_check import SelfCheck
 from dynamo.ops.redundancy.watch import INTERVAL_PER_MEMBER_S, INTERVAL_S
+from dynamo.text.problem_reports import SURVEY_CODES
 
 TIMEOUT_S = 2.5
 """The deadline for all reports. It exceeds that with which a host asks its own processes."""

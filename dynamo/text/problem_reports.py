@@ -1,7 +1,7 @@
 """Merges the problems that several nodes report.
 
 Problems are the JSON objects of `GET /v1/problems`. Commands apply the same rules to the nodes that
-they ask themselves, so this module does not import the kernel.
+they ask themselves.
 """
 
 from __future__ import annotations
