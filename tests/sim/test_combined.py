@@ -12,12 +12,12 @@ from dynamo.kernel.rebalance import record_review
 from dynamo.sim.combined import sizes
 from dynamo.sim.combined.ledger import Excuse, Ledger, SettingChange
 from dynamo.sim.combined.overlaps import OverlapRecorder, list_missing_partners
-from dynamo.sim.combined.plan import INCIDENTS, OPTIONS, draw
+from dynamo.sim.combined.plan import CHUNK_BYTES, INCIDENTS, OPTIONS, draw
 from dynamo.sim.combined.run import KINDS
 from dynamo.sim.combined.truth import DriveContents, can_survive_host_failures, is_recoverable
 from dynamo.sim.run import run
 from dynamo.sim.shrink import plan_from_json, plan_to_json
-from dynamo.sim.world.plan import PlannedFault
+from dynamo.sim.world.plan import Plan, PlannedBucket, PlannedFault
 
 QUICK = (36, 46)
 SAMPLE = (
@@ -64,6 +64,27 @@ def test_a_seed_violates_no_invariant(preset: str, seed: int) -> None:
 def test_a_saved_plan_gives_the_same_run() -> None:
     plan = draw(QUICK[0])
     assert run(plan, traced=True) == run(plan_from_json(plan_to_json(plan)), traced=True)
+
+
+@pytest.mark.long
+def test_a_single_restored_host_has_no_witness_of_its_deletes() -> None:
+    steps = {"snapshot": 0.0, "mass_delete": 1.0, "restore": 10.0}
+    plan = Plan(
+        seed=1,
+        size=2,
+        founders=1,
+        clients=1,
+        seconds=12.0,
+        operations=(),
+        faults=tuple(PlannedFault(at, kind, ("n1",), 0.5) for kind, at in steps.items()),
+        chunk_bytes=CHUNK_BYTES,
+        operator_buckets=(PlannedBucket("plain", 3, "", is_strict=True),),
+        features=("restores", "sizes"),
+        sizes={sizes.JOURNAL: 1},
+    )
+    outcome = run(plan)
+    assert outcome.tally.violations == []
+    assert outcome.excused["journal expired"]
 
 
 def test_the_plans_have_every_step_feature_and_size_of_cluster() -> None:

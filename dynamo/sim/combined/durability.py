@@ -233,7 +233,8 @@ class DurabilityChecker:
         has_same_owners = self._cluster.layout.order == self._first_layout.order and all(
             step.kind != "set_n" for step in self._plan.faults
         )
-        has_witness = len(self.damaged_hosts) < 2 <= write.file.bucket.n and (
+        owner_count = min(write.file.bucket.n, len(self._first_layout.hosts))
+        has_witness = len(self.damaged_hosts) < 2 <= owner_count and (
             write in self._first_writes or not self.damaged_hosts
         )
         if (has_same_owners and has_witness) or self.inspector.has_removal(write.number, drives):
