@@ -42,6 +42,7 @@ def test_a_member_that_cannot_write_does_not_count(
     report = cluster.dynamo("doctor").stdout
     assert "all writes fail. n2 is down.\n" in report
     assert "Nothing can be written to n3." in report
+    assert "dynamo bucket set" not in report  # It needs the votes of two disks.
     assert "requests already fail." in report
 
 

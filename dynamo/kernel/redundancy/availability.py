@@ -85,11 +85,8 @@ class AvailabilityCache:
             groups = (
                 self._assess_group(outage, settings, names) for settings, names in buckets.items()
             )
-            unwritable_members = frozenset(
-                name for name in impairments if impairments[name] is Impairment.UNWRITABLE
-            )
             self._availability = ClusterAvailability(
-                tuple(groups), outage.can_change_buckets, unwritable_members, domains
+                tuple(groups), outage.can_change_buckets, outage.unwritable_members, domains
             )
             self._inputs = inputs
         return self._availability

@@ -119,10 +119,16 @@ class RingOutage:
         )
 
     @property
+    def unwritable_members(self) -> frozenset[str]:
+        impairments = self.impairments
+        return frozenset(name for name in impairments if impairments[name] is Impairment.UNWRITABLE)
+
+    @property
     def can_change_buckets(self) -> bool:
-        """True if a majority of the hosts in each ring can vote."""
+        """True if a majority of the hosts in each ring can store a vote."""
         voters = (set(ring.hosts) for ring in self._rings)
-        return all(len(hosts - self.down) >= majority(len(hosts)) for hosts in voters)
+        absent_members = self.down | self.unwritable_members
+        return all(len(hosts - absent_members) >= majority(len(hosts)) for hosts in voters)
 
     @property
     def _rings(self) -> Iterator[Ring]:
