@@ -52,18 +52,22 @@ def lock(days: int, setup: dict | None) -> Change:
         {"default_retention": {"mode": "GOVERNANCE", "days": days}},
         ("object-lock", xml("ObjectLockConfiguration", rule, ObjectLockEnabled="Enabled")),
         f"lock BUCKET --mode governance --for {days}d --yes",
-        setup=setup,
+        {"object_lock": True, "default_retention": {"mode": "governance", "days": days}},
+        setup,
     )
 
 
 def tags(name: str) -> Change:
     settings = {"tags": {name: "b"}}
-    return Change(settings, ("tagging", xml("Tagging/TagSet/Tag", Key=name, Value="b")))
+    return Change(
+        settings, ("tagging", xml("Tagging/TagSet/Tag", Key=name, Value="b")), "", settings
+    )
 
 
 def moved_site(host: str) -> Change:
     body = xml("WebsiteConfiguration/RedirectAllRequestsTo", HostName=host)
-    return Change({"website": {"moved": {"host": host}}}, ("website", body))
+    settings = {"website": {"moved": {"host": host}}}
+    return Change(settings, ("website", body), "", settings)
 
 
 VERSIONED = {"versioning": "on"}
@@ -107,10 +111,12 @@ CHANGES = {
     "block": Change(
         BLOCK,
         ("publicAccessBlock", xml("PublicAccessBlockConfiguration", BlockPublicPolicy="true")),
+        declaration={"public_access_block": {"BlockPublicPolicy": True}},
     ),
     "website": Change(
         {"website": {"index": "a.html"}},
         ("website", xml("WebsiteConfiguration/IndexDocument", Suffix="a.html")),
+        declaration={"website": {"index": "a.html"}},
     ),
     "redirect": moved_site("example.com"),
     "lock": lock(30, VERSIONED),
@@ -195,7 +201,7 @@ def test_fronts_have_equal_effects_and_entries(store: CommandedS3Cluster, name: 
         entry, *earlier_entries = outcomes[-1]["entries"]
         assert len(earlier_entries) == 1 + bool(trial.change.setup)
         assert entry["changes"]
-        for warning in entry["warnings"] if front is not Trial.use_apply else ():
+        for warning in entry["warnings"]:
             assert warning.replace("BUCKET", trial.name) in output
         assert outcomes[-1] == outcomes[0], front
 

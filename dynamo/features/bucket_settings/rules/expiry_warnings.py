@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import islice
 from math import inf
 from typing import Literal, NamedTuple
 
@@ -22,6 +23,9 @@ from dynamo.text.bucket_kinds import advise_versioning
 from dynamo.text.phrases import format_count
 from dynamo.text.setting_changes import ChangeWarning
 from dynamo.text.timestamps import timestamp
+
+COMPARISONS_MAX = 50
+"""How many rules each rule is compared with. All pairs of a thousand rules would stall a node."""
 
 
 class _Expiry(NamedTuple):
@@ -64,18 +68,37 @@ class _Expiry(NamedTuple):
         return f"after {format_count(self.due, 'day')}{exception}"
 
 
+class _ExpiryIndex:
+    def __init__(self, expiries: Sequence[_Expiry]) -> None:
+        self._lengths = sorted({len(expiry.prefix) for expiry in expiries})
+        self._groups: dict[tuple[str, str], list[_Expiry]] = {}
+        for expiry in sorted(expiries, key=lambda expiry: (len(expiry.tags), expiry.due)):
+            self._groups.setdefault((expiry.kind, expiry.prefix), []).append(expiry)
+
+    def select_covering(self, expiry: _Expiry) -> list[_Expiry]:
+        """Return actions that cover `expiry`. The widest and earliest ones are examined first."""
+        candidates = (
+            candidate
+            for length in self._lengths
+            if length <= len(expiry.prefix)
+            for candidate in self._groups.get((expiry.kind, expiry.prefix[:length]), ())
+        )
+        return [other for other in islice(candidates, COMPARISONS_MAX) if other.covers(expiry)]
+
+
 def find_earlier_deletions(
     name: str, old: BucketProperties, new: BucketProperties
 ) -> Iterator[ChangeWarning]:
     """Yield a warning for each rule that may delete existing data sooner than any did before."""
     old_expiries = _list_expiries(old)
+    index = _ExpiryIndex(old_expiries)
     unchanged_expiries = set(old_expiries)
     for expiry in _list_expiries(new):
         if expiry in unchanged_expiries or (
             expiry.kind == "old versions" and not has_versions(old)
         ):
             continue
-        predecessors = _select_covering(old_expiries, expiry)
+        predecessors = index.select_covering(expiry)
         if not any(predecessor.is_as_early_as(expiry) for predecessor in predecessors):
             contrast = f" instead of {min(predecessors).describe_time()}" if predecessors else ""
             yield ChangeWarning(
@@ -96,10 +119,9 @@ def find_ineffective_rules(name: str, properties: BucketProperties) -> Iterator[
             "a replaced or deleted file is not kept. "
             + advise_versioning(name, properties.conflicts),
         )
+    index = _ExpiryIndex(expiries)
     for expiry in expiries:
-        rivals = (
-            other for other in _select_covering(expiries, expiry) if _overrides(other, expiry)
-        )
+        rivals = (other for other in index.select_covering(expiry) if _overrides(other, expiry))
         if (rival := next(rivals, None)) is not None:
             yield ChangeWarning(
                 "deletes_sooner",
@@ -116,15 +138,6 @@ def find_ineffective_rules(name: str, properties: BucketProperties) -> Iterator[
                 f"In bucket {name}, the * in the prefix {expiry.prefix!r} is not a wildcard. It "
                 "matches only names with that character.",
             )
-
-
-def _select_covering(expiries: Sequence[_Expiry], expiry: _Expiry) -> list[_Expiry]:
-    # The inline tests avoid a million calls for a thousand rules.
-    prefix = expiry.prefix
-    tags = expiry.tags
-    return [
-        e for e in expiries if prefix.startswith(e.prefix) and e.tags <= tags and e.covers(expiry)
-    ]
 
 
 def _overrides(wider: _Expiry, expiry: _Expiry) -> bool:
