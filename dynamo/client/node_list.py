@@ -171,15 +171,6 @@ class NodeList:
             self._cached_id = ""
         return is_new
 
-    def is_seed(self, address: str) -> bool:
-        """Return True if an advertised HOST:PORT is the preferred address."""
-        return address == urlsplit(self._seed_url).netloc
-
-    def return_to_seed(self) -> None:
-        """Try the preferred node again with the next request."""
-        self._failures.pop(self._seed_url, None)
-        self.current_url = self._seed_url
-
     def rank(self, path: str) -> list[str]:
         """Return the addresses for a request, best first."""
         return self.failover_urls(set())

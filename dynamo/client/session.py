@@ -37,11 +37,6 @@ class Session:
 
         self.timing = timing or REAL_TIME
 
-    @property
-    def has_node_option(self) -> bool:
-        """True if the address was given for this command, and not for the cluster in general."""
-        return self.node not in ("", os.environ.get("DYNAMO_NODE"))
-
     @cached_property
     def login(self) -> Login:
         """The user's credentials and the preferred node's URL."""

@@ -288,13 +288,15 @@ def test_any_command_notices_that_its_node_is_in_a_new_cluster(other: ScriptedNo
 
 
 @pytest.mark.long
-def test_wait_needs_the_node_that_it_was_asked_about(other: ScriptedNode, monkeypatch) -> None:
+def test_wait_ends_through_a_node_that_has_left_but_not_in_another_cluster(other) -> None:
     with scripted_node() as first:
         introduce(first, other)
+        give_id(first, "first")
         run_command("ls", url=first.url)
     del other.members[0]
-    result = run_command("wait", "--node", first.url, "--timeout", "1")
-    assert (result.exit_code, "No node responds at" in result.stderr) == (1, True)
-    monkeypatch.setenv("DYNAMO_NODE", first.url)
-    result = run_command("wait")
-    assert (result.exit_code, "Asked n2 instead." in result.stderr) == (0, True)
+    give_id(other, "second")
+    assert run_command("wait", "--node", first.url, "--timeout", "1").exit_code == 1
+    give_id(other, "first")
+    result = run_command("wait", "--node", first.url)
+    assert result.exit_code == 0
+    assert result.stderr.endswith("Asked n2 instead.\nThe other nodes are healthy.\n")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from dynamo.cli.health import WaitState, check_cluster
+from dynamo.cli.health import check_cluster
 from dynamo.client.failure import Failure
 from dynamo.client.node_list import display_url
 from dynamo.client.option_types import SECONDS
@@ -34,7 +34,6 @@ def command(session: Session, timeout: float) -> None:
     The command returns when all members are up, no hints are pending, no ring change is in
     progress, and every partition has all its replicas and fragments. Run it after each node of a
     rolling restart or rolling upgrade. It does not wait for an evicted node that is down.
-    An address given with --node must itself respond.
     """
     timing = session.timing
     started_at = timing.now()
@@ -45,7 +44,7 @@ def command(session: Session, timeout: float) -> None:
     drained_processes = set[str]()
     with ProgressBar(timing) as bar:
         while True:
-            response, wait_reason, caveats = _check_through_given_node(session, drained_processes)
+            response, wait_reason, caveats = check_cluster(session, drained_processes)
             now = timing.now()
             if response is not None and not wait_reason:
                 break
@@ -73,32 +72,11 @@ def command(session: Session, timeout: float) -> None:
             err=True,
         )
     evicted_nodes = list_absent_evicted(response.json())
-    subject = "The other nodes" if evicted_nodes else "All nodes"
+    has_absent_node = evicted_nodes or not session.nodes.has_seed_responded
+    subject = "The other nodes" if has_absent_node else "All nodes"
     for node in evicted_nodes:
         click.echo(describe_absence(response.json(), node["name"]), err=True)
     if caveats:
         click.echo(escape_control_chars(" ".join([f"{subject} are up.", *caveats])), err=True)
     elif not session.as_json:
         click.echo(f"{subject} are healthy.", err=True)
-
-
-def _check_through_given_node(session: Session, drained_processes: set[str]) -> WaitState:
-    """Check the cluster. Other members cannot vouch for a node that is not one of them yet."""
-    nodes = session.nodes
-    if session.has_node_option and not nodes.has_seed_responded:
-        nodes.return_to_seed()
-    state = check_cluster(session, drained_processes)
-    if (
-        state.reason
-        or not state.response
-        or nodes.has_seed_responded
-        or not session.has_node_option
-    ):
-        return state
-    if any(nodes.is_seed(node["api"]) for node in list_absent_evicted(state.response.json())):
-        return state
-    address = display_url(session.login.node)
-    return WaitState(
-        None,
-        f"No node responds at {address}. It may still be starting. If it has left, name another.",
-    )
