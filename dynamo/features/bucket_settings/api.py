@@ -11,6 +11,7 @@ from msgspec import UNSET
 from dynamo.errors import ResultReplaced, SettingsFull, UnsupportedFeature
 from dynamo.features.access.permissions import access_of
 from dynamo.features.access.rules.policy_conditions import PolicyError
+from dynamo.features.access.rules.session_limits import SHARING_S3_REQUESTS
 from dynamo.features.bucket_settings.rules.request import SettingsChange
 from dynamo.features.bucket_settings.rules.values import Replication, Settings, describe_settings
 from dynamo.features.tags.rules import InvalidTags
@@ -111,6 +112,8 @@ class SettingsApi:
             actions["policy"] = "DeleteBucketPolicy"
         for action in actions.values() or (f"Put{action}" for action in _ACTIONS.values()):
             permissions_of(request).require(action, name)
+            if action in SHARING_S3_REQUESTS and request.access.key_id:
+                access_of(request).require_permanent_key("change who has access")
         editor = BucketEditor(self.coordinator, request, name)
         update = editor.preview_documents if changes.dry_run else editor.change_documents
         settings = describe_settings(name, (await update(changes.documents)).properties)

@@ -93,6 +93,8 @@ def test_a_session_creates_no_access_that_outlasts_it(store):
         *((line, {}) for line in (f"POST {V1}/mirrors", "POST /v1/keys")),
     ):
         answers[line] = store.call(session, line, body)
+    for setting in ("policy", "public_access_block"):
+        answers[setting] = store.call(session, f"PUT {V1}/settings", {setting: None})
     targets = ("/new", "/box", "/box?acl", "/box/open?acl", "/box/new")
     for line in (*(f"PUT {each}" for each in targets), "POST /box/new?uploads"):
         answers[line, "public"] = store.call(session, line, x_amz_acl="public-read")

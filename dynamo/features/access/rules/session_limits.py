@@ -9,7 +9,7 @@ from dynamo.features.access.rules.statements import PolicyRequest
 from dynamo.text.cache import ParseCache
 
 _SHARING_ACTIONS = ("ShareBucket", "PutReplicationConfiguration", "PutBucketNotification")
-_SHARING_S3_REQUESTS = (
+SHARING_S3_REQUESTS = (
     *("PutBucketPolicy", "DeleteBucketPolicy"),
     *("PutBucketPublicAccessBlock", "PutBucketOwnershipControls"),  # These can reactivate ACLs.
 )
@@ -21,7 +21,7 @@ parse_session_policy = ParseCache(parse_identity_policy)
 
 def outlasts_session(operation: AccessOperation) -> bool:
     """Return True if temporary credentials would give out access that does not end with them."""
-    if operation.action in _SHARING_ACTIONS or operation.s3_action in _SHARING_S3_REQUESTS:
+    if operation.action in _SHARING_ACTIONS or operation.s3_action in SHARING_S3_REQUESTS:
         return True
     return not operation.arguments.grantees <= {operation.key_id, operation.bucket.properties.owner}
 
