@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import msgspec
 
-from dynamo.errors import CallersFault, NoSuchBucket, SettingsFull
+from dynamo.errors import CallersFault, SettingsFull
 from dynamo.features.access.keys import AccessKeyManager
 from dynamo.features.access.new_policy import require_policy_grammar
 from dynamo.features.access.rules.bucket_rules import POLICY, parse_new_policy
@@ -67,15 +67,15 @@ class Rehearsal:
             if step.properties:
                 await self._change_properties(check_bucket(step.bucket), step.properties)
             if step.settings:
-                bucket = self._find_bucket(step.bucket)
+                bucket = await self._find_bucket(step.bucket)
                 self._change_documents(bucket, step.settings.documents(bucket.properties))
             if step.code:
-                bucket = self._find_bucket(step.bucket)
+                bucket = await self._find_bucket(step.bucket)
                 self._change_documents(bucket, await self._codes.check_change(bucket, step.code))
             if step.disallow:
-                self._change_grant(step.bucket, step.disallow, is_added=False)
+                await self._change_grant(step.bucket, step.disallow, is_added=False)
             if step.allow:
-                self._change_grant(step.bucket, step.allow, is_added=True)
+                await self._change_grant(step.bucket, step.allow, is_added=True)
         except CallersFault:
             self._refused_buckets.add(step.bucket)
             raise
@@ -95,8 +95,8 @@ class Rehearsal:
             require_policy_grammar(parse_new_policy(text, bucket.name), self._buckets)
         self._store(bucket, properties)
 
-    def _change_grant(self, bucket: str, grant: PlannedGrant, *, is_added: bool) -> None:
-        bucket_id = self._find_bucket(bucket).bucket_id if bucket else ALL_BUCKETS
+    async def _change_grant(self, bucket: str, grant: PlannedGrant, *, is_added: bool) -> None:
+        bucket_id = (await self._find_bucket(bucket)).bucket_id if bucket else ALL_BUCKETS
         right = Right(bucket_id, grant.key, grant.right, grant.prefix)
         entry = self._get_entry(right.entry_name)
         if entry.exists == is_added:
@@ -110,10 +110,8 @@ class Rehearsal:
     def _get_entry(self, name: str) -> Bucket:
         return self._changed_entries.get(name) or self._buckets.table.get(name)
 
-    def _find_bucket(self, name: str) -> Bucket:
-        if not (bucket := self._get_entry(check_bucket(name))).exists:
-            raise NoSuchBucket(name)
-        return bucket
+    async def _find_bucket(self, name: str) -> Bucket:
+        return self._changed_entries.get(check_bucket(name)) or await self._buckets.find(name)
 
     def _store(self, old: Bucket, properties: BucketProperties | None) -> None:
         """Create, change or, without `properties`, delete an entry, if the limits allow it."""
