@@ -11,6 +11,7 @@ These modules are shared with S3 and other features:
     permissions             the permission checks available to handlers
     bucket_editor           the one way for a request to create a bucket or change its settings
     bucket_properties       validates a change of a bucket's properties
+    warning_header          the warnings of a change, for responses without a field for them
     parameters, json_body   query parameters, idempotency keys and JSON bodies
     write_headers           which headers a write stores, verifies or rejects
     digests                 verifies request bodies

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from urllib.parse import quote
 
 import attrs
 from msgspec.structs import replace
@@ -21,9 +20,7 @@ from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.rest.bucket_properties import BucketChangeJson, overlay_documents
 from dynamo.rest.parameters import IDEMPOTENCY_HEADER, read_idempotent_attempt
 from dynamo.rest.permissions import permissions_of
-
-WARNING_HEADER_BYTES_MAX = 1000
-"""Proxies reject a response whose headers exceed a few kilobytes."""
+from dynamo.rest.warning_header import add_warning_header
 
 EditDocuments = Callable[[BucketProperties], Mapping[str, str]]
 """Maps the latest properties to new configuration entries; "" deletes one. It may raise."""
@@ -176,10 +173,5 @@ class BucketEditor:
             return
         request = self._request
         request.warnings = review.list_warnings(self._name, *self._transition)
-        if request.warnings and request.operation:  # The responses of S3 have no field for them.
-            text = quote(
-                " ".join(warning.message for warning in request.warnings), safe=" ',/:`()*"
-            )
-            if len(text) > WARNING_HEADER_BYTES_MAX:
-                text = text[:WARNING_HEADER_BYTES_MAX].rpartition(" ")[0] + " ..."
-            request.extra_headers += ((b"X-Dynamo-Warning", text.encode()),)
+        if request.operation:  # The responses of S3 have no field for them.
+            add_warning_header(request)

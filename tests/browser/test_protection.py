@@ -25,6 +25,8 @@ FILE = quote(f"{HOSTILE}.txt")
 DIALOGS = "document.querySelectorAll('dialog')"
 TOP_DIALOG = "dialog:last-of-type"
 ENTRIES = "document.querySelectorAll('.audit li')"
+SMALL_PAGES = """(real => window.fetch = (path, options) =>
+  real(path.replace("limit=100", "limit=2"), options))(fetch)"""
 
 
 @pytest_twisted.async_yield_fixture(scope="module")
@@ -174,6 +176,11 @@ async def test_a_policy_is_edited_and_shows_in_the_permissions_and_the_audit_log
     fill(page, until="2020-01-02T00:00")
     page.click_button("Search")
     page.wait_for_text("No matching entries.")
+
+    page.js("location.hash = '#/keys/analyst'")
+    page.click_button("Remove policy")
+    page.click_button("Remove", "dialog")
+    page.wait_for_text(f"loses all or part of the Deny in statement 1 ('{HOSTILE}')")
     page.close()
 
 
@@ -244,14 +251,16 @@ async def test_a_key_without_the_permissions_is_told_so_and_changes_nothing(node
 
 def test_the_audit_log_is_paged_and_names_a_node_whose_entries_are_missing(show: Open) -> None:
     cluster = ServedCluster(3)
-    for number in range(101):
+    for number in range(3):
         cluster.put(f"file-{number}.txt", "text")
         cluster.delete(f"file-{number}.txt")
     cluster.kill("n3")
     cluster.run(20)
     page = show(cluster, "audit", width=WIDTH)
     page.wait_for_text("The entries of n3 are missing")
-    assert page.js(f"{ENTRIES}.length") == 100
+    page.js(SMALL_PAGES)
+    page.click_button("Search")
+    page.wait(f"{ENTRIES}.length === 2")
     page.click_button("Show older entries")
     page.wait_for_text("b/file-0.txt")
-    assert page.text(".audit ol").count("b/file-") == 101
+    assert page.text(".audit ol").count("b/file-") == 3

@@ -34,6 +34,7 @@ from dynamo.kernel.model.formats.versions import is_version_id
 from dynamo.kernel.model.names import check_bucket, check_key, decode_path
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
+from dynamo.rest.warning_header import add_warning_header
 from dynamo.rest.write_headers import read_small_body, reject_unsupported_headers
 from dynamo.text.decoding import BadText, decode_text
 
@@ -126,6 +127,7 @@ class PoliciesApi:
         except BadText as error:
             raise PolicyError(f"The policy {error}.") from None
         await self.keys.for_request(request).set_policy(decode_path(key_id.encode()), policy)
+        add_warning_header(request)
         return HttpResponse(204, [])
 
     @app.route("/v1/keys/<key_id>/policy", methods=["DELETE"])
@@ -135,6 +137,7 @@ class PoliciesApi:
         read_query(request, NO_PARAMETERS)
         reject_unsupported_headers(request.head.fields)
         await self.keys.for_request(request).set_policy(decode_path(key_id.encode()), None)
+        add_warning_header(request)
         return HttpResponse(204, [])
 
     @app.route("/v1/keys/<key_id>/import", methods=["PUT"])

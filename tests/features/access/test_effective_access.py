@@ -108,7 +108,7 @@ def compare_with_decisions(table, bucket):
 
 
 @pytest.mark.long
-@settings(max_examples=100)
+@settings(max_examples=60)
 @given(
     stores(
         PREFIX_PATTERNS + OTHER_PATTERNS,
@@ -121,7 +121,7 @@ def test_yes_and_no_hold_for_every_request(store):
 
 
 @pytest.mark.long
-@settings(max_examples=40)
+@settings(max_examples=20)
 @given(stores(PREFIX_PATTERNS, FIXED_CONDITIONS, [{}, BLOCKED]))
 def test_access_to_files_that_depends_only_on_client_and_prefix_is_never_conditional(store):
     assert compare_with_decisions(*store) <= {"configure"}

@@ -12,14 +12,14 @@ const VERBS = {read: "has a grant to read", write: "has a grant to write", owner
 /** `closed()` is called when the dialog has closed. */
 export function showPermissions(bucket, closed) {
   const path = `${pathOf(bucket)}/keys`;
-  const state = {told: null, access: null, names: new Map(), error: ""};
+  const state = {told: null, access: null, latestRead: null, names: new Map(), error: ""};
   const attempt = async work => {
     state.error = "";
     try {
       await work();
-      Object.assign(state, {told: await get(path), access: null});
-      dialog.draw();
-      state.access = await readAccess(bucket);
+      const read = (state.latestRead = Promise.all([get(path), readAccess(bucket)]));
+      const [told, access] = await read;
+      if (read === state.latestRead) Object.assign(state, {told, access});
     } catch (error) {
       state.error = error.message;
     }

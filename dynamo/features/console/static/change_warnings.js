@@ -27,11 +27,19 @@ export function confirmWarnings(warnings) {
   }));
 }
 
+const showWarnings = warnings => openDialog({title: "Saved, with a warning", content: () => warningList(warnings)});
+
+/** Show the warnings of a response that has no body. */
+export function showWarningHeader({headers}) {
+  const text = headers.get("X-Dynamo-Warning");
+  if (text) showWarnings([{message: decodeURIComponent(text)}]);
+}
+
 /** Send a PUT, and show those of its warnings that are not among the `confirmed` ones. */
 export async function putAndWarn(path, change, confirmed = []) {
   const {warnings = []} = await post(path, change, "PUT");
   const unseen = warnings.filter(({message}) => !confirmed.some(warning => warning.message === message));
-  if (unseen.length) openDialog({title: "Saved, with a warning", content: () => warningList(unseen)});
+  if (unseen.length) showWarnings(unseen);
 }
 
 async function previewWarnings(path, change) {

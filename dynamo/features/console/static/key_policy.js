@@ -1,6 +1,7 @@
 // The identity policy of an access key: shown on the Keys page, and edited as JSON.
 import {html, nothing} from "./vendor/lit-html.js";
 import {send} from "./api.js";
+import {showWarningHeader} from "./change_warnings.js";
 import {openDialog} from "./dialog.js";
 import {policyField, policyText} from "./policy_text.js";
 
@@ -30,7 +31,7 @@ function edit(key, changed) {
     content: () => html`<p>An Allow adds to the key's grants. A Deny overrides every permission.</p>
       ${key.policy?.minio_user ? html`<p class="notice">This replaces all imported policies, including a session policy. MinIO's evaluation rules then no longer apply.</p>` : nothing}
       ${policyField("IAM policy", current, EXAMPLE)}`,
-    act: ({policy}) => send("PUT", pathOfPolicy(key), {body: policy, headers: {"Content-Type": "application/json"}}).then(changed),
+    act: ({policy}) => send("PUT", pathOfPolicy(key), {body: policy, headers: {"Content-Type": "application/json"}}).then(showWarningHeader).then(changed),
   });
 }
 
@@ -40,6 +41,6 @@ function remove(key, changed) {
     button: "Remove",
     isDangerous: true,
     content: () => html`<p>The key keeps its grants, and the policy's Deny statements no longer restrict them.</p>`,
-    act: () => send("DELETE", pathOfPolicy(key)).then(changed),
+    act: () => send("DELETE", pathOfPolicy(key)).then(showWarningHeader).then(changed),
   });
 }
