@@ -34,6 +34,9 @@ MEMBER_TIMEOUT_S = 2.0
 _UNASKED_STATES = ("older", "pending", "unreachable")
 """The states in which a node's API port may respond. A silent node would only delay the command."""
 
+_STORAGE_WARNINGS = ("disk_fills", "copies_damaged", "store_rebuilt")
+"""A node with one of these is ready, but not healthy, and waiting does not help."""
+
 
 class Verdict(NamedTuple):
     """What the nodes report."""
@@ -88,7 +91,7 @@ def fetch_readiness(session: Session, members: Sequence[Json]) -> Readiness:
     report = response.json() if response.status == 200 else {"nodes": [], "problems": []}
     nodes = {node["name"]: node for node in report["nodes"]}
     default_node = {"state": "older" if response.status == 404 else "unreachable"}
-    caveats = [problem["says"] for problem in report["problems"] if problem["severity"] == "bad"]
+    caveats = [problem["says"] for problem in report["problems"] if _is_caveat(problem)]
     unchecked_nodes = []
     for member in members:
         name = member["name"]
@@ -106,6 +109,11 @@ def fetch_readiness(session: Session, members: Sequence[Json]) -> Readiness:
     if unchecked_nodes:
         caveats.append(make_unknown_problem(render_names(unchecked_nodes), "older")["says"])
     return Readiness("", caveats)
+
+
+def _is_caveat(problem: Json) -> bool:
+    severity: str = problem["severity"]
+    return severity == "bad" or (severity == "warn" and problem["code"] in _STORAGE_WARNINGS)
 
 
 def _request_health(client: NodeClient) -> NodeAnswer:

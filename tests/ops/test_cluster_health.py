@@ -13,6 +13,7 @@ from dynamo.errors import StorageFault
 from dynamo.features.erasure_coding.rules.problems import fragments_orphaned
 from dynamo.kernel.peers.peer_link import PeerLink
 from dynamo.ops.health.messages import HealthRead
+from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.sim.clients.http_client import request_bytes
 from tests.support.commanded_cluster import CommandedCluster
 from tests.support.operated_fleet import OperatedFleet
@@ -121,6 +122,13 @@ def test_the_headline_adds_up_the_orphaned_fragments():
         source = SimpleNamespace(problems=[fragments_orphaned(name, 1, 20_000)].copy)
         cluster.world.node(name).self_check.features.append(source)
     assert "40 kB of fragments" in cluster.say("status", 10).partition(" NODE ")[0]
+
+
+def test_wait_ends_but_calls_no_node_healthy_whose_disk_is_filling():
+    cluster = BalancedFleet()
+    problem = Problem("disk_fills", "warn", "n3", "The disk of n3 has only 41 MB left.", "")
+    cluster.world.node("n3").self_check.features.append(SimpleNamespace(problems=[problem].copy))
+    assert cluster.say("wait", 0).endswith(f"All nodes are up. {problem.says}")
 
 
 def test_audit_misses_an_evicted_node_only_for_a_period_in_which_it_was_up():
