@@ -114,6 +114,8 @@ class SettingsApi:
             permissions_of(request).require(action, name)
             if action in SHARING_S3_REQUESTS and request.access.key_id:
                 access_of(request).require_permanent_key("change who has access")
+        if changes.website is None and request.access.kind != "admin":
+            permissions_of(request).enforce_explicit_deny("DeleteBucketWebsite", name)
         editor = BucketEditor(self.coordinator, request, name)
         update = editor.preview_documents if changes.dry_run else editor.change_documents
         settings = describe_settings(name, (await update(changes.documents)).properties)

@@ -54,6 +54,19 @@ def test_owner_whose_policy_denies_bucket_policies_can_use_only_the_other_settin
     assert [cluster.rest("PUT", path, body, token).status for body in changes] == [403, 403, 200]
 
 
+def test_deny_keeps_a_website_in_both_apis_except_from_the_admin(cluster) -> None:
+    key = cluster.make_key("webmaster")
+    token = f"{key['id']}.{key['secret']}"
+    assert cluster.s3("PUT", "/site", token=token).status == 200
+    path = "/v1/buckets/site/settings"
+    policy = make_policy("Deny", "s3:DeleteBucketWebsite", Principal="*")
+    for body in ({"policy": policy}, {"website": {"index": "a.html"}}):
+        assert cluster.rest("PUT", path, body, token).status == 200
+    assert cluster.s3("DELETE", "/site?website", token=token).status == 403
+    assert cluster.rest("PUT", path, {"website": None}, token).status == 403
+    assert cluster.rest("PUT", path, {"website": None}).status == 200
+
+
 def test_writer_can_set_neither(cluster) -> None:
     token = cluster.succeed("key make writer --write box --read box").stdout.strip()
     for body in ({"policy": None}, {"lifecycle": {"Rules": []}}):
