@@ -28,6 +28,7 @@ from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 from dynamo.text.keys import role_arn
 from dynamo.text.pem import read_certificates
+from dynamo.text.setting_changes import SettingChange
 from dynamo.text.urls import parse_url
 from dynamo.text.values import SECONDS
 
@@ -184,6 +185,9 @@ class IssuersApi:
             raise IssuerFailed("This issuer has no login page, so omit the client ID.")
         request.access.confirm()
         keeps_checks = params.relaxed is None
+        old = self.registry.issuers.get(name)
+        new = settings if old is None else settings.inherit_from(old, keeps_checks=keeps_checks)
+        self._record_change(request, name, new)
         settings = await self.registry.store_issuer(name, settings, keeps_checks=keeps_checks)
         return json_response(self._describe(name, settings))
 
@@ -196,7 +200,9 @@ class IssuersApi:
     async def delete_issuer(self, request: Request, issuer: str) -> HttpResponse:
         """Remove an issuer and its trust rules, and end their sessions."""
         read_query(request, NO_PARAMETERS)
-        await self.registry.remove_issuer(_check_name(issuer))
+        name = _check_name(issuer)
+        self._record_change(request, name, None)
+        await self.registry.remove_issuer(name)
         return HttpResponse(204, [])
 
     @app.route("/v1/issuers/<issuer>/logout", methods=["POST"])
@@ -290,6 +296,13 @@ class IssuersApi:
             is_strict=not params.relaxed,
         )
 
+    def _record_change(self, request: Request, name: str, new: Issuer | None) -> None:
+        old_value, new_value = (
+            None if issuer is None else _strip_queries(self._describe(name, issuer))
+            for issuer in (self.registry.issuers.get(name), new)
+        )
+        request.record_change(SettingChange(f"issuer {name}", old_value, new_value))
+
     def _describe(self, name: str, issuer: Issuer) -> _Issuer:
         return _Issuer(
             name=name,
@@ -304,6 +317,14 @@ class IssuersApi:
             max_session=issuer.session_s_max,
             relaxed=not issuer.is_strict,
         )
+
+
+def _strip_queries(issuer: _Issuer) -> _Issuer:
+    """Remove the query of each URL, because it may contain a secret."""
+    keys_url, internal_url = (
+        url and url.partition("?")[0] for url in (issuer.keys_url, issuer.internal_url)
+    )
+    return msgspec.structs.replace(issuer, keys_url=keys_url, internal_url=internal_url)
 
 
 def _describe_rule(rule_id: str, rule: TrustRule) -> _TrustRule:

@@ -29,6 +29,7 @@ from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 from dynamo.text.keys import StoreKey
 from dynamo.text.pem import read_certificates
+from dynamo.text.setting_changes import SettingChange
 from dynamo.text.urls import parse_url
 from dynamo.text.values import RATE
 
@@ -118,7 +119,7 @@ class RemotesApi:
     async def put_remote(self, request: Request, name: str) -> HttpResponse:
         """Create or update a remote."""
         params = await read_json(request, _NewRemote, BODY_BYTES_MAX)
-        return await self._store_remote(check_remote_name(name), params)
+        return await self._store_remote(request, check_remote_name(name), params)
 
     @app.route("/v1/remotes", methods=["POST"])
     @describe(
@@ -130,9 +131,11 @@ class RemotesApi:
     async def post_remote(self, request: Request) -> HttpResponse:
         """Create a remote with a name derived from `url` and `only_for`."""
         params = await read_json(request, _NewRemote, BODY_BYTES_MAX)
-        return await self._store_remote(make_target_name(params.url, params.only_for or ""), params)
+        return await self._store_remote(
+            request, make_target_name(params.url, params.only_for or ""), params
+        )
 
-    async def _store_remote(self, name: str, params: _NewRemote) -> HttpResponse:
+    async def _store_remote(self, request: Request, name: str, params: _NewRemote) -> HttpResponse:
         mirrors = self.mirrors
         existing_remote = mirrors.remotes.all().get(name)
         remote = await self._make_remote(params, existing_remote)
@@ -142,6 +145,7 @@ class RemotesApi:
             remote = replace(remote, only_for=params.only_for, bucket_id=source.bucket_id)
             route = name, check_target_bucket(target_bucket), check_prefix(params.prefix)
             await mirrors.probe_route(source, route, remote)
+        self._record_change(request, name, remote)
         await mirrors.remotes.store(name, remote)
         return json_response(_describe_remote(name, remote))
 
@@ -154,8 +158,17 @@ class RemotesApi:
     async def delete_remote(self, request: Request, name: str) -> HttpResponse:
         """Delete a remote and its credentials. Its mirrors stop, and replicated files are kept."""
         read_query(request, NO_PARAMETERS)
-        await self.mirrors.remotes.remove(check_remote_name(name))
+        name = check_remote_name(name)
+        self._record_change(request, name, None)
+        await self.mirrors.remotes.remove(name)
         return HttpResponse(204, [])
+
+    def _record_change(self, request: Request, name: str, new: Remote | None) -> None:
+        old_value, new_value = (
+            None if remote is None else _describe_remote(name, remote)
+            for remote in (self.mirrors.remotes.all().get(name), new)
+        )
+        request.record_change(SettingChange(f"remote {name}", old_value, new_value))
 
     async def _make_remote(self, params: _NewRemote, existing_remote: Remote | None) -> Remote:
         """Validate the request, and return a new remote or an updated copy of `existing_remote`."""

@@ -24,6 +24,7 @@ from dynamo.kernel.model.names import check_bucket, decode_path
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 from dynamo.text.pem import read_certificates
+from dynamo.text.setting_changes import SettingChange
 from dynamo.text.urls import parse_url
 from dynamo.text.values import SECONDS
 
@@ -103,7 +104,7 @@ class WebhooksApi:
         """Register a webhook with a name derived from `url` and `only_for`."""
         params = await read_json(request, _NewWebhookJson, BODY_BYTES_MAX)
         return await self._store_webhook(
-            make_target_name(params.url, params.only_for or ""), params
+            request, make_target_name(params.url, params.only_for or ""), params
         )
 
     @app.route("/v1/webhooks/<name>", methods=["PUT"])
@@ -117,7 +118,7 @@ class WebhooksApi:
     async def put_webhook(self, request: Request, name: str) -> HttpResponse:
         """Register or update a webhook. Pending events go to the new URL."""
         params = await read_json(request, _NewWebhookJson, BODY_BYTES_MAX)
-        return await self._store_webhook(decode_path(name.encode()), params)
+        return await self._store_webhook(request, decode_path(name.encode()), params)
 
     @app.route("/v1/webhooks/<name>", methods=["DELETE"])
     @describe(
@@ -128,7 +129,9 @@ class WebhooksApi:
     async def delete_webhook(self, request: Request, name: str) -> HttpResponse:
         """Delete a webhook. Events of buckets that still reference it remain pending."""
         read_query(request, NO_PARAMETERS)
-        await self.registry.remove(self._check_name(decode_path(name.encode())))
+        name = self._check_name(decode_path(name.encode()))
+        self._record_change(request, name, None)
+        await self.registry.remove(name)
         return HttpResponse(204, [])
 
     def _check_name(self, name: str) -> str:
@@ -141,7 +144,9 @@ class WebhooksApi:
             )
         return name
 
-    async def _store_webhook(self, name: str, params: _NewWebhookJson) -> HttpResponse:
+    async def _store_webhook(
+        self, request: Request, name: str, params: _NewWebhookJson
+    ) -> HttpResponse:
         existing = self.registry.all().get(self._check_name(name))
         bucket_id = existing.bucket_id if existing else b""
         if params.only_for is not None:
@@ -150,8 +155,16 @@ class WebhooksApi:
         registration = AllowedWebhook(
             _make_webhook(params, existing.webhook if existing else None), bucket_id
         )
+        self._record_change(request, name, registration)
         await self.registry.store(name, registration)
         return json_response(self._describe_webhook(name, registration))
+
+    def _record_change(self, request: Request, name: str, new: AllowedWebhook | None) -> None:
+        old_value, new_value = (
+            None if registration is None else self._describe_webhook(name, registration)
+            for registration in (self.registry.all().get(name), new)
+        )
+        request.record_change(SettingChange(f"webhook {name}", old_value, new_value))
 
     def _describe_webhook(self, name: str, registration: AllowedWebhook) -> WebhookJson:
         bucket = self.coordinator.buckets.table.live.get(registration.bucket_id)

@@ -114,3 +114,23 @@ def test_text_of_a_policy_cannot_prevent_its_entry(store: CommandedS3Cluster, te
     assert "x" not in answer.headers
     assert len(answer.headers["x-dynamo-warning"]) < 1024
     assert list_changes(store, "file=odd&limit=1")[0][0] == "policy"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("kind", "field", "path", "credentials"),
+    [
+        ("webhook", "address", "/hidden-text", {"token": "hidden-text"}),
+        ("remote", "url", "", {"key_id": "mirror"}),
+    ],
+)
+def test_redirected_target_is_recorded_without_its_secrets(store, kind, field, path, credentials):
+    urls = ["https://a.test", "https://b.test"]
+    for url in urls:
+        body = {"url": url + path, "secret": "hidden-text", **credentials}
+        assert store.rest("PUT", f"/v1/{kind}s/out", body).status == 200
+    store.rest("DELETE", f"/v1/{kind}s/out")
+    _, old_values, new_values = zip(*list_changes(store, "limit=3"), strict=True)
+    assert [value and value[field] for value in new_values] == [*urls, None]
+    assert old_values == (None, *new_values[:2])
+    assert "hidden-text" not in json.dumps(store.read("/v1/audit"))

@@ -364,6 +364,16 @@ def test_the_audit_log_finds_people_by_issuer_and_subject(store):
     assert AuditQuery(key="ann").matches(AuditEntry(**fields, subject="olga (ann)", issuer=URL))
 
 
+def test_the_audit_log_has_the_old_and_new_settings_of_an_issuer(store):
+    store.add_issuer("idp", audiences=["anyone"], client_secret="hidden-text")
+    store.call(ADMIN, "DELETE /v1/issuers/idp")
+    body = store.call(ADMIN, "GET /v1/audit?only=changes&limit=2").body
+    removal, update = (entry["changes"][0] for entry in json.loads(body)["entries"])
+    assert update["old"]["audiences"] != update["new"]["audiences"] == ["anyone"]
+    assert (removal["old"], removal["new"]) == (update["new"], None)
+    assert b"hidden-text" not in body
+
+
 def test_the_audit_log_finds_entries_of_release_0_6_by_the_issuers_name(store, monkeypatch):
     def attribute_to(access, person):
         access.subject = person.subject
