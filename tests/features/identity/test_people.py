@@ -360,7 +360,8 @@ def test_the_audit_log_finds_people_by_issuer_and_subject(store):
     assert search("key=eve") == search("key=mallory") == ["refused"]
     assert search("key=olga") == []
     assert "ann at idp (olga)" in store.dynamo("audit --issuer idp --deletes")
-    fields = dict.fromkeys(("key", "address", "action", "target", "outcome", "status", "kind"), "")
+    fields = dict.fromkeys(("key", "address", "action", "target", "outcome", "status"), "")
+    fields["kind"] = "delete"
     assert AuditQuery(key="ann").matches(AuditEntry(**fields, subject="olga (ann)", issuer=URL))
 
 
