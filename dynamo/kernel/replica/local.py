@@ -180,18 +180,22 @@ class LocalReplica:
         else:
             reference_check = records.is_referenced(digest)
         chunk_write = reference_check.addCallback(write)
-        chunk_write.addCallback(self._on_chunk_written, digest)
+        chunk_write.addCallback(self._on_chunk_written, digest, upload)
         return chunk_write.addErrback(self._handle_write_error, digest, upload)
 
-    def _on_chunk_written(self, _: None, digest: bytes) -> None:
-        for watcher in self._records.damage_watchers:
+    def _on_chunk_written(self, _: None, digest: bytes, upload_id: bytes) -> None:
+        records = self._records
+        if not upload_id and not records.pins.is_pinned(digest):
+            # The pin was dropped during the write. Without one, only the sweep frees the chunk.
+            records.free_chunks(records.pins.pin_for_upload(digest))
+        for watcher in records.damage_watchers:
             watcher.chunk_intact(digest)
 
     def _handle_write_error(self, failure: Failure, digest: bytes, upload_id: bytes) -> Failure:
-        uses = self._records.pins
-        self._records.free_chunks(uses.unpin_aborted_upload([digest], upload_id))
-        if failure.check(StorageFull):
-            self._records.free_chunks(uses.handle_disk_full())
+        pins = self._records.pins
+        # This comes first, because another transfer may have stored the chunk under the same pin.
+        digests = pins.handle_disk_full() if failure.check(StorageFull) else []
+        self._records.free_chunks(pins.unpin_aborted_upload([digest], upload_id) + digests)
         return failure
 
     def _handle_read_error(self, failure: Failure, digest: bytes) -> Failure:

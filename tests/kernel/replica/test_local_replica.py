@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from twisted.internet.defer import CancelledError
+from twisted.internet.defer import CancelledError, Deferred, fail
 
+from dynamo.errors import StorageFull
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.wire.peer_messages import ChunksDiscard, Merge, MergeReply, Read, ReadReply
@@ -53,3 +54,22 @@ def test_a_write_does_not_wait_until_the_chunks_of_a_failed_upload_are_deleted()
     assert node.chunks.stored
     cluster.pass_time(5)
     assert not node.chunks.stored
+
+
+@pytest.mark.parametrize("is_stored_first", [False, True])
+def test_two_transfers_of_one_chunk_leave_no_orphan_on_a_full_disk(is_stored_first, monkeypatch):
+    cluster = TestCluster(1)
+    node = cluster.nodes["n1"]
+    digest = digest_of(b"chunk")
+    write = Deferred().addCallback(lambda _: node.chunks.stored.update({digest: b"chunk"}))
+    writes = [write, fail(StorageFull())]
+    monkeypatch.setattr(type(node.chunks), "write", lambda *_, **__: writes.pop(0))
+    node.local.write_chunk(digest, b"chunk")
+    if is_stored_first:
+        write.callback(None)
+    with pytest.raises(StorageFull):
+        cluster.wait(node.local.write_chunk(digest, b"chunk"))
+    cluster.pass_time(1)
+    if not is_stored_first:
+        write.callback(None)
+    assert (digest in node.chunks.stored) == node.records.pins.is_pinned(digest)
