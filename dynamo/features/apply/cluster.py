@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
@@ -13,7 +13,7 @@ from dynamo.client.node_client import NodeClient
 from dynamo.client.node_list import display_url
 from dynamo.features.access.commands.key_lookup import fetch_keys
 from dynamo.features.apply.rules.bucket_plan import note_refusal
-from dynamo.features.apply.rules.declaration import ALL_BUCKETS, Declaration, Entry
+from dynamo.features.apply.rules.declaration import ALL_BUCKETS, Declaration
 from dynamo.features.apply.rules.documents import encode_policy
 from dynamo.features.apply.rules.key_plan import is_covered
 from dynamo.features.apply.rules.state import Json, State, list_grants
@@ -38,10 +38,11 @@ def read_state(client: NodeClient, declaration: Declaration, now: float) -> Stat
             buckets[name] = bucket
     # The reads above have brought the node's lists up to date.
     keys = {key["id"]: key for key in fetch_keys(client)}
+    undeclared_keys = [key for key in keys.values() if key["id"] not in declaration.keys]
     named_keys = {
-        name: list(_find_named_keys(client, declaration, entry, keys))
+        name: [k["id"] for k in undeclared_keys if k["name"] == name]
         for name, entry in declaration.keys.items()
-        if name not in keys and name not in refusals
+        if not entry.secret and name not in keys and name not in refusals
     }
     creators = {}
     for key in declaration.keys.values():
@@ -118,16 +119,6 @@ def _check_new_key(client: NodeClient, fields: Json) -> str:
     if code == "bad_body":
         raise _outdated_node(client)
     return code
-
-
-def _find_named_keys(
-    client: NodeClient, declaration: Declaration, entry: Entry, keys: Mapping[str, Json]
-) -> Iterator[str]:
-    for key_id, key in keys.items():
-        if key["name"] != entry.name or key_id in declaration.keys:
-            continue
-        if not entry.secret or not _check_new_key(client, {"id": key_id, "secret": entry.secret}):
-            yield key_id
 
 
 def _get_optional(client: NodeClient, path: str) -> dict[str, Any] | None:

@@ -229,8 +229,11 @@ class _Run:
     def _report(self, step: Step) -> None:
         subject = step.entry.subject
         for change in step.changes:
-            self.changes.append({"subject": subject, "change": change})
-            lines = f"{subject}: {change}".split("\n")
+            record = {"subject": subject, "change": change}
+            if summary := step.summaries.get(change):
+                record["summary"] = summary
+            self.changes.append(record)
+            lines = f"{subject}: {summary or change}".split("\n")
             if not self.dry_run and all(line.startswith("  + ") for line in lines[1:]):
                 del lines[1:]  # The user has just written these rules, and they replace none.
             for line in () if self.session.as_json else lines:

@@ -85,6 +85,16 @@ def test_strict_run_accepts_a_file_that_names_everything(app) -> None:
     assert app.apply(text, "--strict").output == "The cluster matches the file.\n"
 
 
+def test_json_has_whole_lifecycle_rules_and_their_summary_apart(app) -> None:
+    app.apply(bucket(EXPIRY % 90))
+    (change,) = json.loads(app.apply(bucket(EXPIRY % 9), "--json").stdout)["changes"]
+    title, old_rule, new_rule = change["change"].split("\n")
+    assert title == "set lifecycle"
+    assert json.loads(old_rule.removeprefix("  - "))["Expiration"] == {"Days": 90}
+    assert json.loads(new_rule.removeprefix("  + "))["Expiration"] == {"Days": 9}
+    assert change["summary"].endswith("expiry 90 d -> 9 d")
+
+
 def test_run_prints_values_and_is_audited(app) -> None:
     app.apply(bucket(EXPIRY % 90) + key(""))
     text = bucket(f"{EXPIRY % 9}, policy: {PUBLIC}") + key("expires: 2999-01-01")
@@ -158,18 +168,19 @@ def list_rights(app: Application) -> dict[str, list[str]]:
     return {key["id"]: [grant["right"] for grant in key["rights"]] for key in keys}
 
 
-@pytest.mark.parametrize("secret", ["secret_env: APP_SECRET,", ""])
-def test_key_is_recognized_by_its_name(app, secret) -> None:
+def test_entry_without_a_secret_manages_the_key_of_that_name(app) -> None:
     key_id = make_named_key(app)
-    assert key_id in app.apply(f"keys: {{KEY: {{{secret} read: [BUCKET], write: []}}}}").stdout
+    assert key_id in app.apply("keys: {KEY: {read: [BUCKET], write: []}}").stdout
     assert list_rights(app) == {key_id: ["read"]}
     app.apply(key("revoked: true"))
     assert list_rights(app) == {}
 
 
-def test_key_with_the_name_and_another_secret_is_only_reported(app) -> None:
-    key_id = make_named_key(app, "another-secret")
+@pytest.mark.parametrize("secret", [SECRET, "another-secret"])
+def test_entry_with_a_secret_creates_its_id_and_warns_of_the_namesake(app, secret) -> None:
+    key_id = make_named_key(app, secret)
     assert key_id in app.apply(PLAIN).stderr
+    assert app.can("GET", "/BUCKET")
     assert list_rights(app) == {key_id: ["write"], app.key: ["read"]}
     assert key_id in app.apply(key("revoked: true")).stderr
     assert list_rights(app) == {key_id: ["write"]}

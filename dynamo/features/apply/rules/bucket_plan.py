@@ -10,7 +10,7 @@ import attrs
 
 from dynamo.errors import CallersFault
 from dynamo.features.apply.rules.declaration import Entry
-from dynamo.features.apply.rules.descriptions import describe_change
+from dynamo.features.apply.rules.descriptions import describe_change, summarize_lifecycle_change
 from dynamo.features.apply.rules.documents import encode_policy, normalize_policy
 from dynamo.features.apply.rules.leftovers import review_public_access
 from dynamo.features.apply.rules.mappings import BLOCK_FLAGS
@@ -166,7 +166,10 @@ class _BucketPlanner:
     def _make_step(self, phase: Phase, route: str, changes: list[str], body: Json) -> Step:
         path = f"{make_path('buckets', self.bucket.name)}/{route}".removesuffix("/")
         probe = {"bucket": self.bucket.name, route or "properties": body}
-        return Step(phase, self.bucket, changes, "PUT", path, body, probe)
+        summaries: dict[str, str] = {}
+        if "lifecycle" in body:
+            summaries = summarize_lifecycle_change(self.current["lifecycle"], body["lifecycle"])
+        return Step(phase, self.bucket, changes, "PUT", path, body, probe, summaries)
 
 
 def _encode_value(name: str, value: Any) -> Any:

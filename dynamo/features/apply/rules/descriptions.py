@@ -37,11 +37,16 @@ def describe_change(name: str, old: Any, new: Any) -> str:
         for document in (old, new)
     )
     lines = [f"{'set' if new_rules else 'remove'} {name}"]
-    if name == "lifecycle":
-        return "\n".join([*lines, *_compare_lifecycles(old, new)])
     for sign, rules, others in (("-", old_rules, {*new_rules}), ("+", new_rules, {*old_rules})):
         lines += [f"  {sign} {rule}" for rule in rules if rule not in others]
     return "\n".join(lines)
+
+
+def summarize_lifecycle_change(old: Json, new: Json) -> dict[str, str]:
+    """Map the description of a lifecycle change to one with values instead of whole rules."""
+    change = describe_change("lifecycle", old, new)
+    title = change.partition("\n")[0]
+    return {change: "\n".join([title, *_compare_lifecycles(old, new)])}
 
 
 def _compare_lifecycles(old: Json, new: Json) -> Iterator[str]:

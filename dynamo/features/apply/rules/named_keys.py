@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
-
 import attrs
 
 from dynamo.features.apply.rules.declaration import Entry
@@ -12,33 +10,19 @@ from dynamo.features.apply.rules.steps import Note, Plan
 from dynamo.text.phrases import render_names
 
 
-def resolve_key(plan: Plan, key: Entry, state: State, principals: Collection[str]) -> Entry | None:
-    """Return the entry under the ID of its key, or None if it is ambiguous.
-
-    `principals` are the key IDs that the file's bucket policies name.
-    """
+def resolve_key(plan: Plan, key: Entry, state: State) -> Entry | None:
+    """Return the entry under the ID of its key, or None if it is ambiguous."""
     key_ids = state.named_keys.get(key.name, [])
-    if key.secret and (
-        len(key_ids) != 1
-        or key.name in principals
-        or key.find_fixed_difference(state.keys[key_ids[0]])
-    ):
-        return key  # The entry describes another key, and has all that is needed to create it.
     if not key_ids:
         return key
     if len(key_ids) > 1:
         message = f"Several keys have the name {key.name}: {render_names(key_ids)}. Write one ID."
         plan.blockers.append(Note(key.source.line, message))
         return None
-    if key.secret or key.is_revoked:
-        risk = (
-            "revoke the next key of that name too"
-            if key.is_revoked
-            else "create a new key with this secret after a rotation or a revocation"
-        )
+    if key.is_revoked:
         message = (
             f"The key named {key.name} has the ID {key_ids[0]}, which its clients use. Write that "
-            f"ID here, or a later run will {risk}."
+            "ID here, or a later run will revoke the next key of that name too."
         )
         plan.warnings.append(Note(key.source.line, message))
     return attrs.evolve(key, name=key_ids[0])

@@ -30,8 +30,7 @@ def make_plan(declaration: Declaration, state: State, *, force: bool) -> Plan:
         for name, bucket in declaration.buckets.items()
         if bucket.settings.get("policy")
     }
-    principals = {key_id for policy in policies.values() for key_id in policy.key_ids}
-    resolved_keys = (resolve_key(plan, key, state, principals) for key in declaration.keys.values())
+    resolved_keys = (resolve_key(plan, key, state) for key in declaration.keys.values())
     keys = [key for key in resolved_keys if key is not None]
     changed_policies = [s.entry.name for s in plan.steps if s.phase == Phase.BUCKET_POLICIES]
     key_names = _list_final_keys(keys, state)

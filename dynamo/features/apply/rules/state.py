@@ -39,7 +39,10 @@ class State:
     """The key that has created a bucket, for those whose ownership the file would remove."""
 
     named_keys: Mapping[str, list[str]] = attrs.field(factory=dict)
-    """For an entry whose ID was never used, the other keys with that name and with its secret."""
+    """For an entry without a secret whose ID was never used, the other keys with that name.
+
+    An entry with a secret always means its own ID, with which its clients sign.
+    """
 
     survey: AccessSurvey = attrs.field(factory=AccessSurvey)
     is_open: bool = False

@@ -51,6 +51,9 @@ class Step:
     probe: Json | None = None
     """The step in the form of `POST /v1/apply/check`, if a limit of the cluster may refuse it."""
 
+    summaries: dict[str, str] = attrs.field(factory=dict)
+    """A more readable text for some of the `changes`."""
+
 
 class Note(NamedTuple):
     line: int
