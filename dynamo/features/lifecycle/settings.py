@@ -98,14 +98,16 @@ def change_rules(
     rules = list(decode_rules(properties.document(LIFECYCLE)))
     if old_versions is not UNSET:
         previous_rule = _find_noncurrent_rule(rules)
+        position = len(rules) if previous_rule is None else rules.index(previous_rule)
         rules = [rule for rule in rules if rule is not previous_rule]
         if old_versions is not None:
             days = old_versions.days
             keep_count = old_versions.kept
             base_rule = previous_rule or _new_rule("old-versions", rules, "", removes_markers=True)
-            rules.append(
-                msgspec.structs.replace(base_rule, noncurrent_days=days, noncurrent_kept=keep_count)
+            new_rule = msgspec.structs.replace(
+                base_rule, noncurrent_days=days, noncurrent_kept=keep_count
             )
+            rules.insert(position, new_rule)
     if expiry is not UNSET:
         _check_rule_count(expiry)
         if not _XML_TEXT.fullmatch("".join(expiry_rule.prefix for expiry_rule in expiry)):

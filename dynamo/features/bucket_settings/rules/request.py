@@ -14,9 +14,11 @@ from dynamo.features.access.rules.bucket_rules import (
     PublicAccessBlock,
 )
 from dynamo.features.access.rules.policy_conditions import PolicyError
-from dynamo.features.lifecycle.aws_format import rules_from_json
+from dynamo.features.bucket_settings.rules.values import list_changes
+from dynamo.features.lifecycle.aws_format import rules_from_json, rules_to_json
 from dynamo.features.lifecycle.rules import (
     LIFECYCLE,
+    decode_rules,
     encode_rules,
 )
 from dynamo.features.lifecycle.settings import (
@@ -48,6 +50,7 @@ from dynamo.kernel.model.formats.versions import (
     VERSIONING,
     supports_object_lock,
 )
+from dynamo.rest.bucket_properties import overlay_documents
 
 _CORS_DESCRIPTION = 'a list like [{"origins": ["https://example.com"], "methods": ["GET"]}]'
 
@@ -158,7 +161,7 @@ class SettingsChange(msgspec.Struct, forbid_unknown_fields=True):
         return {
             name: text
             for name, text in documents.items()
-            if text != properties.document(name) or (text and name == POLICY)
+            if _is_change(properties, name, text) or (text and name == POLICY)
         }
 
     def _encode_retention(self, properties: BucketProperties) -> dict[str, str]:
@@ -173,7 +176,7 @@ class SettingsChange(msgspec.Struct, forbid_unknown_fields=True):
                 raise InvalidSetting("lifecycle has all rules. Omit expiry and old_versions.")
             documents |= change_rules(properties, self.old_versions, self.expiry)
         elif self.lifecycle is not UNSET:
-            documents[LIFECYCLE] = _encode_lifecycle(self.lifecycle)
+            documents[LIFECYCLE] = _encode_lifecycle(self.lifecycle, properties.document(LIFECYCLE))
         return documents
 
     def _encode_lock(self, properties: BucketProperties) -> str:
@@ -199,7 +202,20 @@ class SettingsChange(msgspec.Struct, forbid_unknown_fields=True):
         return documents
 
 
-def _encode_lifecycle(document: dict[str, Any]) -> str:
+def _is_change(properties: BucketProperties, name: str, text: str) -> bool:
+    """Return False for the stored value, even if another API or release encoded it differently."""
+    if text == properties.document(name):
+        return False
+    # A lock hides a suspension of versioning, which must remain correctable.
+    return name == VERSIONING or bool(
+        list_changes(properties, overlay_documents(properties, {name: text}))
+    )
+
+
+def _encode_lifecycle(document: dict[str, Any], stored_text: str) -> str:
+    stored_rules = decode_rules(stored_text)
+    if stored_rules and document == rules_to_json(stored_rules):
+        return stored_text
     try:
         rules = rules_from_json(document)
     except S3Error as error:
