@@ -34,8 +34,8 @@ MEMBER_TIMEOUT_S = 2.0
 _UNASKED_STATES = ("older", "pending", "unreachable")
 """The states in which a node's API port may respond. A silent node would only delay the command."""
 
-_STORAGE_WARNINGS = ("disk_fills", "copies_damaged", "store_rebuilt")
-"""A node with one of these is ready, but not healthy, and waiting does not help."""
+_EVICTION_CODE = "rebuild_done"
+"""`dynamo wait` names evicted nodes itself, and judges only the others."""
 
 
 class Verdict(NamedTuple):
@@ -80,9 +80,8 @@ def fetch_verdict(session: Session, client: NodeClient, cluster: Json) -> Verdic
         name: [problem for problem in member_problems if problem["code"] not in skipped_codes]
         for name, member_problems in _query_members(session, cluster, unasked).items()
     }
-    problems = [p for p in problems if p["code"] != HEALTH_UNKNOWN or p["about"] not in reports]
     names = {member["name"] for member in cluster["members"]}
-    return Verdict(merge_reports(problems, reports, names), report.get("tolerance"), response)
+    return Verdict(_add_reports(problems, reports, names), report.get("tolerance"), response)
 
 
 def fetch_readiness(session: Session, members: Sequence[Json]) -> Readiness:
@@ -91,7 +90,7 @@ def fetch_readiness(session: Session, members: Sequence[Json]) -> Readiness:
     report = response.json() if response.status == 200 else {"nodes": [], "problems": []}
     nodes = {node["name"]: node for node in report["nodes"]}
     default_node = {"state": "older" if response.status == 404 else "unreachable"}
-    caveats = [problem["says"] for problem in report["problems"] if _is_caveat(problem)]
+    reports = {}
     unchecked_nodes = []
     for member in members:
         name = member["name"]
@@ -106,14 +105,29 @@ def fetch_readiness(session: Session, members: Sequence[Json]) -> Readiness:
             if state != "older":
                 return Readiness(make_unknown_problem(name, state)["says"])
             unchecked_nodes.append(name)
+        elif state in _UNASKED_STATES:
+            with suppress(Failure):  # The first releases lack the route.
+                reports[name] = _query_problems(session, name, member["api"])
+    problems = _add_reports(report["problems"], reports, {member["name"] for member in members})
+    caveats = [problem["says"] for problem in problems if _is_caveat(problem)]
     if unchecked_nodes:
         caveats.append(make_unknown_problem(render_names(unchecked_nodes), "older")["says"])
     return Readiness("", caveats)
 
 
+def _add_reports(
+    problems: list[Json], reports: dict[str, list[Json]], names: set[str]
+) -> list[Json]:
+    """Add the problems of the nodes that were asked directly, whose health is thus known."""
+    problems = [p for p in problems if p["code"] != HEALTH_UNKNOWN or p["about"] not in reports]
+    return merge_reports(problems, reports, names)
+
+
 def _is_caveat(problem: Json) -> bool:
+    """The caller checks redundancy afterwards, so an earlier survey's warnings do not count."""
     severity: str = problem["severity"]
-    return severity == "bad" or (severity == "warn" and problem["code"] in _STORAGE_WARNINGS)
+    is_reported_elsewhere = problem["code"] in (_EVICTION_CODE, *SURVEY_CODES)
+    return severity == "bad" or (severity == "warn" and not is_reported_elsewhere)
 
 
 def _request_health(client: NodeClient) -> NodeAnswer:

@@ -131,6 +131,23 @@ def test_wait_ends_but_calls_no_node_healthy_whose_disk_is_filling():
     assert cluster.say("wait", 0).endswith(f"All nodes are up. {problem.says}")
 
 
+def test_wait_repeats_each_warning_of_status_also_of_an_older_node(monkeypatch):
+    cluster = BalancedFleet()
+    cluster.reaches_members = True
+    codes = ("node_slow", "clock_off", "certificate_ends", "future_code")
+    problems = [Problem(code, "warn", "n3", f"n3 has {code}.", "") for code in codes]
+    cluster.world.node("n3").self_check.features.append(SimpleNamespace(problems=problems.copy))
+    outputs = [cluster.say("wait", 0)]
+    protocol = cluster.world.node("n1").view.protocol
+    monkeypatch.setattr(
+        type(protocol), "version_of", lambda _, name: HealthRead.since - (name == "n3")
+    )
+    outputs.append(cluster.say("wait", 0))
+    for output in outputs:
+        assert "healthy" not in output
+        assert all(problem.says in output for problem in problems)
+
+
 def test_audit_misses_an_evicted_node_only_for_a_period_in_which_it_was_up():
     cluster = BalancedFleet(4, rebuild_after=5)
     cluster.fail("n4")

@@ -181,6 +181,8 @@ class Network:
             )
             if command.startswith("dynamo status"):
                 _check_status(terminal, typed.step)
+            elif command.startswith("dynamo wait"):
+                _check_wait(terminal, typed.step)
             else:
                 output = terminal.run(command)
                 # `dynamo unit` warns if the tests are installed in a home directory.
@@ -198,6 +200,16 @@ def _check_status(terminal: Terminal, step: Step) -> None:
     for _ in range(STATUS_ATTEMPTS):
         _, output = terminal.type(step.command)
         if _is_shown(step, output) or " is slow" in output.partition("\n")[0]:
+            return
+        terminal.run("sleep 1")
+    raise AssertionError(output)
+
+
+def _check_wait(terminal: Terminal, step: Step) -> None:
+    """Like `_check_status`, whose warnings `dynamo wait` repeats. Every attempt must succeed."""
+    for _ in range(STATUS_ATTEMPTS):
+        output = terminal.run(step.command)
+        if _is_shown(step, output) or " is slow" in output.partition("All nodes are up.")[2]:
             return
         terminal.run("sleep 1")
     raise AssertionError(output)
