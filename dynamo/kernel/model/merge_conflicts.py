@@ -124,6 +124,9 @@ def combine_buckets(older: Bucket, younger: Bucket, stamp: int, facts: MergeFact
     if older == younger:
         return older
     first, second = (_make_side(bucket, facts) for bucket in (older, younger))
+    if younger.created_ms == older.created_ms and (conflict := read_conflict(younger.properties)):
+        # Other members have merged `older` already. The operator tells the sides apart by age.
+        second = second._replace(created_ms=conflict.created_ms[1], revision=conflict.revisions[1])
     names = set(list_differing(first.settings, second.settings))
     earlier = [*list_open_differences(younger.properties), *list_open_differences(older.properties)]
     if names <= HARMLESS and first.facts.grants == second.facts.grants and not earlier:

@@ -328,3 +328,21 @@ def test_an_empty_late_bucket_yields_only_to_a_merge_that_has_compared_nothing()
 
 def test_a_damaged_record_is_no_conflict():
     assert describe(create(REAL_MS, **{CONFLICT: "damaged"})) == ({}, [])
+
+
+def test_a_repeated_merge_still_names_both_clusters():
+    older = create(REAL_MS)
+    younger = create(INTERIM_MS, lifecycle="a")
+    state = younger
+    for _ in range(2):
+        state = merge_conflicts.combine_buckets(
+            older, state, state.last_ballot, merge_conflicts.NO_FACTS
+        )
+        conflict = read_conflict(state.properties)
+        assert conflict.created_ms == (REAL_MS, INTERIM_MS)
+        assert conflict.revisions == (older.revision, younger.revision)
+    other = create(REAL_MS - 100)
+    state = merge_conflicts.combine_buckets(
+        other, state, state.last_ballot, merge_conflicts.NO_FACTS
+    )
+    assert read_conflict(state.properties).created_ms == (REAL_MS - 100, REAL_MS)
