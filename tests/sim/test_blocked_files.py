@@ -12,6 +12,7 @@ from urllib.parse import quote
 import pytest
 
 from dynamo.kernel.repair.corruption_repair import MUTUAL_WAIT_S
+from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.world.world import S3_PORT
@@ -123,3 +124,25 @@ def test_the_named_command_ends_a_blocked_decommission(kind, damage):
     cluster.wait_for(lambda: not cluster.world.node(witness).view.layout.has_member(leaver))
     for path in OTHER_FILES * (kind != "deleted"):
         assert cluster.call_s3("GET", path) == b"text"
+
+
+def test_a_lost_part_is_not_reported_as_the_intact_file_of_its_name():
+    cluster = DamagedCluster("plain")
+    response = cluster.call_s3("POST", f"{FILE}?uploads").decode()
+    upload = f"{FILE}?uploadId={re.search('<UploadId>(.*?)<', response)[1]}"
+    part = Random(2).randbytes(100_000)
+    cluster.call_s3("PUT", f"{upload}&partNumber=1", part)
+    for name in cluster.owners:
+        assert cluster.world.hosts[name].drive.flip_chunk_bit(Random(1), digest_of(part).__eq__)
+    cluster.dynamo("scrub")
+
+    def list_losses():
+        return [p for p in cluster.ask("/v1/problems")["problems"] if p["code"] == "files_lost"]
+
+    cluster.wait_for(list_losses)
+    (loss,) = list_losses()
+    assert loss["says"].endswith(f"such as an incomplete upload of {KEY!r}.")
+    assert "abort-multipart-upload" in str(loss)
+    cluster.call_s3("DELETE", upload)
+    cluster.wait_for(lambda: not list_losses())
+    assert cluster.call_s3("GET", FILE) == BODY

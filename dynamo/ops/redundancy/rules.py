@@ -8,6 +8,7 @@ from shlex import quote
 from msgspec import UNSET
 
 from dynamo.kernel.hosts import format_member
+from dynamo.kernel.model.formats.upload_names import parse_upload_key
 from dynamo.kernel.redundancy.rules.availability import ClusterAvailability
 from dynamo.kernel.redundancy.rules.survey import RedundancyGrade, Survey
 from dynamo.kernel.wire.redundancy_messages import LostFiles
@@ -231,19 +232,33 @@ def _loss_problems(survey: Survey) -> Iterator[Problem]:
     for (bucket, bucket_id), reports in sorted(by_bucket.items()):
         generation = survey.deleted_buckets.get(bucket_id)
         kind = "bucket" if generation is None else "the deleted bucket"
-        keys = {key.partition(b"\0")[0] for loss in reports for key in loss.examples}
-        count = max(len(keys), *(loss.count for loss in reports))
-        examples = ", ".join(
-            repr(key.decode(errors="replace")) for key in sorted(keys)[:EXAMPLES_MAX]
-        )
+        keys = sorted(key.decode(errors="replace") for loss in reports for key in loss.examples)
+        names = list(dict.fromkeys(map(_describe_lost_key, keys)))
+        count = max(len(names), *(loss.count for loss in reports))
+        examples = ", ".join(names[:EXAMPLES_MAX])
         message = (
             f"Too few intact replicas or fragments are left of at least "
             f"{format_count(count, 'file')} in {kind} {bucket!r}, such as {examples}."
         )
         impact = "These files, or versions of them, cannot be read."
-        yield Problem(
-            "files_lost", "bad", bucket, message, impact, _loss_remedies(bucket, generation)
-        )
+        remedies = _loss_remedies(bucket, generation)
+        if generation is None and any(map(parse_upload_key, keys)):
+            remedies += (_advise_abort(bucket),)
+        yield Problem("files_lost", "bad", bucket, message, impact, remedies)
+
+
+def _describe_lost_key(key: str) -> str:
+    if upload := parse_upload_key(key):
+        return f"an incomplete upload of {upload[0]!r}"
+    return repr(key.partition("\0")[0])
+
+
+def _advise_abort(bucket: str) -> Remedy:
+    return Remedy(
+        "Abort an incomplete upload instead, because a file of the same name may be intact. "
+        "`aws s3api list-multipart-uploads` shows its id.",
+        f"aws s3api abort-multipart-upload --bucket={quote(bucket)} --key=FILE --upload-id=ID",
+    )
 
 
 def _loss_remedies(bucket: str, deleted_generation: int | None) -> tuple[Remedy, ...]:

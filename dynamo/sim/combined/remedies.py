@@ -133,12 +133,18 @@ class SimulatedOperator:
             cluster.request(host, "POST", "/v1/aside/discard", body)
         for bucket in cluster.get_json(host, "/v1/deleted-buckets").get("buckets", ()):
             cluster.request(host, "POST", f"/v1/deleted-buckets/{bucket['name']}/purge")
-        for name in (bucket.name for bucket in self.ledger.buckets):  # A restore reopens uploads.
+        self._abort_uploads()  # A restore reopens them.
+        orphans = BlockingFault("fragments_orphaned", self._discard_orphans)
+        self._follow(_quote(self._read_problems()), orphans)
+
+    def _abort_uploads(self) -> bool:
+        cluster = self.cluster
+        host = cluster.pick_host()
+        for name in (bucket.name for bucket in self.ledger.buckets):
             listing = cluster.request(host, "GET", f"/{name}?uploads").body.decode()
             for key, upload in re.findall("<Key>(.*?)</Key><UploadId>(.*?)<", listing):
                 cluster.request(host, "DELETE", f"/{name}/{key}?uploadId={upload}")
-        orphans = BlockingFault("fragments_orphaned", self._discard_orphans)
-        self._follow(_quote(self._read_problems()), orphans)
+        return False
 
     def _list_set_aside(self) -> Iterator[tuple[str, Any]]:
         cluster = self.cluster
@@ -252,6 +258,7 @@ class SimulatedOperator:
             "for snapshots|snapshot_hold",
             lambda: cluster.request(host, "DELETE", "/v1/snapshot/hold").status == 200,
         )
+        yield BlockingFault("an incomplete upload of", self._abort_uploads)
         yield BlockingFault("merge_conflict", self._settle_conflicts)
         yield BlockingFault("orphans discard", self._discard_orphans)
         yield BlockingFault("secret_differs", self._distribute_secret)
