@@ -56,6 +56,9 @@ class DurabilityChecker:
         self.covered: Counter[str] = Counter()
         """How many checks each excuse has covered. `excused` counts those that needed it."""
         self.has_wrong_clocks = any(step.kind.startswith("clock") for step in plan.faults)
+        self._has_journal_gaps = JOURNAL in plan.sizes or any(  # A full disk stores no rounds.
+            step.kind in ("fill", "disk_full", "disk_filled") for step in plan.faults
+        )
         self.damaged_hosts: set[str] = set()
         """The hosts that a fault has rolled back or emptied."""
         self.last_damage_at = -inf
@@ -228,7 +231,7 @@ class DurabilityChecker:
         """Excuse a removed write only while a drive has it, and the ring cannot know better."""
         if not any(write.number in drive.writes for drive in drives):
             return None
-        if write in self._lost_removals or JOURNAL not in self._plan.sizes:
+        if write in self._lost_removals or not self._has_journal_gaps:
             return self._lost_removals.get(write)
         has_same_owners = self._cluster.layout.order == self._first_layout.order and all(
             step.kind != "set_n" for step in self._plan.faults

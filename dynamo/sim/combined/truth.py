@@ -61,6 +61,7 @@ class DriveInspector:
     _dots: dict[int, set[tuple[bytes, str, int]]] = attrs.field(factory=dict)
     """The record keys and dots under which each write has been seen."""
 
+    _fragment_chunks: dict[bytes, Chunks] = attrs.field(factory=dict)
     _cache: dict[MonitoredDrive, tuple[object, DriveContents]] = attrs.field(factory=dict)
 
     def written_contents(self, drives: Mapping[str, MonitoredDrive]) -> list[DriveContents]:
@@ -150,6 +151,10 @@ class DriveInspector:
         for row, data in view.scan(fragment_rows.FRAGMENTS, b""):
             if fragment := FRAGMENT.decode_intact(row, data):
                 contents.fragments.setdefault(fragment.chunks, []).append(fragment)
+                self._fragment_chunks[row] = fragment.own_chunks
+            else:  # Only its row says which chunks a fragment consists of.
+                replicated = (version.chunks for _, version in versions if not version.coded)
+                flipped_chunks |= set(self._fragment_chunks.get(row, ())).difference(*replicated)
         for _, key, record in _walk_journal(view):
             contents.journal.setdefault(key, []).append(record)
         return contents
