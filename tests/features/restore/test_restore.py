@@ -145,7 +145,9 @@ def test_a_restore_that_cannot_be_done_reports_why_and_changes_nothing():
         ({"key": "f", "as_of": "1960-01-01T00:00:00Z"}, (404, "no_such_version")),
     ):
         assert box.refusal("POST", "/restore", wanted) == refusal, wanted
-    assert box.set(versioning="off") == {"versioning": "paused"}
+    result = box.set(versioning="off")
+    assert [warning["kind"] for warning in result.pop("warnings")] == ["deletes_sooner"]
+    assert result == {"versioning": "paused"}
     box.write(f=b"only copy")
     assert box.refusal("POST", "/restore", {"key": "f", "version": old}) == (400, "no_versioning")
     assert (box.files(), len(box.versions("f"))) == ({"f": b"only copy"}, 3)
@@ -249,7 +251,9 @@ def test_settings_are_those_of_s3_and_leave_its_other_rules_alone():
         "old_versions": {"days": 30, "kept": 2},
         "cors": [{"origins": ["https://example.com"], "methods": ["GET"]}],
     }
-    assert box.set(**wanted) == wanted
+    result = box.set(**wanted)
+    assert "deletes_sooner" in [warning["kind"] for warning in result.pop("warnings")]
+    assert result == wanted
     stored = box.s3.ask("GET", "/box?lifecycle")
     assert stored.texts("Rule/ID") == ["big", "logs", "old-versions-1", "expiry-1"]
     assert box.s3.ask("PUT", "/box?lifecycle", stored.body).status == 200
