@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Container, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 from dynamo.cli.diagnosis import OUTAGE_CODES, describe_tolerance, merge_outage_problems
@@ -171,14 +172,12 @@ def check_cluster(
         drained_processes.clear()
     else:
         drained_processes.update(process["name"] for process in processes if not process["hints"])
+    members = [m for m in cluster["members"] if is_in_ring(m) and m["name"] not in may_be_unready]
     pending_work = list_restart_blockers(cluster, drained_processes)
     if pending_work:
         if cluster.get("change") or any(process["hints"] for process in processes):
-            pending_work += (
-                cluster["holds"] if "holds" in cluster else describe_hold(session.client())
-            )
+            pending_work += _list_causes(session, cluster, members)
         return WaitState(response, escape_control_chars(" ".join(pending_work)))
-    members = [m for m in cluster["members"] if is_in_ring(m) and m["name"] not in may_be_unready]
     try:
         readiness = fetch_readiness(session, members)
         if readiness.obstacle:
@@ -199,6 +198,19 @@ def check_cluster(
     return WaitState(
         response, f"{reasons} {fragment_work or 'If this persists, run `dynamo doctor`.'}"
     )
+
+
+def _list_causes(session: Session, cluster: Json, members: Sequence[Json]) -> list[str]:
+    """Return what may delay hints or a ring change: a hold, or a live node that is not ready."""
+    if "holds" not in cluster:
+        return describe_hold(session.client())
+    holds: list[str] = cluster["holds"]
+    are_all_up = all(member["liveness"] == "alive" for member in members)
+    if are_all_up and not (holds or cluster.get("change")):
+        with suppress(Failure):
+            if obstacle := fetch_readiness(session, members).obstacle:
+                return [obstacle]
+    return holds
 
 
 def describe_hold(client: NodeClient) -> list[str]:

@@ -78,6 +78,16 @@ def test_one_address_gives_the_same_verdict_as_all(fault):
     assert headlines[0] == headlines[1]
 
 
+def test_wait_names_the_disk_that_rejects_the_pending_hints():
+    cluster = BalancedFleet()
+    cluster.say("bucket make docs", 0)
+    cluster.fill_disk("n3")
+    upload = request_bytes(b"PUT", b"/v1/buckets/docs/objects/file", [], b"text")
+    assert cluster.request(upload, "n1").status == 200
+    cluster.run(10)
+    assert "for other nodes. n3 is not ready. The disk" in cluster.say("wait --timeout 1", 1)
+
+
 def test_a_node_that_has_just_frozen_is_reported_within_five_seconds():
     cluster = BalancedFleet()
     cluster.reaches_members = True
