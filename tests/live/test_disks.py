@@ -59,6 +59,12 @@ async def test_a_lone_node_keeps_all_files_while_its_disks_change(tmp_path: Path
         status, said = await disk(cluster, "remove", "n1", a, "--yes", "--force")
         assert (status, "It has the only copy" in said) == (1, True)
         (tmp_path / "away").rename(a)  # This fails unless the folder is empty.
+
+        async def has_responded() -> bool:
+            """Just after a start, gossip presumes that the disk's process is up."""
+            return (await cluster.ask("n1", "GET", "/v1/redundancy")).json()["state"] == "healthy"
+
+        await until(has_responded, "the disk has reported its files", 90)
         await has_disks(cluster, "well", "well")
 
         for words in (("replace", "n1", a, b, "--force"), ("remove", "n1", node.data_dir)):
