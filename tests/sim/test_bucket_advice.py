@@ -56,6 +56,8 @@ def test_status_reports_a_node_that_cannot_list_its_problems(
 
     def exchange(address: Any, data: bytes, timeout_s: float) -> Response:
         response = request(address, data, timeout_s)
+        if data.startswith(b"GET /v1/cluster/health"):
+            return attrs.evolve(response, status=404)
         if data.startswith(b"GET /v1/problems" + (b" ", b"?")[failing_call]):
             return attrs.evolve(response, status=500)
         return response
