@@ -19,6 +19,7 @@ from dynamo.kernel.storage.directory.decisions import KEEP_RECORDS, RECLAIM_NAME
 from dynamo.sim.combined.access_check import AccessCheck
 from dynamo.sim.combined.client import CHUNKS_MAX, FileClient
 from dynamo.sim.combined.cluster import OperatedCluster
+from dynamo.sim.combined.commands import CommandRunner
 from dynamo.sim.combined.durability import DurabilityChecker
 from dynamo.sim.combined.ledger import (
     WRITE_META,
@@ -31,6 +32,7 @@ from dynamo.sim.combined.ledger import (
 from dynamo.sim.combined.plan import CHUNK_BYTES
 from dynamo.sim.combined.truth import DriveContents, has_content
 from dynamo.sim.world.monitored_disk import READ_ERROR
+from dynamo.sim.world.plan import PlannedFault
 
 POLL_S = 4.0
 
@@ -68,6 +70,7 @@ class SimulatedOperator:
     ledger: Ledger
     client: FileClient
     checks: DurabilityChecker
+    commands: CommandRunner
 
     _discarded_writes: set[Write] = attrs.field(factory=set)
 
@@ -257,6 +260,10 @@ class SimulatedOperator:
         yield BlockingFault(
             "for snapshots|snapshot_hold",
             lambda: cluster.request(host, "DELETE", "/v1/snapshot/hold").status == 200,
+        )
+        undelete = PlannedFault(at=cluster.world.elapsed(), kind="undelete", targets=(host,))
+        yield BlockingFault(
+            "files? in the deleted bucket", partial(self.commands.run_step, undelete)
         )
         yield BlockingFault("an incomplete upload of", self._abort_uploads)
         yield BlockingFault("merge_conflict", self._settle_conflicts)

@@ -94,7 +94,9 @@ class CombinedRun:
         }
         self._runners = {kind: runner for kinds, runner in runners.items() for kind in kinds}
         self._final_check = FinalCheck(cluster, ledger, self._client, self._checks)
-        self._operator = SimulatedOperator(cluster, ledger, self._client, self._checks)
+        self._operator = SimulatedOperator(
+            cluster, ledger, self._client, self._checks, self._commands
+        )
         self._overlaps = OverlapRecorder()
         self._step_counts: Counter[str] = Counter()
         self._has_workload = True
