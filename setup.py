@@ -8,6 +8,9 @@ from setuptools import find_packages, setup
 SIM = ["tqdm>=4.66"]
 """What `python -m dynamo.sim` shows a bar with; it runs without."""
 
+IMAGE = ["dumb-init>=1.2.5,<2; sys_platform == 'linux' and platform_machine in 'x86_64 aarch64'"]
+"""Process 1 of the container image."""
+
 setup(
     # Another project has the name `dynamo` on PyPI. The package to import is still `dynamo`.
     name="dynamo-node",
@@ -57,18 +60,19 @@ setup(
         "rich>=13.9,<16",
         # Checksums of chunks and of S3: CRC32C, CRC64NVME and xxHash.
         "awscrt>=0.31.2,<1",
-        # Process 1 of the image. Declared here, a wheelhouse of this package can build the image.
-        "dumb-init>=1.2.5,<2; sys_platform == 'linux' and platform_machine in 'x86_64 aarch64'",
         # Python has this itself from 3.14 on.
         "backports.zstd>=1.0,<2; python_version < '3.14'",
     ],
     extras_require={
         "sim": SIM,
+        "image": IMAGE,
         "docs": ["sphinx>=9.0", "myst-parser>=5.0", "furo>=2025.12.19"],
         # `make mutations` imports the table of operators, which may move in any version.
         "mutations": ["mutmut>=3.10,<3.11", "libcst>=1.8"],
         "dev": [
             *SIM,
+            # `make constraints` pins only what is installed.
+            *IMAGE,
             "pytest>=8.3",
             "pytest-twisted>=1.14.3",
             "pytest-xdist>=3.8",

@@ -115,3 +115,8 @@ def test_no_private_name_of_a_library_is_imported() -> None:
         for alias in node.names
     ]
     assert [n for n in names if n.startswith(BASE) and any(map(is_private, n.split(".")))] == []
+
+
+def test_only_the_image_needs_its_init_process() -> None:
+    needed, tools = requirements()
+    assert "dumb-init" in set(map(_plain, tools)) - set(map(_plain, needed))
