@@ -7,6 +7,7 @@ from typing import Any
 import click
 
 from dynamo.cli.commands.bucket import print_buckets
+from dynamo.cli.path_lookup import warn_of_unchecked_file, warn_of_unchecked_folder
 from dynamo.client.failure import Failure
 from dynamo.client.paths import (
     SCHEME,
@@ -54,8 +55,11 @@ def command(session: Session, place: str | None, deep: bool) -> None:
     except Failure as failure:
         if not (is_folder_probe and failure.is_refusal):
             raise
+        warn_of_unchecked_folder(path)
     if not has_matches and folder.key:
         raise not_found_error(path, None if file is None else file.refusal)
+    if file is not None and file.refusal:
+        warn_of_unchecked_file(path)
 
 
 def _print_page(session: Session, response: Any, folder: StoredPath) -> None:

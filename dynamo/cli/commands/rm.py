@@ -3,24 +3,24 @@
 from __future__ import annotations
 
 import json
+import secrets
 from collections.abc import Callable
-from contextlib import suppress
 from itertools import islice
 from threading import Lock
 from typing import Any
 
 import click
+from urllib3 import encode_multipart_formdata
 
-from dynamo.client.failure import EXIT_USAGE, Failure
+from dynamo.cli.path_lookup import probe_file, warn_of_unchecked_file, warn_of_unchecked_folder
+from dynamo.client.failure import EXIT_DENIED, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import (
     STORED_PATH,
     Probe,
     StoredPath,
-    find_file,
     has_files,
     has_siblings,
-    is_file,
     list_folder,
     not_found_error,
     parse_path,
@@ -79,21 +79,30 @@ def command(
         path: _confirm_folder_delete(client, path, yes) for path in targets if path.is_folder
     }
     # These are the likeliest to be refused, so they go before anything else is deleted.
+    possible_folders = []
     for path in unreadable_files:
-        _remove_file(client, path)
-        warn(f"Your key may delete {path}, but not read it. It is unknown whether it existed.")
+        is_missing = not _remove_unreadable_file(client, path)
+        if is_missing and Probe(has_files, client, path.as_folder()).refusal:
+            possible_folders.append(str(path))
     for path in targets:
         if path.is_folder:
             _remove_folder(session, client, path, confirmed_files[path])
         else:
             _remove_file(client, path)
+    if possible_folders:
+        raise Failure(
+            f"There is no file {render_names(possible_folders)}. To delete a folder, add -r, and "
+            "use a key that may list it.",
+            EXIT_DENIED,
+            "access_denied",
+        )
 
 
 def _check_file(client: NodeClient, path: StoredPath) -> Failure | None:
     """Raise `Failure` if a path is known to be no file. Return the refusal if that is unknown."""
     if path.is_folder:
         raise _needs_recursive_error(path)
-    file = _probe_file(client, path)
+    file = probe_file(client, path)
     if file.result:
         return None
     if Probe(has_files, client, path.as_folder()).result:
@@ -107,43 +116,17 @@ def _find_recursive_targets(client: NodeClient, path: StoredPath) -> list[Stored
     """Return the folder and the file that have this name, in that order."""
     if path.is_folder:
         return [path]
-    file = _probe_file(client, path)
+    file = probe_file(client, path)
     folder = Probe(has_files, client, path.as_folder())
     if folder.result:
+        if file.refusal:
+            warn_of_unchecked_file(path)
         return [path.as_folder(), path] if file.result else [path.as_folder()]
     if not file.result:
         raise folder.refusal or not_found_error(path, file.refusal)
     if folder.refusal:
-        warn(f"Your key may not list {path.as_folder()}, so this covers only the file {path}.")
+        warn_of_unchecked_folder(path)
     return [path]
-
-
-def _probe_file(client: NodeClient, path: StoredPath) -> Probe[bool]:
-    """Find out whether a file exists, by reading it or else by listing it."""
-    reading = Probe(_is_existing_file, client, path)
-    return Probe(_is_listed_file, client, path) if reading.refusal else reading
-
-
-def _is_listed_file(client: NodeClient, file: StoredPath) -> bool:
-    return find_file(client, file) is not None
-
-
-def _is_existing_file(client: NodeClient, file: StoredPath) -> bool:
-    """Return True if there is such a file, even if its content or its record is lost."""
-    try:
-        return is_file(client, file)
-    except Failure as failure:
-        has_lost_record = failure.code == "quorum_not_met" and _is_listed_unreadable(client, file)
-        if failure.code != "missing_chunks" and not has_lost_record:
-            raise
-        return True
-
-
-def _is_listed_unreadable(client: NodeClient, file: StoredPath) -> bool:
-    with suppress(Failure):  # The error of the read says more.
-        if listing := find_file(client, file):
-            return bool(listing.json()["objects"][0].get("unreadable"))
-    return False
 
 
 def _confirm_sibling_delete(client: NodeClient, file: StoredPath, yes: bool) -> None:
@@ -243,6 +226,27 @@ def _remove_folder(
             list_folder(client, folder) if files is None else files, make_worker, CONCURRENT_FILES
         )
     click.echo(f"Deleted: {format_count(deleted_count, 'file')}.", err=True)
+
+
+def _remove_unreadable_file(client: NodeClient, path: StoredPath) -> bool:
+    """Delete a file, and return False if there was none. Only the form reports that."""
+    body, content_type = encode_multipart_formdata({"bucket": path.bucket, "name": path.key})
+    headers = {
+        "Content-Type": content_type,
+        "Content-Length": str(len(body)),
+        "Idempotency-Key": secrets.token_hex(16),
+    }
+    try:
+        client.request("POST", "/delete/file/", headers=headers, blocks=lambda: (body,))
+    except Failure as failure:
+        if failure.is_refusal or failure.is_outcome_unknown:
+            raise
+        # Unlike the form, this also deletes a file that the node could not read.
+        _remove_file(client, path)
+        if failure.code == "no_such_file":
+            return False
+        warn(f"Your key may delete {path}, but not read it. It is unknown whether it existed.")
+    return True
 
 
 def _remove_file(client: NodeClient, path: StoredPath) -> None:

@@ -11,6 +11,7 @@ import os
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from dynamo.cli.path_lookup import probe_file, warn_of_unchecked_file, warn_of_unchecked_folder
 from dynamo.client.failure import EXIT_DENIED, EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import (
@@ -66,6 +67,8 @@ class CopyPlan:
                 "Both paths are local. A path in the store contains a slash, such as photos/.",
                 EXIT_USAGE,
             )
+        self._shadowed_files: set[StoredPath] = set()
+        """The sources that are both a folder and a file."""
         self._is_folder_source = [self._check_is_folder(source) for source in sources]
         self._is_target_container = self._is_target_folder(target)
         if len(sources) > 1 and not self._is_target_container:
@@ -112,7 +115,7 @@ class CopyPlan:
             if isinstance(source, str):
                 yield from self._local_items(source, name, is_folder)
             elif is_folder:
-                if not source.is_folder and Probe(find_file, client or self._client, source).result:
+                if source in self._shadowed_files:
                     fault = (
                         "A folder has the same name. Copy the file separately under another name."
                     )
@@ -205,6 +208,8 @@ class CopyPlan:
         """Return True if the source of a recursive copy is a folder, and False if it is a file."""
         folder = Probe(has_files, self._client, source.as_folder())
         if folder.result:
+            if not source.is_folder:
+                self._look_for_file(source)
             return True
         if folder.refusal is None:
             if source.is_folder and source.key:
@@ -212,7 +217,17 @@ class CopyPlan:
             return source.is_folder
         if source.is_folder or not Probe(is_file, self._client, source).result:
             raise folder.refusal
+        warn_of_unchecked_folder(source)
         return False
+
+    def _look_for_file(self, source: StoredPath) -> None:
+        """Find out whether copying a folder leaves out a file of the same name."""
+        listing = Probe(find_file, self._client, source)
+        file = probe_file(self._client, source) if listing.refusal else listing
+        if file.result:
+            self._shadowed_files.add(source)
+        elif file.refusal:
+            warn_of_unchecked_file(source)
 
     def _is_target_folder(self, target: CopyPath) -> bool:
         """Return True if the target is a folder in which the sources keep their names."""

@@ -101,8 +101,9 @@ def test_the_own_folder_needs_no_slash(office: Office, by_policy: bool) -> None:
 
 def test_a_file_is_used_although_the_folder_of_its_name_is_refused(office: Office) -> None:
     office.set_policy(allow("GetObject DeleteObject", "box/ann", "box/absent"), listing("ann"))
-    assert office.dynamo("ls box/ann").exit_code == 0
-    assert office.dynamo("cp -r box/ann ./copy").exit_code == 0
+    for line in ("ls box/ann", "cp -r box/ann ./copy"):
+        result = office.dynamo(line)
+        assert (result.exit_code, result.stderr.count("may not list box/ann/")) == (0, 1), line
     assert Path("copy").read_text() == "text"
     for line in ("cp box/absent ./copy", "rm box/absent"):
         assert office.dynamo(line).exit_code == 3, line
@@ -117,8 +118,23 @@ def test_a_key_that_cannot_read_deletes_a_file_but_no_folder(office: Office) -> 
     assert office.dynamo("rm box/ann --dry-run").exit_code == 4
     assert office.files() == list(FILES)
     result = office.dynamo("rm box/ann")
-    assert (result.exit_code, "unknown whether it existed" in result.stderr) == (0, True)
+    assert (result.exit_code, result.stderr) == (0, "")
     assert office.files() == ["ann/a", "bob/b"]
+    result = office.dynamo("rm box/bob box/ann/a")
+    assert (result.exit_code, "There is no file box/bob." in result.stderr) == (4, True)
+    assert office.files() == ["bob/b"]
+
+
+def test_a_file_with_the_name_of_a_folder_is_not_skipped_silently(office: Office) -> None:
+    office.set_policy(allow("*", "box/ann/*"), listing("ann/*"))
+    for line in ("ls {}", "cp -r {} ./copy", "rm -r {} --dry-run"):
+        for path, count in (("box/ann", 1), ("box/ann/", 0)):
+            result = office.dynamo(line.format(path))
+            assert (result.exit_code, result.stderr.count("only the folder")) == (0, count), line
+    office.set_policy(allow("GetObject", "box/*"), listing("ann/*"))
+    result = office.dynamo("cp -r box/ann ./other")
+    assert (result.exit_code, "A folder has the same name" in result.stderr) == (1, True)
+    assert Path("other/a").read_text() == "text"
 
 
 @pytest.mark.parametrize("route", ["/box?", "/box?versions&", "/v1/buckets/box/objects?"])

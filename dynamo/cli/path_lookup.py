@@ -1,0 +1,52 @@
+"""Finds out what a path without a final slash stands for, and reports what a key cannot check."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from dynamo.client.failure import Failure
+from dynamo.client.node_client import NodeClient
+from dynamo.client.paths import Probe, StoredPath, find_file, is_file
+from dynamo.client.session import warn
+
+
+def warn_of_unchecked_folder(path: StoredPath) -> None:
+    warn(
+        f"Your key may not list {path.as_folder()}, so this covers only the file {path}. "
+        "If there is such a folder, it is skipped."
+    )
+
+
+def warn_of_unchecked_file(path: StoredPath) -> None:
+    warn(
+        f"Your key may not look for a file {path}, so this covers only the folder. "
+        f"Write {path.as_folder()} if that is what you mean."
+    )
+
+
+def probe_file(client: NodeClient, path: StoredPath) -> Probe[bool]:
+    """Find out whether a file exists, by reading it or else by listing it."""
+    reading = Probe(_is_existing_file, client, path)
+    return Probe(_is_listed_file, client, path) if reading.refusal else reading
+
+
+def _is_listed_file(client: NodeClient, file: StoredPath) -> bool:
+    return find_file(client, file) is not None
+
+
+def _is_existing_file(client: NodeClient, file: StoredPath) -> bool:
+    """Return True if there is such a file, even if its content or its record is lost."""
+    try:
+        return is_file(client, file)
+    except Failure as failure:
+        has_lost_record = failure.code == "quorum_not_met" and _is_listed_unreadable(client, file)
+        if failure.code != "missing_chunks" and not has_lost_record:
+            raise
+        return True
+
+
+def _is_listed_unreadable(client: NodeClient, file: StoredPath) -> bool:
+    with suppress(Failure):  # The error of the read says more.
+        if listing := find_file(client, file):
+            return bool(listing.json()["objects"][0].get("unreadable"))
+    return False
