@@ -16,9 +16,9 @@ from dynamo.features.access.rules.operation import StsSession, VerifiedSession
 from dynamo.features.access.rules.people import Person
 from dynamo.features.access.rules.session_limits import parse_session_policy
 from dynamo.features.identity.registry import IssuerRegistry
+from dynamo.features.identity.rules.login_facts import LoginFacts
 from dynamo.features.identity.rules.session_token import (
     TOKEN_CHARS_MAX,
-    LoginFacts,
     TokenContent,
     derive_secret,
     open_token,
@@ -28,7 +28,7 @@ from dynamo.features.identity.rules.sts_requests import DURATION_S, DURATION_S_M
 from dynamo.features.identity.rules.trust import ISSUER_PREFIX
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.entries import ADMIN
-from dynamo.kernel.wire.protocol import POLICY_GRAMMAR_0_7, TEMPORARY_CREDENTIALS
+from dynamo.kernel.wire.protocol import PACKED_CLAIMS, POLICY_GRAMMAR_0_7, TEMPORARY_CREDENTIALS
 from dynamo.text.keys import SESSION_ID_PREFIX
 from dynamo.text.timestamps import timestamp
 
@@ -121,7 +121,9 @@ class SessionManager:
         )
         secret = derive_secret(sealing_key, session.id, parent_secret)
         generations = {entry.name: entry.generation for entry in entries}
-        token = seal_token(sealing_key, TokenContent(session, secret, generations), login.facts)
+        content = TokenContent(session, secret, generations)
+        may_pack = self._keys.buckets.view.protocol.all_support(PACKED_CLAIMS)
+        token = seal_token(sealing_key, content, login.facts, may_pack=may_pack)
         if len(token) > TOKEN_CHARS_MAX:
             raise BadRequest(
                 "session_too_large",

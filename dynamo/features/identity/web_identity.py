@@ -27,7 +27,7 @@ from dynamo.features.identity.rules.identity_token import (
     parse_token,
     quote_value,
 )
-from dynamo.features.identity.rules.session_token import LoginFacts
+from dynamo.features.identity.rules.login_facts import LoginFacts
 from dynamo.features.identity.rules.sts_requests import DURATION_S_MAX
 from dynamo.features.identity.rules.trust import (
     RELAXING_ADVICE,

@@ -115,6 +115,7 @@ RELEASE_0_9 = 10
 FRAGMENT_EVIDENCE = RELEASE_0_9  # Members store the evidence on which fragments are freed.
 BUCKET_USAGE = RELEASE_0_9  # The request `BucketUsageRead`.
 SECRET_PROOFS = RELEASE_0_9  # A connection can begin with proofs of the cluster secret.
+PACKED_CLAIMS = RELEASE_0_9  # Members read front-coded claims in session tokens.
 HEALTH_REPORTS = RELEASE_0_9  # The request `HealthRead`.
 
 SPEAKS = (FIRST_RELEASE, RELEASE_0_9)

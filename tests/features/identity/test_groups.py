@@ -109,3 +109,66 @@ def test_a_test_that_needs_the_text_of_many_groups_counts_against_their_holder(s
         assert not store.can_read(session)
         store.set_policy(allow("*", "*"), deny("*", "*", Condition=condition))
         assert not store.can_read(session)
+
+
+@pytest.mark.parametrize("count", [123, 133])
+def test_a_wildcard_sees_as_many_groups_as_in_release_0_7(store, count):
+    session = store.start_session(sub="bob", groups=["eng-a", *GROUPS[:count]])
+    assert len(session.split(".")[2]) <= 4096
+    for pattern, can_read in (("ops-*", True), (f"{GROUPS[0][:8]}*", False)):
+        store.set_policy(
+            allow("*", "*", Condition={"StringLike": {"jwt:groups": "eng-*"}}),
+            deny("*", "*", Condition={"StringLike": {"jwt:groups": pattern}}),
+        )
+        assert store.can_read(session) == can_read
+
+
+def outside(statement):
+    """Turn a statement's Resource into a NotResource."""
+    return {name.replace("Resource", "NotResource"): value for name, value in statement.items()}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("rest", ["text", "digests", "unknown"])
+def test_the_groups_of_the_token_grant_access_and_all_groups_restrict_it(store, rest):
+    groups = ["sales", "choir", *(GROUPS if rest == "digests" else ())]
+    store.issuer.pages["/userinfo"] = {
+        "sub": "bob",
+        "groups": groups,
+        "hasgroups": rest == "unknown",
+    }
+    session = console(store, groups=["sales"])
+    team = "box/${jwt:groups}/*"
+    folders = ["sales", "choir", "other"]
+    foreign_folders = ["other"] if rest == "text" else []
+    anything = allow("*", "*")
+
+    def when(operator, value):
+        return {"Condition": {operator: {"jwt:groups": value}}}
+
+    for statements, expected in [
+        ([allow("*", team)], ["sales"]),
+        ([allow("*", team, **when("StringNotEquals", "choir"))], []),
+        ([allow("*", team), deny("*", "*", **when("StringEquals", "choir"))], []),
+        ([outside(allow("*", team))], foreign_folders),
+        ([anything, deny("*", team)], foreign_folders),
+        ([anything, outside(deny("*", team))], ["sales"]),
+        ([allow("*", "*", **when("StringLike", "sa*"))], folders),
+        ([allow("*", "*", **when("ForAllValues:StringLike", "sa*"))], []),
+        ([anything, deny("*", "*", **when("StringLike", "ch*"))], []),
+        ([anything, deny("*", "*", **when("StringNotLike", "sa*"))], folders),
+        ([anything, deny("*", "*", **when("ForAnyValue:StringNotLike", "sa*"))], []),
+        ([anything, deny("*", "*", **when("Null", "true"))], folders),
+    ]:
+        store.set_policy(*statements)
+        writable_folders = [name for name in folders if store.can_write(session, f"{name}/a")]
+        assert writable_folders == expected, statements
+
+
+def test_the_group_of_the_token_is_plain_text_in_a_variable(store):
+    store.issuer.pages["/userinfo"] = {"sub": "bob", "groups": ["choir"]}
+    store.set_policy(allow("*", "box/$${jwt:groups}/*"))
+    for group in ("*", "{jwt:sub}", "${jwt:sub}"):
+        session = console(store, groups=[group])
+        results = [store.can_write(session, f"{name}/a") for name in (f"${group}", "$bob", "bob")]
+        assert results == [True, False, False]

@@ -39,9 +39,9 @@ from dynamo.features.identity.rules.identity_token import (
     parse_token,
     quote_value,
 )
+from dynamo.features.identity.rules.login_facts import LoginFacts
 from dynamo.features.identity.rules.qualifiers import QualifierIndex
 from dynamo.features.identity.rules.session_token import (
-    LoginFacts,
     TokenContent,
     derive_secret,
     open_token,
@@ -201,12 +201,27 @@ def test_only_a_console_subject_of_release_0_6_loses_its_name():
         assert content.session.subject == subject
 
 
+def shorten_until_changed(facts, monkeypatch):
+    """Lower the limit until the token holds less of the claims, and return what is left."""
+    results = []
+    while True:
+        token = seal_token(KEY, CONTENT, facts)
+        assert len(token) <= session_token.TOKEN_CHARS
+        _, kept_facts = open_token(KEY, "id", token)
+        results.append((set(kept_facts.claims), set(kept_facts.digests)))
+        if results[-1] != results[0]:
+            return kept_facts
+        monkeypatch.setattr(session_token, "TOKEN_CHARS", len(token) - 1)
+
+
 def test_the_largest_claims_are_omitted_from_a_token_that_is_too_long(monkeypatch):
     small = {"name": ("b",), "scope": ("a", "b")}
     facts = LoginFacts(claims={"groups": (Random(1).randbytes(99).hex(),), **small})
-    size = len(seal_token(KEY, CONTENT, facts))
-    for limit, claims in ((size, facts.claims), (size - 1, small), (1, {})):
-        monkeypatch.setattr(session_token, "TOKEN_CHARS", limit)
+    monkeypatch.setattr(session_token, "TOKEN_CHARS", len(seal_token(KEY, CONTENT, facts)))
+    assert open_token(KEY, "id", seal_token(KEY, CONTENT, facts))[1] == facts
+    assert shorten_until_changed(facts, monkeypatch).claims == small
+    for limit, claims in (("TOKEN_CHARS", facts.claims), ("TOKEN_CHARS_MAX", {})):
+        monkeypatch.setattr(session_token, limit, 1)
         assert open_token(KEY, "id", seal_token(KEY, CONTENT, facts))[1].claims == claims
     assert open_token(KEY, "id", seal_token(KEY, CONTENT, None)) == (CONTENT, LoginFacts())
 
@@ -219,10 +234,10 @@ def test_large_claims_become_digests_before_any_is_omitted(monkeypatch):
     for kept, digested in [
         ({"picture", "name"}, {"groups"}),
         ({"name"}, {"groups", "picture"}),
+        ({"picture", "name"}, set()),
         ({"name"}, {"picture"}),
     ]:
-        monkeypatch.setattr(session_token, "TOKEN_CHARS", len(seal_token(KEY, CONTENT, facts)) - 1)
-        _, shorter_facts = open_token(KEY, "id", seal_token(KEY, CONTENT, facts))
+        shorter_facts = shorten_until_changed(facts, monkeypatch)
         assert (set(shorter_facts.claims), set(shorter_facts.digests)) == (kept, digested)
     assert shorter_facts.digests["picture"] == digest_value("id", claims["picture"][0])
 

@@ -62,6 +62,23 @@ def variables_to_wildcards(pattern: str, keys: Container[str]) -> str:
     return _VARIABLE.sub(lambda variable: "*" if variable[1] in keys else variable[0], pattern)
 
 
+def bind_variable(text: str, key: str, values: tuple[str, ...]) -> str | None:
+    """Replace one variable by literal text, and keep the others. Return None if it has no value."""
+    output = ""
+    end = 0
+    for variable in _VARIABLE.finditer(text):
+        # A lone `$` must not form a variable with what follows it.
+        output += text[end : variable.start()].replace("$", "${$}")
+        end = variable.end()
+        if variable[1] != key:
+            output += variable[0]
+        elif (value := _resolve_variable(variable, lambda _: values)) is None:
+            return None
+        else:
+            output += "".join(f"${{{char}}}" if char in _ESCAPED_CHARS else char for char in value)
+    return output + text[end:]
+
+
 def strip_from_wildcard(pattern: str) -> str:
     """Return the part before the first wildcard. A `*` or `?` inside a variable is none."""
     masked_pattern = _VARIABLE.sub(lambda variable: " " * len(variable[0]), pattern)

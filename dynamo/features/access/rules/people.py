@@ -24,6 +24,10 @@ CLAIMS = (
 LIST_CLAIMS = ("aud", "groups")
 """The claims that commonly have several values."""
 
+TOKEN_GROUPS = "token_groups"
+"""The entry of `Person.claims` with the groups of the issuer's token, if there may be further ones.
+No policy can name it, so earlier releases ignore it."""
+
 DIGEST_BYTES = 8
 
 Provider = tuple[str, ...]
@@ -64,6 +68,12 @@ class Person(msgspec.Struct, frozen=True, kw_only=True):
     def find_values(self, key: str) -> tuple[str, ...]:
         qualifier, _, claim = key.rpartition(":")
         return self.claims.get(claim, ()) if qualifier in self.qualifiers else ()
+
+    def find_token_groups(self, key: str) -> tuple[str, ...] | None:
+        """Return `TOKEN_GROUPS` if there is such an entry, and the key names these groups."""
+        qualifier, _, claim = key.rpartition(":")
+        is_group_key = claim == "groups" and qualifier in self.qualifiers
+        return self.claims.get(TOKEN_GROUPS) if is_group_key else None
 
     def find_digests(self, key: str) -> list[str]:
         qualifier, _, claim = key.rpartition(":")

@@ -98,6 +98,14 @@ class Condition:
         )
         return attrs.evolve(self, policy_values=policy_digests).holds(person.find_digests)
 
+    def decide_by_subset(self, known_values: tuple[str, ...]) -> bool | None:
+        """Test some of the key's values. Return None if further ones could change the result."""
+        if not known_values or any(map(has_variables, self.policy_values)):
+            return None
+        result = self.holds(lambda _: known_values)
+        is_final = result == (self.quantifier == "any") or self.test is _match_never
+        return result if is_final else None
+
     def selects_any(self, names: Iterable[str], values: Values) -> bool:
         """Return True if the condition selects one of these names, as opposed to exempting it."""
         return not self.is_negated and any(self._is_listed(name, values) for name in names)

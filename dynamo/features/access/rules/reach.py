@@ -113,4 +113,7 @@ def _make_variable_lookup(table: AccessTable, operation: AccessOperation) -> Val
     policy = policy_of(table, operation.key_id)
     if policy is not None and policy.minio_user:
         return lambda key: (policy.minio_user,)  # An imported policy has no other variables.
-    return lambda key: find_values(operation, key)
+    person = operation.session.person if operation.session else None
+    if person is None:
+        return lambda key: find_values(operation, key)
+    return lambda key: person.find_token_groups(key) or find_values(operation, key)

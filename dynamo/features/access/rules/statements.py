@@ -25,6 +25,7 @@ from dynamo.features.access.rules.patterns import (
 )
 from dynamo.features.access.rules.people import Person, is_claim_key
 from dynamo.features.access.rules.policy_conditions import Condition
+from dynamo.features.access.rules.token_groups import TokenGroups
 
 EVERYBODY = "*"
 """The principal that matches all clients, including anonymous ones."""
@@ -159,9 +160,39 @@ class Statement:
         if person is None or not self.claim_keys:
             return self._matches(request)
         is_for_one_key = self.is_of_key or self.sole_principal_key is not None
+        ambiguous_keys = person.list_ambiguous_keys(self.claim_keys, is_for_one_key=is_for_one_key)
+        statement = self
+        for key in sorted(self.claim_keys - ambiguous_keys):
+            if (groups := person.find_token_groups(key)) is not None:
+                token_groups = TokenGroups(key, groups, person.claims.get("groups"))
+                if False in map(token_groups.decide, self.conditions):
+                    return False
+                statement = statement._bind_groups(token_groups)
+        return statement._matches_person(request, person, ambiguous_keys)
+
+    def _bind_groups(self, groups: TokenGroups) -> Statement:
+        """Return a copy with the groups in place of their variable, less the tests they pass."""
+
+        def bind(texts: tuple[str, ...], is_negated: bool) -> tuple[str, ...]:
+            return groups.bind(texts, grants_access=(self.effect == "allow") != is_negated)
+
+        is_negated = self.resources.is_negated
+        resources = StatementElement(bind(self.resources.items, is_negated), is_negated)
+        conditions = tuple(
+            attrs.evolve(
+                condition, policy_values=bind(condition.policy_values, condition.is_negated)
+            )
+            for condition in self.conditions
+            if not groups.decide(condition)
+        )
+        return attrs.evolve(self, resources=resources, conditions=conditions)
+
+    def _matches_person(
+        self, request: PolicyRequest, person: Person, ambiguous_keys: set[str]
+    ) -> bool:
+        """Match the statement. A test that the claims do not decide counts against the person."""
         unknown_keys = person.list_unknown_keys(self.claim_keys)
         unknown_keys |= {key for key in self.claim_variables if len(person.find_values(key)) > 1}
-        ambiguous_keys = person.list_ambiguous_keys(self.claim_keys, is_for_one_key=is_for_one_key)
         if not (unknown_keys or ambiguous_keys):
             return self._matches(request)
         digested_keys = self._select_digested(unknown_keys - ambiguous_keys, person)

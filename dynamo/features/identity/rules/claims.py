@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from dynamo.features.access.rules.people import CLAIMS, Person
+from dynamo.features.access.rules.people import CLAIMS, TOKEN_GROUPS, Person
 from dynamo.features.identity.rules.trust import Claims, find_claim, is_unverified
 
 DISPLAY_NAME_CHARS_MAX = 80
@@ -40,14 +40,17 @@ class KnownClaims(NamedTuple):
         values = self.values
         names = (*find_claim(values, "preferred_username"), *find_claim(values, "email"), "")
         claims = {name: tuple(filter(None, find_claim(values, name))) for name in CLAIMS}
+        if self.other_groups or (claims["groups"] and self.is_unknown("groups")):
+            claims[TOKEN_GROUPS] = claims["groups"]
         claims["groups"] += self.other_groups
         claims["scope"] = tuple(" ".join(claims["scope"]).split())  # RFC 8693, section 4.2
+        unknown_names = set(filter(self.is_unknown, CLAIMS))
         return Person(
             issuer=values["iss"],
             issuer_name=issuer_name,
             subject=values["sub"],
             display_name=names[0][:DISPLAY_NAME_CHARS_MAX],
-            claims={name: claims[name] for name in CLAIMS if not self.is_unknown(name)},
+            claims={name: claims[name] for name in claims if name not in unknown_names},
         )
 
 
