@@ -255,9 +255,17 @@ def _refuse_lost_directory(config: Config, folder: SecretFolder) -> None:
     if file is None or not is_file(file) or exists(folder.path / "name"):
         return
     if any(line.startswith(GENERATED_HEADERS) for line in read_text(str(file)).splitlines()):
+        # With the cluster's name in a variable, `init` of release 0.7.0 stored nothing. That
+        # looks exactly like a lost disk, so only the operator can decide.
+        first_start_command = (
+            f"(umask 077; mkdir -p {quote(str(folder.path))} && "
+            f"echo {quote(config.cluster.name)} > {quote(str(folder.path / 'name'))})"
+        )
         raise ConfigError(
             "node.data_dir",
-            f"{folder.data_dir} has lost its data and the secret of the cluster, so this node "
+            f"{folder.data_dir} has neither data nor the secret of a cluster. If this node has "
+            f"never run, allow its first start as its user with `{first_start_command}`. "
+            "Otherwise it has lost its data, and "
             "would create a second cluster. If its disk is not mounted, mount it. To rejoin with "
             f"an empty disk, rename {file}, run `dynamo invite` on another node, and run its "
             f"output here with `--name {quote(config.node.name)} --set "

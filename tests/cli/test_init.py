@@ -6,6 +6,7 @@ import os
 import re
 import shlex
 import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -395,3 +396,14 @@ def test_the_first_node_founds_no_second_cluster_on_a_new_disk(name_source, monk
     Path("node.yaml").rename("former.yaml")
     assert init() == ""
     assert prepare().starts_cluster
+
+
+def test_an_unused_file_of_release_0_7_starts_with_the_advised_command(monkeypatch) -> None:
+    monkeypatch.setenv("DYNAMO_CLUSTER_NAME", "mine")
+    assert init() == ""
+    config = load("node.yaml", host_name="host")
+    shutil.rmtree(config.node.data_dir)  # That release has not created it.
+    with pytest.raises(ConfigError, match="If this node has never run") as refusal:
+        prepare_secrets(config, os.urandom)
+    subprocess.run(["sh", "-c", str(refusal.value).split("`")[1]], check=True)
+    assert prepare_secrets(config, os.urandom).starts_cluster
