@@ -11,6 +11,7 @@ operations, which `dynamo.node.s3_port` registers.
     objects, attributes       PUT, GET and HEAD; GetObjectAttributes
     copying, deletion         CopyObject; DeleteObject and DeleteObjects (`delete_conditions`)
     post_object, multipart/   browser form uploads; multipart uploads
+    form_redirect             where a form upload sends the browser
     uploads, aws_chunked      read request bodies
     digests, checksums        Content-MD5 and ETags; `x-amz-checksum-*` algorithms
     versioning, tagging       `?versioning`, `?versions` and `?tagging`

@@ -131,7 +131,10 @@ class S3Api:
             is_minio = call.bucket == MINIO and not call.host_bucket
             if is_minio and self._minio and (response := await self._minio.handle_call(call)):
                 return response
-            handler = await self._admit(call)
+            try:
+                handler = await self._admit(call)
+            finally:  # The node may have learned of the bucket only now.
+                cors.add_vary_header(self._store, request, call.bucket)
             pending_response = self._run_handler(handler, call)
             is_copy = call.method == "PUT" and b"x-amz-copy-source" in call.fields
             if is_copy or handler is completion.complete_upload:

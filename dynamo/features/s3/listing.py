@@ -105,8 +105,8 @@ def _read_v1_start(call: S3Call) -> str:
 
 def _v1_elements(call: S3Call, page: Page, encode: KeyEncoder) -> list[str]:
     elements = [element("Marker", encode(call.query.get("marker", "")))]
-    if page.next is not None and call.query.get("delimiter"):
-        # Without a delimiter, clients continue from the last key instead.
+    if page.next is not None:
+        # AWS omits it without a delimiter, but rclone then decodes the last key twice.
         elements.append(element("NextMarker", encode(page.next)))
     return elements
 

@@ -9,7 +9,7 @@ import re
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime
-from urllib.parse import quote, urlencode, urlsplit
+from urllib.parse import quote, urlencode
 
 import attrs
 
@@ -22,6 +22,7 @@ from dynamo.features.s3 import objects
 from dynamo.features.s3.access.arguments import read_arguments
 from dynamo.features.s3.call import S3Call, check_object_key
 from dynamo.features.s3.errors import XML_CONTENT_TYPE, XML_DECLARATION, S3Error, invalid_argument
+from dynamo.features.s3.form_redirect import FILENAME_VARIABLE, build_redirect_url
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.validation.headers import check_headers
@@ -69,9 +70,12 @@ async def post_object(store: S3Store, call: S3Call) -> HttpResponse:
         raise S3Error(
             412, "PreconditionFailed", "A POST to a bucket must have the type multipart/form-data."
         )
-    fields, file = await _read_fields(
+    templates, file = await _read_fields(
         MultipartFormReader(request.body, boundary, FORM_FIELDS_MAX, frozenset())
     )
+    # Some browsers send the path of the file. Only its last part is the name.
+    filename = re.split(r"[/\\]", file.filename or "")[-1]
+    fields = {name: text.replace(FILENAME_VARIABLE, filename) for name, text in templates.items()}
     request.audit_note = AuditNote("PutObject", f"{call.bucket}/{fields['key']}")
     policy = _authenticate(call, fields)
     body: ByteSource = file
@@ -96,7 +100,9 @@ async def post_object(store: S3Store, call: S3Call) -> HttpResponse:
     form_call.access.set_arguments(read_arguments(form_call))
     form_call.known_bucket = await store.coordinator.find_bucket(form_call.bucket)
     await access_of(request).load_file_owner(form_call.bucket, form_call.key)
-    return _form_response(form_call, fields, await objects.put_object(store, form_call))
+    return _form_response(
+        form_call, templates, filename, await objects.put_object(store, form_call)
+    )
 
 
 async def _read_fields(form: MultipartFormReader) -> tuple[dict[str, str], FormPart]:
@@ -107,13 +113,11 @@ async def _read_fields(form: MultipartFormReader) -> tuple[dict[str, str], FormP
         if name == "file":
             if not fields.get("key"):
                 raise _missing_field("key")
-            # Some browsers send the path of the file. Only its last part is the name.
-            filename = re.split(r"[/\\]", part.filename or "")[-1]
-            return {k: v.replace("${filename}", filename) for k, v in fields.items()}, part
+            return fields, part
         if name in fields:
             raise invalid_argument(f"The form has the field {name!r} twice.")
         fields[name] = decode_text(await read_field(part))
-        if fields[name].count("${filename}") > FILENAMES_MAX:
+        if fields[name].count(FILENAME_VARIABLE) > FILENAMES_MAX:
             raise invalid_argument(f"A field can have ${{filename}} at most {FILENAMES_MAX} times.")
     raise invalid_argument("POST requires exactly one file upload per request.")
 
@@ -184,16 +188,15 @@ def _form_to_headers(call: S3Call, fields: Mapping[str, str]) -> dict[bytes, byt
 
 
 def _form_response(
-    call: S3Call, fields: Mapping[str, str], put_response: HttpResponse
+    call: S3Call, fields: Mapping[str, str], filename: str, put_response: HttpResponse
 ) -> HttpResponse:
     """Convert `put_response` according to the form's `success_action_*` fields."""
     etag = dict(put_response.headers)[b"ETag"].decode()
     path = call.request.path.decode("latin-1").rstrip("/")
     location = f"{call.request.source.origin}{path}/{quote(call.key)}"
-    redirect_url = fields.get("success_action_redirect") or fields.get("redirect") or ""
-    if _is_url(redirect_url):
-        query = urlencode({"bucket": call.bucket, "key": call.key, "etag": etag})
-        redirect_url += ("&" if "?" in redirect_url else "?") + query
+    template = fields.get("success_action_redirect") or fields.get("redirect") or ""
+    parameters = {"bucket": call.bucket, "key": call.key, "etag": etag}
+    if redirect_url := build_redirect_url(template, filename, parameters):
         return HttpResponse(303, [(b"Location", redirect_url.encode()), *put_response.headers])
     headers = [(b"Location", location.encode()), *put_response.headers]
     status = fields.get("success_action_status")
@@ -207,15 +210,6 @@ def _form_response(
     )
     body = XML_DECLARATION + element("PostResponse", None, *elements).encode()
     return HttpResponse(201, [XML_CONTENT_TYPE, *headers], body)
-
-
-def _is_url(text: str) -> bool:
-    try:
-        parts = urlsplit(text)
-    except ValueError:
-        return False
-    is_plain = text.isascii() and text.isprintable() and " " not in text
-    return is_plain and parts.scheme in ("http", "https") and bool(parts.netloc)
 
 
 def _missing_field(name: str) -> S3Error:

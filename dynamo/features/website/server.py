@@ -10,7 +10,7 @@ import attrs
 from dynamo.errors import AccessDenied, BadRequest, DynamoError, NoSuchFile
 from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.permissions import object_permissions
-from dynamo.features.s3.access.cors import apply_cors, handle_preflight
+from dynamo.features.s3.access.cors import add_vary_header, apply_cors, handle_preflight
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.encryption import check_customer_key
 from dynamo.features.s3.errors import S3Error, status_and_code_of
@@ -72,6 +72,7 @@ class WebsiteServer:
         hosted_site = self.hosts.find(request.head)
         assert hosted_site is not None
         bucket, site, _ = hosted_site
+        add_vary_header(self.store, request, bucket)
         if request.method not in (b"GET", b"HEAD", b"OPTIONS") or is_presigned(request.head):
             message = "This domain serves only a web site. Send S3 requests to the S3 endpoint."
             raise BadRequest("misdirected", message, 421)

@@ -85,7 +85,7 @@ def pages(s3: S3Cluster, version: int, **given: object) -> Iterator[Answer]:
         elif given.get("delimiter"):
             more = {"marker": unquote(answer.text("NextMarker") or "")}
         else:
-            assert answer.text("NextMarker") is None
+            assert answer.text("NextMarker") == answer.texts("Contents/Key")[-1]
             more = {"marker": names(answer, "Contents/Key")[-1]}
 
 

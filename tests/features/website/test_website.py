@@ -166,6 +166,8 @@ def test_a_site_works_behind_a_cdn_or_a_password_proxy(host: str) -> None:
     site.own("PUT", "?cors=", cors.encode())
     asked = {"Host": host, "Origin": "https://app.example", "Access-Control-Request-Method": "GET"}
     assert site.visit("/a", "OPTIONS", **asked).headers["access-control-allow-origin"] == "*"
+    for path, method in (("/", "GET"), ("/gone", "GET"), ("/%ff", "GET"), ("/", "OPTIONS")):
+        assert site.visit(path, method, Host=host).headers["vary"].startswith("Origin, ")
 
 
 def test_a_valid_key_gets_s3_except_on_a_custom_domain(s3: S3Cluster) -> None:

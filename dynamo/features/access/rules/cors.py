@@ -60,7 +60,7 @@ class CorsRule(msgspec.Struct, frozen=True, omit_defaults=True):
         return all(any(matches_pattern(pattern, name) for pattern in patterns) for name in names)
 
     def response_headers(self, origin: str) -> list[tuple[str, str]]:
-        """Return the Access-Control-* and Vary headers for an allowed origin."""
+        """Return the Access-Control-* headers for an allowed origin."""
         allows_any_origin = "*" in self.origins
         headers = [("Access-Control-Allow-Origin", "*" if allows_any_origin else origin)]
         if not allows_any_origin:
@@ -70,8 +70,7 @@ class CorsRule(msgspec.Struct, frozen=True, omit_defaults=True):
             headers.append(("Access-Control-Expose-Headers", ", ".join(self.exposed)))
         if self.max_age_s is not None:
             headers.append(("Access-Control-Max-Age", str(self.max_age_s)))
-        vary = "Origin, Access-Control-Request-Headers, Access-Control-Request-Method"
-        return [*headers, ("Vary", vary)]
+        return headers
 
 
 _decoder = msgspec.json.Decoder(tuple[CorsRule, ...])
