@@ -289,7 +289,7 @@ def describe_recovery(cluster: Json) -> str:
 def _describe_joiners(names: list[str], evicted: Container[str]) -> str:
     """Describe the members that are up and outside the ring, while it is not changing."""
     if waiting := [name for name in names if name in evicted]:
-        return f"The cluster has not readmitted {render_names(waiting)}. `dynamo status` says why."
+        return f"The cluster has not let {render_names(waiting)} rejoin. `dynamo status` says why."
     return describe_ring_change({"joining": names})  # The change is about to begin.
 
 

@@ -47,7 +47,7 @@ class ReadmissionWatchdog:
             try:
                 await self._withdraw(layout, {unit: causes[unit] for unit in units})
             except DynamoError as error:
-                log.debug("A readmission could not be withdrawn yet: {why}", why=error)
+                log.debug("An attempt to rejoin could not be withdrawn yet: {why}", why=error)
 
     def _find_causes(self) -> dict[str, str]:
         """Return why each returning unit cannot join, as a clause."""

@@ -77,7 +77,7 @@ function facts(member) {
     ["API address", member.api],
     ["Cluster address", member.cluster],
   ];
-  if (member.refill) lines.push(["Disk recovery", `${count(member.refill.partitions_left)} partitions left, ${duration(member.refill.seconds_left)}`]);
+  if (member.refill) lines.push(["Recovery", `${count(member.refill.partitions_left)} partitions left, ${duration(member.refill.seconds_left)}`]);
   return html`<dl class="facts">${lines.map(([label, value]) => html`<div><dt>${label}</dt><dd>${value}</dd></div>`)}</dl>`;
 }
 

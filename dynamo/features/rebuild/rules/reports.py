@@ -67,7 +67,7 @@ def describe_evicted(hosts: Sequence[str]) -> Problem:
         "rebuild_done",
         "warn",
         ABOUT,
-        f"{names} {verb} evicted and down. The other nodes have restored the replicas.",
+        f"{names} {verb} evicted and down. The other nodes have rebuilt the replicas.",
         "The cluster has less capacity, and can rebuild fewer further failures. A write that only "
         "an evicted node has, such as one with w=1, is missing until it returns.",
         (
@@ -92,7 +92,7 @@ def describe_waiting(host: str, units: Collection[str], reason: str) -> Problem:
         "rebuild_return_waits",
         "note",
         host,
-        f"The cluster has not readmitted {format_units(units)} yet. {reason}".strip(),
+        f"The cluster has not let {format_units(units)} rejoin yet. {reason}".strip(),
         "It is up, stays evicted, and rejoins by itself when it can. Meanwhile it hands over its "
         "files, except set-aside ones, which take space until they are restored or discarded.",
     )
@@ -100,7 +100,7 @@ def describe_waiting(host: str, units: Collection[str], reason: str) -> Problem:
 
 def describe_withdrawal(cause: str, wait_s: float) -> str:
     return (
-        f"Its last return was withdrawn, because {cause}. It tries again in "
+        f"Its last attempt to rejoin was withdrawn, because {cause}. It tries again in "
         f"{format_seconds(wait_s)}, or after `dynamo rebuild resume`."
     )
 
@@ -111,7 +111,7 @@ def make_eviction_notice(unit: str) -> Notice:
 
 
 def make_return_notice(unit: str) -> Notice:
-    message = f"The cluster has readmitted {format_units([unit])}."
+    message = f"The cluster lets {format_units([unit])} rejoin."
     return Notice("readmitted", host_of(unit), message)
 
 
