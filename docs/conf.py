@@ -24,7 +24,7 @@ SEARCH_PHRASES = {
         "Decommissioning a node": ["remove node", "remove a node"],
     },
     "docs/guides/disks": {"Replacing a disk": ["replace disk"]},
-    "docs/guides/replacing-a-node": {"The machine": ["replace node"]},
+    "docs/guides/recovery": {"A machine died": ["replace node"]},
     "docs/reference/api": {
         "Form API": [
             *(f"{verb} file" for verb in ("create", "upload", "read", "update", "delete")),

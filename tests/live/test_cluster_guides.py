@@ -1,6 +1,6 @@
-"""Tests that a reader can install a cluster and replace its nodes by typing what the guides show.
+"""Tests that a reader can install a cluster and recover it by typing what the guides show.
 
-The second guide continues with the cluster of the first. The test supplies what happens between
+The other guides continue with the cluster of the first. The test supplies what happens between
 the commands: the failures, and the new disks and machines.
 """
 
@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
+from shlex import quote
 
 import pytest
 
@@ -23,8 +24,10 @@ pytestmark = [
 ]
 
 FIRST_CLUSTER = ROOT / "docs/guides/first-cluster.md"
-REPLACING = ROOT / "docs/guides/replacing-a-node.md"
+RECOVERY = ROOT / "docs/guides/recovery.md"
+SCALING = ROOT / "docs/guides/scaling.md"
 SECRETS = "/var/lib/dynamo/secrets"
+PASSPHRASE = "passphrase-of-the-backup"
 NEW_DISK = "mkdir -p {0} && mount -t tmpfs -o size=20g disk {0}"
 SERVICE_VARIABLES = (
     "DYNAMO_REPAIR_REBUILD_AFTER=2s DYNAMO_GOSSIP_PROBE_INTERVAL=3 "
@@ -94,14 +97,14 @@ def replace_disk(network: Network, sections: Sections) -> None:
     wait_for_new_node(network, "192.0.2.4")
     n4.run("umount --lazy /mnt/b")
     wait_for_problem(network, "/mnt/b of n4 is not mounted")
-    listing, *replacement = sections["A disk"]
+    listing, *replacement = sections["One of several disks"]
     network.follow([listing])
     n4.run(NEW_DISK.format("/mnt/b"))
     network.follow(replacement)
 
 
 def replace_data_directory(network: Network, sections: Sections) -> None:
-    network.follow(sections["The data directory"])
+    network.follow(sections["A disk died"])
     network.terminals["n2"].run("rm -r /var/lib/dynamo/*")
     network.follow(sections["Joining with an empty directory"])
 
@@ -109,7 +112,7 @@ def replace_data_directory(network: Network, sections: Sections) -> None:
 def replace_machine(network: Network, sections: Sections) -> None:
     network.terminals["n3"].power_off()
     wait_for_problem(network, "n3 is down")
-    network.follow(sections["The machine"])
+    network.follow(sections["A machine died"])
     add_machine(network, "n3", "192.0.2.13")
     network.follow([*sections["Setting up the new machine"], *sections["Waiting for the data"]])
 
@@ -119,7 +122,7 @@ def replace_evicted_machine(network: Network, sections: Sections) -> None:
     network.terminals["n1"].run("dynamo rebuild resume")
     wait_for_problem(network, "n3 is evicted")
     network.terminals["n1"].run("dynamo wait")
-    _, advice = sections["The machine"]
+    _, advice = sections["A machine died"]
     network.follow([*sections["After an eviction"], *sections["Before you start"], advice])
     add_machine(network, "n3", "192.0.2.13")
     network.follow(sections["Setting up the new machine"])
@@ -128,7 +131,7 @@ def replace_evicted_machine(network: Network, sections: Sections) -> None:
 
 
 def change_address(network: Network, sections: Sections) -> None:
-    network.follow(sections["The address"])
+    network.follow(sections["Changing a node's address"])
     network.terminals["n2"].run("ip address flush eth0 && ip address add 192.0.2.12/24 dev eth0")
     network.follow(sections["Starting at the new address"])
 
@@ -138,11 +141,38 @@ def replace_two_machines(network: Network, sections: Sections) -> None:
     for name in addresses:
         network.terminals[name].power_off()
     network.terminals["n1"].run_until("dynamo status | grep 'n2 and n3 are down'")
-    network.follow(sections["Several nodes"])
+    network.follow(sections["Several machines"])
     for name, address in addresses.items():
         add_machine(network, name, address)
         network.follow(move_steps(sections["Setting up the new machine"], name, address))
     network.follow(sections["Checking for damage"])
+
+
+def restore_deleted_files(network: Network, sections: Sections) -> None:
+    """Fill a versioned bucket, make a backup, and undo three kinds of delete."""
+    n1 = network.terminals["n1"]
+    n1.run("dynamo bucket make photos --s3 --versioning on")
+    for name in ("cat", "dog"):
+        n1.run(f"head -c 2400000 /dev/urandom | dynamo cp - photos/2026/{name}.jpg")
+    n1.run(f"mkdir /mnt/backup && echo {PASSPHRASE} > ~/.backup-passphrase")
+    n1.run(f"DYNAMO_BACKUP_PASSPHRASE={PASSPHRASE} dynamo backup make /mnt/backup/store")
+    for accident, heading in (
+        ("dynamo rm -r photos/2026/ --yes", "From old versions"),
+        ("dynamo bucket rm photos --yes", "A deleted bucket"),
+        ("dynamo rm check/hello.txt", "From a backup"),
+    ):
+        n1.run(accident)
+        network.follow(sections[heading])
+
+
+def restore_cluster(network: Network, sections: Sections) -> None:
+    """Lose all machines, and keep only the backup of `restore_deleted_files`."""
+    backup = network.terminals["n1"].folder / "mnt/backup"
+    for terminal in network.terminals.values():
+        terminal.power_off()
+    n1 = add_machine(network, "n1", "192.0.2.1")
+    n1.run(f"cp -a {quote(str(backup))} /mnt && echo {PASSPHRASE} > ~/.backup-passphrase")
+    network.follow(sections["Everything is gone"])
 
 
 USUAL_LOSSES = (replace_machine, change_address)
@@ -166,7 +196,7 @@ def test_a_cluster_is_installed_and_repaired_as_the_guides_show(
     network: Network, losses: tuple[Callable[[Network, Sections], None], ...]
 ) -> None:
     check_secrets(network)
-    sections = read_guide(REPLACING)
+    sections = read_guide(RECOVERY) | read_guide(SCALING)
     network.follow(sections["Before you start"])
     for repair_loss in losses:
         repair_loss(network, sections)
@@ -174,4 +204,6 @@ def test_a_cluster_is_installed_and_repaired_as_the_guides_show(
     n1 = network.terminals["n1"]
     assert n1.run("dynamo where check/hello.txt").count("has it") == 3
     if losses == ALL_LOSSES:
+        restore_deleted_files(network, sections)
+        restore_cluster(network, sections)
         assert {typed for steps in sections.values() for typed in steps} <= network.typed_steps
