@@ -18,6 +18,7 @@ from typing import Literal
 from dynamo.errors import BadRequest, UnsupportedFeature
 from dynamo.http.request import Request
 from dynamo.kernel.model.conditions import Condition, Refusal, with_guard
+from dynamo.kernel.model.dates import DateValidator
 from dynamo.kernel.model.record import Version
 from dynamo.rest.permissions import permissions_of
 
@@ -37,26 +38,26 @@ Outcome = Literal["serve", "not_modified", "failed"]
 
 def evaluate_preconditions(
     etag: str,
-    modified_s: int | None,
+    dates: DateValidator | None,
     *,
     if_match: str | None = None,
     if_unmodified_since: str | None = None,
     if_none_match: str | None = None,
     if_modified_since: str | None = None,
 ) -> Outcome:
-    """Evaluate precondition headers against a file's ETag and Unix mtime. "failed" means 412."""
+    """Evaluate precondition headers against a file's ETag and date. "failed" means 412."""
     if if_match is not None:
         if not _matches_etag(if_match, etag, weak=False):
             return "failed"
-    elif if_unmodified_since is not None and modified_s is not None:
+    elif if_unmodified_since is not None and dates is not None:
         since_s = parse_date(if_unmodified_since)
-        if since_s is not None and modified_s > since_s:
+        if since_s is not None and dates.is_modified_since(since_s):
             return "failed"
     if if_none_match is not None:
         return "not_modified" if _matches_etag(if_none_match, etag, weak=True) else "serve"
-    if if_modified_since is not None and modified_s is not None:
+    if if_modified_since is not None and dates is not None:
         since_s = parse_date(if_modified_since)
-        if since_s is not None and modified_s <= since_s:
+        if since_s is not None and dates.is_unmodified_since(since_s):
             return "not_modified"
     return "serve"
 

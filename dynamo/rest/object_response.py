@@ -21,8 +21,8 @@ from dynamo.http.route_description import ParameterTypes, ResponseSpec, document
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ReadResult
 from dynamo.kernel.hosts import host_of, hosts_of
+from dynamo.kernel.model.dates import DateValidator, date_ms_of
 from dynamo.kernel.model.formats.metadata import HTTP_HEADER_PREFIX, KEY_META, SYSTEM_META_PREFIX
-from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 from dynamo.rest.conditional_requests import (
     READ_PRECONDITIONS,
@@ -165,8 +165,7 @@ async def serve_version(
     """
     etag = f'"{overrides.etag or version.etag}"'
     stored_headers = overrides.stored_headers
-    modified_s = wall_ms_of(version.stamp) // 1000
-    last_modified = http_date(modified_s)
+    last_modified = http_date(date_ms_of(version) // 1000)
     headers = [
         (b"ETag", etag.encode()),
         (b"Last-Modified", last_modified.encode()),
@@ -174,7 +173,7 @@ async def serve_version(
     ]
     fields = request.head.fields
     if not READ_PRECONDITIONS.isdisjoint(fields) and _check_preconditions(
-        request, etag, modified_s
+        request, etag, DateValidator.from_version(version, coordinator.wall_ms())
     ):
         return HttpResponse(304, headers + _select_304_headers(version, stored_headers))
     headers += meta_headers(version) if stored_headers is None else stored_headers
@@ -235,11 +234,11 @@ async def stream_body(
         raise QuorumNotMet("read", 0, 1, "the data read does not match the declared length")
 
 
-def _check_preconditions(request: Request, etag: str, modified_s: int) -> bool:
+def _check_preconditions(request: Request, etag: str, dates: DateValidator) -> bool:
     """Evaluate read preconditions: return True for 304, or raise `PreconditionFailed`."""
     outcome = evaluate_preconditions(
         etag,
-        modified_s,
+        dates,
         if_match=unquote_star(request.header(b"if-match")),
         if_unmodified_since=request.header(b"if-unmodified-since"),
         if_none_match=unquote_star(request.header(b"if-none-match")),

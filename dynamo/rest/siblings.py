@@ -17,7 +17,7 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ReadResult
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.actors import node_of, short_names
-from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.dates import date_ms_of
 from dynamo.kernel.model.names import encode_key, encode_segment
 from dynamo.kernel.model.record import Version
 from dynamo.rest.contexts import context_token
@@ -71,7 +71,7 @@ def list_siblings(versions: tuple[Version, ...]) -> list[SiblingJson]:
         SiblingJson(
             id=version.id,
             node=host_of(node_of(version.actor)),
-            modified=timestamp(wall_ms_of(version.stamp)),
+            modified=timestamp(date_ms_of(version)),
             size=version.size,
             etag=version.etag,
             clock={names[version.actor]: version.counter},
@@ -160,7 +160,7 @@ def _format_part_head(boundary: bytes, version: Version) -> bytes:
         (b"Content-Type", encode_header_value(version.content_type or OCTET_STREAM)),
         (b"Content-Length", b"%d" % version.size),
         (b"ETag", b'"%b"' % version.etag.encode()),
-        (b"Last-Modified", http_date(wall_ms_of(version.stamp) // 1000).encode()),
+        (b"Last-Modified", http_date(date_ms_of(version) // 1000).encode()),
         (b"X-Dynamo-Version", encode_header_value(version.id)),
         *meta_headers(version),
     ]

@@ -179,8 +179,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.storage.records.record_jobs:write_version",
-                "stamp=max([stamp, bounds.stamp + 1, *(v.stamp + 1 for v in record.versions)]),",
-                "stamp=stamp,",
+                "stamp = max([stamp, bounds.stamp + 1, *(v.stamp + 1 for v in record.versions)])",
+                "pass",
             ),
         ),
     ),

@@ -6,10 +6,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from dynamo.kernel.model.dates import DateValidator
 from dynamo.rest.conditional_requests import evaluate_preconditions, parse_date
 
 ETAG = '"a"'
 AT = 1_700_000_000
+DATES = DateValidator(date_s=AT, stamp_s=AT, now_s=AT)
 DATE = "Tue, 14 Nov 2023 22:13:20 GMT"
 BEFORE = "Tue, 14 Nov 2023 22:13:19 GMT"
 AFTER = "Tue, 14 Nov 2023 22:13:21 GMT"
@@ -56,7 +58,7 @@ AFTER = "Tue, 14 Nov 2023 22:13:21 GMT"
 def test_conditions_are_evaluated_as_the_rfc_says(
     conditions: dict[str, str], expected: str
 ) -> None:
-    assert evaluate_preconditions(ETAG, AT, **conditions) == expected
+    assert evaluate_preconditions(ETAG, DATES, **conditions) == expected
 
 
 @pytest.mark.parametrize(
@@ -79,7 +81,7 @@ def test_a_malformed_date_is_ignored(text: str, expected: int | None) -> None:
 @given(st.text(max_size=40), st.text(max_size=40))
 def test_no_header_value_raises_an_error(one: str, other: str) -> None:
     for name in ("if_match", "if_none_match", "if_modified_since", "if_unmodified_since"):
-        assert evaluate_preconditions(ETAG, AT, **{name: one}) in (
+        assert evaluate_preconditions(ETAG, DATES, **{name: one}) in (
             "serve",
             "not_modified",
             "failed",

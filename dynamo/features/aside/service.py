@@ -13,9 +13,9 @@ from dynamo.features.encryption.service import key_kind
 from dynamo.features.erasure_coding.set_aside_fragments import SetAsideFragmentTracker
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import format_process, host_of
+from dynamo.kernel.model.dates import date_ms_of
 from dynamo.kernel.model.formats.metadata import visible_meta
 from dynamo.kernel.model.formats.versions import NULL, version_id_of
-from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.replica.local import Handler
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import set_aside
@@ -168,7 +168,7 @@ def _make_entry(view: View, file_id: bytes, file: SetAsideFile) -> messages.Asid
         version_id=None if version_id in ("", NULL) else version_id,
         is_internal=not version_id,
         size=file.version.size,
-        modified_ms=wall_ms_of(file.version.stamp),
+        modified_ms=date_ms_of(file.version),
         etag=file.version.etag,
         content_type=file.version.content_type,
         meta=visible_meta(file.version.meta),

@@ -43,6 +43,7 @@ from dynamo.kernel.coordinator.requests import STRICT, WriteResult
 from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.conditions import PermissionGuard, Refusal
+from dynamo.kernel.model.dates import with_date
 from dynamo.kernel.model.formats.authors import with_author
 from dynamo.kernel.model.formats.proposals import ACTOR, Proposal
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
@@ -289,6 +290,7 @@ class ConditionalWriter:
         if newest is not None:
             newest_stamp = max(newest_stamp, newest.stamp, newest.version.stamp)
         stamp = replicas.stamp(after=newest_stamp)
+        draft = with_date(draft, stamp, replicas.wall_ms())
         proposal = proposals.propose_version(
             round_.blank_proposal, draft, stamp, record, versioning, newest
         )

@@ -17,8 +17,8 @@ from dynamo.features.s3.store import S3Store, checksums_of, version_headers
 from dynamo.features.s3.stored_objects import find_authorized
 from dynamo.features.s3.xml import element, xml_response
 from dynamo.http.errors import HttpResponse
+from dynamo.kernel.model.dates import date_ms_of
 from dynamo.kernel.model.formats.parts import Part, unquoted_s3_etag
-from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 from dynamo.rest.object_response import http_date
 
@@ -58,7 +58,7 @@ async def get_object_attributes(store: S3Store, call: S3Call) -> HttpResponse:
     if "ObjectSize" in attribute_names:
         elements.append(element("ObjectSize", version.size))
     response = xml_response("GetObjectAttributesResponse", elements)
-    last_modified = http_date(wall_ms_of(version.stamp) // 1000)
+    last_modified = http_date(date_ms_of(version) // 1000)
     response.headers.append((b"Last-Modified", last_modified.encode()))
     response.headers.extend(version_headers(read_result.version_id))
     response.headers.extend(encryption_headers(call, version))

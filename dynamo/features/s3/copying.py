@@ -36,9 +36,9 @@ from dynamo.features.tags.rules import tags_of
 from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.bodies.uploads import StreamedBody
 from dynamo.kernel.coordinator.requests import ReadResult, Upload
+from dynamo.kernel.model.dates import DateValidator, date_ms_of
 from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX, KEY_META, visible_meta
 from dynamo.kernel.model.formats.parts import PARTS_META, unquoted_s3_etag
-from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.names import check_bucket, check_key, decode_text
 from dynamo.kernel.model.record import Version
 from dynamo.rest.conditional_requests import evaluate_preconditions, quote_etags
@@ -102,7 +102,7 @@ async def copy_object(store: S3Store, call: S3Call) -> HttpResponse:
 def copy_response(call: S3Call, root_tag: str, version: Version) -> HttpResponse:
     """Build the response to CopyObject or UploadPartCopy."""
     elements = [
-        element("LastModified", timestamp(wall_ms_of(version.stamp))),
+        element("LastModified", timestamp(date_ms_of(version))),
         element("ETag", f'"{unquoted_s3_etag(version.etag)}"'),
         *checksum_elements(checksums_of(version)),
     ]
@@ -142,9 +142,9 @@ async def authorize_and_read_source(
     conditions = {name: call.header(header) for header, name in _CONDITIONS.items()}
     for name in ("if_match", "if_none_match"):
         conditions[name] = quote_etags(conditions[name])
-    modified_s = wall_ms_of(version.stamp) // 1000
+    dates = DateValidator.from_version(version, store.coordinator.wall_ms())
     if (
-        evaluate_preconditions(f'"{unquoted_s3_etag(version.etag)}"', modified_s, **conditions)
+        evaluate_preconditions(f'"{unquoted_s3_etag(version.etag)}"', dates, **conditions)
         != "serve"
     ):
         raise S3Error(412, "PreconditionFailed", "A condition on the source does not hold.")

@@ -10,8 +10,8 @@ from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import invalid_argument
 from dynamo.features.s3.xml import child_text, read_date
 from dynamo.kernel.model.conditions import Refusal
+from dynamo.kernel.model.dates import date_ms_of
 from dynamo.kernel.model.formats.parts import unquoted_s3_etag
-from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 from dynamo.rest.conditional_requests import (
     evaluate_preconditions,
@@ -51,7 +51,7 @@ class DeletePrecondition:
             )
             == "serve"
             and self.size in (None, current_version.size)
-            and self.modified_s in (None, wall_ms_of(current_version.stamp) // 1000)
+            and self.modified_s in (None, date_ms_of(current_version) // 1000)
         )
         return None if is_match else "differs"
 

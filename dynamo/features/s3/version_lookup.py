@@ -8,8 +8,8 @@ from dynamo.features.access.rules.operation import Arguments
 from dynamo.features.s3.errors import S3Error
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult, RequestOptions
+from dynamo.kernel.model.dates import date_ms_of
 from dynamo.kernel.model.formats.versions import is_delete_marker
-from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 from dynamo.rest.object_response import http_date
 
@@ -47,7 +47,7 @@ def _delete_marker_error(
     ]
     if not has_version_id:
         return S3Error(404, "NoSuchKey", f"The object {read_result.key!r} was deleted.", headers)
-    last_modified = http_date(wall_ms_of(marker.stamp) // 1000)
+    last_modified = http_date(date_ms_of(marker) // 1000)
     headers += [(b"Allow", b"DELETE"), (b"Last-Modified", last_modified.encode())]
     return S3Error(405, "MethodNotAllowed", "A delete marker can only be deleted.", headers)
 

@@ -28,10 +28,10 @@ from dynamo.features.versioning.rules.file_versions import FileVersion, versioni
 from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.dates import date_ms_of
 from dynamo.kernel.model.formats.authors import author_of
 from dynamo.kernel.model.formats.parts import unquoted_s3_etag
 from dynamo.kernel.model.formats.versions import VERSIONING, is_delete_marker
-from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.runtime.steps import map_in_steps
 from dynamo.text.timestamps import timestamp
 
@@ -146,7 +146,7 @@ def _version_element(
         f"<Key>{key_text(file_version.key, encode)}</Key>"
         f"<VersionId>{escape_text(file_version.id)}</VersionId>"
         f"<IsLatest>{'true' if file_version.is_latest else 'false'}</IsLatest>"
-        f"<LastModified>{timestamp(wall_ms_of(version.stamp))}</LastModified>"
+        f"<LastModified>{timestamp(date_ms_of(version))}</LastModified>"
     )
     if not is_delete_marker(version):
         etag = f'<ETag>"{escape_text(unquoted_s3_etag(version.etag))}"</ETag>'

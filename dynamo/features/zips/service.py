@@ -18,7 +18,7 @@ from dynamo.features.zips.spooled_bytes import SpooledBytes
 from dynamo.http.chunked_response import ChunkedResponse
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ReadResult, RequestOptions
-from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.dates import date_ms_of
 from dynamo.kernel.model.record import Version
 from dynamo.rest.object_response import READ_ATTEMPTS_MAX
 from dynamo.runtime.outcomes import gather_results
@@ -166,7 +166,7 @@ class ZipStreamer:
                     )
 
     async def _add_content(self, read_result: ReadResult, version: Version, path: str) -> None:
-        modified_s = wall_ms_of(version.stamp) // 1000
+        modified_s = date_ms_of(version) // 1000
         response = self._response
         entry = ZipEntry(f"{self._folder}/{path}", version.size, modified_s, response.size)
         header = entry.header()  # Sent with the first piece, in case the read fails.

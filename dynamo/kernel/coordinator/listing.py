@@ -14,8 +14,8 @@ from dynamo.kernel.coordinator.skipping_scan import (
     UNLISTED_MIN,
     DeadKeySkippingScan,
 )
+from dynamo.kernel.model.dates import date_ms_of
 from dynamo.kernel.model.folders import AFTER_ALL, common_prefix_of
-from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.wire.peer_messages import Scan
 
@@ -93,7 +93,7 @@ async def collect_page(
             last_key = common_prefix
         else:
             newest = siblings[0]
-            modified_ms = wall_ms_of(newest.stamp)
+            modified_ms = date_ms_of(newest)
             objects.append(
                 ListEntry(
                     key=key,

@@ -35,6 +35,7 @@ from dynamo.kernel.coordinator.requests import Attempt, WriteResult
 from dynamo.kernel.coordinator.timestamp_reads import TimestampQuery
 from dynamo.kernel.coordinator.write_request import WriteRequest, require_reachable
 from dynamo.kernel.model import isolated_writes
+from dynamo.kernel.model.dates import with_date
 from dynamo.kernel.model.record import Context, Record, join_contexts
 from dynamo.kernel.model.size_limits import SIBLINGS_LOGGED, VERSIONS_MAX, check_sibling_limits
 from dynamo.kernel.quorum.counting import majority
@@ -303,6 +304,7 @@ class QuorumWrite:
             request.draft,
             actor=self.writer.reserver.actor(),
             stamp=self.stamp,
+            now_ms=self.replication.stamps.wall_ms(),
             context=request.context,
             claims=join_contexts(claims, missed_context) if missed_context else claims,
             latest=request.quorum.keeps_latest,
@@ -395,8 +397,9 @@ class QuorumWrite:
     def _supersede(self, reservation: ReserveReply) -> Record:
         """Return the issuer's record with the new version in place of those that it supersedes."""
         request = self.request
+        now_ms = self.replication.stamps.wall_ms()
         record = reservation.record.put(
-            request.draft,
+            request.draft and with_date(request.draft, self.stamp, now_ms),
             actor=reservation.actor,
             counter=reservation.counter,
             stamp=self.stamp,

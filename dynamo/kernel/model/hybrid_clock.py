@@ -5,7 +5,7 @@ counter in the low 16. Timestamps order versions for last-write-wins; causality 
 version vectors (`dynamo.kernel.model.record`).
 
 Remote timestamps more than `DRIFT_MS_MAX` ahead are ignored, so that one fast clock cannot drag the
-others forward.
+others forward. The clock never goes back, so a timestamp is no date (`dynamo.kernel.model.dates`).
 """
 
 from __future__ import annotations

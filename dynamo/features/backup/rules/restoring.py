@@ -19,6 +19,7 @@ from dynamo.features.feed.rules.subscriptions import NOTIFICATION, REPLICATION
 from dynamo.features.lifecycle.rules import LIFECYCLE
 from dynamo.features.versioning.rules.file_versions import POSITION_META, null_order_stamp
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
+from dynamo.kernel.model.formats.metadata import DATE_META
 from dynamo.kernel.model.formats.parts import PARTS_META
 from dynamo.kernel.model.formats.versions import DELETE_MARKER, LOCK, NULL, VERSIONING, stamp_of
 from dynamo.kernel.model.record import Version
@@ -97,7 +98,9 @@ def is_same_version(saved: SavedVersion, existing: SavedVersion) -> bool:
 def _visible_fields(version: SavedVersion) -> tuple[object, ...]:
     """Return a version's client-visible fields, except the time, which a restore may raise."""
     meta = {
-        name: text for name, text in version.meta.items() if name not in (PARTS_META, POSITION_META)
+        name: text
+        for name, text in version.meta.items()
+        if name not in (PARTS_META, POSITION_META, DATE_META)
     }
     notes = {name: text for name, _, text in version.notes}
     return version.size, version.etag, version.content_type, meta, notes

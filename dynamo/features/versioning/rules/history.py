@@ -11,6 +11,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from dynamo.features.versioning.rules.file_versions import FileVersion
+from dynamo.kernel.model.dates import date_ms_of
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 
@@ -35,10 +36,9 @@ class HistorySummary(NamedTuple):
 
 
 def written_ms(file_version: FileVersion) -> int:
-    """Return a version's write time, or its ordering time if it is unreadable."""
-    return wall_ms_of(
-        file_version.version.stamp if file_version.version.is_readable else file_version.stamp
-    )
+    """Return a version's date, or its ordering time if it is unreadable."""
+    version = file_version.version
+    return date_ms_of(version) if version.is_readable else wall_ms_of(file_version.stamp)
 
 
 def read_history_summary(version: Version) -> HistorySummary | None:

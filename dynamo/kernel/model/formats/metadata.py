@@ -19,6 +19,9 @@ KEY_META = "::content-key"
 
 AUTHOR_META = "::author"
 
+DATE_META = "::date"
+"""`TIMESTAMP DATE_MS` if a version's timestamp is not its date (`dynamo.kernel.model.dates`)."""
+
 TAGS_ATTRIBUTE = "tags"
 """The name of a file's tags in `Version.notes`, where they can change without a new version."""
 

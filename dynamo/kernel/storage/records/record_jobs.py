@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from dynamo.kernel.model.dates import with_date
 from dynamo.kernel.model.record import DECIDED, EMPTY, Context, Record, Version, make_draft
 from dynamo.kernel.model.size_limits import check_sibling_limits
 from dynamo.kernel.storage.disk.chunks import Chunks
@@ -50,20 +51,24 @@ def write_version(
     draft: Version | None,
     actor: str,
     stamp: int,
+    now_ms: int | None,
     context: Context | None,
     latest: bool,
     write_id: bytes,
     author: str = "",
 ) -> Record:
-    """Apply a client's write to `record`, with a new dot and timestamp.
+    """Apply a client's write to `record`, with a new dot, timestamp and date.
 
     Raises `TooManyVersions` if the record would grow beyond its size limit.
     """
     bounds = actor_epochs.next_dot_bounds(txn, actor, record.context, context or {})
+    stamp = max([stamp, bounds.stamp + 1, *(v.stamp + 1 for v in record.versions)])
+    if draft is not None and now_ms is not None:
+        draft = with_date(draft, stamp, now_ms)
     new_record = record.put(
         draft,
         actor=bounds.actor,
-        stamp=max([stamp, bounds.stamp + 1, *(v.stamp + 1 for v in record.versions)]),
+        stamp=stamp,
         context=context,
         latest=latest,
         min_counter=bounds.counter,

@@ -160,6 +160,7 @@ class RecordStore(RecordReader):
         actor: str,
         stamp: int,
         context: Context | None,
+        now_ms: int | None = None,
         claims: Context | None = None,
         latest: bool = False,
         write: bytes = b"",
@@ -174,7 +175,7 @@ class RecordStore(RecordReader):
         Without `context`, the write supersedes all local versions and the dots in `claims`. Unless
         `is_owner`, it is stored as a fallback replica. The owners in `missed_by` get hints.
         `on_written` is called inside the commit with the record and actor, and may raise to undo
-        the write.
+        the write. `now_ms` is the version's date, by default the time of its timestamp.
 
         Fails with `Corrupt` if the stored record is corrupt and may still be repaired.
         """
@@ -191,7 +192,7 @@ class RecordStore(RecordReader):
             if context is None and claims:
                 write_context = join_contexts(base.context, claims)
             new = write_version(
-                txn, base, draft, actor, stamp, write_context, latest, write, author
+                txn, base, draft, actor, stamp, now_ms, write_context, latest, write, author
             )
             if not new.has_history():
                 new = make_lost_tombstone(txn, table, row, actor, stamp)
