@@ -131,10 +131,7 @@ class S3Api:
             is_minio = call.bucket == MINIO and not call.host_bucket
             if is_minio and self._minio and (response := await self._minio.handle_call(call)):
                 return response
-            try:
-                handler = await self._admit(call)
-            finally:  # The node may have learned of the bucket only now.
-                cors.add_vary_header(self._store, request, call.bucket)
+            handler = await self._admit(call)
             pending_response = self._run_handler(handler, call)
             is_copy = call.method == "PUT" and b"x-amz-copy-source" in call.fields
             if is_copy or handler is completion.complete_upload:
@@ -165,6 +162,8 @@ class S3Api:
         """Route, authenticate and validate a request, and return its handler."""
         request = call.request
         request.foreground = True
+        local_bucket = self._store.coordinator.buckets.table.states.get(call.bucket)
+        cors.add_vary_header(request, local_bucket)
         if call.method == "OPTIONS":
             request.operation = "Preflight"
             return cors.handle_preflight
@@ -203,6 +202,8 @@ class S3Api:
                 if handler is buckets.delete_bucket:  # An earlier attempt may have deleted it.
                     return handler
                 raise
+            if call.known_bucket is not local_bucket:
+                cors.add_vary_header(request, call.known_bucket)
             check_expected_owner(call, call.known_bucket, "x-amz-expected-bucket-owner")
             is_change = call.key and ACTIONS[action].replaces
             if is_change and call.access.is_guest_writer(call.bucket, call.key):

@@ -72,7 +72,7 @@ class WebsiteServer:
         hosted_site = self.hosts.find(request.head)
         assert hosted_site is not None
         bucket, site, _ = hosted_site
-        add_vary_header(self.store, request, bucket)
+        add_vary_header(request, self.store.coordinator.buckets.table.get(bucket))
         if request.method not in (b"GET", b"HEAD", b"OPTIONS") or is_presigned(request.head):
             message = "This domain serves only a web site. Send S3 requests to the S3 endpoint."
             raise BadRequest("misdirected", message, 421)

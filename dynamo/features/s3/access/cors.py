@@ -25,18 +25,18 @@ from dynamo.http.browser_guard import is_from_other_site
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request import Request
 from dynamo.http.request_head import FIELDS_MAX
+from dynamo.kernel.model.bucket import Bucket
 
 _VARY = (b"Vary", b"Origin, Access-Control-Request-Headers, Access-Control-Request-Method")
 
 operations = Operations()
 
 
-def add_vary_header(store: S3Store, request: Request, bucket_name: str) -> None:
+def add_vary_header(request: Request, bucket: Bucket | None) -> None:
     """Tell caches that the response depends on the origin, if the bucket has CORS rules.
 
     A response without CORS headers needs this too, or a cache would hand it to an allowed page.
     """
-    bucket = store.coordinator.buckets.table.states.get(bucket_name)
     has_rules = bucket is not None and bucket.properties.document(CORS) and bucket.exists
     if has_rules and _VARY not in request.extra_headers:
         request.extra_headers += (_VARY,)
@@ -128,7 +128,7 @@ async def _find_rules(store: S3Store, call: S3Call) -> tuple[CorsRule, ...]:
         bucket = await store.coordinator.find_bucket(call.bucket)
     except NoSuchBucket:
         return ()
-    add_vary_header(store, call.request, call.bucket)
+    add_vary_header(call.request, bucket)
     return decode_rules(bucket.properties.document(CORS))
 
 
