@@ -34,7 +34,8 @@ from dynamo.features.s3.uploads import DEFAULT_TYPE, store_object
 from dynamo.features.s3.xml import element, xml_response
 from dynamo.features.tags.rules import tags_of
 from dynamo.http.errors import HttpResponse
-from dynamo.kernel.coordinator.bodies.uploads import StreamedBody
+from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, StreamedBody
+from dynamo.kernel.coordinator.client_disconnects import require_client
 from dynamo.kernel.coordinator.requests import ReadResult, Upload
 from dynamo.kernel.model.dates import DateValidator, date_ms_of
 from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX, KEY_META, visible_meta
@@ -65,12 +66,14 @@ async def copy_object(store: S3Store, call: S3Call) -> HttpResponse:
         or bool(redirect)
         or encryption_key is not None
         or b"x-amz-storage-class" in call.fields
+        or b"x-amz-checksum-algorithm" in call.fields
         or b"versionId=" in call.fields[_COPY_SOURCE_HEADER]
     )
     is_self_copy = (source_read.bucket.name, source_read.key) == (call.bucket, call.key)
     if is_self_copy and not has_changes:
         raise invalid_request(
-            "An object can only be copied to itself with new metadata or another encryption."
+            "An object can only be copied to itself with new metadata, another encryption or a "
+            "checksum algorithm."
         )
     if replaces_meta:
         content_type = call.header("content-type") or DEFAULT_TYPE
@@ -214,6 +217,12 @@ async def _build_copy_upload(
         if requested_algorithm is None
         else read_algorithm(requested_algorithm)
     )
+
+    def open_source() -> ChecksummedBody:
+        pieces = store.coordinator.stream(source_read, version, 0, version.size, customer_key)
+        source = StreamedBody(pieces, version.size)
+        return ChecksummedBody(source, DeclaredDigests(), algorithm, store.in_thread)
+
     # If the copy is encrypted in the same way, it has the same chunks and the same ETag.
     has_same_encryption = key_kind(version) == kind_of(encryption_key)
     has_checksum = requested_algorithm is None or algorithm in checksums
@@ -222,6 +231,10 @@ async def _build_copy_upload(
         for name in (PARTS_META, *checksum_fields):
             if name in version.meta:
                 meta[name] = version.meta[name]
+        if requested_algorithm and checksum_type(checksums[algorithm]) == "COMPOSITE":
+            # Uploading the content again would limit the copy to the size of a single PUT.
+            field = CHECKSUM_META_PREFIX + algorithm
+            meta[field] = (await _compute_digests(call, open_source()))[field]
         if encryption_key is not None:
             # Reuse the ciphertext, and only rewrap the content key.
             content_key = encryption.content_key(version, customer_key)
@@ -233,10 +246,7 @@ async def _build_copy_upload(
             meta=meta,
             describe=lambda: {"etag": etag},
         )
-    pieces = store.coordinator.stream(source_read, version, 0, version.size, customer_key)
-    body = ChecksummedBody(
-        StreamedBody(pieces, version.size), DeclaredDigests(), algorithm, store.in_thread
-    )
+    body = open_source()
     return Upload(
         body=body,
         content_type=content_type,
@@ -244,6 +254,12 @@ async def _build_copy_upload(
         key=encryption_key,
         describe=partial(body.describe, encryption_key),
     )
+
+
+async def _compute_digests(call: S3Call, body: ChecksummedBody) -> dict[str, str]:
+    while len(await body.read(CHUNK_BYTES)) == CHUNK_BYTES:
+        require_client(call.request.check_client_left)
+    return body.describe(None)
 
 
 def _has_replace_directive(call: S3Call, header: str) -> bool:

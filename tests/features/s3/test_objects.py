@@ -465,3 +465,26 @@ def test_a_bucket_is_made_in_the_region_of_its_client(
     answer = s3.ask("PUT", "/regional", body.encode(), {"Authorization": signature})
     assert answer.status == status
     assert status == 200 or answer.code == "InvalidLocationConstraint"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("algorithm", CHECKSUMS)
+def test_a_copy_that_names_an_algorithm_has_the_checksum_of_its_content(
+    s3: S3Cluster, algorithm: str
+) -> None:
+    key = f"parts-{algorithm}"
+    tag = f"Checksum{algorithm.upper()}"
+    upload = s3.begin(key, x_amz_checksum_algorithm=algorithm)
+    upload.put(1, BODY)
+    source_checksum = upload.complete_all().text(tag)
+    source = f"{BUCKET}/{key}"
+    assert s3.put("kept", b"", x_amz_copy_source=source).text(tag) == source_checksum
+    part_copy = s3.begin("part-copy", x_amz_checksum_algorithm=algorithm)
+    assert part_copy.copy(1, source).text(tag) == CHECKSUMS[algorithm]
+    assert part_copy.complete_all().text(tag) == source_checksum
+    for target in ("computed", key):
+        copy = s3.put(target, b"", x_amz_copy_source=source, x_amz_checksum_algorithm=algorithm)
+        assert (copy.text(tag), copy.text("ChecksumType")) == (CHECKSUMS[algorithm], "FULL_OBJECT")
+        answer = s3.get(target, x_amz_checksum_mode="ENABLED")
+        assert answer.headers[f"x-amz-checksum-{algorithm}"] == CHECKSUMS[algorithm]
+        assert (answer.body, answer.headers["etag"]) == (BODY, s3.get("kept").headers["etag"])
