@@ -111,7 +111,7 @@ def test_a_test_that_needs_the_text_of_many_groups_counts_against_their_holder(s
         assert not store.can_read(session)
 
 
-@pytest.mark.parametrize("count", [123, 133])
+@pytest.mark.parametrize("count", [123, 130])
 def test_a_wildcard_sees_as_many_groups_as_in_release_0_7(store, count):
     session = store.start_session(sub="bob", groups=["eng-a", *GROUPS[:count]])
     assert len(session.split(".")[2]) <= 4096

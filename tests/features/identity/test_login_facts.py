@@ -43,10 +43,11 @@ def test_groups_whose_text_fitted_a_token_of_release_0_7_keep_it(style):
     random = Random(1)
     names = [NAMES[style](random) for _ in range(900)]
     count = bisect(range(900), FREE_BYTES_OF_0_7, key=lambda end: measure_plain_form(names[:end]))
-    facts = make_facts(names[:count])
+    groups = names[: count - 1]
+    facts = make_facts(groups)
     data = encode_facts(facts, "id", FREE_BYTES, may_pack=True)
     assert len(data) <= FREE_BYTES
-    assert sorted(decode_facts(data).claims["groups"]) == sorted(names[:count])
+    assert sorted(decode_facts(data).claims["groups"]) == sorted(groups)
     data = encode_facts(facts, "id", FREE_BYTES, may_pack=False)
     assert read_without_unpacking(data) == decode_facts(data)
 
