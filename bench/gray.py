@@ -105,12 +105,17 @@ def format_p99(results: list[Result], rounds: int) -> str:
     return format_range(p99_ms) + (f", {failures} failed" if failures else "")
 
 
-def prepare_store(name: str, store: Store, options: argparse.Namespace, stack: ExitStack) -> None:
-    """Start the servers, and store the objects to read."""
+def start_store(name: str, store: Store, stack: ExitStack) -> None:
+    """Start the servers, and create the bucket."""
     tree = ROOT if name in ("ours", *OTHERS) else stack.enter_context(exported(name))
     stack.callback(store.kill)
     OTHERS.get(name, partial(start_ours, tree=tree))(store)
     patiently(partial(store.ask, "PUT", ""))
+
+
+def prepare_store(name: str, store: Store, options: argparse.Namespace, stack: ExitStack) -> None:
+    """Start the servers, and store the objects to read."""
+    start_store(name, store, stack)
     if options.sloppy and name not in OTHERS:
         store.ask("DELETE", "")
         authorization = {"Authorization": f"Bearer {'.'.join(store.key)}"}

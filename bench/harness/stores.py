@@ -42,6 +42,7 @@ KEY = "GK" + "0" * 24, "1" * 64
 """The access key for the other stores, in the form that Garage demands."""
 
 INSIDE = "BENCH_HAS_NAMESPACE"
+CLIENT_TOOLS = ("haproxy", "wrk", "curl", "openssl")
 
 T = TypeVar("T")
 
@@ -276,14 +277,14 @@ def describe_setup(names: Sequence[str]) -> str:
     return f"{describe_machine()};\n{', '.join(versions)}."
 
 
-def enter_namespace(names: Sequence[str]) -> None:
-    """Check that these stores can run, and restart this program in a network of its own.
+def enter_namespace(names: Sequence[str], tools: Sequence[str] = CLIENT_TOOLS) -> None:
+    """Check that these stores and tools can run, and restart this program in a network of its own.
 
     The other stores listen on all addresses. Delayed ACKs are turned off for all, because they
     would cost each request to Garage 40 ms.
     """
     others = set(map(program_of, names)) & OTHERS.keys()
-    require_programs(["haproxy", "wrk", "curl", "openssl", "ip", "unshare", *sorted(others)])
+    require_programs([*tools, "ip", "unshare", *sorted(others)])
     if INSIDE not in os.environ:
         unshare = ["unshare", "--net", *(["--map-root-user"] if os.geteuid() else [])]
         again = [sys.executable, *sys.orig_argv[1:]]
