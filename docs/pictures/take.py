@@ -1,12 +1,14 @@
-"""Takes the pictures of the console that the README shows: `make pictures`.
+"""Takes the pictures of the console for the README and its guide: `make pictures`.
 
 It starts a demo of five nodes in a temporary folder, stores some files, kills a node, and opens the
-pages in a headless Chromium. The texts look best with the font Inter (on Debian: fonts-inter).
+pages in a headless Chromium. The demo has no access keys, so a single node shows the pages that
+need them. The texts look best with the font Inter (on Debian: fonts-inter).
 """
 
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 import tempfile
@@ -14,11 +16,13 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from secrets import token_hex
 from urllib.error import HTTPError, URLError
 from urllib.parse import quote
 from urllib.request import Request, urlopen
 
 import yaml
+from PIL import Image
 
 from tests.support.browser import Browser, Page
 from tests.support.processes import free_ports
@@ -33,7 +37,7 @@ AWAY_S = 12.0
 """Seconds between the death of a node and its picture."""
 
 SIZE = (1280, 940)
-BYTES_MAX = 300_000
+BYTES_MAX = 100_000
 
 HARBOUR = """<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 720 300">
 <defs><linearGradient id="sky" x2="0" y2="1"><stop stop-color="#2b3660"/>
@@ -55,6 +59,15 @@ FILES = {
     "lighthouse.txt": b"The lamp turns once in nine seconds.\n",
 }
 NOTES = (b"Meet at the pier at nine.\n", b"Meet at the pier at ten, and bring bread.\n")
+BUCKETS_AND_KEYS = """
+buckets:
+  backups:
+  photos: {versioning: true, keep_old: 30d, max: 500GB}
+keys:
+  gallery: {secret_env: SECRET, read: [photos], write: [photos/uploads/]}
+  indexer: {secret_env: SECRET, read: [photos]}
+  restic: {secret_env: SECRET, read: [backups], write: [backups]}
+"""
 
 
 @contextmanager
@@ -77,6 +90,33 @@ def demo(folder: Path) -> Iterator[tuple[str, str]]:
     process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL)
     try:
         yield f"http://127.0.0.1:{page}/", f"http://127.0.0.1:{ports[0]}/"
+    finally:
+        process.terminate()
+        process.wait()
+
+
+@contextmanager
+def node_with_keys(folder: Path, admin_token: str) -> Iterator[str]:
+    """Run a node that has `BUCKETS_AND_KEYS`, and give the address of its console."""
+    api, cluster = (f"127.0.0.1:{port}" for port in free_ports(2))
+    settings = {
+        "node": {"name": "n1", "data_dir": "with-keys"},
+        "listen": {"api": api, "cluster": cluster},
+        "access": "keys",
+    }
+    (folder / "node.yaml").write_text(yaml.safe_dump(settings))
+    dynamo = Path(sys.executable).with_name("dynamo")
+    env = os.environ | {"DYNAMO_ADMIN_TOKEN": admin_token, "SECRET": token_hex(16)}
+    process = subprocess.Popen([dynamo, "start"], cwd=folder, env=env, stdout=subprocess.DEVNULL)
+    try:
+        subprocess.run(
+            [dynamo, "apply", "-", "--node", api],
+            input=BUCKETS_AND_KEYS.encode(),
+            env=env,
+            stdout=subprocess.DEVNULL,
+            check=True,
+        )
+        yield f"http://{api}/"
     finally:
         process.terminate()
         process.wait()
@@ -125,24 +165,21 @@ def store_files(base: str) -> None:
         send("PUT", notes, body, X_Dynamo_Context=context)
 
 
-def save(page: Page, name: str) -> None:
-    """Save the page as it is in light and in dark colours."""
-    for scheme, end in (("light", ""), ("dark", "-dark")):
-        page.prefer(color_scheme=scheme)
-        path = HERE / f"{name}{end}.png"
-        page.picture(path, whole=False)
-        size = path.stat().st_size
-        print(f"{path.relative_to(Path.cwd())}: {size // 1000} kB")
-        assert size < BYTES_MAX, "This picture is too large for a README."
+def save(page: Page, name: str, color_scheme: str = "light") -> None:
+    """Save the page with a palette of 256 colors, which makes the file much smaller."""
+    page.prefer(color_scheme=color_scheme)
+    path = HERE / f"{name}.png"
+    page.picture(path, whole=False)
+    with Image.open(path) as picture:
+        reduced = picture.convert("RGB").quantize(method=Image.Quantize.MAXCOVERAGE, kmeans=1)
+    reduced.save(path, optimize=True)
+    size = path.stat().st_size
+    print(f"{path.relative_to(Path.cwd())}: {size // 1000} kB")
+    assert size < BYTES_MAX, "This picture is too large for the repository."
 
 
-def main() -> None:
-    print("Starting a demo...", flush=True)
-    with (
-        tempfile.TemporaryDirectory() as folder,
-        demo(Path(folder)) as (base, node),
-        Browser() as browser,
-    ):
+def take_demo_pictures(browser: Browser, folder: Path) -> None:
+    with demo(folder) as (base, node):
         wait_until_ready(base)
         store_files(base)
         page = browser.open(base, *SIZE)
@@ -152,11 +189,37 @@ def main() -> None:
         page.wait("document.querySelector('h1').innerText.startsWith('n3 is down')", 30)
         time.sleep(AWAY_S)
         save(page, "cluster")
+        save(page, "cluster-dark", "dark")
+        page.close()
         page = browser.open(f"{node}#/files/photos/harbour%20at%20dusk.svg", *SIZE)
         page.wait("document.querySelectorAll('.holders li').length === 3", 30)
         page.wait("document.querySelector('.preview').naturalWidth", 30)
         time.sleep(1)
         save(page, "files")
+        page.close()
+
+
+def take_admin_pictures(browser: Browser, folder: Path) -> None:
+    admin_token = token_hex(32)
+    with node_with_keys(folder, admin_token) as node:
+        page = browser.open(f"{node}#/keys/gallery", 1100, 740)
+        page.wait("document.querySelector('input[name=token]')")
+        page.click("input[name=token]")
+        page.write(admin_token)
+        page.press("Enter")
+        page.wait_for_text("New secret")
+        save(page, "keys")
+        page.js("location.hash = '#/settings/photos'")
+        page.wait_for_text("Size limit")
+        save(page, "settings")
+        page.close()
+
+
+def main() -> None:
+    print("Starting nodes...", flush=True)
+    with tempfile.TemporaryDirectory() as folder, Browser() as browser:
+        take_admin_pictures(browser, Path(folder))
+        take_demo_pictures(browser, Path(folder))
 
 
 if __name__ == "__main__":
