@@ -21,7 +21,7 @@ SUMMARIES = {
     "connect": "Print the configuration for an S3 client or a load balancer.",
     "retention": "Show or set the retention of a file.",
     "legal-hold": "Show, place or release the legal hold of a file.",
-    "apply": "Make the buckets and access keys match a YAML file.",
+    "apply": "Add and update the buckets and access keys of a YAML file.",
     "backup": "Back up a cluster to a directory, and restore it.",
     "snapshot": "Prepare the cluster for snapshots of its volumes.",
     "mirror": "Replicate buckets to other S3 stores.",

@@ -62,7 +62,7 @@ _RACE_CODES = ("key_exists", "key_revoked", "no_such_key", "no_such_bucket", "re
 @with_yes_option
 @with_cluster
 def command(session: Session, file: str | None, export: bool, wait_s: float, **flags: bool) -> None:
-    """Make the buckets and access keys match a YAML file.
+    """Add and update the buckets and access keys of a YAML file.
 
     Only what FILE names is changed. No bucket is deleted, and no secret is replaced. FILE may be -
     for standard input. The format is described in docs/reference/apply.md.

@@ -100,7 +100,7 @@ const rule = (text, label, remove, what = "the rule for") => html`<li class="row
 
 function versions({versioning, old_versions: old, other_rules: others}) {
   const stay = old ? `Old versions are removed after ${days(old.days)}${old.kept ? `, except the newest ${count(old.kept)} of each file` : ""}.`
-    : `Old versions stay${others.length ? ", unless a rule that was set through S3 removes them" : " for ever"}.`;
+    : `Old versions stay${others.length ? ", unless a lifecycle rule removes them" : " for ever"}.`;
   const [state, text] = {
     off: ["Off", "Overwritten and deleted files cannot be restored."],
     on: ["On", `What is replaced or deleted can be restored. ${stay}`],
@@ -139,11 +139,11 @@ function clients({name, access}) {
 
 function expiry(bucket) {
   const {expiry: rules, other_rules: others} = bucket;
-  const state = rules.length ? "Files are deleted by their age" : others.length ? "As set through S3" : "Files stay until somebody deletes them";
+  const state = rules.length ? "Files are deleted by their age" : others.length ? "As the lifecycle rules say" : "Files stay until somebody deletes them";
   return setting({name: "Expiry", term: "Lifecycle rules", state, isOn: rules.length, button: "Add a rule…", open: change.addExpiry}, html`
     <ul>${rules.map(each => rule(html`${change.filesOf(each.prefix)}: ${days(each.days)} after they were written`,
       readable(each.prefix) || "all files", () => change.removeRule(bucket, "expiry", each, read)))}</ul>
-    ${others.length ? explained(`Further rules were set through S3, and only an S3 client changes them: ${names(others.map(readable))}.`) : nothing}`);
+    ${others.length ? explained(`To change these further rules, use “dynamo apply” or an S3 client: ${names(others.map(readable))}.`) : nothing}`);
 }
 
 function quota({max_bytes: most, bytes}) {
@@ -186,7 +186,7 @@ function website({name, website: site, public: open, public_by_policy: byPolicy,
   const head = {name: "Web site", term: "Static hosting", isOn: site, open: change.website};
   if (!site) return setting({...head, state: "Off", button: "Switch on…"}, explained("The bucket can be a site, with an index page for each folder."));
   const isReadable = session.client === "everybody" || site.moved || ((open || byPolicy) && !isBlocked);
-  const rules = site.rules ? ` It has ${count(site.rules.length)} ${site.rules.length === 1 ? "redirect" : "redirects"}, which an S3 client has set.` : "";
+  const rules = site.rules ? ` It has ${count(site.rules.length)} ${site.rules.length === 1 ? "redirect" : "redirects"}, which “dynamo apply” or an S3 client can change.` : "";
   return setting({...head, state: "On"}, html`${whereIsSite(name)}
     ${explained(site.moved ? html`All visitors are sent to <bdi>${readable(site.moved.host)}</bdi>.`
       : html`Each folder shows its “<bdi>${readable(site.index)}</bdi>”.${site.error ? html` The error document is “<bdi>${readable(site.error)}</bdi>”.` : nothing}${rules}`)}
