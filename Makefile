@@ -45,7 +45,7 @@ unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run test test-clients test-long test-newest explore check lint types unit offline live lowest pictures quick sim mutants mutations bench soak clean constraints fuzz package docs
-.PHONY: venv release test-recipes test-deploy test-containers test-changed test-release test-repetitions test-upgrades install-newest census costs imports style
+.PHONY: venv reference release test-recipes test-deploy test-containers test-changed test-release test-repetitions test-upgrades install-newest census costs imports style
 .DEFAULT_GOAL := help
 
 help: ## this list
@@ -207,7 +207,10 @@ docs: $(DOCS_STAMP) ## build the manual as a site in build/docs; fails on a brok
 		--doctree-dir build/doctrees . build/docs
 	@echo "Open build/docs/index.html, or serve it: python3 -m http.server -b 127.0.0.1 -d build/docs"
 
-pictures: $(STAMP) ## regenerate the console screenshots in the README; three minutes
+reference: $(NODE_STAMP) ## regenerate docs/reference/commands.md from the help texts
+	@$(BIN)/python -m docs.command_reference
+
+pictures: $(STAMP) ## regenerate the console screenshots in the README and the manual; three minutes
 	@$(BIN)/python -m docs.pictures.take
 
 # Files of an earlier build would get into the package again.

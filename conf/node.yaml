@@ -79,8 +79,8 @@ cluster:
                            # [null]: no secret, although other machines can reach the node
   secret_file: null        # a file with the secret, instead of `secret`
   tls:                     # PEM files for connections between nodes, if you sign the certificates
-                           # of nodes yourself (docs/guides/security.md). null: each node derives its own
-                           # from the secret. All files are reloaded when they change
+                           # of nodes yourself (docs/reference/security.md). null: each node derives its
+                           # own from the secret. All files are reloaded when they change
     ca: null               # the CA of the certificates of all nodes. Use it for nothing else
     cert: null             # the certificate of this node, which contains node.name
     key: null              # its private key

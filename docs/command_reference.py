@@ -1,17 +1,29 @@
-"""Generates the manual's command reference from the `--help` of every subcommand."""
+"""Writes the manual's command reference from each subcommand's `--help`: `make reference`."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 
 import click
 
 from dynamo.cli.root import root
 
+PAGE = Path(__file__).parent / "reference/commands.md"
+INTRODUCTION = """\
+# Command reference
+
+<!-- `make reference` generates this page. To change it, edit the help texts of the commands. -->
+
+This page has the `--help` of every subcommand. [Command line](../guides/cli.md) has examples, and
+[Command behavior](cli.md) the exit statuses.
+"""
+
 
 def render_commands() -> str:
-    """Return one Markdown section for each command."""
-    return "".join(_sections(click.Context(root, info_name="dynamo", terminal_width=88)))
+    """Return the page, which has one section for each command."""
+    context = click.Context(root, info_name="dynamo", terminal_width=88)
+    return INTRODUCTION + "".join(_sections(context))
 
 
 def _sections(context: click.Context) -> Iterator[str]:
@@ -22,3 +34,7 @@ def _sections(context: click.Context) -> Iterator[str]:
             command = group.get_command(context, name)
             if command is not None and not command.hidden:
                 yield from _sections(click.Context(command, context, name))
+
+
+if __name__ == "__main__":
+    PAGE.write_text(render_commands(), encoding="utf-8")

@@ -1,7 +1,7 @@
 """Sphinx configuration for `make docs`.
 
 The source directory is the repository, and the pages are plain Markdown, so their links also work
-in a checkout. Navigation and the references of commands and settings are added during the build.
+in a checkout. Navigation and a copy of conf/node.yaml are added during the build.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from pathlib import Path
 
 from sphinx.application import Sphinx
 
-from docs.command_reference import render_commands
 from dynamo import __version__
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -60,6 +59,8 @@ def sidebar() -> str:
     """Return the navigation, with the sections and the order of the manual's index."""
     trees = [toctree(["docs/README"])]
     for section in (ROOT / "docs/README.md").read_text().split("\n## ")[1:]:
+        if "| Page |" not in section:
+            continue
         pages = [f"docs/{target}" for _, target in LINK.findall(section)]
         trees.append(toctree(pages, caption=section.partition("\n")[0]))
     return "".join(trees)
@@ -89,8 +90,6 @@ def complete_page(app: Sphinx, name: str, source: list[str]) -> None:
         source[0] += toctree(["*", "kernel/*", "features/*", "decisions/README"])
     elif name == "docs/internals/decisions/README":
         source[0] += toctree(["*"])
-    elif name == "docs/reference/commands":
-        source[0] += render_commands()
     elif name == "docs/reference/configuration":
         source[0] += f"\n## All settings\n\n```yaml\n{(ROOT / 'conf/node.yaml').read_text()}```\n"
 

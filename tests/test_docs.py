@@ -71,8 +71,14 @@ def test_the_short_paths_of_the_architecture_page_lie_in_the_kernel() -> None:
     assert [name for name in names if not (ROOT / "dynamo" / "kernel" / name).exists()] == []
 
 
+def test_the_command_reference_is_current() -> None:
+    page = (ROOT / "docs/reference/commands.md").read_text(encoding="utf-8")
+    assert page.split() == render_commands().split(), "Run `make reference`."
+
+
 def test_the_command_reference_has_nested_subcommands_with_their_options() -> None:
-    section = render_commands().split("\n### dynamo ring remove\n")[1].split("\n#")[0]
+    page = (ROOT / "docs/reference/commands.md").read_text(encoding="utf-8")
+    section = page.split("\n### dynamo ring remove\n")[1].split("\n#")[0]
     assert "--accept-loss" in section
 
 

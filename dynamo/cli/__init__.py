@@ -23,7 +23,7 @@ _ASCII_FALLBACKS = str.maketrans("–—…“”‘’→✓✗", "--~\"\"''>+x
 
 
 def main() -> None:
-    """Run the command line and exit with its status. docs/guides/cli.md lists the statuses."""
+    """Run the command line and exit with its status. docs/reference/cli.md lists them."""
     _install_signal_handlers()
     try:
         _run_command()
