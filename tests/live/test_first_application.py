@@ -1,4 +1,4 @@
-"""Tests that the README and the guide lead to a working application, without containers."""
+"""Tests that the guide leads to a working application, without containers."""
 
 from __future__ import annotations
 
@@ -47,26 +47,13 @@ def request_status(terminal: Terminal, arguments: str) -> int:
     return int(terminal.run(f"curl -sS -o /dev/null -w '%{{http_code}}' {arguments}"))
 
 
-def test_five_commands_of_the_readme_start_an_application_with_a_restricted_key(
-    network: Network,
-) -> None:
-    terminal = network.terminals[""]
-    (block,) = re.findall(
-        r"Without containers, run:\n\n((?: .*\n)+)", (ROOT / "README.md").read_text()
-    )
-    *setup, application = block.splitlines()
-    assert len(setup) <= 4
-    for command in setup:
-        terminal.run(command)
-    terminal.run(f"{application} > app.log 2>&1 &")
-    assert '<input type="file">' in terminal.run_until(PAGE_REQUEST)
-
+def check_uploads_and_permissions(terminal: Terminal) -> None:
     name = "a b+c&d%é?.html"
     upload_url = terminal.run(f"{PAGE_REQUEST}/upload-url?name={quote(name)}")
-    assert request_status(terminal, f"-T setup.py '{upload_url}'") == 200
-    (file,) = json.loads(terminal.run(f"{PAGE_REQUEST}/files"))
+    assert request_status(terminal, f"-T app.py '{upload_url}'") == 200
+    file, _, _ = json.loads(terminal.run(f"{PAGE_REQUEST}/files"))
     assert file["name"] == name
-    headers = terminal.run(f"curl -fsS -D - -o copy '{file['url']}' && cmp copy setup.py").lower()
+    headers = terminal.run(f"curl -fsS -D - -o copy '{file['url']}' && cmp copy app.py").lower()
     assert 'rule-id="expire-uploads"' in headers
     assert "content-disposition: attachment" in headers
 
@@ -74,25 +61,27 @@ def test_five_commands_of_the_readme_start_an_application_with_a_restricted_key(
     assert request_status(terminal, f"{preflight} -H 'Origin: http://localhost:8080'") == 200
     assert request_status(terminal, f"{preflight} -H 'Origin: http://localhost:8081'") == 403
 
-    terminal.run(".venv/bin/dynamo bucket make --s3 other")
+    terminal.run("dynamo bucket make --s3 other")
     as_app = '-H "Authorization: Bearer app.$APP_SECRET" localhost:8001/v1/buckets'
-    assert request_status(terminal, f"-T setup.py {as_app}/uploads/objects/a") == 200
-    assert request_status(terminal, f"-T setup.py {as_app}/other/objects/a") == 403
+    assert request_status(terminal, f"-T app.py {as_app}/uploads/objects/a") == 200
+    assert request_status(terminal, f"-T app.py {as_app}/other/objects/a") == 403
     assert request_status(terminal, f"-X DELETE {as_app}/uploads") == 403
     assert request_status(terminal, "localhost:9001/uploads/a") == 403
 
-    terminal.run("kill $(cat twistd.pid)")
-    terminal.run_until("curl -s localhost:8080/files | grep 'Check the node'")
-    terminal.run("kill $! && wait $!")
 
-
-def test_the_commands_of_the_guide_print_what_it_shows(network: Network) -> None:
+def test_the_guide_starts_an_application_with_a_restricted_key(network: Network) -> None:
     terminal = network.terminals[""]
     (program,) = re.findall(r"^```python\n(.*?)^```$", GUIDE.read_text(), re.MULTILINE | re.DOTALL)
     (terminal.folder / "home/examples/application/hello.py").write_text(program)
     for heading, steps in read_guide(GUIDE).items():
         if heading == "What the browser does":
-            terminal.run_until(PAGE_REQUEST)
+            assert '<input type="file">' in terminal.run_until(PAGE_REQUEST)
+        elif heading == "Stop the example":
+            check_uploads_and_permissions(terminal)
         network.follow(steps)
     terminal.run_until("test ! -e twistd.pid")
     assert (terminal.folder / "home/data/application/store").is_dir()
+
+    terminal.run("wait $!; python app.py > app.log 2>&1 &")
+    terminal.run_until("curl -s localhost:8080/files | grep 'Check the node'")
+    terminal.run("kill $! && wait $!")
