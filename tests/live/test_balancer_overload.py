@@ -1,10 +1,11 @@
-"""Tests of HAProxy's limit on waiting requests, with a scripted TLS server in place of nodes."""
+"""Tests of HAProxy's limits and errors, with a scripted TLS server in place of nodes."""
 
 import ssl
 from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Event, Semaphore, Thread
+from xml.etree import ElementTree
 
 import pytest
 import pytest_twisted
@@ -12,7 +13,7 @@ import pytest_twisted
 from dynamo.features.s3.commands.balancers import haproxy
 from dynamo.features.s3.commands.balancers.upstreams import Upstream, Upstreams
 from tests.support.balancers import Balancer
-from tests.support.processes import ASK_S, START_S
+from tests.support.processes import ASK_S, START_S, free_ports
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.needs("linux", "haproxy")]
 
@@ -25,6 +26,10 @@ class StallingHandler(BaseHTTPRequestHandler):
     """Stalls before the part of the response that the header `Stall` names."""
 
     def do_GET(self):
+        if self.path == "/b/crash":
+            return
+        if self.path == "/b/freeze":
+            self.server.released.wait(START_S)
         with suppress(OSError):
             self.stall("headers")
             self.send_response_only(200)
@@ -69,6 +74,11 @@ def server(tmp_path):
         made.shutdown()
 
 
+def read_error_code(response):
+    assert response.headers["Content-Type"] == "application/xml"
+    return ElementTree.fromstring(response.read()).findtext("Code")
+
+
 @pytest.mark.parametrize("port", [REST, S3])
 @pytest.mark.parametrize(("burst_s", "excess"), [(0, (503, "1")), (600, (200, None))])
 @pytest_twisted.ensureDeferred
@@ -90,9 +100,24 @@ async def test_waiting_requests_are_limited_only_in_a_lasting_overload(
 
     response = server.send(port).getresponse()
     assert (response.status, response.headers["Retry-After"]) == excess
+    if (port, response.status) == (S3, 503):
+        assert read_error_code(response) == "SlowDown"
     for exempt in ((REST, "/readyz"), (REST, "/v1/cluster"), (S3, "/minio/health/live")):
         assert server.send(*exempt).getresponse().status == 200
 
     server.released.set()
     assert {each.read() for each in downloads + [each.getresponse() for each in waiting]} == {b"x"}
     assert server.send(port).getresponse().status == 200
+
+
+@pytest.mark.parametrize(("fault", "status"), [("crash", 502), ("down", 503), ("freeze", 504)])
+@pytest_twisted.ensureDeferred
+async def test_s3_clients_get_slow_down_if_no_node_responds(server, fault, status):
+    s3_port = free_ports(1)[0] if fault == "down" else server.server_port
+    node = Upstream("n1", f"127.0.0.1:{server.server_port}", f"127.0.0.1:{s3_port}")
+    settings = "    retries 0\n" + "    timeout server 100ms\n" * (fault == "freeze")
+    config = haproxy.render_config(Upstreams([node], "localhost"))
+    await server.balancer.start(config.replace("\nbackend s3\n", f"\nbackend s3\n{settings}"))
+    response = server.send(S3, f"/b/{fault}").getresponse()
+    assert (response.status, response.headers["Retry-After"]) == (status, "1")
+    assert read_error_code(response) == "SlowDown"

@@ -25,23 +25,30 @@ def render_config(upstreams: Upstreams) -> str:
     }
     api_addresses = {node.name: node.api for node in upstreams.nodes}
     config += _REST % {
-        **_render_shared_sections("nodes", api_addresses, upstreams),
+        **_render_shared_sections("nodes", api_addresses, upstreams, _REST_ERROR),
         "repeatable": _render_acl("is_repeatable", REPEATABLE_ROUTES),
         "slow": _render_acl("is_slow", SLOW_ROUTES),
         "checked": _render_servers(api_addresses, "check", upstreams),
     }
     if s3_addresses := {node.name: node.s3 for node in upstreams.nodes if node.s3}:
-        config += _S3 % _render_shared_sections("s3", s3_addresses, upstreams)
+        config += _S3 % {
+            **_render_shared_sections("s3", s3_addresses, upstreams, _S3_ERROR),
+            "errors": "\n".join(
+                f"    http-error status {status} {_S3_ERROR % message}"
+                for status, message in _FAILURE_MESSAGES.items()
+            ),
+        }
     return config
 
 
 def _render_shared_sections(
-    backend: str, addresses: dict[str, str], upstreams: Upstreams
+    backend: str, addresses: dict[str, str], upstreams: Upstreams, error_template: str
 ) -> dict[str, str]:
     """Return the parts that the REST and S3 ports have in common."""
     values = {
         **DURATIONS,
         "backend": backend,
+        "refusal": error_template % "The load balancer is overloaded. Try again in a moment.",
         "tracking": _render_servers(addresses, "track nodes/{name}", upstreams),
         "unqueued": str(UNQUEUED_PER_NODE * len(addresses)),
         "per_node": str(WAITING_PER_NODE),
@@ -80,6 +87,19 @@ def _render_servers(addresses: dict[str, str], check_options: str, upstreams: Up
     return "\n".join(lines)
 
 
+_REST_ERROR = 'hdr Retry-After 1 content-type text/plain string "%s"'
+
+_S3_ERROR = (
+    "hdr Retry-After 1 content-type application/xml "
+    'string "<Error><Code>SlowDown</Code><Message>%s</Message></Error>"'
+)
+
+_FAILURE_MESSAGES = {
+    502: "A node failed before it responded. The request may have taken effect.",
+    503: "The load balancer found no available node. Try again in a moment.",
+    504: "No node responded in time. The request may have taken effect.",
+}
+
 _TLS = """\
     default-server ssl verify required ca-file %(ca)s verifyhost %(name)s
 """
@@ -106,8 +126,7 @@ _SHEDDING = """
     http-request set-var(proc.steady_at) date if { sc1_tracked } !is_growing
     http-request set-var(proc.overloaded) bool(false) if { sc1_tracked } !is_growing
     http-request set-var(proc.overloaded) bool(true) if { sc1_tracked } is_sustained is_long
-    http-request return status 503 hdr Retry-After 1 content-type text/plain string \
-"The load balancer is overloaded. Try again in a moment." \
+    http-request return status 503 %(refusal)s \
 if { sc1_tracked } is_full is_behind { var(proc.overloaded) -m bool }
 """
 
@@ -242,6 +261,10 @@ _S3 = """
 frontend dynamo_s3
     bind 127.0.0.1:9080
     # bind :9443 ssl crt /etc/dynamo/balancer.pem
+
+    # S3 clients cannot read HAProxy's own error pages.
+%(errors)s
+
     acl is_exempt path_beg /minio/health/
 %(frontend)s
 %(shedding)s
