@@ -49,6 +49,8 @@ class Session:
 
     def wait_for_authority(self, timeout_s: float) -> None:
         """Wait for the file in DYNAMO_CA, which a new node writes only when it has started."""
+        if "login" in vars(self):  # A login that was supplied does not read the file.
+            return
         path = os.environ.get("DYNAMO_CA", "")
         deadline = self.timing.now() + timeout_s
         if path and not exists(path, if_unknown=True):
