@@ -7,6 +7,7 @@ import click
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.option_types import DURATION
 from dynamo.client.paths import STORED_PATH, is_file, parse_file_path
+from dynamo.client.public_names import warn_if_internal
 from dynamo.client.session import Session, with_cluster
 from dynamo.text.keys import LINK_S_MAX
 from dynamo.text.phrases import render_local_time
@@ -46,6 +47,7 @@ def command(session: Session, place: str, seconds: int, upload: bool) -> None:
     else:
         link = response.json()
         click.echo(link["url"])
+        warn_if_internal(link["url"], "put that name into the URL, which stays valid")
         if link["until"] is None:
             click.echo("The URL is valid as long as `access` is open.", err=True)
         else:

@@ -9,6 +9,7 @@ import click
 
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_list import node_url
+from dynamo.client.public_names import warn_if_internal
 from dynamo.client.roster import describe_absence, list_absent_evicted, list_nodes
 from dynamo.client.session import Session, with_cluster
 from dynamo.features.s3.commands.balancers import haproxy, nginx
@@ -134,6 +135,7 @@ def _print_client_config(session: Session, client: str, s3: str | None) -> None:
             session.print_response(response)
             return
         url = choose_url(session, endpoint)
+        warn_if_internal(url, "give their URL with --s3")
     key_id, _, secret = session.login.key.partition(".")
     key_id = key_id.replace("%2E", ".")
     token = ""
