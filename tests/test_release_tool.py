@@ -77,6 +77,17 @@ def test_a_tagged_release_has_only_what_was_committed(root: Path, tmp_path: Path
     assert "differs from v1.2.0" in mismatch
 
 
+@pytest.mark.parametrize("prefix", ["", "registry.test:5000/team/"])
+def test_the_packaged_chart_names_the_image_of_its_release(root: Path, prefix: str) -> None:
+    text = (release.ROOT / release.CHART / "values.yaml").read_text()
+    file = root / release.CHART / "values.yaml"
+    file.write_text(text)
+    release.pin_chart_image(root, prefix.rstrip("/"))
+    assert (
+        file.read_text() == text.replace("dynamo-node:latest", f"{prefix}dynamo-node:1.2.0") != text
+    )
+
+
 @pytest.mark.needs("sha256sum")
 def test_sha256sum_reads_the_checksums(tmp_path: Path) -> None:
     (tmp_path / "a.whl").write_text("a")

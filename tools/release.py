@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import hashlib
+import os
 import re
 import shlex
 import shutil
@@ -114,6 +115,15 @@ def check_arm64_wheels(sources: Path, scratch: Path) -> None:
         ) from None
 
 
+def pin_chart_image(sources: Path, registry: str) -> None:
+    """Make the release's image the chart's default. With `latest`, an upgrade replaces no pod."""
+    name = f"{CHART}/values.yaml"
+    line = _search(sources, name, r"^(image: .+)")
+    image = f"{registry}/dynamo-node:{read_version(sources)}".removeprefix("/")
+    text = (sources / name).read_text(encoding="utf-8")
+    (sources / name).write_text(text.replace(line, f"image: {image}"), encoding="utf-8")
+
+
 def build_packages(sources: Path, output: Path) -> Path:
     """Build the chart, the sdist, and from the sdist the wheel. Return the wheel."""
     run(["helm", "package", CHART, "--destination", output], sources)
@@ -155,6 +165,7 @@ def build_release(root: Path, tags: Sequence[str]) -> None:
         sources = Path(scratch, "sources")
         output = Path(scratch, "dist")
         copy_tracked_files(root, sources)
+        pin_chart_image(sources, os.environ.get("REGISTRY", ""))
         wheel = build_packages(sources, output)
         check_arm64_wheels(sources, Path(scratch, "arm64"))
         check_wheel(wheel, sources, Path(scratch, "environment"))

@@ -25,6 +25,8 @@ jobs:
           micromamba create --yes --prefix "$RUNNER_TEMP/helm" --channel conda-forge kubernetes-helm
           echo "$RUNNER_TEMP/helm/bin" >> "$GITHUB_PATH"
       - run: make release TAG="$GITHUB_REF_NAME"
+        env:
+          REGISTRY: ${{ vars.REGISTRY }}
       - uses: actions/upload-artifact@v4
         with:
           name: dist
@@ -59,7 +61,10 @@ jobs:
           REGISTRY_PASSWORD: ${{ secrets.REGISTRY_PASSWORD }}
         run: |
           printenv REGISTRY_PASSWORD | docker login "${REGISTRY%%/*}" --username "$REGISTRY_USER" --password-stdin
-          docker buildx build --platform linux/amd64,linux/arm64 --push --tag "$IMAGE" .
+          docker buildx build --platform linux/amd64,linux/arm64 --push --tag "$IMAGE" \
+            --label "org.opencontainers.image.version=${GITHUB_REF_NAME#v}" \
+            --label "org.opencontainers.image.revision=$GITHUB_SHA" \
+            --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" .
 
   # This comes last, so that no release names an image that does not exist.
   publish:
@@ -84,4 +89,4 @@ jobs:
           changelog=$GITHUB_SERVER_URL/$GH_REPO/blob/$GITHUB_REF_NAME/CHANGELOG.md
           (cd dist && sha256sum --check SHA256SUMS)
           gh release create "$GITHUB_REF_NAME" dist/* --verify-tag --title "$version" --notes \
-            "See the [changelog]($changelog). The image is \`$image\`. Give it to the chart with \`--set image=$image\`."
+            "See the [changelog]($changelog). The image is \`$image\`. With \`--reuse-values\`, give it to the chart with \`--set image=$image\`."
