@@ -21,9 +21,14 @@ COPY conf/container.yaml /etc/dynamo/node.yaml
 # _DYNAMO_CONTAINER enables the defaults of dynamo/config/container.py.
 ENV PATH=/opt/dynamo/bin:$PATH HOME=/data _DYNAMO_CONTAINER=1
 # Twisted writes its list of plugins here, because the node's user may not. A new volume takes the
-# mode of its folder, so that any user can write to it.
-RUN twistd --help > /dev/null \
+# mode of its folder, so that any user can write to it. COPY keeps the modes of the clone, which
+# depend on its umask.
+RUN twistd --help > /dev/null && chmod -R u=rwX,go=rX /etc/dynamo \
     && install --directory --owner=1000 --group=1000 --mode=1777 /data /secrets
+# The release workflow adds the version, the revision and the source.
+LABEL org.opencontainers.image.title="dynamo-node" \
+    org.opencontainers.image.description="A leaderless, S3-compatible object store" \
+    org.opencontainers.image.licenses="MIT"
 USER 1000:1000
 VOLUME /data
 EXPOSE 8001 9001 7001 7001/udp

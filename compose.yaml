@@ -29,7 +29,8 @@ services:
         test -s /secrets/cluster || head -c 32 /dev/urandom | base64 > /secrets/cluster
         chmod 600 /secrets/cluster
         sync /secrets/cluster /secrets
-    volumes: ["secrets:/secrets"]
+    # Without the second mount, each `down` would leave an anonymous volume.
+    volumes: ["secrets:/secrets", {type: tmpfs, target: /data}]
   n1:
     <<: *node
     hostname: n1

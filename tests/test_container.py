@@ -55,7 +55,7 @@ def test_the_nodes_in_compose_yaml_find_the_secret_that_was_made_for_them() -> N
     for service in SERVICES.values():
         assert "secrets:/secrets:ro" in service["volumes"]
         assert service["depends_on"] == {"secret": {"condition": "service_completed_successfully"}}
-    assert made["volumes"] == ["secrets:/secrets"]
+    assert made["volumes"] == ["secrets:/secrets", {"type": "tmpfs", "target": "/data"}]
 
 
 def test_one_service_builds_the_image_and_none_pulls_it() -> None:
@@ -117,3 +117,16 @@ def test_the_files_in_the_dockerfile_exist_and_are_sent_to_the_builder(line: str
     for name in line.split():
         assert (ROOT / name).exists()
         assert f"!{name.partition('/')[0]}" in sent
+
+
+@pytest.mark.parametrize(
+    "folder", [".", "conf/compose", "conf/compose/disks", "examples/application"]
+)
+def test_services_can_read_the_files_that_they_mount_from_the_clone(folder: str) -> None:
+    """With umask 077, only the owner of the clone and root can."""
+    for service in yaml.safe_load((ROOT / folder / "compose.yaml").read_text())[
+        "services"
+    ].values():
+        if any(str(volume).startswith(".") for volume in service["volumes"]):
+            assert (service["user"], service["cap_drop"]) == ("0:0", ["ALL"])
+            assert "DAC_OVERRIDE" in service["cap_add"]

@@ -88,7 +88,7 @@ def _download_wheels(folder: Path) -> None:
     options = ["--quiet", "--only-binary=:all:", version, f"--dest={folder}"]
     constraints = f"--constraint={ROOT / 'constraints.txt'}"
     pip = [sys.executable, "-m", "pip", "download", *options, constraints]
-    subprocess.run([*pip, *requirements, "setuptools"], check=True)
+    subprocess.run([*pip, *requirements, "dumb-init", "setuptools"], check=True)
 
 
 def make_haproxy_image(machine: Machine, image: str) -> None:

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.deploy.base_images import make_python_image
+from tests.deploy.clone import check_out
 from tests.deploy.machine import Machine
 from tests.support.prerequisites import require
 from tests.support.releases import RELEASES, Release
@@ -31,7 +32,7 @@ def images(tmp_path_factory) -> Iterator[Path]:
     with closing(Machine(folder)) as builder:
         if builder.attempt("podman image exists python:3.11-slim").returncode:
             make_python_image(builder)
-        builder.build_image()
+        builder.build_image("dynamo-node", check_out(builder))
     yield builder.storage
     if not kept_folder:
         shutil.rmtree(folder)

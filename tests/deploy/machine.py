@@ -12,8 +12,6 @@ from pathlib import Path
 from shlex import quote
 from typing import TypeVar
 
-from tests.support.launcher import ROOT
-
 T = TypeVar("T")
 
 DEADLINE_S = 600.0
@@ -190,7 +188,7 @@ class Machine:
         self._processes.append(process)
         return process
 
-    def build_image(self, tag: str = "dynamo-node", checkout: Path = ROOT) -> None:
+    def build_image(self, tag: str, checkout: Path) -> None:
         self.run(f"podman build --pull-never --tag {tag} .", checkout)
 
     def link_to(self, other: Machine, bridge: str) -> None:

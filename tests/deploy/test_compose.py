@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
 from pathlib import Path
 from secrets import token_hex
 
@@ -12,6 +11,7 @@ import pytest
 import yaml
 
 from tests.deploy.base_images import make_haproxy_image
+from tests.deploy.clone import check_out
 from tests.deploy.guides import read_blocks
 from tests.deploy.machine import S3, Machine
 from tests.deploy.writer import Writer
@@ -20,20 +20,6 @@ from tests.support.launcher import ROOT
 pytestmark = [pytest.mark.long, pytest.mark.needs("docker-compose")]
 
 GUIDE = "docs/guides/containers.md"
-SOURCES = (
-    *(".dockerignore", "Dockerfile", "LICENSE", "README.md", "compose.yaml", "constraints.txt"),
-    *("pyproject.toml", "setup.py", "conf", "dynamo", "examples", "twisted"),
-)
-
-
-def check_out(machine: Machine, source: Path = ROOT) -> Path:
-    """Put a release into the machine's clone. Like git, this keeps the files `.env`."""
-    clone = machine.folder / "clone"
-    shutil.rmtree(clone / "dynamo", ignore_errors=True)
-    clone.mkdir(exist_ok=True)
-    excluded = "--exclude=__pycache__ --exclude=.env"
-    machine.run(f"tar -c {excluded} {' '.join(SOURCES)} | tar -x -C {clone}", source)
-    return clone
 
 
 def fill_in(file: Path, **values: str) -> None:
@@ -159,6 +145,7 @@ def test_one_server_survives_the_loss_of_each_disk_in_turn(machine):
     folder, credentials = start_server(machine)
     stop, refill = read_blocks(GUIDE, "Replacing a disk")
     machine.until("curl --silent --fail store.example.com:8001/readyz")
+    assert machine.run("ps -C haproxy -o uid=").split() == ["0", "99"]
     with Writer(machine, "https://store.example.com:8001", credentials) as writer:
         for number in (1, 2, 3):
             disk = f"disk{number}"
@@ -179,6 +166,11 @@ def test_one_server_survives_the_loss_of_each_disk_in_turn(machine):
     user = re.match(r"DYNAMO_KEY=(\S+)", credentials)[1].replace(".", ":", 1)
     listing = machine.run(f"{S3} -u {user} --cacert ca.pem https://store.example.com:9001/", folder)
     assert "<Name>written</Name>" in listing
+    link = f"docker compose exec -e {credentials.split()[0]} disk1 dynamo link --upload written/a"
+    output = machine.run(link, folder)
+    assert "If they use store.example.com, put that name into the URL" in output
+    url = re.search(r"https://\S+", output)[0].replace("127.0.0.1", "store.example.com")
+    machine.run(f"curl --fail --cacert ca.pem -X PUT -d hello '{url}'", folder)
 
 
 @pytest.mark.repetition
@@ -197,17 +189,20 @@ def test_the_application_starts_after_its_bucket_and_key_exist(machine):
     machine.serve_docker_api()
     clone = check_out(machine)
     (start,) = read_blocks(GUIDE, "With an application")
-    machine.run(f"{start}export -p > {machine.folder}/variables", clone)
+    machine.run(start, clone)
     url = machine.until("curl --silent --fail localhost:8080/upload-url?name=a.txt")
     upload = f"curl --silent --fail -i -X PUT -d hello -H 'Origin: http://localhost:8080' '{url}'"
     headers = machine.run(upload).lower()
     assert "access-control-allow-origin: http://localhost:8080" in headers
     assert "x-amz-expiration" in headers
-    refusal = machine.attempt(f". ./variables; {S3} -u app:$APP_SECRET -X PUT localhost:9001/other")
-    assert "403" in refusal.stdout
     folder = clone / "examples/application"
-    compose = f". {machine.folder}/variables; docker compose"
-    log = machine.run(f"{compose} up --detach --force-recreate; docker compose logs apply", folder)
+    creation = f". ./.env; {S3} -u app:$APP_SECRET -X PUT localhost:9001/other"
+    assert "403" in machine.attempt(creation, folder).stdout
+    log = machine.run(
+        "docker compose up --detach --force-recreate; docker compose logs apply", folder
+    )
     assert "The cluster matches the file." in log
     (file,) = json.loads(machine.until("curl --silent --fail localhost:8080/files"))
     assert machine.run(f"curl --silent --fail '{file['url']}'") == "hello"
+    machine.run("docker compose down", folder)
+    assert machine.run("docker volume ls --quiet") == "application_store\n"

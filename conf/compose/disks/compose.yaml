@@ -59,3 +59,15 @@ services:
     restart: unless-stopped
     ports: ["8001:8001", "9001:9001"]
     volumes: ["./haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro"]
+    # After a clone with umask 027, the image's user 99 cannot read that file. So HAProxy starts as
+    # root, and then serves clients as user 99.
+    user: "0:0"
+    cap_drop: [ALL]
+    cap_add: [DAC_OVERRIDE, KILL, SETGID, SETUID]
+    command:
+      - sh
+      - -ec
+      - |
+        echo global > /dev/shm/user.cfg
+        if [ "$$(id -u)" = 0 ]; then printf 'uid 99\ngid 99\n' >> /dev/shm/user.cfg; fi
+        exec haproxy -W -db -f /usr/local/etc/haproxy/haproxy.cfg -f /dev/shm/user.cfg
