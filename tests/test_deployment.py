@@ -377,6 +377,12 @@ def test_each_api_has_an_ingress_whose_names_the_nodes_accept(
     assert resource["spec"]["tls"] == [{"hosts": ["*.b.test"], "secretName": "public"}]
 
 
+def test_the_manual_tells_ingress_nginx_to_keep_metadata() -> None:
+    """The chart cannot, because only the controller's ConfigMap has this setting."""
+    page = (CONF.parent / "docs/reference/proxies.md").read_text()
+    assert 'ignore-invalid-headers: "false"' in page
+
+
 def test_the_chart_has_the_current_alert_rules() -> None:
     copy = CHART / "files" / RULES.name
     assert copy.read_text() == RULES.read_text(), f"Run: cp {RULES} {copy}"

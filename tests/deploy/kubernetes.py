@@ -54,7 +54,7 @@ _API_PROBE = (
 _CLIENT_OPTIONS = "--kubeconfig=.kube/config --leader-elect=false --secure-port=0"
 _CONTROLLERS = (
     "statefulset,job,disruption,serviceaccount,garbagecollector,pvc-protection,"
-    "persistentvolume-binder"
+    "persistentvolume-binder,endpointslice"
 )
 
 _KUBECTL = """#!/bin/bash
@@ -155,5 +155,21 @@ def _make_volume(number: int) -> dict[str, Any]:
             "capacity": {"storage": "1Ti"},
             "accessModes": ["ReadWriteOnce"],
             "hostPath": {"path": f"/v{number}"},
+        },
+    }
+
+
+def make_resource_definition(group: str, version: str, kind: str) -> dict[str, object]:
+    """Return a stand-in for a controller's resource definition, which accepts any field."""
+    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    return {
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
+        "metadata": {"name": f"{kind.lower()}s.{group}"},
+        "spec": {
+            "group": group,
+            "scope": "Namespaced",
+            "names": {"kind": kind, "plural": f"{kind.lower()}s"},
+            "versions": [{"name": version, "served": True, "storage": True, "schema": schema}],
         },
     }

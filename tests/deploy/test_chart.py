@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import re
 import shutil
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import pytest
+import yaml
 
 from dynamo.client.failure import EXIT_WARNING
 from tests.deploy.guides import read_blocks
-from tests.deploy.kubernetes import Kubernetes
+from tests.deploy.kubernetes import Kubernetes, make_resource_definition
 from tests.deploy.machine import DEADLINE_S, S3, Machine, poll
+from tests.deploy.traefik import start_traefik
+from tests.support.launcher import ROOT
 from tests.support.releases import Release
 
 pytestmark = [pytest.mark.long, pytest.mark.repetition]
@@ -28,8 +32,8 @@ BOOTSTRAP = (
 StartCluster = Callable[[int], Kubernetes]
 
 
-def read_guide(heading: str) -> list[str]:
-    blocks = read_blocks("docs/guides/kubernetes.md", heading)
+def read_guide(heading: str, page: str = "docs/guides/kubernetes.md") -> list[str]:
+    blocks = read_blocks(page, heading)
     return [block.replace("REGISTRY/dynamo-node:TAG", "dynamo-node") for block in blocks]
 
 
@@ -183,7 +187,7 @@ def test_nodes_without_a_ring_can_be_scaled_down_and_get_an_ingress_and_monitori
     cluster.wait_for_log("store-?", "serves clients")
     run_notes(machine, machine.run(f"{UPGRADE} --set nodes=1 {BOOTSTRAP}"))
 
-    file, command = read_guide("Ingress")
+    *_, file, command = read_guide("Ingress")
     (machine.folder / "ingress.yaml").write_text(file)
     machine.run(command)
     assert len(cluster.get("ingress")["items"]) == 2
@@ -193,7 +197,8 @@ def test_nodes_without_a_ring_can_be_scaled_down_and_get_an_ingress_and_monitori
     curl = "curl --silent --fail --cacert ca.pem --connect-to ::store.default.svc:8001"
     machine.run(f"{curl} https://store.example.com/readyz")
 
-    cluster.create(*map(make_resource_definition, ("ServiceMonitor", "PrometheusRule")))
+    for kind in ("ServiceMonitor", "PrometheusRule"):
+        cluster.create(make_resource_definition("monitoring.coreos.com", "v1", kind))
     machine.until("kubectl get servicemonitors,prometheusrules")
     machine.run(read_guide("Monitoring")[0])
     (endpoint,) = cluster.get("servicemonitor/store")["spec"]["endpoints"]
@@ -203,20 +208,16 @@ def test_nodes_without_a_ring_can_be_scaled_down_and_get_an_ingress_and_monitori
     assert "dynamo_objects" in machine.run(f"{curl} --oauth2-bearer $({token}) {url}")
 
 
-def make_resource_definition(kind: str) -> dict[str, object]:
-    """Return a stand-in for a definition of the Prometheus Operator, which accepts any field."""
-    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
-    return {
-        "apiVersion": "apiextensions.k8s.io/v1",
-        "kind": "CustomResourceDefinition",
-        "metadata": {"name": f"{kind.lower()}s.monitoring.coreos.com"},
-        "spec": {
-            "group": "monitoring.coreos.com",
-            "scope": "Namespaced",
-            "names": {"kind": kind, "plural": f"{kind.lower()}s"},
-            "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
-        },
-    }
+@pytest.mark.needs("traefik")
+def test_s3_works_through_traefik(machine: Machine, start_cluster: StartCluster) -> None:
+    cluster = start_cluster(1)
+    run_notes(machine, install(machine, f"--set nodes=1 {BOOTSTRAP}"))
+    traefik_values, trust_nodes, file, upgrade = read_guide("Ingress")
+    start_traefik(cluster, yaml.safe_load(traefik_values)["additionalArguments"])
+    (machine.folder / "ingress.yaml").write_text(file)
+    machine.run(trust_nodes + upgrade)
+    machine.until("curl --fail --cacert site.pem https://store.example.com/readyz", seconds=120)
+    machine.run(f"{sys.executable} -m tests.deploy.traefik {machine.folder}/site.pem", ROOT)
 
 
 def test_a_single_node_runs_with_assigned_ids_a_read_only_root_and_several_volumes(
@@ -244,7 +245,7 @@ def test_a_parent_chart_can_wait_for_an_application_that_needs_its_key(
     cluster = start_cluster(1)
     shop = machine.folder / "shop"
     shutil.copytree(machine.folder / "conf/helm/dynamo", shop / "charts/dynamo")
-    dependency, values = read_guide("Inside another chart")
+    dependency, values = read_guide("Inside another chart", "docs/reference/deployments.md")
     (shop / "Chart.yaml").write_text(f"apiVersion: v2\nname: shop\nversion: 1.0.0\n{dependency}")
     (shop / "values.yaml").write_text(values)
     (shop / "templates").mkdir()

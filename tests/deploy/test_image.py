@@ -15,6 +15,7 @@ from tests.support.random_seeds import repetition
 pytestmark = pytest.mark.long
 
 GUIDE = "docs/guides/containers.md"
+REFERENCE = ROOT / "docs/reference/deployments.md"
 START, LOG_IN = read_blocks(GUIDE, "Single container")
 QUICK_START = START.replace(" dynamo-node", " -e DYNAMO_LIMITS_SHUTDOWN_DELAY=0 dynamo-node")
 AS_APP = f"{S3} -u app:change-this-secret"
@@ -149,7 +150,7 @@ def test_the_advice_to_run_a_command_beside_a_stopped_node(machine):
     machine.run(QUICK_START)
     wait_until_ready(machine)
     machine.run("docker stop store")
-    beside = re.search(r"`(docker run --rm .*?) COMMAND`", (ROOT / GUIDE).read_text())[1]
+    beside = re.search(r"`(docker run --rm .*?) COMMAND`", REFERENCE.read_text())[1]
     machine.run(f"{beside} rm -r /data/store; docker start store; docker wait store")
     (advice,) = re.findall(r"`(touch .*?)`", machine.run("docker logs store"))
     machine.run(f"{beside} {advice}; docker start store")
