@@ -3,7 +3,7 @@
 - `coordinator`: `put`, `get`, `delete` and `list`; `requests` has their arguments and results
 - `extension_points`: the interfaces that features implement
 - `replicas`: quorum access to records, by `writes`, `replication`, `reads`, `read_repair`, `scans`
-- `replica_selector`, `issuer_affinity`: which replicas a request uses first
+- `replica_selector`, `replica_lag`, `issuer_affinity`: which replicas a request uses first
 - `listing`, `skipping_scan`: the pages of a listing, and skipping deleted keys
 - `file_scan`: skipping the deleted versions of one file
 - `timestamp_reads`, `catch_up_reads`, `client_retries`: the reads that precede a write

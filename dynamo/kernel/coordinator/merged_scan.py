@@ -5,14 +5,17 @@ a row is decoded once. Only rows that differ are all decoded and merged.
 
 A record that is corrupt on one node is read from its other replicas. If that fails too, the key is
 listed as unreadable.
+
+Records that differ are reported to a `ScanObserver`. A missing row is normal on a node that does
+not own the key, so it is only reported for *samples*: the first keys after each further request.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from itertools import chain
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import attrs
 from twisted.internet.defer import Deferred, DeferredList, FirstError, gatherResults
@@ -33,8 +36,22 @@ MERGE_BATCH = 256
 """Keys merged before yielding to the reactor."""
 READ_CONCURRENCY = 32
 """Concurrency of one listing's quorum reads of corrupt records."""
+SAMPLE_KEYS = 2
+"""Keys sampled after each further request: enough for a file's null version and its newest one."""
+SAMPLE_KEYS_AFTER_STALE = 1024
+"""Keys sampled after a sample has shown a stale owner."""
 
 T = TypeVar("T")
+
+
+class ScanObserver(Protocol):
+    """Ends a scan that other nodes could serve with less work. `_NodeChoice` implements it."""
+
+    def note_copies(self, key: bytes, record: Record, copies: Mapping[str, Record]) -> bool:
+        """Compare each node's copy with the merged record. Return True if an owner's is stale."""
+
+    def check_nodes(self) -> None:
+        """Raise an exception if the scan should restart instead of sending a further request."""
 
 
 @attrs.define(eq=False)
@@ -50,6 +67,8 @@ class MergedScan:
     scans: list[NodeScan]
     read_record: Callable[[bytes], Coroutine[Any, Any, Record]]
     """Performs a quorum read of a key whose record is corrupt on a scanned node."""
+
+    observer: ScanObserver
 
     copies: list[tuple[bytes, Record, dict[str, Record]]] | None = None
     """If set, collects (key, merged record, record by node) for every key scanned."""
@@ -69,6 +88,8 @@ class MergedScan:
     _disputed_keys: set[bytes] = attrs.field(factory=set)
     """The keys, not yet merged, whose rows differ or are corrupt."""
 
+    _samples_left: int = 0
+
     @property
     def nodes(self) -> tuple[str, ...]:
         return tuple(scan.node for scan in self.scans)
@@ -81,17 +102,23 @@ class MergedScan:
             await yield_to_reactor(self.clock)
         if not self._batch:
             while drained_scans := [s for s in self.scans if s.unfetched and not s.entries]:
+                if self._runs:
+                    self._prepare_further_request()
                 for corrupt_keys in await _run_on_all(drained_scans, NodeScan.fetch):
                     self._disputed_keys.update(corrupt_keys)
             self._take_batch()
             if not self._batch:
                 return None
         key, row = self._batch.popleft()
-        if self.copies is None and key not in self._disputed_keys:
+        if self.copies is None and not self._samples_left and key not in self._disputed_keys:
             record = decode_scanned(row)
             if record is not None and len(record.versions) < 2:
                 return key, record
         return key, await self._merge(key)
+
+    def _prepare_further_request(self) -> None:
+        self.observer.check_nodes()
+        self._samples_left = max(self._samples_left, SAMPLE_KEYS)
 
     def _take_batch(self) -> None:
         """Take the nodes' rows, up to where the first of them needs another fetch."""
@@ -113,9 +140,13 @@ class MergedScan:
         record = EMPTY
         copies = {}
         is_corrupt = False
+        may_be_stale = False
+        is_sample = self._samples_left > 0
+        self._samples_left -= is_sample
         for scan, run in zip(self.scans, self._runs, strict=True):
             count = count_through(run, key)
             if not count or run[count - 1][0] != key:
+                may_be_stale = may_be_stale or is_sample or self.first_request.file
                 continue
             copy = decode_scanned(run[count - 1][1])
             if copy is None:
@@ -126,9 +157,14 @@ class MergedScan:
                 record = copy
             elif not record.has_same_versions(copy):
                 record = record.merge(copy, latest=self.quorum.keeps_latest)
+                may_be_stale = True
             is_corrupt = is_corrupt or key in scan.corrupt_keys
         if is_corrupt:
             record = await self._reread_corrupt_key(key)
+        elif may_be_stale:
+            all_copies = dict.fromkeys(self.nodes, EMPTY) | copies
+            if self.observer.note_copies(key, record, all_copies) and is_sample:
+                self._samples_left = SAMPLE_KEYS_AFTER_STALE
         if self.quorum.keeps_latest:
             record = record.newest()
         if self.copies is not None and record is not UNREADABLE:
@@ -182,6 +218,7 @@ class MergedScan:
         self, op: peer_messages.FindDeadRange
     ) -> list[peer_messages.DeadRangeReply]:
         """Send a request to all scanned nodes. If one fails, the scan restarts without it."""
+        self._prepare_further_request()
         return await _run_on_all(self.scans, lambda scan: scan.send(op, is_long=True))
 
 

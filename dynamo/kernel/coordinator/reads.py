@@ -1,9 +1,9 @@
 """Quorum reads: query R replicas for a key and merge their records.
 
-The local replica is read first. One replica returns content, and the others only metadata. Slow or
-failed requests are hedged with the next replica (`replica_selector`). Content that is missing after
-the merge is fetched last. While the local disk is slow, content comes from the key's first owner in
-this zone, so that each node's page cache holds different files.
+The local replica is read first, unless it lags. One replica returns content, and the others only
+metadata. Slow or failed requests are hedged with the next replica (`replica_selector`). Content
+that is missing after the merge is fetched last. While the local disk is slow, content comes from
+the key's first owner in this zone, so that each node's page cache holds different files.
 
 A replica that awaits hints or has lost data counts towards R only together with the nodes that hold
 its missing writes (`ReadTally`). If one of those has just failed, the read is *blocked*, and is
@@ -21,7 +21,9 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, NotReady, PeerUnreachable, QuorumNotMet
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
+from dynamo.kernel.coordinator.replica_lag import LaggingHosts
 from dynamo.kernel.coordinator.replication import WRITE_HEDGE_DELAY_S, ReplicationContext
+from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.record import EMPTY, Record, RecordId, Version
 from dynamo.kernel.quorum.counting import NO_NODES, ReadTally, Verdict
 from dynamo.kernel.quorum.retry_budget import INTERVAL_MIN_S
@@ -188,20 +190,21 @@ class QuorumRead(ScatterGather[str, peer_messages.ReadReply]):
     def _rank_replicas(self, preference: PreferenceList) -> list[str]:
         """Order the replicas by the cost of querying them.
 
-        The local replica comes first unless it is catching up. Temporary replicas
+        Current replicas come first, beginning with the local one. Temporary replicas
         (`QuorumOptions.permanent_n`) may lack the file, and come last.
         """
         replication = self._replication
         selector = replication.selector
         local_name = replication.view.name
         names = selector.rank(preference.names_in_ring)
-        if local_name in names and self._members_awaited():
-            slow_names = selector.find_slow(names)
-            names.sort(key=lambda name: (name in slow_names, name == local_name))
         if self._quorum.r > 1 and replication.records.preloader.is_needed:
             primary = next(filter(selector.is_in_own_zone, preference.names_in_ring), None)
             if primary not in selector.find_slow(names):
                 names.sort(key=lambda name: name != primary)  # The first node returns the content.
+        lagging = replication.lag.find_lagging()
+        if local_name in names and self._members_awaited():
+            lagging = LaggingHosts(lagging.backlogged, (host_of(local_name), *lagging.dependent))
+        selector.prefer_current(names, lagging)
         if temporary_owners := preference.owners[self._quorum.permanent_n :]:
             names.sort(key=temporary_owners.__contains__)
         return names
@@ -243,6 +246,9 @@ class QuorumRead(ScatterGather[str, peer_messages.ReadReply]):
         are_equal = True
         for copy in tally.records.values():
             are_equal = are_equal and (copy is record or copy.has_same_versions(record))
+        if not are_equal:
+            n = self._quorum.permanent_n
+            self._replication.lag.note_copies(self._record_id, n, record, tally.records)
         return ReplicaResponses(record, counted_names, dict(tally.records), are_equal)
 
     def unresponsive_replicas(self) -> list[str]:
@@ -375,6 +381,7 @@ class QuorumRead(ScatterGather[str, peer_messages.ReadReply]):
         self._replication.metrics.operation_ended("read", "ok")
         self.tally.add_response(name, response.record, response.awaiting)
         if response.awaiting and not self.is_over:
+            self._replication.lag.note_dependencies(name, response.awaiting)
             self._query_hint_holders(response.awaiting)
 
     def on_error(self, name: str, error: BaseException) -> None:

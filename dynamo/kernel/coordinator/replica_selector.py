@@ -1,4 +1,4 @@
-"""Orders replicas by health, latency and zone.
+"""Orders replicas by health, latency, lag and zone.
 
 A peer is *slow* if a request to it would probably be hedged with another candidate. The others
 count as equally fast, so that noise sends no traffic to other zones.
@@ -12,6 +12,7 @@ from enum import IntEnum
 import attrs
 from twisted.internet.interfaces import IReactorTime
 
+from dynamo.kernel.coordinator.replica_lag import NO_LAG, LaggingHosts
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.quorum.hedging import JITTER_S, overdue_after_s
@@ -58,6 +59,30 @@ class ReplicaSelector:
                 )
                 ranks[name] = (tier, not view.replica(name).is_batching)
         return sorted(ranks, key=ranks.__getitem__)
+
+    def prefer_current(self, names: list[str], lagging: LaggingHosts) -> None:
+        """Move lagging nodes behind the other ranked ones, for a read of one file.
+
+        They stay ahead of slow peers, because a stale record costs only one more round trip.
+        """
+        if lagging is NO_LAG:
+            return
+        slow_names = self.find_slow(names)
+        names.sort(
+            key=lambda name: (
+                name in slow_names,
+                host_of(name) in lagging.backlogged,
+                host_of(name) in lagging.dependent,
+            )
+        )
+
+    def rank_costly_hosts(self, names: Iterable[str], lagging: LaggingHosts) -> tuple[str, ...]:
+        """Return the hosts that a listing should leave out, the costliest first.
+
+        A backlog is worse than slowness, because the listing may have to merge all of it.
+        """
+        slow_hosts = map(host_of, self.find_slow_host(names))
+        return tuple(dict.fromkeys((*lagging.backlogged, *slow_hosts, *lagging.dependent)))
 
     def is_in_own_zone(self, name: str) -> bool:
         zones = self._view.ring.zone_by_member

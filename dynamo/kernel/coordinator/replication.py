@@ -26,6 +26,7 @@ from dynamo.kernel.coordinator.bodies.chunk_fan_out import STRAGGLER_WAIT_S, Chu
 from dynamo.kernel.coordinator.issuer_affinity import IssuerAffinity
 from dynamo.kernel.coordinator.preference_cache import PreferenceCache
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
+from dynamo.kernel.coordinator.replica_lag import LagTracker
 from dynamo.kernel.coordinator.replica_selector import ReplicaSelector
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.metrics import Metrics
@@ -70,6 +71,7 @@ class ReplicationContext:
     earlier requests have finished."""
     preferences: PreferenceCache = attrs.field(init=False)
     selector: ReplicaSelector = attrs.field(init=False)
+    lag: LagTracker = attrs.field(init=False)
     read_timer: HedgeTimer = attrs.field(init=False)
     write_timer: HedgeTimer = attrs.field(init=False)
     fallback_timer: HedgeTimer = attrs.field(init=False)
@@ -78,6 +80,7 @@ class ReplicationContext:
     def __attrs_post_init__(self) -> None:
         self.preferences = PreferenceCache(self.view)
         self.selector = ReplicaSelector(self.view, self.clock)
+        self.lag = LagTracker(self.view, self.clock, self.stamps, self.records.hints)
         self.read_timer = HedgeTimer(self.clock, JITTER_S, self.selector)
         self.write_timer = HedgeTimer(self.clock, WRITE_HEDGE_DELAY_S, self.selector, DISK_COST)
         self.fallback_timer = HedgeTimer(

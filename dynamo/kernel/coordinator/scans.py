@@ -3,12 +3,15 @@
 A scan queries enough nodes to get R responses for every partition and merges their sorted results,
 so a key is listed if a read would find it. A node that still awaits hints counts only together with
 the nodes that store them.
+
+Hosts that lag or are slow are left out if the other owners suffice. A scan that discovers a backlog
+restarts without that host.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from math import ceil, sqrt
 from typing import Any, TypeVar
 
@@ -22,6 +25,8 @@ from dynamo.kernel.coordinator.merged_scan import MergedScan
 from dynamo.kernel.coordinator.node_scan import HintsPending, NodeScan, NodeUnusable
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.reads import ReadCoordinator
+from dynamo.kernel.coordinator.replica_lag import STALE_RECORDS_MIN
+from dynamo.kernel.hosts import host_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.ring.preference_list import covering_nodes
@@ -35,12 +40,53 @@ FETCH_TIMEOUT_S = 2.0
 RETRY_FOR_S = 1.0
 """Time after which a listing fails if too few nodes are available."""
 
+COSTLY_HOSTS_MAX = 3
+"""The hosts that a listing tries to leave out. Each try computes a covering set."""
+
+RESTART_BACKOFF = 4
+"""The factor by which each further restart needs more stale records. If restarts do not help, they
+thus repeat a bounded share of the work."""
+
 T = TypeVar("T")
+
+
+class _BacklogFound(Exception):
+    """Raised if a scan should restart, because it can do without a host with many stale records."""
+
+
+@attrs.define(eq=False)
+class _NodeChoice:
+    """Reconsiders the nodes of one attempt of a scan as it finds stale records."""
+
+    _scanner: Scanner
+    _quorum: QuorumOptions
+    _first_request: peer_messages.Scan
+    _avoided_nodes: frozenset[str]
+    _stale_limit: int
+    _stale_counts: dict[str, int] = attrs.field(factory=dict)
+
+    def note_copies(self, key: bytes, record: Record, copies: Mapping[str, Record]) -> bool:
+        lag = self._scanner.reader.replication.lag
+        record_id = (self._first_request.bucket_id, key)
+        stale_hosts = lag.note_copies(record_id, self._quorum.permanent_n, record, copies)
+        for host in stale_hosts:
+            self._stale_counts[host] = self._stale_counts.get(host, 0) + 1
+        return bool(stale_hosts)
+
+    def check_nodes(self) -> None:
+        counts = self._stale_counts
+        host = max(counts, key=counts.__getitem__, default=None)
+        if host is None or counts[host] < self._stale_limit:
+            return
+        self._scanner.reader.replication.lag.note_backlog(host)
+        nodes = self._scanner.find_cover(self._quorum, self._avoided_nodes, self._first_request)
+        if nodes is not None and host not in map(host_of, nodes):
+            raise _BacklogFound
 
 
 @attrs.define(eq=False)
 class Scanner:
-    """Chooses the nodes for a bucket scan, and restarts the scan when one of them fails."""
+    """Chooses the nodes for a bucket scan, and restarts the scan when one fails or lags."""
 
     view: ClusterView
     clock: IReactorTime
@@ -57,7 +103,7 @@ class Scanner:
     ) -> T:
         """Run a quorum scan, pass it to `consume`, and return the callback's result.
 
-        `first_request` goes to each node. If a node fails, the scan and the callback restart.
+        `first_request` goes to each node. If one fails or lags, the scan and the callback restart.
         Keys with too few readable replicas yield `UNREADABLE`. Raises `QuorumNotMet`.
         """
         limit = self._initial_keys_per_node(quorum, first_request)
@@ -73,8 +119,9 @@ class Scanner:
         hint_holders: set[str] = set()
         started_at = self.clock.seconds()
         retry_for_s = min(quorum.timeout, RETRY_FOR_S)
+        stale_limit = STALE_RECORDS_MIN
         while True:
-            nodes = self._find_cover(quorum, frozenset(avoided_nodes), first_request)
+            nodes = self.find_cover(quorum, frozenset(avoided_nodes), first_request)
             if nodes is None:
                 if not avoided_nodes or self.clock.seconds() >= started_at + retry_for_s:
                     names = ", ".join(sorted(avoided_nodes))
@@ -88,17 +135,25 @@ class Scanner:
                 continue
             hint_nodes = tuple(sorted(hint_holders - avoided_nodes - set(nodes)))
             scans = self._make_scans(quorum, nodes, hint_nodes, first_request)
+            choice = _NodeChoice(self, quorum, first_request, frozenset(avoided_nodes), stale_limit)
+            merged_scan = MergedScan(
+                self.view, self.clock, quorum, first_request, scans, read_record, choice
+            )
             try:
-                return await consume(
-                    MergedScan(self.view, self.clock, quorum, first_request, scans, read_record)
-                )
+                return await consume(merged_scan)
+            except _BacklogFound:
+                stale_limit *= RESTART_BACKOFF
+                hint_holders.clear()  # The nodes name them again, unless the hints have arrived.
             except NodeUnusable as error:
                 avoided_nodes.add(error.node)
                 if error.is_slow:  # It may only be busy. Try it again if no other node can help.
                     retry_for_s = max(retry_for_s, quorum.timeout - FETCH_TIMEOUT_S)
             except HintsPending as pending_hints:
                 # The node counts only together with those that keep hints for it, so they are asked
-                # as well. Leaving the node out would lose the keys that only it has.
+                # as well. It may have the only copy of a key, so only other owners may replace it.
+                self.reader.replication.lag.note_dependencies(
+                    pending_hints.node, pending_hints.names
+                )
                 if pending_hints.names & avoided_nodes:
                     avoided_nodes.add(pending_hints.node)
                     # The node counts again as soon as it learns that the other one is down.
@@ -113,7 +168,7 @@ class Scanner:
         expected_keys = limit * quorum.listing_n / max(len(self.view.ring.members), 1)
         return min(limit, ceil(expected_keys + MARGIN_SIGMAS * sqrt(expected_keys)) + 1)
 
-    def _find_cover(
+    def find_cover(
         self,
         quorum: QuorumOptions,
         avoided_nodes: frozenset[str],
@@ -126,24 +181,27 @@ class Scanner:
         ring = self.view.ring
         view = self.view
         selector = self.reader.replication.selector
+        lagging = self.reader.replication.lag.find_lagging()
         rankings = []
         if first_request.file:
             rankings = [ring.ranking(ring.partition(first_request.bucket_id, first_request.prefix))]
             if not avoided_nodes:  # Fast path.
                 owners = [*filter(view.is_healthy, rankings[0][: quorum.listing_n])]
                 if len(owners) >= quorum.r:
-                    return tuple(selector.rank(owners)[: quorum.r])
+                    owners = selector.rank(owners)
+                    selector.prefer_current(owners, lagging)
+                    return tuple(owners[: quorum.r])
         names = [m.name for m in ring.members]
         healthy = frozenset([name for name in names if view.is_healthy(name)])
         live = healthy.union([name for name in names if view.is_suspected(name)]) - avoided_nodes
         failed = healthy & avoided_nodes
         healthy = healthy - avoided_nodes
         if rankings:
-            return self._compute_cover(quorum, rankings, healthy, healthy, live, failed)
-        fast = healthy.difference(selector.find_slow_host(names))
+            return self._compute_cover(quorum, rankings, healthy, live, failed)
+        costly_hosts = selector.rank_costly_hosts(names, lagging)[:COSTLY_HOSTS_MAX]
         cache_key = (
             ring.version,
-            fast,
+            costly_hosts,
             healthy,
             live,
             failed,
@@ -153,16 +211,37 @@ class Scanner:
         )
         if cache_key not in self._covers:
             rankings = [ring.ranking(p) for p in range(ring.partitions)]
-            self._covers[cache_key] = self._compute_cover(
-                quorum, rankings, fast, healthy, live, failed
-            )
+            cover = self._compute_cover_without(costly_hosts, quorum, rankings, healthy)
+            cover = cover or self._compute_cover(quorum, rankings, healthy, live, failed)
+            self._covers[cache_key] = cover
         return self._covers[cache_key]
+
+    def _compute_cover_without(
+        self,
+        hosts: Sequence[str],
+        quorum: QuorumOptions,
+        rankings: Sequence[Sequence[str]],
+        healthy: frozenset[str],
+    ) -> tuple[str, ...] | None:
+        """Leave out each of `hosts` in turn, if every partition keeps R healthy owners.
+
+        Return a covering set of those owners, or None if no host can be left out.
+        """
+        best_cover = None
+        for host in hosts:
+            names = healthy.difference(self.view.ring.members_of(host))
+            cover = covering_nodes(
+                rankings, quorum.listing_n, quorum.r, names.__contains__, True, self.view.name
+            )
+            if cover is not None:
+                best_cover = cover
+                healthy = names
+        return best_cover
 
     def _compute_cover(
         self,
         quorum: QuorumOptions,
         rankings: Sequence[Sequence[str]],
-        fast: frozenset[str],
         healthy: frozenset[str],
         live: frozenset[str],
         failed: frozenset[str],
@@ -170,9 +249,8 @@ class Scanner:
         """Compute a covering set of nodes for these partitions, or return None.
 
         `live` are the nodes that may be up; `failed` are healthy nodes that failed this listing.
-        `fast` are the healthy ones without a slow host.
         """
-        candidates = ((fast, True), (healthy, True), (live, True), (live | failed, quorum.strict))
+        candidates = ((healthy, True), (live, True), (live | failed, quorum.strict))
         for names, strict in dict.fromkeys(candidates):
             is_usable = names.__contains__
             local_name = self.view.name

@@ -35,6 +35,9 @@ def an_owner_is_back_before_its_hints(s, a, b):
     s.put("k", "x", at=b)
     s.up(a)
     expect(s.names(a, r=1), ["k"])
+    for other in sorted({"n1", "n2", "n3"} - {a}):  # A wrong guess makes the listing scan `a`.
+        s.world.node(a).coordinator.replicas.replication.lag.note_backlog(other)
+    expect(s.names(a, r=1), ["k"])
     expect(read_while_silent(s, a, "", 0.5, r=1), ["x"])
 
 
