@@ -171,6 +171,23 @@ def test_a_write_into_a_cached_range_is_listed(small_batches, history, key, reco
     assert listed(cluster) == [key.partition("\0")[0], "t/z"]
 
 
+@pytest.mark.parametrize("key", ["k", "k" * 469, "k" * 470, "k" * 600], ids=len)
+def test_handoff_of_a_marker_cuts_a_cached_range_if_the_file_has_other_records(key):
+    cluster = TestCluster(4, partitions=1)
+    owner, down, _, fallback = cluster.ranking(key)
+    records = cluster.nodes[fallback].records
+    bucket_id = records.buckets.get("b").bucket_id
+    held = [(owner, "alone", 6, MARKER), (owner, key, 6, MARKER), (down, key, 5, FILE)]
+    for target, file, stamp, record in held:
+        raw_key = version_key(file, stamp).encode()
+        cluster.wait(records.store_fallback(target, bucket_id, raw_key, record))
+    records.dead_ranges.add(bucket_id, DeadRule.MARKER_ON_TOP, b"", b"z")
+    cluster.cut(down)
+    cluster.hand_off()
+    position = records.dead_ranges.skip(bucket_id, DeadRule.MARKER_ON_TOP, b"")
+    assert position == position_before(key.encode())
+
+
 @pytest.mark.parametrize("history", ["tombstone", "marker"])
 def test_a_corrupt_record_is_not_skipped(small_batches, history):
     cluster = populated(history)

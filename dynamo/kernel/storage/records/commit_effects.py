@@ -46,7 +46,7 @@ class CommitEffects(msgspec.Struct):
     """Changed owned records, for the commit hooks."""
 
     unindexed_changes: list[RecordChange] = []
-    """Changes that `record_changes` omits: of fallback replicas, and of rows that stay corrupt."""
+    """Other changes that may end a dead range: of fallback replicas and rows that stay corrupt."""
 
     is_pulled: bool = False
     """True if the records come from a partition transfer or disk recovery."""

@@ -19,6 +19,7 @@ from collections.abc import Container
 import msgspec
 
 from dynamo.errors import Corrupt
+from dynamo.kernel.model.folders import AFTER_COLOCATED
 from dynamo.kernel.model.formats.fragments import content_id
 from dynamo.kernel.model.receipts import (
     FragmentReceipt,
@@ -295,6 +296,12 @@ def write_row(
     update_references(txn, effects, old, new)
 
 
+def _may_have_file(txn: Transaction, bucket_id: bytes, key: bytes) -> bool:
+    """Return False only if no table has any record of the file to which `key` belongs."""
+    row = row_keys.row_key(bucket_id, key.partition(b"\0")[0])
+    return any(next(txn.scan(table, row, row + AFTER_COLOCATED), None) for table in TABLES)
+
+
 def _update_indexes(
     txn: Transaction,
     effects: CommitEffects,
@@ -309,7 +316,10 @@ def _update_indexes(
     `old` is None if the row was corrupt. Its size is not known then, so a recount is due.
     """
     if table != RECORDS:
-        effects.unindexed_changes.append((bucket_id, key, old, new))
+        # Handoff drops many delete markers. Each would split a cached dead range, although an
+        # absent file is dead by every rule.
+        if new is not EMPTY or _may_have_file(txn, bucket_id, key):
+            effects.unindexed_changes.append((bucket_id, key, old, new))
         return
     key_index.update_index(effects, bucket_id, key, old, new)
     effects.record_changes.append((bucket_id, key, old, new))
