@@ -47,8 +47,12 @@ OPTIONS = {
     "single_writes": 0.4,
     "sizes": 0.5,
     "keys": 0.5,
+    "random_preference": 0.5,
 }
 """The features that last for a whole run. With `single_writes`, a bucket has `w: 1`."""
+
+INDEPENDENT_OPTIONS = ("random_preference",)
+"""The options that are drawn from a stream of their own, and change nothing else in a plan."""
 
 PRESETS = {
     "operator": ("commands", "disks", "codes"),
@@ -76,7 +80,7 @@ DIAGNOSIS_SHAPES = {(4, 0): 2, (4, 1): 1, (5, 0): 2, (5, 1): 1, (6, 0): 3}
 
 def draw(seed: int, preset: str = "") -> Plan:
     rng = Random(f"{seed}:combined:{preset}")
-    features = PRESETS[preset] if preset else _draw_features(rng)
+    features = PRESETS[preset] if preset else _draw_features(rng) + _draw_independent(seed)
     host_count, multi_disk_count = _draw_shape(rng, features)
     hosts = [f"n{number}" for number in range(1, host_count + 1)]
     disks = {
@@ -112,9 +116,19 @@ def draw(seed: int, preset: str = "") -> Plan:
 
 def _draw_features(rng: Random) -> tuple[str, ...]:
     while True:
-        features = [name for name, odds in (INCIDENTS | OPTIONS).items() if rng.random() < odds]
+        features = [
+            name
+            for name, odds in (INCIDENTS | OPTIONS).items()
+            if name not in INDEPENDENT_OPTIONS and rng.random() < odds
+        ]
         if len(INCIDENTS.keys() & features) >= 2:
             return tuple(dict.fromkeys(features + ["codes"] * ("hasty_leave" in features)))
+
+
+def _draw_independent(seed: int) -> tuple[str, ...]:
+    return tuple(
+        name for name in INDEPENDENT_OPTIONS if Random(f"{seed}:{name}").random() < OPTIONS[name]
+    )
 
 
 def _draw_shape(rng: Random, features: Collection[str]) -> tuple[int, int]:

@@ -36,6 +36,7 @@ from dynamo.sim.world.disk import SimulatedDrive
 from dynamo.sim.world.message_text import CLUSTER
 from dynamo.sim.world.network import Machine, Network
 from dynamo.sim.world.open_node import InspectableNode
+from dynamo.sim.world.random_lag import RandomLagTracker
 from dynamo.sim.world.reactor import Reactor, ThreadScheduler, current_machine
 from dynamo.sim.world.schedule import START_S, VirtualTimeScheduler, WallClock
 from dynamo.sim.world.tcp_pipe import FIN
@@ -80,6 +81,9 @@ class World:
     trace lines, from the start if `traced`. A host may grow to `processes_max` processes. See
     `Plan` for the remaining arguments.
     """
+
+    has_random_preference = False
+    """True if the nodes that start from now on guess at random which hosts lag."""
 
     def __init__(
         self,
@@ -261,6 +265,10 @@ class World:
             bodies = node.coordinator.bodies
             bodies.inline_max = self._chunk_bytes - 1
             bodies.chunk_bytes = self._chunk_bytes
+        if self.has_random_preference:
+            replication = node.coordinator.replicas.replication
+            lag_rng = Random(f"{self.seed}:preference:{name}:{host.start_count}")
+            replication.lag = RandomLagTracker(replication, lag_rng)
         return True
 
     def _stop_departed(self, name: str, node: InspectableNode) -> None:

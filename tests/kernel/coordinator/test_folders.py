@@ -10,11 +10,12 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from dynamo.kernel.coordinator import listing, node_scan, skipping_scan
+from dynamo.kernel.coordinator import listing, node_scan, scans, skipping_scan
 from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.record import Record, make_draft
 from dynamo.kernel.replica import dead_range_search, scanning
 from dynamo.kernel.wire.peer_messages import Scan
+from dynamo.sim.world.random_lag import RandomLagTracker
 from tests.kernel.coordinator.test_listing import oracle, page, whole
 from tests.kernel.rebalance.test_ownership_transfer import count
 from tests.support.cluster import TestCluster
@@ -125,6 +126,11 @@ def test_listings_are_those_of_a_model_while_replicas_disagree(
         monkeypatch.setattr(skipping_scan, "UNLISTED_MIN", 0)  # Search at every record.
         monkeypatch.setattr(listing, "UNLISTED_MIN", 1)
     story = Story(seed)
+    if seed % 6 >= 3:
+        monkeypatch.setattr(scans, "STALE_RECORDS_MIN", 1)  # Restart at the first stale record.
+        for name, node in story.cluster.nodes.items():
+            replication = node.coordinator.replicas.replication
+            replication.lag = RandomLagTracker(replication, Random(f"{seed}:{name}"))
     for stage, versioning in enumerate(("", "Enabled", "Suspended", "Enabled")):
         story.switch(versioning)
         for _ in range(3):
