@@ -174,7 +174,7 @@ def _format_counts(tally: InvariantTally, flag: str) -> Iterable[str]:
 
 def _invariant_names(flag: str) -> tuple[str, ...]:
     if flag not in REPLICATION_FLAGS:
-        return combined_run.INVARIANTS + ("I30",) * (flag == "--diagnosis")
+        return combined_run.INVARIANTS + ("I30",) * (flag == "--diagnosis") + ("I34",) * (not flag)
     return tuple(name for name, invariant in INVARIANTS.items() if not invariant.needs_combined_run)
 
 

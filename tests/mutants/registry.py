@@ -24,6 +24,7 @@ from functools import partial
 from tests.mutants import (
     of_antientropy,
     of_buckets,
+    of_clocks,
     of_conditional_writes,
     of_disks,
     of_dots,
@@ -63,6 +64,7 @@ _MODULES = (
     of_buckets,
     of_members,
     of_rings,
+    of_clocks,
     of_conditional_writes,
     of_erasure_coding,
     of_feeds,
@@ -75,6 +77,7 @@ SITUATIONS = {
     **of_disks.SITUATIONS_OF,
     **of_erasure_coding.SITUATIONS_OF,
     **of_feeds.SITUATIONS_OF,
+    **of_clocks.SITUATIONS_OF,
     **of_mistakes.SITUATIONS_OF,
     **of_recoveries.SITUATIONS_OF,
     **of_stalls.SITUATIONS_OF,
@@ -91,6 +94,7 @@ MUTANTS: dict[str, Mutant] = {
 
 PRESETS = {
     **{mutant.name: "operator" for mutant in of_operator.MUTANTS},
+    **{mutant.name: "" for mutant in of_clocks.MUTANTS},
     **{mutant.name: "" for mutant in (*of_recoveries.MUTANTS, *of_mistakes.MUTANTS)},
 }
 """The mutants that need combined runs, and their presets."""

@@ -2,6 +2,7 @@
 
 plan         draws the features, the cluster and its buckets
 episodes     draws the steps: faults and commands
+clock_corrections adds clocks that are wrong by a day
 sizes        shrinks batches, pages and journals
 cluster      the machines and their process supervisor
 folders      simulated disk lists and mount points, for `POST /v1/disks`
@@ -11,6 +12,7 @@ faults       injects faults of processes, links and disks
 directories  restores, unmounts, copies and moves data directories
 commands     sends the operator's commands
 mistakes     deletes too much, renews disks, and relies on a restore
+overwrites   checks the order and the date of new versions (I34)
 truth        reads from the drives which files can be recovered
 durability   notices each loss when it happens, and decides if a fault has caused it (I26, I27)
 remedies     follows the cluster's advice (I28)

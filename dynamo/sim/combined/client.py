@@ -64,7 +64,7 @@ class FileClient:
         if choice < 0.55 or not writes:
             await self.create(rng.choice(buckets))
         elif choice < 0.7:
-            await self._overwrite(rng.choice(writes))
+            await self.overwrite(self._cluster.pick_host(), rng.choice(writes))
         else:
             await self.delete(rng.choice(writes))
         self.pending_count -= 1
@@ -143,10 +143,13 @@ class FileClient:
             host, "GET", write.file, query, [(b"Accept", b"multipart/mixed")]
         )
 
-    async def _overwrite(self, old_write: Write) -> None:
-        host = self._cluster.pick_host()
+    async def read_current(self, host: str, file: ClientFile) -> Response:
+        return await self._request(host, "GET", file, "", [(b"Accept", b"multipart/mixed")])
+
+    async def overwrite(self, host: str, old_write: Write) -> Write | None:
+        """Return the new write, or None if the host does not serve the old one."""
         if (context := await self._claim(host, old_write)) is None:
-            return
+            return None
         write = self._add_write(old_write.file)
         if not old_write.version_id:
             old_write.successor = write
@@ -154,6 +157,7 @@ class FileClient:
         if write.state == "stored" and not old_write.version_id:
             old_write.state = "removed"
             old_write.successor = None
+        return write
 
     async def _claim(self, host: str, write: Write) -> str | None:
         """Reserve a file for a change, and return its context, if a host serves just this write."""

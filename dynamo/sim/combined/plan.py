@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from random import Random
 
+from dynamo.sim.combined.clock_corrections import add_clock_correction
 from dynamo.sim.combined.episodes import DISK_SIZES, EpisodeBuilder
 from dynamo.sim.combined.sizes import draw_sizes
 from dynamo.sim.world.plan import Plan, PlannedBucket
@@ -96,7 +97,7 @@ def draw(seed: int, preset: str = "") -> Plan:
         episodes.add_diagnoses(has_single_replicas=any(bucket.n == 1 for bucket in buckets))
     else:
         buckets = _draw_buckets(rng, features, host_count)
-    return Plan(
+    plan = Plan(
         seed=seed,
         size=host_count + 1,
         founders=1 if "growth" in features else host_count,
@@ -112,6 +113,7 @@ def draw(seed: int, preset: str = "") -> Plan:
         features=features,
         sizes=draw_sizes(rng) if "sizes" in features else {},
     )
+    return plan if preset else add_clock_correction(plan)
 
 
 def _draw_features(rng: Random) -> tuple[str, ...]:

@@ -7,7 +7,7 @@ from hashlib import sha256
 from random import Random
 from typing import Any
 
-from dynamo.sim.combined import commands, diagnosis, directories, faults, mistakes
+from dynamo.sim.combined import commands, diagnosis, directories, faults, mistakes, overwrites
 from dynamo.sim.combined.access_check import AccessCheck
 from dynamo.sim.combined.client import FileClient, list_served
 from dynamo.sim.combined.cluster import (
@@ -33,7 +33,7 @@ from dynamo.sim.world.world import S3_PORT, World
 INVARIANTS = ("I1", "I3", "I12", "I15", "I26", "I27", "I28", "I29", "I31", "I32", "I33")
 """The invariants that these runs test."""
 
-KINDS = (*faults.KINDS, *directories.KINDS, *commands.KINDS, *mistakes.KINDS)
+KINDS = (*faults.KINDS, *directories.KINDS, *commands.KINDS, *mistakes.KINDS, *overwrites.KINDS)
 
 ANNOUNCED_KINDS = frozenset((*commands.KINDS, "host_down", "disk_down", "empty_disk")).union(
     ("read_errors", "misread", "corrupt", "fill")
@@ -90,6 +90,9 @@ class CombinedRun:
             commands.KINDS: self._commands,
             directories.KINDS: directories.DirectoryRunner(cluster, ledger, self._checks),
             diagnosis.KINDS: diagnosis.DiagnosisRunner(self._commands, ledger, self._checks),
+            overwrites.KINDS: overwrites.OverwriteRunner(
+                cluster, ledger, self._client, self._checks
+            ),
             mistakes.KINDS: mistakes.MistakeRunner(cluster, ledger, self._client, self._checks),
         }
         self._runners = {kind: runner for kinds, runner in runners.items() for kind in kinds}

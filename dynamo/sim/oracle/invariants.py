@@ -180,6 +180,11 @@ INVARIANTS: dict[str, Invariant] = {
         "Requests succeed after as many further failures as the status tolerates.",
         needs_combined_run=True,
     ),
+    "I34": Invariant(
+        "No lost writes",
+        "After a clock jump, an overwrite wins over the version it replaced, and has today's date.",
+        needs_combined_run=True,
+    ),
 }
 """The invariants, by id.
 
