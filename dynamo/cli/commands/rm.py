@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import json
-import secrets
 from collections.abc import Callable
 from itertools import islice
 from threading import Lock
 from typing import Any
 
 import click
-from urllib3 import encode_multipart_formdata
 
 from dynamo.cli.path_lookup import probe_file, warn_of_unchecked_file, warn_of_unchecked_folder
-from dynamo.client.failure import EXIT_DENIED, EXIT_USAGE, Failure
+from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import (
     STORED_PATH,
@@ -79,23 +77,17 @@ def command(
         path: _confirm_folder_delete(client, path, yes) for path in targets if path.is_folder
     }
     # These are the likeliest to be refused, so they go before anything else is deleted.
-    possible_folders = []
     for path in unreadable_files:
-        is_missing = not _remove_unreadable_file(client, path)
-        if is_missing and Probe(has_files, client, path.as_folder()).refusal:
-            possible_folders.append(str(path))
+        _remove_file(client, path)
+        warn(
+            f"Your key may delete {path}, but not read it. It is unknown whether it existed. "
+            "A folder of that name stays: deleting it needs -r, and a key that may list it."
+        )
     for path in targets:
         if path.is_folder:
             _remove_folder(session, client, path, confirmed_files[path])
         else:
             _remove_file(client, path)
-    if possible_folders:
-        raise Failure(
-            f"There is no file {render_names(possible_folders)}. To delete a folder, add -r, and "
-            "use a key that may list it.",
-            EXIT_DENIED,
-            "access_denied",
-        )
 
 
 def _check_file(client: NodeClient, path: StoredPath) -> Failure | None:
@@ -226,27 +218,6 @@ def _remove_folder(
             list_folder(client, folder) if files is None else files, make_worker, CONCURRENT_FILES
         )
     click.echo(f"Deleted: {format_count(deleted_count, 'file')}.", err=True)
-
-
-def _remove_unreadable_file(client: NodeClient, path: StoredPath) -> bool:
-    """Delete a file, and return False if there was none. Only the form reports that."""
-    body, content_type = encode_multipart_formdata({"bucket": path.bucket, "name": path.key})
-    headers = {
-        "Content-Type": content_type,
-        "Content-Length": str(len(body)),
-        "Idempotency-Key": secrets.token_hex(16),
-    }
-    try:
-        client.request("POST", "/delete/file/", headers=headers, blocks=lambda: (body,))
-    except Failure as failure:
-        if failure.is_refusal or failure.is_outcome_unknown:
-            raise
-        # Unlike the form, this also deletes a file that the node could not read.
-        _remove_file(client, path)
-        if failure.code == "no_such_file":
-            return False
-        warn(f"Your key may delete {path}, but not read it. It is unknown whether it existed.")
-    return True
 
 
 def _remove_file(client: NodeClient, path: StoredPath) -> None:

@@ -118,10 +118,10 @@ def test_a_key_that_cannot_read_deletes_a_file_but_no_folder(office: Office) -> 
     assert office.dynamo("rm box/ann --dry-run").exit_code == 4
     assert office.files() == list(FILES)
     result = office.dynamo("rm box/ann")
-    assert (result.exit_code, result.stderr) == (0, "")
+    assert (result.exit_code, "unknown whether it existed" in result.stderr) == (0, True)
     assert office.files() == ["ann/a", "bob/b"]
     result = office.dynamo("rm box/bob box/ann/a")
-    assert (result.exit_code, "There is no file box/bob." in result.stderr) == (4, True)
+    assert (result.exit_code, "A folder of that name stays" in result.stderr) == (0, True)
     assert office.files() == ["bob/b"]
 
 
