@@ -212,11 +212,9 @@ async def _build_copy_upload(
     encryption = store.encryption
     checksums = checksums_of(version)
     requested_algorithm = call.header("x-amz-checksum-algorithm")
-    algorithm = (
-        next(iter(checksums), DEFAULT_ALGORITHM)
-        if requested_algorithm is None
-        else read_algorithm(requested_algorithm)
-    )
+    algorithm = next(iter(checksums), DEFAULT_ALGORITHM)
+    if requested_algorithm is not None:
+        algorithm = read_algorithm(requested_algorithm)
 
     def open_source() -> ChecksummedBody:
         pieces = store.coordinator.stream(source_read, version, 0, version.size, customer_key)
@@ -227,10 +225,7 @@ async def _build_copy_upload(
     has_same_encryption = key_kind(version) == kind_of(encryption_key)
     has_checksum = requested_algorithm is None or algorithm in checksums
     if version.chunks and has_same_encryption and has_checksum:
-        checksum_fields = [CHECKSUM_META_PREFIX + name for name in checksums]
-        for name in (PARTS_META, *checksum_fields):
-            if name in version.meta:
-                meta[name] = version.meta[name]
+        meta |= _select_content_meta(version)
         if requested_algorithm and checksum_type(checksums[algorithm]) == "COMPOSITE":
             # Uploading the content again would limit the copy to the size of a single PUT.
             field = CHECKSUM_META_PREFIX + algorithm
@@ -254,6 +249,12 @@ async def _build_copy_upload(
         key=encryption_key,
         describe=partial(body.describe, encryption_key),
     )
+
+
+def _select_content_meta(version: Version) -> dict[str, str]:
+    """Return the metadata that describes a version's parts and checksums."""
+    names = (PARTS_META, *(CHECKSUM_META_PREFIX + name for name in checksums_of(version)))
+    return {name: version.meta[name] for name in names if name in version.meta}
 
 
 async def _compute_digests(call: S3Call, body: ChecksummedBody) -> dict[str, str]:

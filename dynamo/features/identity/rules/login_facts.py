@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 import zlib
 from collections.abc import Iterable, Iterator
-from itertools import pairwise
-from os.path import commonprefix
+from itertools import pairwise, takewhile
+from operator import eq
 
 import msgspec
 from msgspec.structs import replace
@@ -139,7 +139,7 @@ def _pack_values(values: Iterable[str]) -> Iterator[str]:
     """Apply front coding: replace the prefix that a value shares with the previous one by control
     characters whose codes add up to its length."""
     for previous_value, value in pairwise(("", *values)):
-        length = len(commonprefix((previous_value, value[:-1])))  # noqa: RUF071 (not paths)
+        length = sum(takewhile(bool, map(eq, previous_value, value[:-1])))
         repeats, remainder = divmod(length, _COUNT_MAX)
         yield chr(_COUNT_MAX) * repeats + chr(remainder) + value[length:]
 
