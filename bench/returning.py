@@ -2,8 +2,8 @@
 
 The last node misses the writes, overwrites or deletes of a folder of small files. While it is down
 and while it catches up, a client of each node reads one of these files, writes another, and lists
-the first page of the parent folder. A wrong result ends the benchmark. The time to catch up counts
-from the moment at which the node serves, and is checked against its disk.
+the first page of the parent folder. Wrong results are counted, and fatal for this store. The time
+to catch up begins when the node serves, and is checked against its disk.
 
 A store is `ours`, a commit of this repository, `minio` or `garage`, which has no versioning. For
 this store, only some files go through the outage, and their state is then multiplied on disk.
@@ -66,6 +66,7 @@ class Client:
         self._store = replace(store, ports=[port])
         live_count = 0 if case.missed == "deletes" else min(case.files, PAGE_FILES)
         self._page = sorted([*NEIGHBORS, *map(name_file, range(live_count))])[:PAGE_FILES]
+        self._wrong_count = 0
 
     def get(self) -> None:
         key = name_file(random.randrange(self._case.files))
@@ -76,7 +77,7 @@ class Client:
             if "NoSuchKey" not in str(error):
                 raise
         if body != (None if self._case.missed == "deletes" else NEW_BODY):
-            raise SystemExit(f"{self._case}: a GET of {key} is stale.")
+            self._count_wrong(f"The GET of {key} returned {body!r}")
 
     def put(self) -> None:
         self._store.ask("PUT", f"other/{random.randbytes(8).hex()}", NEW_BODY)
@@ -85,14 +86,20 @@ class Client:
         query = {"list-type": "2", "prefix": "files/"}
         page = self._store.send("GET", self._store.link_bucket(query))[0].decode()
         if re.findall("<Key>(.*?)</Key>", page) != self._page:
-            raise SystemExit(f"{self._case}: a listing is wrong.")
+            self._count_wrong(f"A listing returned {page[:1000]}")
+
+    def _count_wrong(self, description: str) -> None:
+        if self._case.store not in OTHERS:
+            raise SystemExit(f"{self._case}: a result is wrong. {description}")
+        self._wrong_count += 1
 
     def run(self, end: threading.Event) -> list[str]:
-        """Send at least one request of each kind. Return the milliseconds for each kind."""
+        """Return the milliseconds for each kind of request, and the number of wrong results."""
         rounds: list[list[float]] = []
         while not (rounds and end.wait(PAUSE_S)):
             rounds.append([time_ms(request) for request in (self.get, self.put, self.list_page)])
-        return [format_range(times_ms) for times_ms in zip(*rounds, strict=True)]
+        wrong_count, self._wrong_count = self._wrong_count, 0
+        return [*map(format_range, zip(*rounds, strict=True)), str(wrong_count)]
 
 
 def time_ms(request: Callable[[], None]) -> float:
@@ -237,7 +244,7 @@ def main() -> None:
             request_rows += requests
     total_head = ["missed", "first listing, ms", "catching up, s", "CPU s"]
     total_head += ["purging, s", "CPU s"] * options.purge
-    request_head = ["missed", "last node", "through", "GET, ms", "PUT, ms", "listing, ms"]
+    request_head = ["missed", "last node", "through", "GET, ms", "PUT, ms", "listing, ms", "wrong"]
     tables = format_table(total_head, total_rows), format_table(request_head, request_rows, 3)
     publish("\n\n".join([describe_setup(options.stores), *tables]), options.page, "returning")
 
