@@ -316,7 +316,7 @@ class RecordReader:
         start = _scan_start(after, prefix)
         rows: Iterator[tuple[bytes, Any]]
         decode: Callable[[bytes, Any], Record]
-        if self.hints.has_any():
+        if self.hints.has_any() and _has_fallbacks(view, bucket_id):
             rows = row_keys.walk_tables(view, TABLES, bucket_id, start)
             decode = partial(self._merge_rows, bucket_id)
         else:  # Fast path without fallback replicas.
@@ -374,7 +374,7 @@ class RecordReader:
         Fallback replicas, long keys and corrupt rows need the general path.
         """
         start = _scan_start(after, prefix)
-        has_fallbacks = self.hints.has_any() and row_keys.has_prefix(view, HELD, bucket_id, b"")
+        has_fallbacks = self.hints.has_any() and _has_fallbacks(view, bucket_id)
         if len(start) <= row_keys.SEGMENT_BYTES and not has_fallbacks:
             scan = view.scan(RECORDS, bucket_id + start, prefix_upper_bound(bucket_id + prefix))
             if (entries := _verify_rows(list(islice(scan, count)))) is not None:
@@ -496,6 +496,10 @@ class RecordReader:
         return owned.merge_local(
             fallback, may_be_latest=self.buckets.may_be_last_write_wins(bucket_id)
         )
+
+
+def _has_fallbacks(view: View, bucket_id: bytes) -> bool:
+    return row_keys.has_prefix(view, HELD, bucket_id, b"")
 
 
 def _verify_rows(rows: list[tuple[bytes, bytes]]) -> Sequence[tuple[bytes, ScannedRow]] | None:
