@@ -28,6 +28,7 @@ from dynamo.kernel.peers import peer_agent
 from dynamo.kernel.peers.api import BATCH_BYTES_MAX
 from dynamo.kernel.peers.remote import RemoteReplica
 from dynamo.kernel.peers.treq_client import peer_client
+from dynamo.kernel.replica.incoming_backlog import IncomingBacklog
 from dynamo.kernel.replica.local import LocalReplica
 from dynamo.kernel.replica.new_owners import RereplicationTracker
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
@@ -43,6 +44,7 @@ from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.request_signing import Signer
 from dynamo.runtime.worker_threads import run_inline
+from tests.support.cluster_node import NoGossip
 from tests.support.disk import BUCKET_ID, Disk, draft, record
 from tests.support.messages import Loner, dial, peer_api
 from tests.support.processes import ASK_S
@@ -98,7 +100,15 @@ class Pair:
             buckets,
             read_dependencies=waits,
             tree_responder=MerkleTreeResponder(
-                records, merkle_index, buckets, lambda: NOW, waits, lambda: 1.0, exchanges, earlier
+                records,
+                merkle_index,
+                buckets,
+                lambda: NOW,
+                waits,
+                lambda: 1.0,
+                exchanges,
+                earlier,
+                IncomingBacklog(NoGossip(), reactor),
             ),
             reserver=DotReserver(records, lambda: "n2"),
             hybrid=HybridClock(),

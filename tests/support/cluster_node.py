@@ -155,6 +155,9 @@ class NoGossip:
 
     def update_description(self, **changes: Any) -> None: ...
 
+    def count_incoming_hints(self) -> dict[str, int]:
+        return {}
+
 
 @attrs.define(eq=False)
 class ScriptedVersions:

@@ -9,6 +9,7 @@ from dynamo.kernel.background.admission import AdmissionControl
 from dynamo.kernel.membership.bucket_usage import BucketUsageSurvey
 from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.replica.chunk_leases import ChunkLeaseHandler
+from dynamo.kernel.replica.incoming_backlog import IncomingBacklog
 from dynamo.kernel.replica.local import LocalReplica
 from dynamo.kernel.replica.new_owners import RereplicationTracker
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
@@ -38,6 +39,7 @@ class ReplicaParts:
         self.read_dependencies = ReadDependencies(
             view, storage.merkle_index, storage.node_state, cluster.refilling, new_owners
         )
+        backlog = IncomingBacklog(view.peers, env.reactor)
         self.tree_responder = MerkleTreeResponder(
             records,
             storage.merkle_index,
@@ -47,6 +49,7 @@ class ReplicaParts:
             share=lambda: self.admission.share_for_peers(env.reactor.seconds()),
             exchanges=exchanges,
             earlier_writes=LayoutWriteBarrier(view, records, env.reactor),
+            backlog=backlog,
         )
         self.reserver = DotReserver(records, lambda: storage.node_state.actor)
         self.local = LocalReplica(
@@ -65,6 +68,7 @@ class ReplicaParts:
             storage.node_state,
             storage.standing,
             StampClock(storage.hybrid, cluster.agreed_clock.wall_ms),
+            backlog,
         )
         for responder in (self.tombstone_responder, view.layouts, self.tree_responder, leases):
             self.local.handlers.update(responder.handlers())

@@ -228,6 +228,11 @@ class PeerTable:
             self._sorted_holders = tuple(sorted(self._holders))
         return self._sorted_holders
 
+    def count_incoming_hints(self) -> dict[str, int]:
+        """Return how many hints each of the `hint_holders` has last reported for this node."""
+        hellos = {name: self.by_name[name].info for name in self.hint_holders()}
+        return {name: info.hints.get(self.name, 0) if info else 0 for name, info in hellos.items()}
+
     def apply(self, peer: PeerState, *observations: HealthObservation) -> None:
         """Apply observations to a member's health state machine."""
         old_health = peer.health

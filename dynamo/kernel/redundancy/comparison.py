@@ -95,7 +95,7 @@ class ReplicaComparisonTracker:
     """Unverified (partition, peer, replication factor) tuples, with a check if the roots differ."""
 
     _incomplete: set[Pair] = attrs.field(factory=set)
-    """The pairs that their peer was still recovering at the latest survey."""
+    """The pairs that their peer was still recovering, or catching up with, at the latest survey."""
 
     _lock: Lock = attrs.field(factory=Lock)
     _faults_at_start: dict[str, int] = attrs.field(factory=dict)
@@ -108,6 +108,10 @@ class ReplicaComparisonTracker:
         """Return True if a write was missed or failed locally since the last comparison with
         `peer`."""
         return self._faults_verified.get(peer, 0) != sum(self.disk.faults.values())
+
+    def check_postponed(self) -> bool:
+        """Return True while this member receives a backlog of hints, whose end starts an epoch."""
+        return self.anti_entropy.context.trees.backlog.check_shrinking()
 
     @property
     def finished_epoch(self) -> bytes:
@@ -153,6 +157,10 @@ class ReplicaComparisonTracker:
             self.epoch = epoch
             self._lock = Lock()
             self._generation += 1
+        if self.check_postponed():
+            # Any of these peers may have a write that has not arrived yet.
+            self._faults_verified.update(dict.fromkeys(pair[1] for pair in self._unverified))
+            return
         poll = ScatterGather[str, None](clock)
         poll.track(
             "",
@@ -188,7 +196,11 @@ class ReplicaComparisonTracker:
                 )
                 # Run checks that are waiting for a repair last, so they cannot starve the others.
                 checks = sorted(
-                    filter(None, self._unverified.values()),
+                    (
+                        check
+                        for pair, check in self._unverified.items()
+                        if check and pair not in self._incomplete
+                    ),
                     key=lambda check: bool(check.missed_record),
                 )
                 await gather_in_batches(

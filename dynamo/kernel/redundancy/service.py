@@ -114,6 +114,11 @@ class RedundancyService:
             name: report.incomplete for name, report in reports.items() if report.incomplete
         }
         peers = tuple(sorted(reports.keys() - recovering.keys()))
+        all_partitions = dict.fromkeys(
+            first_survey.copy_counts, tuple(range(self.view.ring.partitions))
+        )
+        # These members stay among the `peers`, so that the epoch cannot finish without them.
+        recovering |= {name: all_partitions for name in reports if reports[name].is_catching_up}
         groups = (
             (True, first_survey.outdated),
             (False, sorted(uncompared_members.difference(first_survey.outdated))),
@@ -124,9 +129,6 @@ class RedundancyService:
             if names
         ):
             reports |= _expand_inspected(new_reports, stores)
-        all_partitions = dict.fromkeys(
-            first_survey.copy_counts, tuple(range(self.view.ring.partitions))
-        )
         for name, report in reports.items():
             if report.compared != epoch:
                 reports[name] = replace(report, behind={}, uncompared=all_partitions)
@@ -222,6 +224,7 @@ class RedundancyService:
             rejects_writes=self.disk.rejects_writes or is_disk_hung,
             devices=self.disk.devices,
             speed=self.health.speed_report(),
+            is_catching_up=comparison.check_postponed(),
         )
 
     def _read_hints(self, targets: Iterable[str]) -> dict[str, tuple[int, ...]]:

@@ -5,7 +5,8 @@ initiates for even partitions, the other for odd ones. `partition_sync` repairs 
 
 Each peer gets one round per `interval`, two if the node is idle, and an immediate one when the peer
 comes up or the ring changes. Pending hints delay a round by up to one interval, because handoff
-would send the same records.
+would send the same records. A large backlog delays it for as long as it shrinks
+(`dynamo.kernel.replica.incoming_backlog`).
 """
 
 from __future__ import annotations
@@ -133,6 +134,8 @@ class AntiEntropy(Task):
         now = self.clock.seconds()
         self._update_peers(now)
         if not self.context.records.merkle_index.is_complete:
+            return False
+        if self.context.trees.check_awaits_handoff() and not self.is_hurried():
             return False
         ready_syncs = [sync for sync in self._pending_syncs if sync.ready_at <= now][
             :REPAIRS_AT_ONCE

@@ -27,6 +27,7 @@ from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.replica.fences import RequestFenceTable
+from dynamo.kernel.replica.incoming_backlog import IncomingBacklog
 from dynamo.kernel.storage.records import purge, purge_journal
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.state.node_state import NodeState
@@ -53,6 +54,7 @@ class TombstonePurgeResponder:
     node_state: NodeState
     standing: PurgeStandingStore
     clock: StampClock
+    backlog: IncomingBacklog
 
     fences: RequestFenceTable = attrs.field(factory=RequestFenceTable)
     purged_count: int = 0
@@ -80,6 +82,8 @@ class TombstonePurgeResponder:
     def _check_tombstones(self, op: control_messages.TombstoneCheck) -> Deferred[PeerReply]:
         if self.view.layout.stage != "steady":
             raise NotReady("The ring is changing.")
+        if self.backlog.check_shrinking():
+            raise NotReady(f"{self.view.name} is still receiving the writes that it missed")
         self.begin_purge_round(op.sender, op.ring, op.number, [(i, key) for i, key, _ in op.graves])
         return Deferred.fromCoroutine(self._inspect_candidates(op.graves))
 

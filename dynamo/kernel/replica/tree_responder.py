@@ -8,11 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from operator import ne
 
 import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest, NotReady
+from dynamo.kernel.replica.incoming_backlog import IncomingBacklog
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.replica.write_barrier import LayoutWriteBarrier
 from dynamo.kernel.ring.recovery import MerkleComparisonHistory, Pair
@@ -29,6 +31,9 @@ PARTITIONS_MAX = 1024
 NODES_MAX = 256
 KEYS_MAX = 1000
 """The limit on keys scanned for one response, including filtered ones."""
+
+OUTAGE_PARTITIONS = 32
+"""More differing partitions than this in one request suggest that a backlog of hints exists."""
 
 PULL_KEYS_MAX = 256
 PULL_BYTES = 512 * 1024
@@ -53,6 +58,7 @@ class MerkleTreeResponder:
 
     exchanges: MerkleComparisonHistory
     earlier_writes: LayoutWriteBarrier
+    backlog: IncomingBacklog
 
     def handlers(self) -> dict[type[AnyRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
         return {
@@ -70,6 +76,19 @@ class MerkleTreeResponder:
     def _matches_bucket_fingerprint(self, basis: str) -> bool:
         digest, _, copies = basis.partition("/")
         return copies == str(self.buckets.default_copies) and self.buckets.has_digest(digest)
+
+    def check_awaits_handoff(self) -> bool:
+        """Return True if anti-entropy should wait. A re-replication depends on it, and may not."""
+        return self.backlog.check_shrinking() and not self.buckets.previous_copies
+
+    def _may_duplicate_handoff(self, op: tree_messages.TreeRoots) -> bool:
+        """Return True if hints will probably repair the differences, unknown to the sender."""
+        if self.check_awaits_handoff():
+            return True
+        if self.buckets.previous_copies or not self.backlog.is_unknown():
+            return False
+        roots = [self.merkle_index.root(op.copies, p) for p in op.partitions[:PARTITIONS_MAX]]
+        return sum(map(ne, roots, op.roots)) > OUTAGE_PARTITIONS
 
     def note_comparison(self, pair: Pair, is_equal: bool, basis: str) -> None:
         """Record the result of a root comparison. `basis` is the peer's bucket fingerprint."""
@@ -125,8 +144,12 @@ class MerkleTreeResponder:
         incomplete_partitions = []
         if op.basis and not self._matches_bucket_fingerprint(op.basis):
             return _empty_roots_reply(op)
-        for partition, peer_root in zip(op.partitions[:PARTITIONS_MAX], op.roots, strict=False):
+        partitions = op.partitions[:PARTITIONS_MAX]
+        for partition in partitions:
             self._check_partition(partition)
+        if op.basis and self._may_duplicate_handoff(op):  # Only anti-entropy sends a basis.
+            return _empty_roots_reply(op)
+        for partition, peer_root in zip(partitions, op.roots, strict=False):
             pair = (partition, op.sender, op.copies)
             # During disk recovery, the root would only reveal what is known to be missing.
             is_recovering = self.read_dependencies.is_pair_recovering(pair)

@@ -161,6 +161,9 @@ class MemberReport(PeerReply, frozen=True, tag=141):
 
     speed: SpeedReport | None = None
 
+    is_catching_up: bool = False
+    """True while a backlog of hints is delivered to the member. Comparisons with it can wait."""
+
 
 class ReadRedundancy(PeerRequest[MemberReport], frozen=True, tag=141):
     """Request the peer's `MemberReport`."""

@@ -404,7 +404,7 @@ def test_release_0_8_gets_a_gap_in_place_of_inherited_rounds(node):
     rounds = [replace(make_round(1, KEY), is_inherited=True), make_round(2, KEY)]
     for journal_round in rounds:
         node.view.run(purge.store_round(node.disk.records, journal_round))
-    read = TombstonePurgeResponder(node.disk.records, *[None] * 4).handlers()[JournalRead]
+    read = TombstonePurgeResponder(node.disk.records, *[None] * 5).handlers()[JournalRead]
     assert now(read(JournalRead(b"", takes_inherited=True))).rounds == rounds
     reply = now(read(JournalRead(b"")))
     assert (reply.coverage, reply.rounds) == (JournalCoverage(1, 2, PURGE_STAMP), rounds[1:])
