@@ -29,7 +29,7 @@ from itertools import product
 from bench.gray import start_store
 from bench.harness.backlog import SAMPLES, enlarge_backlog, name_file
 from bench.harness.clusters import scratch_folder
-from bench.harness.missed_writes import find_missed_writes, list_store_paths, sum_gauge
+from bench.harness.missed_writes import count_work_left, find_missed_writes, list_store_paths
 from bench.harness.nodes import START_S, free_port, stop_all, wait_until
 from bench.harness.report import format_range, format_table, make_parser, publish, say
 from bench.harness.stores import LABELS, OTHERS, Store, describe_setup, enter_namespace, patiently
@@ -150,7 +150,7 @@ def prepare_backlog(case: Case, store: Store, real_files: int) -> None:
     if case.missed != "writes":
         put_files(store, keys, OLD_BODY)
     if case.store not in OTHERS:
-        wait_until("no hint is left", lambda: not sum_gauge(store, "hints_pending"), START_S)
+        wait_until("no hint is left", lambda: not count_work_left(store, "handoff"), START_S)
     *survivors, last_server = store.servers
     last_server.stop()
     if case.missed == "deletes":
@@ -189,7 +189,8 @@ def measure(case: Case, store: Store, options: argparse.Namespace) -> tuple[Row,
     with running_clients([] if options.idle else clients) as return_cells:
         has_arrived, totals = time_until(store, missed_writes.have_arrived, options.limit)
     if options.purge:
-        totals += time_until(store, lambda: not sum_gauge(store, "tombstones"), options.limit)[1]
+        count_tombstones = partial(count_work_left, store, "tombstones")
+        totals += time_until(store, lambda: not count_tombstones(), options.limit)[1]
     if has_arrived:
         missed_writes.verify()
     request_rows: list[Row] = [

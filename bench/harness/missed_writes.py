@@ -6,7 +6,8 @@ them.
 
 from __future__ import annotations
 
-import re
+import json
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -16,7 +17,10 @@ from typing import Any
 import lmdb
 
 from bench.harness.backlog import FOLDER, opened_store
+from bench.harness.report import say
 from bench.harness.stores import Store
+
+SCRAPE_S = 15
 
 
 class MissedWrites(ABC):
@@ -35,17 +39,29 @@ def list_store_paths(store: Store) -> list[Path]:
     return [store.folder / f"n{number + 1}" / "store" for number in range(len(store.ports))]
 
 
-def sum_gauge(store: Store, name: str) -> float:
-    """Return the sum of a metric over all labels and running nodes."""
-    pages = [node.require("GET", "/metrics").decode() for node in store.servers if node.running]
-    return sum(map(float, re.findall(rf"^dynamo_{name}(?:{{.*}})? (\S+)$", "".join(pages), re.M)))
+def count_work_left(store: Store, task_name: str) -> int:
+    """Return the work that a background task has left on all nodes."""
+    pages = [json.loads(node.require("GET", "/v1/background")) for node in store.servers]
+    tasks = (task for page in pages for task in page["tasks"])
+    return sum(task["left"] for task in tasks if task["name"] == task_name)
 
 
 class DynamoMissedWrites(MissedWrites):
-    """Polls the number of hints, and finally compares the stores."""
+    """Polls the number of hints, and finally compares the stores.
+
+    It also reads the metrics as Prometheus would, because that starts redundancy surveys.
+    """
+
+    _scrape_at = 0.0
 
     def have_arrived(self) -> bool:
-        return not sum_gauge(self._store, "hints_pending")
+        hint_count = count_work_left(self._store, "handoff")
+        if hint_count and time.monotonic() >= self._scrape_at:
+            self._scrape_at = time.monotonic() + SCRAPE_S
+            say(f"{hint_count:,} hints are left")
+            for node in self._store.servers:
+                node.require("GET", "/metrics")
+        return not hint_count
 
     def verify(self) -> None:
         self._store.kill()
