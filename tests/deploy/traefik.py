@@ -58,17 +58,18 @@ def start_traefik(cluster: Kubernetes, arguments: Sequence[str]) -> None:
 def check_s3(ca_file: str) -> None:
     """Send the requests that proxies tend to damage."""
     session = boto3.Session("app", "app-secret", region_name="us-east-1")
-    for style in ("path", "virtual"):
+    # Nodes refuse a path that begins with two slashes.
+    for style, keys in (("virtual", {*KEYS} - {"/a"}), ("path", {*KEYS})):
         config = Config(s3={"addressing_style": style}, signature_version="s3v4")
         s3 = session.client(
             "s3", endpoint_url="https://s3.example.com", verify=ca_file, config=config
         )
-        for key in KEYS:
+        for key in keys:
             s3.put_object(Bucket="written", Key=key, Body=key.encode(), Metadata=METADATA)
             file = s3.get_object(Bucket="written", Key=key)
             assert file["Body"].read() == key.encode()
             assert {name.lower(): text for name, text in file["Metadata"].items()} == METADATA
-        assert {file["Key"] for file in s3.list_objects_v2(Bucket="written")["Contents"]} == {*KEYS}
+        assert {file["Key"] for file in s3.list_objects_v2(Bucket="written")["Contents"]} == keys
     body = bytes(SLOW_UPLOAD_S * 100_000)
     url = s3.generate_presigned_url("put_object", {"Bucket": "written", "Key": "slow"})
     options = ("--limit-rate", "100000", "--request", "PUT", "--data-binary", "@-")
