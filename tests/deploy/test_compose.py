@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import sys
 from pathlib import Path
 from secrets import token_hex
 
@@ -168,8 +169,10 @@ def test_one_server_survives_the_loss_of_each_disk_in_turn(machine):
     assert "<Name>written</Name>" in listing
     link = f"docker compose exec -e {credentials.split()[0]} disk1 dynamo link --upload written/a"
     output = machine.run(link, folder)
-    assert "If they use store.example.com, put that name into the URL" in output
-    url = re.search(r"https://\S+", output)[0].replace("127.0.0.1", "store.example.com")
+    assert "If they use store.example.com, give their URL with --node" in output
+    link = f"{credentials} {sys.prefix}/bin/dynamo link --upload written/a"
+    output = machine.run(f"{link} --node https://store.example.com:8001")
+    url = re.search(r"https://store\.example\.com\S+", output)[0]
     machine.run(f"curl --fail --cacert ca.pem -X PUT -d hello '{url}'", folder)
 
 

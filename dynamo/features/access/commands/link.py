@@ -47,7 +47,7 @@ def command(session: Session, place: str, seconds: int, upload: bool) -> None:
     else:
         link = response.json()
         click.echo(link["url"])
-        warn_if_internal(link["url"], "put that name into the URL, which stays valid")
+        warn_if_internal(link["url"], "give their URL with --node")
         if link["until"] is None:
             click.echo("The URL is valid as long as `access` is open.", err=True)
         else:
