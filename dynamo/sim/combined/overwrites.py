@@ -33,7 +33,8 @@ class OverwriteRunner(StepRunner):
             files = [file for file in newest_writes if file.bucket is bucket]
             writes += (newest_writes[file] for file in files[:FILES_PER_BUCKET])
         outcomes = [Deferred.fromCoroutine(self._check_overwrite(host, write)) for write in writes]
-        return any(self.cluster.world.schedule.wait(gatherResults(outcomes)))
+        acknowledgments = self.cluster.world.schedule.wait(gatherResults(outcomes))
+        return any(acknowledgments)
 
     async def _check_overwrite(self, host: str, old_write: Write) -> bool:
         """Return False if the overwrite was not acknowledged."""

@@ -90,7 +90,7 @@ def make_lost_tombstone(txn: Transaction, table: str, row: bytes, actor: str, st
     if txn.get(table, row) is None:
         return EMPTY
     draft = make_draft(write=b"", size=0, etag="")
-    return Record(write_version(txn, EMPTY, draft, actor, stamp, None, False, b"").context)
+    return Record(write_version(txn, EMPTY, draft, actor, stamp, None, None, False, b"").context)
 
 
 # A record from another node.

@@ -188,9 +188,8 @@ class RecordStore(RecordReader):
             self.buckets.require_not_deleted(bucket_id, txn)
             self.leave_retired_epoch(txn)
             old, base = _load_write_base(txn, effects, table, bucket_id, key, latest=latest)
-            write_context = context
-            if context is None and claims:
-                write_context = join_contexts(base.context, claims)
+            is_blind = context is None
+            write_context = join_contexts(base.context, claims) if is_blind and claims else context
             new = write_version(
                 txn, base, draft, actor, stamp, now_ms, write_context, latest, write, author
             )
