@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from operator import ne
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -88,7 +87,8 @@ class MerkleTreeResponder:
         if self.buckets.previous_copies or not self.backlog.is_unknown():
             return False
         roots = [self.merkle_index.root(op.copies, p) for p in op.partitions[:PARTITIONS_MAX]]
-        return sum(map(ne, roots, op.roots)) > OUTAGE_PARTITIONS
+        root_pairs = zip(roots, op.roots, strict=False)
+        return sum(local != remote for local, remote in root_pairs) > OUTAGE_PARTITIONS
 
     def note_comparison(self, pair: Pair, is_equal: bool, basis: str) -> None:
         """Record the result of a root comparison. `basis` is the peer's bucket fingerprint."""
