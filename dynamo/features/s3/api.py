@@ -26,9 +26,10 @@ from dynamo.features.s3 import (
 from dynamo.features.s3.access import acls, cors, policies
 from dynamo.features.s3.access.arguments import read_arguments
 from dynamo.features.s3.access.users import check_expected_owner
-from dynamo.features.s3.call import S3Call, read_call
+from dynamo.features.s3.call import S3Call, read_bucket_call, read_call
 from dynamo.features.s3.checksums import presigned_checksums
 from dynamo.features.s3.error_responses import xml_error_response
+from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.hooks import SiteHooks, StsHooks
 from dynamo.features.s3.keepalive_responses import respond_with_keepalive
 from dynamo.features.s3.minio.routes import MINIO, MinioRoutes
@@ -121,7 +122,7 @@ class S3Api:
             return xml_error_response(error, resource, request_id, request.head.fields)
 
         try:
-            call = read_call(request, self._host_names)
+            call = await self._read_call(request)
             if (
                 not call.bucket
                 and self._sts
@@ -142,6 +143,17 @@ class S3Api:
             if request.startedWriting or isinstance(error, CancelledError):
                 raise
             return render_error(error)
+
+    async def _read_call(self, request: Request) -> S3Call:
+        """Parse a request. The error for an invalid key or query gets the bucket's CORS headers."""
+        try:
+            return read_call(request, self._host_names)
+        except S3Error:
+            call, _ = read_bucket_call(request, self._host_names)
+            local_bucket = self._store.coordinator.buckets.table.states.get(call.bucket)
+            cors.add_vary_header(request, local_bucket)
+            await cors.apply_cors(self._store, call, is_open=False)  # It is refused anyway.
+            raise
 
     async def _run_handler(self, handler: Handler, call: S3Call) -> HttpResponse | None:
         """Run a handler, and record that the bucket's files are used through S3."""

@@ -125,6 +125,15 @@ def read_call(request: Request, host_names: frozenset[str]) -> S3Call:
     """Parse a path-style request, or a virtual-hosted-style one under `host_names`."""
     head = request.head
     query = read_query(head.query) if head.query else {}
+    call, raw_key = read_bucket_call(request, host_names)
+    call.key = check_object_key(decode_path(raw_key)) if raw_key else ""
+    call.query = query
+    return call
+
+
+def read_bucket_call(request: Request, host_names: frozenset[str]) -> tuple[S3Call, bytes]:
+    """Return a call that names only the request's bucket, and the key as it was sent."""
+    head = request.head
     bucket = host_bucket = find_subdomain(head.fields.get(b"host", b""), host_names)
     raw_key = head.path[1:]
     if not host_bucket:
@@ -132,8 +141,7 @@ def read_call(request: Request, host_names: frozenset[str]) -> S3Call:
         bucket = decode_path(raw_bucket)
         if len(bucket.encode()) > BUCKET_BYTES_MAX or _ILLEGAL_BUCKET_CHARS.search(bucket):
             raise S3Error(400, "InvalidBucketName", "This is not a valid name for a bucket.")
-    key = check_object_key(decode_path(raw_key)) if raw_key else ""
-    return S3Call(request, bucket, key, query, request.body, host_bucket)
+    return S3Call(request, bucket, "", {}, request.body, host_bucket), raw_key
 
 
 def read_query(query: bytes) -> dict[str, str]:

@@ -29,11 +29,15 @@ def test_every_response_varies_by_origin_while_a_bucket_has_cors_rules(s3: S3Clu
                 ("GET", "/a", {"If-None-Match": etag}),
                 ("HEAD", "/absent", {}),
                 ("GET", "?max-keys=x", {}),
+                ("GET", "?prefix=%00", {}),
+                ("GET", "/" + "a" * 1100, {}),
                 ("POST", "/a", {}),
                 ("OPTIONS", "/a", {"Access-Control-Request-Method": "GET"}),
             ]:
                 answer = s3.ask(method, f"/pages{path}", headers=headers | origin)
                 assert answer.headers.get("vary") == expected, (method, path, origin)
+                if expected and method == "GET" and PAGE in origin.values():
+                    assert answer.headers["access-control-allow-origin"] == PAGE, path
 
 
 def test_a_form_redirects_with_the_name_of_its_file(s3: S3Cluster) -> None:
