@@ -110,11 +110,6 @@ class Scanner:
         first_request = msgspec.structs.replace(
             first_request, limit=limit, marks_corrupt=True, as_rows=True
         )
-        read_quorum = attrs.evolve(quorum, timeout=min(quorum.timeout, FETCH_TIMEOUT_S))
-
-        def read_record(key: bytes) -> Coroutine[Any, Any, Record]:
-            return self.reader.read_stripped(first_request.bucket_id, key, read_quorum)
-
         avoided_nodes: set[str] = set()
         hint_holders: set[str] = set()
         started_at = self.clock.seconds()
@@ -136,11 +131,8 @@ class Scanner:
             hint_nodes = tuple(sorted(hint_holders - avoided_nodes - set(nodes)))
             scans = self._make_scans(quorum, nodes, hint_nodes, first_request)
             choice = _NodeChoice(self, quorum, first_request, frozenset(avoided_nodes), stale_limit)
-            merged_scan = MergedScan(
-                self.view, self.clock, quorum, first_request, scans, read_record, choice
-            )
             try:
-                return await consume(merged_scan)
+                return await consume(self._merge_scans(quorum, first_request, scans, choice))
             except _BacklogFound:
                 stale_limit *= RESTART_BACKOFF
                 hint_holders.clear()  # The nodes name them again, unless the hints have arrived.
@@ -151,14 +143,27 @@ class Scanner:
             except HintsPending as pending_hints:
                 # The node counts only together with those that keep hints for it, so they are asked
                 # as well. It may have the only copy of a key, so only other owners may replace it.
-                self.reader.replication.lag.note_dependencies(
-                    pending_hints.node, pending_hints.names
-                )
+                lag = self.reader.replication.lag
+                lag.note_dependencies(pending_hints.node, pending_hints.names)
                 if pending_hints.names & avoided_nodes:
                     avoided_nodes.add(pending_hints.node)
                     # The node counts again as soon as it learns that the other one is down.
                     retry_for_s = quorum.timeout
                 hint_holders |= pending_hints.names
+
+    def _merge_scans(
+        self,
+        quorum: QuorumOptions,
+        first_request: peer_messages.Scan,
+        scans: list[NodeScan],
+        choice: _NodeChoice,
+    ) -> MergedScan:
+        read_quorum = attrs.evolve(quorum, timeout=min(quorum.timeout, FETCH_TIMEOUT_S))
+
+        def read_record(key: bytes) -> Coroutine[Any, Any, Record]:
+            return self.reader.read_stripped(first_request.bucket_id, key, read_quorum)
+
+        return MergedScan(self.view, self.clock, quorum, first_request, scans, read_record, choice)
 
     def _initial_keys_per_node(self, quorum: QuorumOptions, request: peer_messages.Scan) -> int:
         """Return how many keys to request from each node at first."""
