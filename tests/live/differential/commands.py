@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import json
-import os
 import shlex
 import subprocess
 import sys
 from typing import Any
 from urllib.parse import parse_qsl
 
-from tests.live.differential.node import ADMIN_TOKEN, KEY_ID, SECRET, ClientRequest, Node
+from tests.live.differential.node import ADMIN_TOKEN, ROOT_KEY, ClientRequest, Node
 from tests.live.differential.operations import OPERATIONS, s3_request
 from tests.live.differential.outcomes import Outcome, describe, flatten
 from tests.live.differential.requests import address
@@ -88,12 +87,9 @@ def run_commands(node: Node) -> dict[str, Outcome]:
 
 def _run(node: Node, words: list[str]) -> subprocess.CompletedProcess[str]:
     environment = {
-        "PATH": os.environ["PATH"],
-        "PYTHONPATH": str(node.code),
-        "HOME": str(node.folder),
-        "DYNAMO_NODE": node.process.url,
+        **node.environment,
         "DYNAMO_ADMIN_TOKEN": ADMIN_TOKEN,
-        "DYNAMO_KEY": f"{KEY_ID}.{SECRET}",
+        "DYNAMO_KEY": ROOT_KEY,
         "DYNAMO_BACKUP_PASSPHRASE": "the passphrase of the backups",
     }
     if "=" in words[0]:

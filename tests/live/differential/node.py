@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import json
+import os
 import time
 from collections.abc import Mapping
 from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
+from typing import Any
 from urllib.parse import quote
 
 import attrs
@@ -19,7 +22,9 @@ from tests.support.signing import Signer
 ADMIN_TOKEN = "6f1c0b9e4d7a42c58e3b19f0a7d2c6e4"
 KEY_ID = "root"
 SECRET = "secret-of-the-root-key"
+ROOT_KEY = f"{KEY_ID}.{SECRET}"
 HOST = "localhost"
+SEED = int(os.environ.get("DIFFERENTIAL_SEED", "1"))
 
 
 @attrs.frozen
@@ -34,7 +39,17 @@ class ClientRequest:
 
     is_s3: bool = True
     credentials: str = "header"
-    """`header`, `presigned` or `none`."""
+    """`header`, `presigned`, `bearer` or `none`."""
+
+
+def api_request(line: str, body: Any = None) -> ClientRequest:
+    """Build a request to the REST API from `METHOD PATH` and a JSON value."""
+    method, path = line.split()
+    request = ClientRequest(method, path, is_s3=False, credentials="bearer")
+    if body is None:
+        return request
+    headers = {"content-type": "application/json"}
+    return attrs.evolve(request, headers=headers, body=json.dumps(body).encode())
 
 
 class Node:
@@ -53,21 +68,15 @@ class Node:
         self.process.code = code
         self.process.conf.chmod(0o600)
 
-    def send(self, request: ClientRequest) -> Answer:
+    def send(self, request: ClientRequest, key: str = ROOT_KEY) -> Answer:
+        """`key` is `ID.SECRET`, `ID.SECRET.TOKEN`, the admin token, or "" for no credentials."""
         headers = {name.lower(): value for name, value in request.headers.items()}
         body = request.body
         if request.fields:
             body, headers["content-type"] = form(request.fields)
         elif body.startswith(b"<"):
             headers["content-md5"] = base64.b64encode(hashlib.md5(body).digest()).decode()
-        query = "&".join(f"{quote(n)}={quote(v, safe='')}" for n, v in sorted(request.query))
-        target = f"{request.path}?{query}".removesuffix("?")
-        signer = Signer(KEY_ID, SECRET, HOST)
-        if request.credentials == "presigned":
-            parameters = {"X-Amz-Expires": "3600", **dict(request.query)}
-            target = signer.link(request.method, request.path, time.time(), headers, **parameters)
-        elif request.credentials == "header":
-            headers = signer.headers(request.method, target, body, headers)
+        target, headers = _authenticate(attrs.evolve(request, headers=headers, body=body), key)
         port = self._s3_port if request.is_s3 else self.process.api
         with closing(HTTPConnection("127.0.0.1", port, timeout=ASK_S)) as connection:
             connection.request(request.method, target, body or None, {**headers, "host": HOST})
@@ -75,7 +84,38 @@ class Node:
             received = {name.lower(): value for name, value in response.getheaders()}
             return Answer(response.status, received, response.read())
 
-    def require(self, request: ClientRequest) -> Answer:
-        answer = self.send(request)
+    def require(self, request: ClientRequest, key: str = ROOT_KEY) -> Answer:
+        answer = self.send(request, key)
         assert answer.status < 300, (request, answer)
         return answer
+
+    def administer(self, line: str, body: Any = None) -> Answer:
+        return self.require(api_request(line, body), ADMIN_TOKEN)
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """The variables for this build's `dynamo` command, without credentials."""
+        return {
+            "PATH": os.environ["PATH"],
+            "PYTHONPATH": str(self.code),
+            "HOME": str(self.folder),
+            "DYNAMO_NODE": self.process.url,
+        }
+
+
+def _authenticate(request: ClientRequest, key: str) -> tuple[str, Mapping[str, str]]:
+    """Return the target and the headers of a request."""
+    headers = request.headers
+    query = "&".join(f"{quote(n)}={quote(v, safe='')}" for n, v in sorted(request.query))
+    target = f"{request.path}?{query}".removesuffix("?")
+    if request.credentials == "none" or not key:
+        return target, headers
+    if request.credentials == "bearer" or key == ADMIN_TOKEN:
+        return target, {**headers, "authorization": f"Bearer {key}"}
+    key_id, secret, *tokens = key.split(".")
+    session = {"X-Amz-Security-Token": tokens[0]} if tokens else {}
+    signer = Signer(key_id, secret, HOST)
+    if request.credentials == "header":
+        return target, signer.headers(request.method, target, request.body, {**headers, **session})
+    parameters = {"X-Amz-Expires": "3600", **dict(request.query), **session}
+    return signer.link(request.method, request.path, time.time(), headers, **parameters), headers

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 from xml.etree import ElementTree
 
@@ -13,6 +13,11 @@ import attrs
 from tests.support.processes import Answer
 
 Facts = dict[str, Any]
+
+AT_LIMIT = "<at a limit>"
+"""The value of a fact that chance decides, and that is therefore not compared."""
+
+_MISSING = "<missing>"
 
 _VARYING = re.compile(
     r"/(date|last-?modified|modified|created|initiated|context|version|x-dynamo-(context|version)"
@@ -28,7 +33,7 @@ _FRAMING = ("connection", "content-length", "transfer-encoding")
 @attrs.frozen
 class Outcome:
     succeeded: bool
-    status: int
+    status: int | str
     """The HTTP status or the exit status."""
 
     facts: Facts = attrs.Factory(dict)
@@ -71,30 +76,51 @@ def _read_element(element: ElementTree.Element) -> Any:
 
 
 def find_regressions(
-    old: Mapping[str, Outcome], new: Mapping[str, Outcome], exceptions: Mapping[str, Any]
+    old: Mapping[str, Outcome], new: Mapping[str, Outcome], exceptions: Sequence[Mapping[str, Any]]
 ) -> list[str]:
-    """Describe each difference without an exception, and each exception without a difference.
-
-    An exception has the new `status` of its case, or the prefixes of the `facts` that differ.
-    """
-    found = []
-    unused = set(exceptions)
+    """Like `find_differences`, but ignore the cases that used to fail, and added facts."""
+    successes = {}
     for case, before in old.items():
-        after = new[case]
-        permitted = exceptions.get(case, {})
-        if not before.succeeded:
-            continue
-        if after.status != before.status:
-            if permitted.get("status") == after.status:
-                unused.remove(case)
-            else:
-                found.append(f"{case}: status {before.status} is now {after.status} {after.error}")
-            continue
-        for name, value in before.facts.items():
-            if (now := after.facts.get(name, "<missing>")) == value:
-                continue
-            if name.startswith(tuple(permitted.get("facts", ()))):
-                unused.discard(case)
-            else:
-                found.append(f"{case}: {name} was {value!r}, and is now {now!r}")
-    return found + [f"{case}: its exception is unused; remove it" for case in sorted(unused)]
+        if before.succeeded:
+            kept_facts = before.facts if new[case].status == before.status else {}
+            successes[case] = attrs.evolve(before, facts=new[case].facts | kept_facts)
+    return find_differences(successes, new, exceptions)
+
+
+def find_differences(
+    old: Mapping[str, Outcome], new: Mapping[str, Outcome], exceptions: Sequence[Mapping[str, Any]]
+) -> list[str]:
+    """Describe each difference without an exception, and each pattern that excuses none."""
+    permits = [
+        (number, case_pattern, change_pattern)
+        for number, exception in enumerate(exceptions)
+        for case_pattern in exception["cases"]
+        for change_pattern in exception["changes"]
+    ]
+    unused = {(number, pattern) for number, *patterns in permits for pattern in patterns}
+    found = []
+    for case, before in old.items():
+        unexcused = []
+        for change in _list_changes(before, new[case]):
+            used = {
+                (number, pattern)
+                for number, case_pattern, change_pattern in permits
+                if re.fullmatch(case_pattern, case) and re.fullmatch(change_pattern, change)
+                for pattern in (case_pattern, change_pattern)
+            }
+            unused -= used
+            if not used:
+                unexcused.append(change)
+        if unexcused:
+            found.append("\n    ".join([case, *unexcused, *new[case].error.splitlines()]))
+    return found + [f"{pattern} excuses nothing; remove it" for _, pattern in sorted(unused)]
+
+
+def _list_changes(before: Outcome, after: Outcome) -> Iterator[str]:
+    if before.status != after.status:
+        yield f"status: {before.status} -> {after.status}"
+    for name in before.facts | after.facts:
+        old_value = before.facts.get(name, _MISSING)
+        new_value = after.facts.get(name, _MISSING)
+        if old_value != new_value and AT_LIMIT not in (old_value, new_value):
+            yield f"{name}: {old_value!r} -> {new_value!r}"

@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-import os
 import re
 from typing import Any
 
 from attrs import evolve
 
 from tests.live.differential.extras import draw_cases
-from tests.live.differential.node import ClientRequest, Node
+from tests.live.differential.node import SEED, ClientRequest, Node
 from tests.live.differential.operations import BUCKET, OPERATIONS, UPLOAD, s3_request
 from tests.live.differential.outcomes import Outcome, describe, flatten
-
-_SEED = int(os.environ.get("DIFFERENTIAL_SEED", "1"))
 
 _PREPARATIONS = (
     (".*(LegalHold|Retention|Lock)", s3_request("CreateBucket", ObjectLockEnabledForBucket=True)),
@@ -43,7 +40,7 @@ _STATE_OF_UPLOADS = {
 
 def run_requests(node: Node) -> dict[str, Outcome]:
     outcomes = {}
-    for number, (case, operation, request) in enumerate(draw_cases(_SEED)):
+    for number, (case, operation, request) in enumerate(draw_cases(SEED)):
         outcomes[case] = _run_case(node, f"case-{number}", operation, request)
         assert case != operation or outcomes[case].succeeded, (case, outcomes[case])
     return outcomes

@@ -1,4 +1,4 @@
-"""What succeeded with the last two releases succeeds with the same effect."""
+"""Programs of the last two releases get the same results from this one."""
 
 from __future__ import annotations
 
@@ -13,27 +13,53 @@ import pytest_twisted
 from twisted.internet.threads import deferToThread
 
 from tests.live.differential.commands import run_commands
+from tests.live.differential.file_commands import run_file_commands
+from tests.live.differential.logins import run_claims, run_tokens
 from tests.live.differential.node import Node
-from tests.live.differential.outcomes import Outcome, find_regressions, flatten
+from tests.live.differential.outcomes import (
+    AT_LIMIT,
+    Outcome,
+    find_differences,
+    find_regressions,
+    flatten,
+)
+from tests.live.differential.packages import read_packages
+from tests.live.differential.policies import run_policies
 from tests.live.differential.requests import run_requests
 from tests.live.differential.settings import run_settings
 from tests.live.test_upgrade_storage import running
 from tests.support.processes import ASK_S, ROOT, Cluster, gather
-from tests.support.releases import RECENT, run_python
+from tests.support.random_seeds import repetition
+from tests.support.releases import RECENT, RELEASES, run_python
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
-COMPARED = [release.name for release in RECENT]
 CANDIDATE = "candidate"
 EXCEPTIONS = tomllib.loads(Path(__file__).with_name("exceptions.toml").read_text())
+GENERATORS = {
+    "policies": run_policies,
+    "claims": run_claims,
+    "tokens": run_tokens,
+    "files": run_file_commands,
+}
+
+
+def find_build(name):
+    """Return the release with this version or commit, or else any commit."""
+    known = (each for each in RELEASES if each.name == name or each.commit.startswith(name))
+    return next(known, attrs.evolve(RECENT[-1], name=name, commit=name))
+
+
+BASELINES = [*map(find_build, os.environ.get("BASELINE", "").split())] or RECENT
+COMPARED = [release.name for release in BASELINES]
 
 
 @pytest.fixture(scope="module")
 def builds():
     """Return the folder with the code of each build."""
-    found = {release.name: release.code for release in RECENT} | {CANDIDATE: ROOT}
-    if commit := os.environ.get("CANDIDATE"):
-        found[CANDIDATE] = attrs.evolve(RECENT[-1], name=CANDIDATE, commit=commit).code
+    found = {release.name: release.code for release in BASELINES} | {CANDIDATE: ROOT}
+    if name := os.environ.get("CANDIDATE"):
+        found[CANDIDATE] = find_build(name).code
     return found
 
 
@@ -53,15 +79,14 @@ async def run_on_nodes(run, builds, tmp_path_factory):
     return dict(zip(nodes, outcomes, strict=True))
 
 
-def check(kind, outcomes):
+def check(kind, outcomes, compare=find_regressions):
     found = []
     for release in COMPARED:
-        listed = [each for each in EXCEPTIONS.get(kind, ()) if each["release"] == release]
-        exceptions = {case: each for each in listed for case in each["cases"]}
+        exceptions = [each for each in EXCEPTIONS.get(kind, ()) if release in each["releases"]]
         old = outcomes[release]
         print(f"{release}: {sum(each.succeeded for each in old.values())} of {len(old)} succeeded")
-        regressions = find_regressions(old, outcomes[CANDIDATE], exceptions)
-        found += [f"since {release}: {line}" for line in regressions]
+        differences = compare(old, outcomes[CANDIDATE], exceptions)
+        found += [f"since {release}: {line}" for line in differences]
     if found:
         pytest.fail("\n".join(found), pytrace=False)
 
@@ -110,26 +135,61 @@ def test_settings_keep_their_effect(builds, tmp_path):
     check("settings", {name: run_settings(builds[name], tmp_path, releases) for name in builds})
 
 
+@pytest.mark.parametrize("kind", ["packages", *map(repetition, GENERATORS)])
+@pytest_twisted.ensureDeferred
+async def test_results_are_identical(kind, builds, tmp_path_factory):
+    if kind in GENERATORS:
+        outcomes = await run_on_nodes(GENERATORS[kind], builds, tmp_path_factory)
+    else:
+        outcomes = {name: read_packages(code) for name, code in builds.items()}
+    check(kind, outcomes, find_differences)
+
+
 def test_each_exception_names_a_compared_release_and_a_wrong_result():
-    assert EXCEPTIONS.keys() <= {"requests", "commands", "programs", "settings"}
+    kinds = {"requests", "commands", "programs", "settings", "packages", *GENERATORS}
+    assert EXCEPTIONS.keys() <= kinds
     for each in (each for listed in EXCEPTIONS.values() for each in listed):
-        assert each["release"] in COMPARED
-        assert each["wrong_result"]
+        assert each.keys() == {"releases", "wrong_result", "cases", "changes"}
+        assert all(each.values())
+        assert set(each["releases"]) <= {release.name for release in RECENT}
+
+
+def is_reported_by(compare, before, now, changes):
+    exceptions = [{"cases": ["ca.*"], "changes": changes}]
+    return bool(compare({"case": before}, {"case": now}, exceptions))
 
 
 @pytest.mark.parametrize(
-    ("now", "exception", "is_reported"),
+    ("now", "changes", "is_reported"),
     [
-        (Outcome(True, 200, {"/size": 1, "/added": 2}), None, False),
-        (Outcome(True, 200, {"/size": 2}), None, True),
-        (Outcome(True, 200, {"/size": 2}), {"facts": ["/size"]}, False),
-        (Outcome(True, 200, {"/size": 1}), {"facts": ["/size"]}, True),
-        (Outcome(False, 501), None, True),
-        (Outcome(False, 501), {"status": 501}, False),
-        (Outcome(False, 500), {"status": 501}, True),
+        (Outcome(True, 200, {"/size": 1, "/added": 2}), [], False),
+        (Outcome(True, 200), [], True),
+        (Outcome(True, 200, {"/size": 2}), [], True),
+        (Outcome(True, 200, {"/size": 2}), ["/size.*"], False),
+        (Outcome(True, 200, {"/size": 2}), ["/size.*", "/other.*"], True),
+        (Outcome(True, 200, {"/size": 1}), ["/size.*"], True),
+        (Outcome(False, 501), [], True),
+        (Outcome(False, 501), ["status: 200 -> 501"], False),
+        (Outcome(False, 500), ["status: 200 -> 501"], True),
     ],
 )
-def test_an_exception_must_match_a_difference(now, exception, is_reported):
-    old = {"case": Outcome(True, 200, {"/size": 1})}
-    found = find_regressions(old, {"case": now}, {"case": exception} if exception else {})
-    assert bool(found) == is_reported
+def test_an_exception_must_match_a_difference(now, changes, is_reported):
+    before = Outcome(True, 200, {"/size": 1})
+    assert is_reported_by(find_regressions, before, now, changes) == is_reported
+
+
+@pytest.mark.parametrize(
+    ("now", "changes", "is_reported"),
+    [
+        (Outcome(False, 4, {"size": 1}), [], False),
+        (Outcome(False, 4, {"size": AT_LIMIT}), [], False),
+        (Outcome(False, 4, {"size": 1, "added": 2}), [], True),
+        (Outcome(True, 0, {"size": 1}), [], True),
+        (Outcome(True, 0, {"size": 1}), ["status: 4 -> 0"], False),
+        (Outcome(True, 0, {"size": 2}), ["status: 4 -> 0"], True),
+    ],
+)
+def test_a_changed_refusal_is_a_difference_but_no_regression(now, changes, is_reported):
+    before = Outcome(False, 4, {"size": 1})
+    assert is_reported_by(find_differences, before, now, changes) == is_reported
+    assert not is_reported_by(find_regressions, before, now, [])

@@ -1,0 +1,30 @@
+"""Runs the `dynamo` command of any build many times in one interpreter.
+
+Each line of the input has the arguments and variables of a command as JSON. The response is a line
+with its exit status, output and error output.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+
+from click.testing import CliRunner
+
+from dynamo.cli import main
+
+
+def run_command(arguments: list[str], variables: dict[str, str]) -> tuple[int, str, str]:
+    sys.argv = ["dynamo", *arguments]
+    status = 0
+    with CliRunner().isolation(env=variables) as (output, errors, _):
+        try:
+            main()
+        except SystemExit as ending:
+            status = ending.code or 0
+        return status, output.getvalue().decode(), errors.getvalue().decode()
+
+
+if __name__ == "__main__":
+    for line in sys.stdin:
+        print(json.dumps(run_command(*json.loads(line))), flush=True)
