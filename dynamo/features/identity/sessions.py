@@ -11,9 +11,10 @@ from msgspec.structs import asdict, replace
 from dynamo.errors import AccessDenied, BadRequest
 from dynamo.features.access.credentials import Credentials, SessionEnded
 from dynamo.features.access.keys import ID_CHARS
+from dynamo.features.access.policy_problems import list_stored_policies
 from dynamo.features.access.rules.entries import key_entry_name
 from dynamo.features.access.rules.operation import StsSession, VerifiedSession
-from dynamo.features.access.rules.people import Person
+from dynamo.features.access.rules.people import Person, may_name_claims
 from dynamo.features.access.rules.session_limits import parse_session_policy
 from dynamo.features.identity.registry import IssuerRegistry
 from dynamo.features.identity.rules.login_facts import LoginFacts
@@ -123,7 +124,10 @@ class SessionManager:
         generations = {entry.name: entry.generation for entry in entries}
         content = TokenContent(session, secret, generations)
         may_pack = self._keys.buckets.view.protocol.all_support(PACKED_CLAIMS)
-        token = seal_token(sealing_key, content, login.facts, may_pack=may_pack)
+        needs_claims = bool(policy and login.facts) and self._may_use_claims(policy)
+        token = seal_token(
+            sealing_key, content, login.facts, may_pack=may_pack, needs_claims=needs_claims
+        )
         if len(token) > TOKEN_CHARS_MAX:
             raise BadRequest(
                 "session_too_large",
@@ -131,6 +135,10 @@ class SessionManager:
                 f"{TOKEN_CHARS_MAX}. Shorten the policy.",
             )
         return TemporaryCredentials(session.id, secret, token, expires_s)
+
+    def _may_use_claims(self, session_policy: str) -> bool:
+        stored_policies = (text for _, _, text in list_stored_policies(self._keys))
+        return may_name_claims(session_policy) or any(map(may_name_claims, stored_policies))
 
     def verify(self, session_id: str, token: str, now: float) -> tuple[VerifiedSession, str]:
         # The other sealing keys may come from a backup, which lacks the latest revocations.

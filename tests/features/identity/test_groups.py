@@ -97,6 +97,27 @@ def test_many_groups_fit_a_token_and_decide_a_later_policy(store, count):
         assert store.can_read(session) != holds, condition
 
 
+@pytest.mark.long
+def test_a_long_session_policy_displaces_only_claims_that_no_policy_uses(store):
+    def count_short_tokens():
+        lengths = []
+        for count in range(108, 121, 2):
+            policy = json.dumps(document(allow("*", "box/*", *GROUPS[:count])))
+            token = store.token(sub="bob", groups=["staff"])
+            answer = store.sts(
+                "", "AssumeRoleWithWebIdentity", WebIdentityToken=token, Policy=policy
+            )
+            names = ("AccessKeyId", "SecretAccessKey", "SessionToken")
+            parts = [answer.text(f".//{name}") for name in names]
+            assert store.can_read(".".join(parts)), count
+            lengths.append(len(parts[2]))
+        return sum(length <= 4096 for length in lengths)
+
+    count_with_claims = count_short_tokens()
+    store.set_policy(allow("*", "*"))
+    assert 0 < count_with_claims < count_short_tokens()
+
+
 def test_a_test_that_needs_the_text_of_many_groups_counts_against_their_holder(store):
     session = store.start_session(sub="bob", groups=GROUPS)
     for condition in (

@@ -30,6 +30,9 @@ TOKEN_CHARS_MAX = 4400
 """Only a session policy makes a token this long. A presigned URL then still fits the default limits
 of common proxies."""
 
+_USUAL_FACTS_BYTES = 512
+"""Enough for the claims of a person with few groups."""
+
 _TAG_BYTES = 16
 _NONCE = bytes(12)
 """Each derived key encrypts only one token, so the nonce can be constant."""
@@ -53,18 +56,29 @@ def derive_secret(sealing_key: bytes, session_id: str, parent_secret: str) -> st
 
 
 def seal_token(
-    sealing_key: bytes, content: TokenContent, facts: LoginFacts | None, *, may_pack: bool = False
+    sealing_key: bytes,
+    content: TokenContent,
+    facts: LoginFacts | None,
+    *,
+    may_pack: bool = False,
+    needs_claims: bool = False,
 ) -> str:
     """Shorten the claims to fit `TOKEN_CHARS`, or `TOKEN_CHARS_MAX` if that is impossible.
 
-    `may_pack` says that all members read `LoginFacts.packed_claims`.
+    `may_pack` says that all members read `LoginFacts.packed_claims`. With `needs_claims`, the
+    larger size also applies if a session policy would displace even small claims.
     """
     plaintext = zlib.compress(msgspec.msgpack.encode(content))
     if facts is not None:
         for chars_max in (TOKEN_CHARS, TOKEN_CHARS_MAX):
             free_bytes = chars_max * 3 // 4 - _TAG_BYTES - len(plaintext)
             data = encode_facts(facts, content.session.id, free_bytes, may_pack=may_pack)
-            if len(data) <= free_bytes:
+            has_displaced_claims = (
+                needs_claims
+                and free_bytes < _USUAL_FACTS_BYTES
+                and decode_facts(data).claims.keys() != facts.claims.keys()
+            )
+            if len(data) <= free_bytes and not has_displaced_claims:
                 break
         plaintext += data
     cipher = _make_cipher(sealing_key, content.session.id)
