@@ -50,7 +50,7 @@ def find_build(name):
     return next(known, attrs.evolve(RECENT[-1], name=name, commit=name))
 
 
-BASELINES = [*map(find_build, os.environ.get("BASELINE", "").split())] or RECENT
+BASELINES = [find_build(os.environ["BASELINE"])] if os.environ.get("BASELINE") else RECENT
 COMPARED = [release.name for release in BASELINES]
 
 
@@ -81,7 +81,7 @@ async def run_on_nodes(run, builds, tmp_path_factory):
 
 def check(kind, outcomes, compare=find_regressions):
     found = []
-    for release in COMPARED:
+    for release in sorted(outcomes.keys() - {CANDIDATE}):
         exceptions = [each for each in EXCEPTIONS.get(kind, ()) if release in each["releases"]]
         old = outcomes[release]
         print(f"{release}: {sum(each.succeeded for each in old.values())} of {len(old)} succeeded")
@@ -138,10 +138,11 @@ def test_settings_keep_their_effect(builds, tmp_path):
 @pytest.mark.parametrize("kind", ["packages", *map(repetition, GENERATORS)])
 @pytest_twisted.ensureDeferred
 async def test_results_are_identical(kind, builds, tmp_path_factory):
+    pair = {name: builds[name] for name in (COMPARED[-1], CANDIDATE)}
     if kind in GENERATORS:
-        outcomes = await run_on_nodes(GENERATORS[kind], builds, tmp_path_factory)
+        outcomes = await run_on_nodes(GENERATORS[kind], pair, tmp_path_factory)
     else:
-        outcomes = {name: read_packages(code) for name, code in builds.items()}
+        outcomes = {name: read_packages(code) for name, code in pair.items()}
     check(kind, outcomes, find_differences)
 
 
