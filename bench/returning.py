@@ -180,7 +180,7 @@ def measure(case: Case, store: Store, options: argparse.Namespace) -> tuple[Row,
     """Return the case's row in the table of totals, and its rows in that of requests."""
     missed_writes = find_missed_writes(case.store, store)
     clients = [Client(case, store, port) for port in store.ports]
-    first_listing_ms = time_ms(clients[0].list_page)
+    first_listing_ms = time_ms(partial(patiently, clients[0].list_page))
     with running_clients(clients[:-1]) as down_cells:
         time.sleep(options.seconds)
     say(f"{case}: the node returns")
