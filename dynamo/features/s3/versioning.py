@@ -25,10 +25,10 @@ from dynamo.features.s3.validation.documents import is_disabled
 from dynamo.features.s3.xml import child_text, element, escape_text, parse_xml, xml_response
 from dynamo.features.versioning.listing import VersionPage, list_file_versions
 from dynamo.features.versioning.rules.file_versions import FileVersion, versioning_of
+from dynamo.features.versioning.rules.listed_dates import VersionMarker, format_marker, list_dates
 from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.kernel.model.dates import date_ms_of
 from dynamo.kernel.model.formats.authors import author_of
 from dynamo.kernel.model.formats.parts import unquoted_s3_etag
 from dynamo.kernel.model.formats.versions import VERSIONING, is_delete_marker
@@ -85,7 +85,9 @@ async def list_versions(store: S3Store, call: S3Call) -> HttpResponse:
     delimiter = query.get("delimiter", "")
     call.access.require("list", call.bucket, prefix)
     key = query.get("key-marker", "")
-    version_id = query.get("version-id-marker", "")
+    marker_text = query.get("version-id-marker", "")
+    marker = VersionMarker.parse(key, marker_text)
+    version_id = marker.version_id
     if version_id:
         check_version_id(version_id)
         if not key:
@@ -108,45 +110,51 @@ async def list_versions(store: S3Store, call: S3Call) -> HttpResponse:
         element("Name", call.bucket),
         element("Prefix", encode(prefix)),
         element("KeyMarker", encode(key)),
-        element("VersionIdMarker", version_id),
+        element("VersionIdMarker", marker_text),
         element("MaxKeys", limit),
         *page_elements(call, encode, page.next is not None),
     ]
+    dates_ms = list_dates(page.versions + page.lookahead, marker)
     if page.next is not None:
         elements.append(element("NextKeyMarker", encode(page.next[0])))
         if page.next[1]:
-            elements.append(element("NextVersionIdMarker", page.next[1]))
-    elements += await _version_elements(store, call, page.versions, encode)
+            next_marker = format_marker(page.next[1], page.lookahead[0], dates_ms[-1])
+            elements.append(element("NextVersionIdMarker", next_marker))
+    dated_versions = list(zip(page.versions, dates_ms, strict=False))
+    elements += await _version_elements(store, call, dated_versions, encode)
     elements += prefix_elements(page.prefixes, encode)
     return xml_response("ListVersionsResult", elements)
 
 
 async def _version_elements(
-    store: S3Store, call: S3Call, versions: Sequence[FileVersion], encode: KeyEncoder
+    store: S3Store, call: S3Call, versions: Sequence[tuple[FileVersion, int]], encode: KeyEncoder
 ) -> list[str]:
     render_owner = make_owner_renderer(store, call.known_bucket)
     include_metadata = call.read_flag("metadata")
 
-    def render(file_version: FileVersion) -> str:
+    def render(dated_version: tuple[FileVersion, int]) -> str:
+        file_version, date_ms = dated_version
         version = file_version.version
         metadata = ""
         if include_metadata and not file_version.is_delete_marker:
             old_id = None if file_version.is_latest else file_version.id
             metadata = metadata_elements(call, file_version.key, version, old_version_id=old_id)
-        return _version_element(file_version, encode, render_owner(version.notes), metadata)
+        return _version_element(
+            file_version, date_ms, encode, render_owner(version.notes), metadata
+        )
 
     return await map_in_steps(store.coordinator.clock, render, versions)
 
 
 def _version_element(
-    file_version: FileVersion, encode: KeyEncoder, owner: str, metadata: str
+    file_version: FileVersion, date_ms: int, encode: KeyEncoder, owner: str, metadata: str
 ) -> str:
     version = file_version.version
     head = (
         f"<Key>{key_text(file_version.key, encode)}</Key>"
         f"<VersionId>{escape_text(file_version.id)}</VersionId>"
         f"<IsLatest>{'true' if file_version.is_latest else 'false'}</IsLatest>"
-        f"<LastModified>{timestamp(date_ms_of(version))}</LastModified>"
+        f"<LastModified>{timestamp(date_ms)}</LastModified>"
     )
     if not is_delete_marker(version):
         etag = f'<ETag>"{escape_text(unquoted_s3_etag(version.etag))}"</ETag>'

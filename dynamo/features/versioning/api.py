@@ -11,6 +11,7 @@ from dynamo.errors import BadRequest, NoSuchFile
 from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.file_versions import FileVersion
 from dynamo.features.versioning.rules.history import written_ms
+from dynamo.features.versioning.rules.listed_dates import VersionMarker, format_marker, list_dates
 from dynamo.features.versioning.rules.states import Versioning, versioning_state
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
@@ -98,7 +99,8 @@ class VersionsApi:
         name = decode_bucket_name(bucket)
         path = check_key(decode_path(key.encode()))
         params = read_query(request, _VERSIONS_QUERY)
-        start_after = params.get("start_after", "")
+        marker = VersionMarker.parse(path, params.get("start_after", ""))
+        start_after = marker.version_id
         if start_after and not is_version_id(start_after):
             raise BadRequest("bad_parameter", "start_after must be the id of a version.")
         bucket_info = await self.coordinator.find_bucket(name)
@@ -117,10 +119,14 @@ class VersionsApi:
         versions = [file_version for file_version in page.versions if file_version.key == path]
         if not versions and not start_after:
             raise NoSuchFile(name, path)
+        dates_ms = list_dates(versions, marker)
+        next_marker = None
+        if len(versions) > limit:
+            next_marker = format_marker(versions[limit - 1].id, versions[limit], dates_ms[limit])
         content = _VersionPage(
             versioning=versioning_state(bucket_info.properties),
-            versions=[_version_json(file_version) for file_version in versions[:limit]],
-            next=versions[limit - 1].id if len(versions) > limit else None,
+            versions=list(map(_version_json, versions[:limit], dates_ms)),
+            next=next_marker,
         )
         return json_response(content)
 
@@ -186,11 +192,11 @@ def decode_bucket_name(path_segment: str) -> str:
     return check_bucket(decode_path(path_segment.encode()))
 
 
-def _version_json(file_version: FileVersion) -> _VersionJson:
+def _version_json(file_version: FileVersion, date_ms: int) -> _VersionJson:
     has_content = file_version.version.is_readable and not file_version.is_delete_marker
     return _VersionJson(
         id=file_version.id,
-        modified=timestamp(written_ms(file_version)),
+        modified=timestamp(date_ms or written_ms(file_version)),
         latest=file_version.is_latest,
         deleted=file_version.is_delete_marker,
         size=file_version.version.size if has_content else None,

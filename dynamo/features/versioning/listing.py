@@ -35,6 +35,9 @@ class VersionPage:
     next: tuple[str, str] | None
     """The cursor (key, version ID), or None on the last page. A common prefix has an empty ID."""
 
+    lookahead: tuple[FileVersion, ...] = ()
+    """The version after the cursor, if there is a cursor."""
+
 
 @attrs.frozen
 class _ResumePoint:
@@ -153,7 +156,12 @@ async def _collect_versions(
             version_scan.skip(common_prefix)
             continue
         if len(versions) + len(prefixes) >= limit:
-            return VersionPage(versions=tuple(versions), prefixes=tuple(prefixes), next=cursor)
+            return VersionPage(
+                versions=tuple(versions),
+                prefixes=tuple(prefixes),
+                next=cursor,
+                lookahead=(version,),
+            )
         scan.note_listed()
         if common_prefix:
             prefixes.append(common_prefix)

@@ -117,6 +117,41 @@ def test_a_restore_selects_by_the_dates_that_listings_show(s3) -> None:
     assert s3.get("restored", "versions").body == b"good"
 
 
+def list_s3_dates(s3, limit, marker):
+    start = f"&key-marker=a&version-id-marker={marker}" if marker else ""
+    page = s3.ask("GET", f"/box?versions&prefix=a&max-keys={limit}{start}")
+    return page.texts("Version/LastModified"), page.text("NextVersionIdMarker")
+
+
+def list_rest_dates(s3, limit, marker):
+    path = f"/v1/buckets/box/versions/a?limit={limit}&start_after={marker}"
+    page = json.loads(s3.ask("GET", path, port=API_PORT).body)
+    return [version["modified"] for version in page["versions"]], page["next"]
+
+
+def test_sorting_versions_by_date_gives_the_order_of_their_writes() -> None:
+    """`mc undo` deletes the first ones in that order."""
+    s3 = S3Cluster(1)
+    s3.make_bucket()
+    send_json(s3, "PUT", "box/settings", {"versioning": "on"})
+    jumps_s = (0, JUMP_S, 0, 0, -JUMP_S, 0, 2 * JUMP_S)
+    for seconds in jumps_s:
+        move_clocks(s3, seconds)
+        s3.put("a")
+    s3.put("b")
+    *expected, other_date = s3.ask("GET", "/box?versions").texts("Version/LastModified")
+    assert is_now(s3, other_date)
+    assert len(expected) == len(jumps_s)
+    assert expected == sorted(set(expected), reverse=True)
+    for list_page in (list_s3_dates, list_rest_dates):
+        for limit in (1, 2, 3):
+            dates, marker = list_page(s3, limit, "")
+            while marker:
+                page_dates, marker = list_page(s3, limit, marker)
+                dates += page_dates
+            assert dates == expected
+
+
 def test_a_wrong_correction_ends_no_lock_and_expires_no_file() -> None:
     s3 = S3Cluster(1)
     assert s3.ask("PUT", "/box", b"", {"x-amz-bucket-object-lock-enabled": "true"}).status == 200
