@@ -7,7 +7,6 @@ whichever node sends it.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from functools import partial
 from itertools import groupby, islice
 
 import attrs
@@ -28,7 +27,7 @@ BATCH_KEYS = 32
 
 BATCHES_MAX = 128
 SEARCH_S = 0.02
-"""The time after which a request is answered, including the pauses between steps."""
+"""The time after which a request is answered, including pauses, unless preloaded records remain."""
 
 FILE_RECORDS_MAX = 16
 """Records that are read of one file. If they do not prove it dead, it ends the range."""
@@ -45,21 +44,28 @@ class DeadRangeSearch:
     def handle(self, op: FindDeadRange) -> Deferred[DeadRangeReply]:
         return Deferred.fromCoroutine(self._search(op))
 
-    def _preload(self, op: FindDeadRange, after: bytes) -> None:
-        clock = self.records.preloader.seconds
-        deadline = clock() + LOAD_S
-        for _ in range(BATCHES_MAX):
-            after, is_done = self._read_batch(op, after)
-            if is_done or clock() > deadline:
-                break
+    async def _preload(self, op: FindDeadRange) -> bytes:
+        """Load the next uncached records in a reader thread. Return the position reached."""
+        preloader = self.records.preloader
+        start = self.records.dead_ranges.skip(op.bucket_id, op.rule, op.after)
+        position = start
+
+        def read() -> None:
+            nonlocal position
+            position = start
+            deadline = preloader.seconds() + LOAD_S
+            for _ in range(BATCHES_MAX):
+                position, is_done = self._read_batch(op, position)
+                if is_done or preloader.seconds() > deadline:
+                    break
+
+        await preloader.load(read)
+        return position
 
     async def _search(self, op: FindDeadRange) -> DeadRangeReply:
-        """Search in steps. On a slow disk, first preload the records in a reader thread."""
-        cache = self.records.dead_ranges
+        """Search in steps. On a slow disk, first preload records, and search all of them."""
         preloader = self.records.preloader
-        if preloader.is_needed:
-            after = cache.skip(op.bucket_id, op.rule, op.after)
-            await preloader.load(partial(self._preload, op, after))
+        loaded_until = await self._preload(op) if preloader.is_needed else b""
         awaited_members = self.read_dependencies.members_awaited_for_listing(
             op.bucket_id, op.strict
         )
@@ -68,7 +74,7 @@ class DeadRangeSearch:
         position = op.after
         while True:
             position, is_done, is_paused = self._search_step(op, position, batches)
-            if not is_paused or preloader.seconds() > deadline:
+            if not is_paused or (preloader.seconds() > deadline and position >= loaded_until):
                 return DeadRangeReply(position, is_done, awaited_members)
             await yield_to_reactor(self.clock)
 

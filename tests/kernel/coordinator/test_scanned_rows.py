@@ -296,3 +296,13 @@ def test_a_file_written_between_the_steps_of_a_search_is_not_cached_as_dead(monk
     assert cluster.wait(node.local.call(op)).last > b"t/old/119"
     assert len(pauses) > 1
     assert cluster.wait(node.local.call(op)).last < b"t/old/000x"
+
+
+def test_a_search_uses_all_that_it_has_preloaded(monkeypatch):
+    """Otherwise each request would load most of the same records again."""
+    cluster = populated("tombstone")
+    node = cluster.nodes["n1"]
+    node.records.preloader.seconds = numbers(0.0, 0.01).__next__
+    monkeypatch.setattr(type(node.records.preloader), "is_needed", True)
+    op = FindDeadRange(bucket_id_of(cluster), b"t/", b"u", DeadRule.TOMBSTONE, False)
+    assert cluster.wait(node.local.call(op)).done
