@@ -209,7 +209,7 @@ class CopyPlan:
         folder = Probe(has_files, self._client, source.as_folder())
         if folder.result:
             if not source.is_folder:
-                self._look_for_file(source)
+                self._check_shadowed_file(source)
             return True
         if folder.refusal is None:
             if source.is_folder and source.key:
@@ -220,7 +220,7 @@ class CopyPlan:
         warn_of_unchecked_folder(source)
         return False
 
-    def _look_for_file(self, source: StoredPath) -> None:
+    def _check_shadowed_file(self, source: StoredPath) -> None:
         """Find out whether copying a folder leaves out a file of the same name."""
         listing = Probe(find_file, self._client, source)
         file = probe_file(self._client, source) if listing.refusal else listing
