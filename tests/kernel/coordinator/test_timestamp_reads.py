@@ -35,7 +35,7 @@ class Question:
             replica=self._replica,
         )
         quorum: Any = SimpleNamespace(strict=strict, timeout=10.0)
-        unused: Any = None
+        unused: Any = SimpleNamespace(hints=None)
         replication = ReplicationContext(view, unused, unused, self.clock, unused, unused, unused)
         inquiry = TimestampQuery(replication, StampRead(b"bucket", b"key"), owners, entry, quorum)
         highest = Deferred.fromCoroutine(inquiry.highest_stamp())
