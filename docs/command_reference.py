@@ -22,7 +22,7 @@ This page has the `--help` of every subcommand. [Command line](../guides/cli.md)
 
 def render_commands() -> str:
     """Return the page, which has one section for each command."""
-    context = click.Context(root, info_name="dynamo", terminal_width=88)
+    context = click.Context(root, info_name="dynamo", terminal_width=88, **root.context_settings)
     return INTRODUCTION + "".join(_sections(context))
 
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import re
+import subprocess
+import sys
 from functools import cache
 from pathlib import Path
 
 import pytest
-
-from docs.command_reference import render_commands
 
 ROOT = Path(__file__).parent.parent
 PAGES = sorted(str(p.relative_to(ROOT)) for p in (*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")))
@@ -73,7 +73,11 @@ def test_the_short_paths_of_the_architecture_page_lie_in_the_kernel() -> None:
 
 def test_the_command_reference_is_current() -> None:
     page = (ROOT / "docs/reference/commands.md").read_text(encoding="utf-8")
-    assert page.split() == render_commands().split(), "Run `make reference`."
+    # Click caches a command's help option, so the other tests of this process could change it.
+    script = "from docs.command_reference import render_commands; print(render_commands())"
+    command = [sys.executable, "-X", "utf8", "-c", script]
+    expected = subprocess.check_output(command, cwd=ROOT, encoding="utf-8")
+    assert page.split() == expected.split(), "Run `make reference`."
 
 
 def test_the_command_reference_has_nested_subcommands_with_their_options() -> None:
