@@ -11,7 +11,7 @@ const WORDS = {
   scrub: "Disk scrub",
   mending: "Corruption repair",
   transfer: "Partition transfer",
-  refill: "Recovery",
+  refill: "Data recovery",
   clearing: "Cleanup after rebalancing",
   tombstones: "Tombstone collection",
   proposals: "Conditional write recovery",
