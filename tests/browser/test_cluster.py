@@ -88,6 +88,11 @@ def test_joining_node_shows_transfer_progress(show: Open) -> None:
 def test_hovering_shows_ring_ownership(show: Open) -> None:
     page = show(ServedCluster(5))
     page.wait("document.querySelector('.place')")
+    # A problem that appears above the ring would move it from under the pointer.
+    page.js(
+        "document.adoptedStyleSheets.push(new CSSStyleSheet()),"
+        "document.adoptedStyleSheets.at(-1).replaceSync('.headline {display: none !important}')"
+    )
     page.point(".node[aria-label^=n2]")
     page.wait("document.querySelector('.place.mine')")
     assert page.text(".ring-card .card-head .dim") == "partitions of n2"
