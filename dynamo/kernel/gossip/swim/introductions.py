@@ -83,6 +83,8 @@ class MemberVerifier:
         is_member = local.skips_verification or self.is_known_member(origin)
         cause = f"told by {origin.name}"
         for update in message.updates:
+            if (update.member.name, update.member.identity) == (origin.name, origin.identity):
+                self._lineages.check_sender(update.member)
             # Without a secret, an unknown sender may report only its own record.
             if not is_member and update.member.name != origin.name:
                 local.increment_counter("hearsay")

@@ -10,6 +10,7 @@ records of another lineage until one of these admits it:
 - A known member has the lineage, so a merge has begun elsewhere.
 
 A node without a layout has no lineage yet. It follows its seeds, or a cluster that knows its name.
+A cluster is not its own if a node there has the name of a running node that its seeds have led to.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ class LineageAllowlist:
     def __init__(self, local: MachineState) -> None:
         self._local = local
         self._admitted: BoundedMap[int, None] = BoundedMap(ADMITTED_MAX)
+        self._rivals: BoundedMap[int, None] = BoundedMap(ADMITTED_MAX)
         self.is_seeking = True
         """True until a cluster has answered this node, or it has bootstrapped one."""
 
@@ -40,11 +42,23 @@ class LineageAllowlist:
         local_lineage = self._local.me.lineage
         if lineage in (0, local_lineage) or lineage in self._admitted:
             return True
-        return not (local_lineage or self._admitted or self.is_seeking)
+        return not (local_lineage or self._admitted or self.is_seeking or lineage in self._rivals)
 
     def admit(self, lineage: int) -> None:
         if lineage:
             self._admitted[lineage] = None
+
+    def check_sender(self, sender: MemberRecord) -> None:
+        """Note if the sender's name is in use here. Hearsay proves nothing, as it may be stale."""
+        namesake = self._local.table.find_record(sender.name)
+        if (
+            namesake is not None
+            and namesake.is_running
+            and not namesake.lineage
+            and namesake.identity != sender.identity
+            and namesake.address != sender.address
+        ):
+            self._rivals[sender.lineage] = None
 
     def admit_record(self, member: MemberRecord) -> bool:
         """Admit the lineage of a known member. Return True if the record counts."""
@@ -69,6 +83,7 @@ class LineageAllowlist:
         sender = remote.sender
         if sender is None:
             return True
+        self.check_sender(sender)
         if self.admit_record(sender) and not self._is_lost_newcomer(remote, sender):
             return True
         if is_seed or remote.is_to_seed or self._is_rebuilt(remote):
