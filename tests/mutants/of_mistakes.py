@@ -16,7 +16,7 @@ CODED = PlannedBucket("coded", 2, "2+1", is_strict=False)
 CONFLICTS = "dynamo.kernel.model.merge_conflicts"
 OLDER_SETTINGS_WIN = (
     Edit(f"{CONFLICTS}:combine_buckets", "if older == younger:", "if True:"),
-    Edit(f"{CONFLICTS}:admit_late_state", "if not missed or", "if True or"),
+    Edit(f"{CONFLICTS}:admit_late_state", "if not inherited and", "if True or"),
 )
 COLLECTOR = "dynamo.features.erasure_coding.garbage_collection:FragmentCollector"
 REMEMBER_DELETE = "self.reminders[content] = vars(self)[content] = None"

@@ -87,6 +87,12 @@ class _Side(NamedTuple):
     revision: int
     settings: Settings
     facts: BucketFacts = BucketFacts()
+    displaced: Settings = {}
+    """The bucket's own values of the settings that an earlier merge has left open."""
+
+    @property
+    def own_settings(self) -> Settings:
+        return {**self.settings, **self.displaced}
 
 
 def read_conflict(properties: BucketProperties) -> MergeConflict | None:
@@ -126,7 +132,10 @@ def combine_buckets(older: Bucket, younger: Bucket, stamp: int, facts: MergeFact
     first, second = (_make_side(bucket, facts) for bucket in (older, younger))
     if younger.created_ms == older.created_ms and (conflict := read_conflict(younger.properties)):
         # Other members have merged `older` already. The operator tells the sides apart by age.
-        second = second._replace(created_ms=conflict.created_ms[1], revision=conflict.revisions[1])
+        displaced = {d.setting: d.younger for d in _list_open_settings(younger)}
+        second = second._replace(
+            created_ms=conflict.created_ms[1], revision=conflict.revisions[1], displaced=displaced
+        )
     names = set(list_differing(first.settings, second.settings))
     earlier = [*list_open_differences(younger.properties), *list_open_differences(older.properties)]
     if names <= HARMLESS and first.facts.grants == second.facts.grants and not earlier:
@@ -149,33 +158,46 @@ def admit_late_state(result: Bucket, merged: Bucket, late: Bucket, facts: MergeF
     elif late.revision <= conflict.revisions[index] or _is_result_of(conflict, late):
         return result
     else:
-        sides = _restore_sides(merged, conflict, differences)
+        sides = _restore_sides(merged, conflict)
     late_side = _make_side(late, facts)
     missed = {
         name: late_side.settings.get(name)
         for name in list_differing(late_side.settings, sides[index].settings)
         if not _is_superseded(name, late, merged, conflict)
     }
-    if not missed or (conflict is None and missed.keys() <= HARMLESS):
+    is_separate = conflict is None and index == 1
+    inherited = [
+        difference
+        for difference in _list_open_settings(late)
+        if is_separate and not _is_superseded(difference.setting, late, merged, None)
+    ]
+    if not inherited and (not missed or (conflict is None and missed.keys() <= HARMLESS)):
         return result
-    sides[index] = late_side._replace(settings={**sides[index].settings, **missed})
-    if conflict is not None or not index:  # The facts no longer describe two separate buckets.
+    sides[index] = late_side._replace(
+        settings={**sides[index].settings, **missed},
+        displaced={d.setting: d.older for d in inherited},
+    )
+    if not is_separate:  # The facts no longer describe two buckets.
         sides = [side._replace(facts=BucketFacts()) for side in sides]
-    earlier = [difference for difference in differences if difference.setting not in missed]
+        differences = [d for d in differences if d.setting not in missed]
+    earlier = [*inherited, *differences]
     return _combine_sides(result, sides[0], sides[1], earlier, result.last_ballot, facts.default_n)
 
 
 def _make_side(bucket: Bucket, facts: MergeFacts) -> _Side:
     settings = read_settings(bucket.properties)
-    return _Side(bucket.created_ms, bucket.revision, settings, facts.of(bucket))
+    displaced = {d.setting: d.older for d in _list_open_settings(bucket)}
+    return _Side(bucket.created_ms, bucket.revision, settings, facts.of(bucket), displaced)
 
 
-def _restore_sides(
-    merged: Bucket, conflict: MergeConflict, differences: list[SettingDifference]
-) -> list[_Side]:
+def _list_open_settings(bucket: Bucket) -> list[SettingDifference]:
+    return [d for d in list_open_differences(bucket.properties) if d.setting != GRANTS]
+
+
+def _restore_sides(merged: Bucket, conflict: MergeConflict) -> list[_Side]:
     current = read_settings(merged.properties)
-    older = current | {d.setting: d.older for d in differences if d.setting != GRANTS}
-    younger = current | {d.setting: d.younger for d in differences if d.setting != GRANTS}
+    older = current | {d.setting: d.older for d in _list_open_settings(merged)}
+    younger = current | {d.setting: d.younger for d in _list_open_settings(merged)}
     return list(map(_Side, conflict.created_ms, conflict.revisions, (older, younger)))
 
 
@@ -202,10 +224,10 @@ def _combine_sides(
     default_n: int,
 ) -> Bucket:
     names = list_differing(older.settings, younger.settings)
-    is_plain = not any(map(younger.settings.get, {*names} - {*PROPERTY_DEFAULTS, *HARMLESS}))
+    documents = {*names, *younger.displaced} - {*PROPERTY_DEFAULTS, *HARMLESS}
+    is_plain = not any(younger.settings.get(n) or younger.displaced.get(n) for n in documents)
     keeps_older = younger.facts.is_empty and (is_plain or not older.facts.is_empty)
     values = {}
-    differences = []
     for name in sorted({*names, *list_differing(older.settings, read_settings(state.properties))}):
         pair = (older.settings.get(name), younger.settings.get(name))
         if keeps_older:
@@ -214,21 +236,43 @@ def _combine_sides(
             values[name] = pair[1]
         else:
             values[name] = choose_safe_value(name, *pair, default_n)
-        if name in names and name not in HARMLESS:
-            differences.append(SettingDifference(name, *pair, values[name]))
-    if older.facts.grants != younger.facts.grants:
-        differences.append(_compare_grants(older.facts, younger.facts))
-    if keeps_older and is_plain and younger.facts.grants <= older.facts.grants:
-        differences = []
+    current = read_settings(state.properties) | values
+    differences = _carry_over(earlier, older, current)
+    if not (keeps_older and is_plain and younger.facts.grants <= older.facts.grants):
+        differences += _compare_sides(older, younger, current)
     # Several members merge at once. The one that knows least is the most careful, and wins.
     stamp = after + (1 if keeps_older else 2 if older.facts.is_empty else 3)
     conflict = MergeConflict(
         stamp,
         (older.created_ms, younger.created_ms),
         (older.revision, younger.revision),
-        tuple({d.setting: d for d in (*earlier, *differences)}.values()),
+        tuple({d.setting: d for d in differences}.values()),
     )
     return write_settings(state, values | {CONFLICT: msgspec.json.encode(conflict).decode()}, stamp)
+
+
+def _carry_over(
+    earlier: list[SettingDifference], older: _Side, current: Settings
+) -> list[SettingDifference]:
+    """Keep earlier differences, unless they would pass another bucket's value for the older's."""
+    return [
+        d if d.setting == GRANTS else replace(d, current=current.get(d.setting))
+        for d in earlier
+        if d.setting == GRANTS or d.older == older.own_settings.get(d.setting)
+    ]
+
+
+def _compare_sides(older: _Side, younger: _Side, current: Settings) -> list[SettingDifference]:
+    first = older.own_settings
+    second = younger.own_settings
+    differences = [
+        SettingDifference(name, first.get(name), second.get(name), current.get(name))
+        for name in list_differing(first, second)
+        if name not in HARMLESS
+    ]
+    if older.facts.grants != younger.facts.grants:
+        differences.append(_compare_grants(older.facts, younger.facts))
+    return differences
 
 
 def _compare_grants(older: BucketFacts, younger: BucketFacts) -> SettingDifference:

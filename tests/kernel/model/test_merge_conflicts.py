@@ -186,10 +186,41 @@ def test_the_younger_cluster_may_have_created_the_bucket_first():
     assert first.rules.guard(younger, first.reconciled[0], NOW_MS) == first.reconciled[0]
 
 
-@pytest.mark.parametrize("third_ms", [REAL_MS - 100, NOW_MS])
-def test_a_third_cluster_keeps_an_open_conflict(third_ms):
-    merged = merge(create(REAL_MS, lifecycle="a"), create(INTERIM_MS))
-    assert describe(merge(merged, create(third_ms))) == describe(merged)
+def check_three_way(result, older, younger, absorbed):
+    """Each difference is reported, and `--keep older` applies no value of another bucket."""
+    settings, differences = describe(result)
+    union = older | younger | absorbed
+    values = {name: [side.get(name) for side in (older, younger, absorbed)] for name in union}
+    pairs = {name: [*dict.fromkeys(values[name])][:2] for name in sorted(union)}
+    differing = {name: pair for name, pair in pairs.items() if len(pair) == 2}
+    assert [d[:3] for d in differences] == [(name, *pair) for name, pair in differing.items()]
+    assert settings == {n: union[n] for n in union.keys() - (differing.keys() & HARMFUL)}
+
+
+@given(SETTINGS, SETTINGS, SETTINGS)
+def test_a_third_cluster_keeps_an_open_conflict(first, second, third):
+    merged = merge(create(REAL_MS, **first), create(INTERIM_MS, **second))
+    check_three_way(merge(merged, create(NOW_MS, **third)), first, third, second)
+    check_three_way(merge(merged, create(REAL_MS - 100, **third)), third, first, second)
+
+
+@given(SETTINGS, SETTINGS, SETTINGS)
+def test_a_late_member_brings_along_its_open_conflict(first, second, third):
+    late = merge(create(REAL_MS, **first), create(INTERIM_MS, **second))
+    stamp = late.last_ballot
+    merged = replace(create(INTERIM_MS + 1, **third), made=stamp + (9 << LOGICAL_BITS))
+    result = keep_missed_changes(late, merged, stamp, DEFAULT_N)
+    check_three_way(result, third, first, second)
+    assert keep_missed_changes(late, result, stamp, DEFAULT_N) == result
+
+
+@given(SETTINGS, SETTINGS)
+def test_a_repeated_merge_keeps_the_values_of_both_clusters(first, second):
+    older = create(REAL_MS, **first)
+    merged = merge(older, create(INTERIM_MS, **second))
+    facts = merge_conflicts.MergeFacts(DEFAULT_N)
+    result = merge_conflicts.combine_buckets(older, merged, merged.last_ballot, facts)
+    check_safety(result, first, second)
 
 
 def test_the_files_of_a_deleted_bucket_do_not_reappear_in_public():
