@@ -9,7 +9,8 @@ from functools import lru_cache
 from dynamo.text.quantities import CHARS_MAX, DAY_S, NoQuantity, read_duration
 
 YEARS_MAX = 1000
-_YEAR_10000_MS = 253_402_300_800_000
+TIMESTAMP_MAX_MS = 253_402_300_799_999
+"""The end of the year 9999, after which RFC 3339 has no form."""
 
 _REFUSAL = "is not a time; write it like 14:30, 'yesterday 18:00', '2026-12-24 18:00' or '2h ago'"
 _MONTHS = "january february march april may june july august september october november december"
@@ -60,7 +61,7 @@ def read_deadline(text: str, now: float, *, is_local: bool) -> int:
             if not isinstance(error, NoQuantity):
                 raise error from None
             raise NoQuantity("is not a time; write it like 90d or 2027-01-31T12:00:00Z") from None
-        if not 0 <= ms < _YEAR_10000_MS:
+        if not 0 <= ms <= TIMESTAMP_MAX_MS:
             raise ValueError("is not in the years 1970 to 9999; give another time") from None
         return ms
     if seconds > YEARS_MAX * 366 * DAY_S:

@@ -129,6 +129,18 @@ def test_a_version_is_opened_and_restored_with_its_headers_and_tags():
     assert box.s3.ask("GET", "/box/f?tagging").texts("TagSet/Tag/Value") == ["b"]
 
 
+def test_a_version_of_unknown_age_is_listed_as_the_newest():
+    box = Box()
+    box.write(f=b"1")
+    then = box.now()
+    box.set(versioning="paused")
+    box.write(f=b"2")
+    box.s3.cluster.up[0].damage("f", bucket="box")
+    null, old = box.versions("f")
+    assert (null["id"], null["size"], old["size"]) == ("null", None, 1)
+    assert null["modified"] > then > old["modified"]
+
+
 def test_a_restore_that_cannot_be_done_reports_why_and_changes_nothing():
     box = Box()
     box.write(f=b"1")

@@ -14,6 +14,7 @@ from dynamo.features.versioning.rules.file_versions import FileVersion
 from dynamo.kernel.model.dates import date_ms_of
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
+from dynamo.text.timestamps import TIMESTAMP_MAX_MS
 
 HISTORY = "::history"
 """Metadata key that stores `HistorySummary`."""
@@ -37,8 +38,9 @@ class HistorySummary(NamedTuple):
 
 def written_ms(file_version: FileVersion) -> int:
     """Return a version's date, or its ordering time if it is unreadable."""
-    version = file_version.version
-    return date_ms_of(version) if version.is_readable else wall_ms_of(file_version.stamp)
+    if file_version.version.is_readable:
+        return date_ms_of(file_version.version)
+    return min(wall_ms_of(file_version.stamp), TIMESTAMP_MAX_MS)
 
 
 def read_history_summary(version: Version) -> HistorySummary | None:
