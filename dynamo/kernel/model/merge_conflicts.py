@@ -7,6 +7,7 @@ a whole only if the younger cluster's bucket is known to be empty.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from types import MappingProxyType
 from typing import NamedTuple
 
 import attrs
@@ -87,7 +88,7 @@ class _Side(NamedTuple):
     revision: int
     settings: Settings
     facts: BucketFacts = BucketFacts()
-    displaced: Settings = {}
+    displaced: Settings = MappingProxyType({})
     """The bucket's own values of the settings that an earlier merge has left open."""
 
     @property
