@@ -10,6 +10,7 @@ from functools import partial
 import attrs
 import pytest
 
+from dynamo.kernel.gossip.swim.effects import StartPushPull
 from dynamo.kernel.gossip.swim.member import Liveness, MemberId, MemberRecord, Update
 from dynamo.kernel.gossip.swim.messages import GossipMessage
 from dynamo.kernel.gossip.swim.refutation import TAKEOVER_LEAP
@@ -165,6 +166,45 @@ def test_a_node_outranks_a_dead_holder_of_its_name_that_one_member_remembers(
     assert net.view("n0")["n1"] == "dead"
     net.run(3 * LAN.exchange_interval)
     assert net.view("n0") == net.view("n1") == {"n0": "alive", "n1": "alive"}
+
+
+def start_replacement(has_secret: bool, seed: str) -> SwimNetwork:
+    """Start an empty n1 at a new address, before n0 has noticed the death of its predecessor."""
+    net = SwimNetwork(strangers=not has_secret)
+    net.cluster(2)
+    for layout in range(1, 6):  # Each description raises the incarnation.
+        for node in net.up:
+            net.obey(node, node.swim.update_description(net.now, layout=layout, lineage=1))
+    net.run(2)
+    net.kill("n1")
+    net.add("n2", ["nobody:1"])
+    net.add("n1", [seed], address="new:1")
+    net.run(0.05)
+    return net
+
+
+def exchange_states(net: SwimNetwork, name: str, address: str) -> None:
+    net.obey(net.nodes[name], [StartPushPull(address)])
+    net.run(0.05)
+
+
+@pytest.mark.parametrize("has_secret", [True, False])
+def test_a_newcomer_that_knows_no_holder_does_not_release_a_name(has_secret: bool) -> None:
+    net = start_replacement(has_secret, "n0:7000")
+    exchange_states(net, "n2", "new:1")
+    exchange_states(net, "n1", "n2:7000")
+    assert not net.nodes["n1"].swim.me.incarnation
+    net.run(40)
+    assert (net.nodes["n1"].stopped, net.nodes["n0"].swim.member("n1").address) == ("", "new:1")
+
+
+def test_a_replacement_that_has_met_a_newcomer_first_outranks_its_predecessor() -> None:
+    net = start_replacement(False, "n2:7000")
+    node = net.nodes["n1"]
+    net.obey(node, node.swim.update_description(net.now, layout=5, lineage=1))
+    exchange_states(net, "n0", "new:1")
+    net.run(40)
+    assert (node.stopped, net.nodes["n0"].swim.member("n1").address) == ("", "new:1")
 
 
 def test_a_cluster_recovers_from_a_total_outage() -> None:

@@ -168,14 +168,18 @@ class Joiner:
             return
         if self._is_unjoined_sibling(remote) or not self._admit_peer(remote, peer_address):
             return
+        # A peer without a layout is new, and may not have heard of the name's holder.
+        is_informed = remote.sender is not None and remote.sender.layout > 0
         # Without a secret, second-hand reports about the name's holder may not be trusted yet.
-        has_live_holder = any(m.name == local.me.name and m.is_running for m in remote.members)
-        self._refutation.is_contested = self._refutation.is_contested and has_live_holder
+        holder = next((m for m in remote.members if m.name == local.me.name), None)
+        is_name_free = is_informed if holder is None else not holder.is_running
+        self._refutation.is_contested = self._refutation.is_contested and not is_name_free
         self._merge_state(remote, peer_address)
         if peer_address is not None and not local.stopped:
             self._handle_response(remote.origin, peer_address)
         self.joined = self.joined or (local.has_claimed_name and not local.stopped)
-        if local.has_claimed_name and local.me.layout:
+        is_outranked = holder is not None and holder.claim > local.me.claim
+        if local.has_claimed_name and local.me.layout and is_informed and not is_outranked:
             self._refutation.may_replace = False
 
     def is_merge_seed(self, address: str | None) -> bool:
