@@ -3,6 +3,7 @@
 import json
 from random import Random
 
+import attrs
 import pytest
 
 from dynamo.kernel.storage.records import purge, purge_journal
@@ -11,6 +12,9 @@ from dynamo.kernel.wire.protocol import RETAINED_BUCKETS
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
 from dynamo.sim.clients.http_client import request_bytes
+from dynamo.sim.combined.plan import draw
+from dynamo.sim.run import run
+from dynamo.sim.world.plan import PlannedFault
 from dynamo.sim.world.world import World
 from tests.sim.test_cluster_merge import start_interim
 from tests.support.machine_fleet import MachineFleet
@@ -380,3 +384,19 @@ def test_a_late_node_replays_every_page_and_keeps_a_write_that_no_delete_has_see
     fleet.await_health(members)
     fleet.world.run_for(10)
     assert read_statuses() == [404, 404, 200]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_majority", [False, True])
+def test_only_the_clocks_of_a_majority_end_the_grace_period_of_a_deleted_bucket(is_majority):
+    plans = (draw(seed, "undelete") for seed in range(100))
+    plan = next(p for p in plans if p.founders == 3 and "lifecycle" not in p.features)
+    hosts = ("n1", "n2") if is_majority else ("n1",)
+    steps = (
+        PlannedFault(at=1, kind="delete_bucket", targets=("n1",)),
+        PlannedFault(at=2, kind="clock_jump", targets=hosts, seconds=30, amount=2 * 86_400),
+        PlannedFault(at=30, kind="undelete", targets=("n1",)),
+    )
+    outcome = run(attrs.evolve(plan, faults=steps, seconds=35))
+    assert outcome.tally.violations == []
+    assert bool(outcome.faults["undelete"]) != is_majority

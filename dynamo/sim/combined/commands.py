@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from math import inf
+
 import msgspec
 
 from dynamo.kernel.hosts import hosts_of
@@ -11,7 +13,7 @@ from dynamo.sim.combined.cluster import KEY_SECRET, OperatedCluster
 from dynamo.sim.combined.episodes import DISK_SIZES
 from dynamo.sim.combined.faults import StepRunner
 from dynamo.sim.combined.ledger import Ledger, Setting, SettingChange, existence_of
-from dynamo.sim.combined.plan import DAY_S, MEMBERS_MAX
+from dynamo.sim.combined.plan import MEMBERS_MAX
 from dynamo.sim.world.plan import PlannedBucket, PlannedFault
 
 KINDS = (
@@ -42,6 +44,8 @@ TRANSIENT_RULE = (
     "<AbortIncompleteMultipartUpload><DaysAfterInitiation>1</DaysAfterInitiation>"
     "</AbortIncompleteMultipartUpload></Rule></LifecycleConfiguration>"
 ).encode()
+
+GRACE_POLL_S = 0.25
 
 
 class CommandRunner(StepRunner):
@@ -198,11 +202,20 @@ class CommandRunner(StepRunner):
 
     def _delete_bucket(self, host: str, step: PlannedFault) -> bool:
         self._ledger.closed_buckets.add("deletable")
-        if self.cluster.world.hosts[host].config.limits.deleted_bucket_grace == DAY_S:
-            self._ledger.purges.append(SettingChange(None, 0))  # The cluster may purge it.
+        self._watch_grace(self.cluster.world.hosts[host].config.limits.deleted_bucket_grace, inf)
         return self._change(
             {existence_of("deletable"): None}, host, "DELETE", "/v1/buckets/deletable"
         )
+
+    def _watch_grace(self, grace_s: float, earliest_time: float) -> None:
+        """Allow a purge once the grace period ends by the agreed clocks, which may all be wrong."""
+        world = self.cluster.world
+        times = [world.node(name).kernel.cluster.agreed_clock() for name in world.running()]
+        earliest_time = min([earliest_time, *times])
+        if any(time + GRACE_POLL_S >= earliest_time + grace_s for time in times):
+            self._ledger.purges.append(SettingChange(None, 0))
+        else:
+            world.schedule.callLater(GRACE_POLL_S, self._watch_grace, grace_s, earliest_time)
 
     def _undelete(self, host: str, step: PlannedFault) -> bool:
         path = "/v1/deleted-buckets/deletable/undelete"
