@@ -256,6 +256,8 @@ class DirectoryRunner(StepRunner):
             for path, body in (("", {}), *rng.sample(TRIAL_SETTINGS, number % 4)):
                 if bucket.name not in ("deletable", "branch"):
                     cluster.request(name, "PUT", f"/v1/buckets/{bucket.name}{path}", body)
+                    if "expiry" in body:
+                        self._ledger.trial_rules.add((host, bucket.name))
         cluster.kill(name)
         del world.hosts[name]
         world.admit(host)

@@ -46,6 +46,9 @@ class ClientFile:
     has_marker: bool = False
     """True if a delete marker may hide the file's versions."""
 
+    has_trial_rule: bool = False
+    """True if it was sent to a trial machine that had not merged yet, and expires all its files."""
+
     def __str__(self) -> str:
         return f"{self.bucket.name}/{self.key}"
 
@@ -125,6 +128,9 @@ class Ledger:
 
     purges: list[SettingChange] = attrs.field(factory=list)
     """The attempts to purge the bucket `deletable`."""
+
+    trial_rules: set[tuple[str, str]] = attrs.field(factory=set)
+    """Each former trial machine, with a bucket in which it expires all files."""
 
     def writes(self, *states: str) -> Iterator[Write]:
         """Yield the writes in these states, or all."""

@@ -81,13 +81,17 @@ class DriveInspector:
         )
 
     def has_removal(self, number: int, drives: Sequence[DriveContents]) -> bool:
-        """Return True if a record or a journal entry shows that a write was deleted or replaced."""
+        """Return True if a record or a journal entry shows that a write was deleted or replaced.
+
+        A settled tombstone loses every merge, so only the entry of its earlier round counts.
+        """
         return any(
             record.context.get(actor, 0) >= counter
             and all(v.deleted or (v.actor, v.counter) != (actor, counter) for v in record.versions)
             for key, actor, counter in self._dots.get(number, ())
             for drive in drives
             for record in (*drive.records.get(key, ()), *drive.journal.get(key, ()))
+            if not any(version.is_settled for version in record.versions)
         )
 
     def list_holders(self, number: int, drives: Sequence[DriveContents]) -> list[DriveContents]:
