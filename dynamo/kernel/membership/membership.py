@@ -13,7 +13,7 @@ from random import Random
 from typing import Any, Protocol
 
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from dynamo.bounds import BoundedMap
@@ -72,6 +72,7 @@ from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.protocol import BUCKET_RANGES, REMINDERS, UNKNOWN
 from dynamo.log import make_logger
 from dynamo.runtime.memory_budget import MemoryBudget
+from dynamo.runtime.outcomes import gather_outcomes
 from dynamo.runtime.pause_detector import PauseDetector
 from dynamo.runtime.worker_threads import Executor
 from dynamo.text.phrases import format_names
@@ -405,7 +406,7 @@ class Membership:
             for peer in states
             if peer.health.receives_requests
         ]
-        all_handshakes = DeferredList(handshakes, consumeErrors=True)
+        all_handshakes = Deferred.fromCoroutine(gather_outcomes(handshakes))
         await all_handshakes.addTimeout(timeout_s, self._clock, lambda result, seconds: None)
 
     def members_without_udp(self) -> frozenset[str]:

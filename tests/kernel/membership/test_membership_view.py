@@ -4,7 +4,7 @@ reports."""
 from __future__ import annotations
 
 import pytest
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 from dynamo.errors import NotReady
@@ -173,6 +173,21 @@ def test_node_that_stalled_twice_knows_the_latest_buckets_when_it_has_caught_up(
     cluster.pass_time(0.2)
     assert known == [True]
     assert Deferred.fromCoroutine(n1.view.catch_up()).called, "each member is asked once"
+
+
+def test_a_request_whose_client_has_left_does_not_go_on_after_the_catch_up() -> None:
+    cluster = GossipCluster()
+    n1, _ = cluster.form("n1", "n2")
+    n1.pauses.start()
+    cluster.pass_time(10)
+    cluster.link("n1", "n2").delay = 0.01
+    cluster.schedule.now += 2.0
+    assert n1.view.check_stale()
+    outcomes = []
+    Deferred.fromCoroutine(n1.view.require_metadata()).addBoth(outcomes.append).cancel()
+    assert [outcome.type for outcome in outcomes] == [CancelledError]
+    cluster.pass_time(0.2)
+    assert not n1.view.peers.awaiting_handshake
 
 
 def test_a_node_does_not_wait_for_an_unresponsive_member_when_it_catches_up() -> None:
