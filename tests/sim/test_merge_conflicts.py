@@ -97,6 +97,27 @@ def test_a_trial_node_expires_publishes_and_unlocks_nothing(real_side, has_late_
         assert not has_problem(machines, machine)
 
 
+@pytest.mark.parametrize("quorum", ["sloppy", "strict"])
+def test_a_store_serves_its_files_while_it_joins_the_ring_of_a_trial_node(quorum):
+    machines = MachineFleet(1, 2)
+    for machine in (1, 2):
+        machines.start(machine, seeds=(machine,))
+        machines.await_health((machine,))
+        machines.create_bucket(machine, "docs", conflicts="latest", quorum=quorum)
+    store, trial = sorted((1, 2), key=lambda machine: machines.view(machine).layout.order)
+    machines.put(store, "docs/file", b"file")
+    machines.kill(trial)
+    machines.start(trial, seeds=(store,))
+    stages = set()
+    deadline = machines.world.elapsed() + 10
+    while not machines.is_healthy((1, 2)) and machines.world.elapsed() < deadline:
+        stages.add(machines.view(store).layout.stage)
+        assert machines.get(store, "docs/file").body == b"file"
+        assert len(call(machines, store, "GET", "/v1/buckets/docs/objects")["objects"]) == 1
+    assert stages == {"steady", "coming", "going"}
+    machines.wait_until(lambda: not machines.view(trial).hint_holders(), "Reads still waited")
+
+
 def test_a_rule_expires_interim_files_only_after_the_operator_has_chosen_it():
     machines = MachineFleet(1, 3)
     machines.form_cluster((1,))

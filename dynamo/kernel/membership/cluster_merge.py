@@ -64,6 +64,9 @@ class ClusterMerger:
     _replayed_after: BoundedMap[int, int] = attrs.field(factory=lambda: BoundedMap(MEMBERS_MAX))
     """For each other lineage, `JournalCoverage.after` of the longest journal that was replayed."""
 
+    _foreign_members: set[str] = attrs.field(factory=set)
+    """The members that have last reported another lineage."""
+
     _rules: MergeRules = attrs.field(factory=lambda: MergeRules(0))
     _lock: Lock = attrs.field(factory=Lock)
 
@@ -82,10 +85,15 @@ class ClusterMerger:
             return False
         lineage = peer.standing.lineage
         local_lineage = self._identity.layout_store.layout.lineage
+        if lineage == local_lineage and peer.name in self._foreign_members:
+            self._foreign_members.remove(peer.name)
+            self._peers.record_merge(peer.name)
         if lineage in (0, local_lineage) or self._reconciled_peers.get(peer.name) == lineage:
             return False
         if lineage not in self._lineages:
             self._lineages[lineage] = False
+        if local_lineage and peer.name in self._peers.by_name:
+            self._foreign_members.add(peer.name)
         # An outdated peer lists nothing, and needs this node to recover.
         return bool(local_lineage) and not peer.standing.is_outdated
 

@@ -152,6 +152,8 @@ class PeerTable:
         """Names of the members that hold hints for this node, or may hold some."""
         self._sorted_holders: tuple[str, ...] | None = ()
         """Sorted cache of `_holders`, or None if invalidated."""
+        self._merging: set[str] = set()
+        """Members from another cluster that are not yet in the ring that reads use."""
         self.awaiting_handshake: set[str] = set()
         """Live members with a handshake outstanding, which may have newer bucket metadata."""
         self.unmerged: set[str] = set()
@@ -218,9 +220,16 @@ class PeerTable:
     def use_layout(self, layout: Layout) -> None:
         """Adopt a new layout and recompute which members may hold hints for this node."""
         self._layout = layout
+        self._merging = {name for name in self._merging if not layout.in_ring(name)}
         self.health_revision += 1
         for peer in self.by_name.values():
             self.update_hint_holder(peer)
+
+    def record_merge(self, name: str) -> None:
+        """Count a member from another cluster as a hint holder, so that reads find its files."""
+        if name in self.by_name and not self._layout.in_ring(name):
+            self._merging.add(name)
+            self.update_hint_holder(self.by_name[name])
 
     def hint_holders(self) -> tuple[str, ...]:
         """Return the members that hold hints for this node, or may hold some, sorted."""
@@ -267,6 +276,7 @@ class PeerTable:
         self._protocol.forget(name)
         self.awaiting_handshake.discard(name)
         self.unmerged.discard(name)
+        self._merging.discard(name)
         self._holders.discard(name)
         self._sorted_holders = None
         self.revision += 1
@@ -435,6 +445,8 @@ class PeerTable:
         without hints: after a restart its DNS name may lag, and reads that waited for it would
         fail.
         """
+        if peer.member.name in self._merging:
+            return peer.health.receives_requests
         is_unknown = not (peer.health.has_handshake or peer.stopped_without_hints)
         return (
             peer.health.receives_requests
