@@ -25,7 +25,7 @@ KINDS = (
 
 HOLD_S = 600
 FOREIGN_BUCKET = "foreign"
-TRIAL_SETTINGS = (
+TRIAL_SETTINGS: tuple[tuple[str, dict[str, object]], ...] = (
     ("", {"public": "read"}),
     ("", {"conflicts": "latest", "quorum": "strict"}),
     ("/settings", {"expiry": [{"prefix": "", "days": 1}]}),
