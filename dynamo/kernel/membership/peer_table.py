@@ -443,7 +443,7 @@ class PeerTable:
 
         Members that are down, unreachable or outside the ring are excluded. So is one that stopped
         without hints: after a restart its DNS name may lag, and reads that waited for it would
-        fail.
+        fail. A member from another cluster counts while it is outside the ring (`record_merge`).
         """
         if peer.member.name in self._merging:
             return peer.health.receives_requests
