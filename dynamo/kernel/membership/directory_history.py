@@ -42,7 +42,10 @@ class DirectoryHistory:
     """When it took files into another cluster whose owners may still lack them, or 0."""
 
     served_at_ms: float = 0
-    """When a process last began to serve from it. Infinite once this process has."""
+    """When a process last began to serve from it.
+
+    It is later than every purge if that is this process, or one that never met all members.
+    """
 
     @property
     def was_absent(self) -> bool:

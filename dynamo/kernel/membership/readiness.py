@@ -31,6 +31,9 @@ from dynamo.text.phrases import format_names
 SEED_WAIT_S = 10.0
 """Seconds that a single-member ring waits for its seeds at startup before serving without them."""
 
+UNDATED_MS = 2**63 - 1
+"""A time after every purge. A restored machine may start with the clock of its snapshot."""
+
 log = make_logger()
 
 
@@ -47,6 +50,7 @@ class ReadinessTracker:
     """Why the recovery of an outdated data directory waits, or ""."""
 
     _has_started = _stopped = _is_alone = _has_checked_deletes = False
+    _is_service_dated = False
 
     def __init__(
         self,
@@ -221,10 +225,20 @@ class ReadinessTracker:
                 allocation.addCallback(lambda _: self._update_unless_stopped())
 
     def _record_service(self) -> None:
+        """Record that this process serves. It gets a date once no member can reveal a restore."""
+        if self._admission.is_outdated or self._is_service_dated:
+            return
         store = self._identity.standing
-        if not self._admission.is_outdated and store.served_at_ms < math.inf:
-            saving = store.record_service(round(self._identity.wall_clock() * 1000))
+        self._is_service_dated = self._list_intact_members() >= set(self._layouts.layout.names())
+        if self._is_service_dated or store.served_at_ms < math.inf:
+            now_ms = round(self._identity.wall_clock() * 1000)
+            saving = store.record_service(now_ms if self._is_service_dated else UNDATED_MS)
             saving.addErrback(lambda f: log.debug("The start was not stored: {f}", f=f.value))
+
+    def _list_intact_members(self) -> set[str]:
+        """Return this node, and the members that have answered it and are not empty."""
+        hellos = self._peers.hello_responses()
+        return {self._name, *(h.name for h in hellos if h.actor and h.refill is None)}
 
     def _lacks_rollback_witness(self) -> bool:
         """Return True if a member is missing, and no other saw this node's previous process."""
@@ -232,12 +246,10 @@ class ReadinessTracker:
         if any(set(peer.testimony.boots) - {self._identity.boot} for peer in peers):
             return False
         # The volume of an empty member may still turn up, and so may an evicted member.
-        hellos = self._peers.hello_responses()
-        responders = {self._name, *(h.name for h in hellos if h.actor and h.refill is None)}
         layout = self._layouts.layout
         names = {*layout.names(), *layout.list_fully_evicted()}
         is_restart = bool(self._node_state.previous_boot)
-        return is_restart and not responders.issuperset(names)
+        return is_restart and not self._list_intact_members().issuperset(names)
 
     def _check_lost_deletes(self) -> None:
         """Mark a rolled-back directory as outdated if it lacks deletes that no generation reveals.
