@@ -287,6 +287,15 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
             return False  # The change counts as made before the deletion.
         return self.last_ballot > ballot or self.made > changed_state.made
 
+    def overrides_later_deletion(self, old_state: Bucket) -> bool:
+        """Return True if this state brings back what `old_state` seems to have deleted afterwards.
+
+        Restored members delete a generation that a member with its present data has left behind.
+        A delayed deletion with a fast clock looks the same, so this is no reason to delete again.
+        """
+        is_same = self.is_system_entry or self.bucket_id == old_state.bucket_id
+        return self.exists and old_state.deleted and is_same and self.made < old_state.stamp
+
     def settings_stamped_at(self, stamp: int) -> frozenset[str]:
         """Return the names of the configuration entries (and `_PROPERTIES`) with this timestamp."""
         stamps = {_PROPERTIES: self.stamp, **{d.name: d.stamp for d in self.properties.documents}}

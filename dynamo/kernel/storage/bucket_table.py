@@ -18,7 +18,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import Corrupt, NoSuchBucket
 from dynamo.kernel.merkle import MASK
-from dynamo.kernel.model.bucket import GENERATIONS_MAX, Bucket, RetainedBucket
+from dynamo.kernel.model.bucket import ENTRY_PREFIX, GENERATIONS_MAX, Bucket, RetainedBucket
 from dynamo.kernel.model.bucket_limits import bucket_id_of, estimate_entry_size
 from dynamo.kernel.model.formats.entries import bucket_id_of_permission
 from dynamo.kernel.storage.buckets import digests, index
@@ -45,6 +45,12 @@ SMALL_STATE_BYTES = 4096
 All members must store a change, so one full disk would otherwise block bucket operations. The
 reserve fits ten thousand such states and still allows deletes.
 """
+
+REVIVED = (
+    "The deleted {kind} {name!r} exists again: another member knows of an earlier deletion that "
+    "was undone. A restore of snapshots may have missed that member. Delete or revoke it again if "
+    "it should not exist."
+)
 
 log = make_logger()
 
@@ -364,6 +370,9 @@ class BucketTable:
             self.previous_copies[bucket_id] = previous_copies
             for copies_watcher in self.copies_watchers:
                 copies_watcher(bucket_id)
+        for name in outcome.revived_names:
+            kind = "configuration entry" if merged_states[name].is_system_entry else "bucket"
+            log.warn(REVIVED, kind=kind, name=name.removeprefix(ENTRY_PREFIX))
         if outcome.corruption is not None:
             self._loader.rescan_reason = outcome.corruption
             for damage_watcher in self.damage_watchers:

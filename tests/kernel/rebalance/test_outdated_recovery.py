@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 from msgspec.structs import replace
+from twisted.logger import capturedLogs, formatEvent
 
 from dynamo.errors import NotReady
 from dynamo.kernel.rebalance import record_review
@@ -252,8 +253,8 @@ def test_a_new_disk_is_no_witness_although_its_actor_and_generations_repeat():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("restarts", [False, True])
-def test_a_node_that_a_restore_has_missed_erases_no_restored_file(restarts):
+@pytest.mark.parametrize(("restarts", "clock_lag_s"), [(False, 0), (True, 0), (True, 3600)])
+def test_a_node_that_a_restore_has_missed_erases_no_restored_file(restarts, clock_lag_s):
     fleet = RestoredFleet()
     paths = fleet.write("f")
     snapshots = {machine: fleet.copy_disk(machine) for machine in (1, 2)}
@@ -261,11 +262,14 @@ def test_a_node_that_a_restore_has_missed_erases_no_restored_file(restarts):
     fleet.kill(*ALL)
     for machine, snapshot in snapshots.items():
         fleet.restore(machine, snapshot)
+        fleet.world.hosts[f"n{machine}"].wall_clock.jump(-clock_lag_s)
         fleet.start(machine)
     fleet.wait_until(lambda: fleet.get(1, paths[0]).status == 200, "No file was restored")
     fleet.world.run_for(1)
     restarted_machines = (1, 2) if restarts else ()
     fleet.kill(*restarted_machines)
+    for machine in snapshots:
+        fleet.world.hosts[f"n{machine}"].wall_clock.jump(clock_lag_s)
     for machine in (3, *restarted_machines):
         fleet.start(machine)
         fleet.world.run_for(3)
@@ -273,6 +277,28 @@ def test_a_node_that_a_restore_has_missed_erases_no_restored_file(restarts):
     ids = [file["id"] for file in call(fleet, 1, "GET", "/v1/aside")["files"]]
     call(fleet, 1, "POST", "/v1/aside/restore", {"member": "n1", "ids": ids})
     assert fleet.served(paths) == paths
+
+
+@pytest.mark.long
+def test_a_bucket_that_a_missed_node_brings_back_is_whole_and_reported():
+    fleet = RestoredFleet()
+    paths = fleet.write("f")
+    snapshots = {machine: fleet.copy_disk(machine) for machine in (1, 2)}
+    with capturedLogs() as events:
+        call(fleet, 1, "DELETE", "/v1/buckets/b")
+        call(fleet, 1, "POST", "/v1/deleted-buckets/b/undelete")
+        fleet.world.run_for(1)
+        fleet.kill(*ALL)
+        for machine, snapshot in snapshots.items():
+            fleet.restore(machine, snapshot)
+            fleet.start(machine)
+        fleet.wait_until(lambda: fleet.get(1, paths[0]).status == 200, "No file was restored")
+        call(fleet, 1, "DELETE", "/v1/buckets/b")
+        fleet.start(3)
+        assert fleet.served(paths) == paths
+    assert sum("bucket 'b' exists again" in formatEvent(event) for event in events) == 2
+    call(fleet, 1, "DELETE", "/v1/buckets/b")
+    assert fleet.served(paths) == []
 
 
 @pytest.mark.long

@@ -43,6 +43,9 @@ class MergeOutcome:
     previous_copies: dict[bytes, int] = attrs.Factory(dict)
     """The previous replication factor of each bucket whose factor has changed, by id."""
 
+    revived_names: list[str] = attrs.Factory(list)
+    """The buckets and entries whose deletion an earlier change has overridden."""
+
     digest_change: int = 0
     corruption: Corrupt | None = None
     """Set if a corrupt row has made the outcome or the index unreliable."""
@@ -111,6 +114,8 @@ class BucketMergeJob:
         txn.put("buckets", row, STATE.encode(row, new))
         self._begin_rereplication(txn, old, new, outcome.previous_copies)
         self._record_purges(txn, old, new, outcome)
+        if new.overrides_later_deletion(old):
+            outcome.revived_names.append(new.name)
         return _StateChange(known_state, new)
 
     def _begin_rereplication(
