@@ -182,9 +182,11 @@ class FileClient:
             write.state = "stored"
             write.stored_at = self._cluster.world.elapsed()
             write.version_id = response.header(b"x-amz-version-id").removeprefix("null")
-            may_expire = file.key.startswith(EXPIRING_PREFIX) or file.has_trial_rule
-            if may_expire and not write.version_id:
+            if file.key.startswith(EXPIRING_PREFIX) and not write.version_id:
                 write.state = "uncertain"
+            elif file.trial_hosts and not write.version_id:
+                write.state = "uncertain"
+                self._ledger.trial_writes.append(write)
             # An interim cluster has no versioning.
             file.is_changeable = bool(write.version_id) == file.bucket.is_versioned
 
@@ -238,8 +240,12 @@ class FileClient:
         path = f"/{file}" if is_s3 else f"/v1/buckets/{file.bucket.name}/objects/{file.key}"
         target = f"{path}?{query}" if query else path
         request = request_bytes(method.encode(), target.encode(), headers or [], body)
-        if method in ("PUT", "POST") and (host, file.bucket.name) in self._ledger.trial_rules:
-            file.has_trial_rule |= not cluster.directory_of(host).is_established
+        if (
+            method in ("PUT", "POST")
+            and (host, file.bucket.name) in self._ledger.trial_rules
+            and not cluster.directory_of(host).is_established
+        ):
+            file.trial_hosts.add(host)
         response = await cluster.send(host, request)
         while response.stale and method in ("GET", "HEAD"):
             response = await cluster.send(host, request)

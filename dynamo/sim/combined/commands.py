@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from math import inf
-
 import msgspec
 
 from dynamo.kernel.hosts import hosts_of
@@ -202,20 +200,27 @@ class CommandRunner(StepRunner):
 
     def _delete_bucket(self, host: str, step: PlannedFault) -> bool:
         self._ledger.closed_buckets.add("deletable")
-        self._watch_grace(self.cluster.world.hosts[host].config.limits.deleted_bucket_grace, inf)
+        machine = self.cluster.world.hosts[host]
+        if machine.node is not None:
+            now = machine.node.kernel.cluster.agreed_clock()
+            self._watch_grace(now + machine.config.limits.deleted_bucket_grace)
         return self._change(
             {existence_of("deletable"): None}, host, "DELETE", "/v1/buckets/deletable"
         )
 
-    def _watch_grace(self, grace_s: float, earliest_time: float) -> None:
-        """Allow a purge once the grace period ends by the agreed clocks, which may all be wrong."""
+    def _watch_grace(self, ends_at: float) -> None:
+        """Allow a purge once a node's agreed clock, which may be wrong, ends the grace period."""
         world = self.cluster.world
-        times = [world.node(name).kernel.cluster.agreed_clock() for name in world.running()]
-        earliest_time = min([earliest_time, *times])
-        if any(time + GRACE_POLL_S >= earliest_time + grace_s for time in times):
+        kernels = [world.node(name).kernel for name in world.running()]
+        if any(
+            max(ends_at, retained.until_ms / 1000) <= kernel.cluster.agreed_clock() + GRACE_POLL_S
+            for kernel in kernels
+            for retained in kernel.storage.buckets.retained.values()
+            if retained.bucket.name == "deletable"
+        ):
             self._ledger.purges.append(SettingChange(None, 0))
         else:
-            world.schedule.callLater(GRACE_POLL_S, self._watch_grace, grace_s, earliest_time)
+            world.schedule.callLater(GRACE_POLL_S, self._watch_grace, ends_at)
 
     def _undelete(self, host: str, step: PlannedFault) -> bool:
         path = "/v1/deleted-buckets/deletable/undelete"

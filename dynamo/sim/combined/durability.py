@@ -139,6 +139,7 @@ class DurabilityChecker:
     def check_recoverable(self, event: str) -> None:
         """Check that every write can be recovered, and that a corrupt one keeps its record."""
         drives = self.read_drives()
+        self._end_trials(drives)
         for write in self._ledger.writes("stored"):
             if write.loss_excuse or _survives(write, drives):
                 self.record_check("I26", "")
@@ -158,6 +159,17 @@ class DurabilityChecker:
                 del self.revived_writes[write]
         for write in self._ledger.writes("removed"):
             write.return_excuse = write.return_excuse or self._find_return_excuse(write, drives)
+
+    def _end_trials(self, drives: Sequence[DriveContents]) -> None:
+        """Protect the writes that a trial machine had not expired when it merged."""
+        for write in list(self._ledger.trial_writes):
+            hosts = write.file.trial_hosts
+            if all(self._cluster.directory_of(host).is_established for host in hosts):
+                hosts.clear()
+                self._ledger.trial_writes.remove(write)
+                is_expired = self.inspector.has_removal(write.number, drives)
+                if _survives(write, drives) and not is_expired:
+                    write.state = "stored"
 
     @contextmanager
     def watch_damage(self, members: Collection[str], cause: Cause, since: float) -> Iterator[None]:

@@ -46,8 +46,8 @@ class ClientFile:
     has_marker: bool = False
     """True if a delete marker may hide the file's versions."""
 
-    has_trial_rule: bool = False
-    """True if it was sent to a trial machine that had not merged yet, and expires all its files."""
+    trial_hosts: set[str] = attrs.field(factory=set)
+    """The trial machines that it was sent to, and that expire all their files until they merge."""
 
     def __str__(self) -> str:
         return f"{self.bucket.name}/{self.key}"
@@ -131,6 +131,9 @@ class Ledger:
 
     trial_rules: set[tuple[str, str]] = attrs.field(factory=set)
     """Each former trial machine, with a bucket in which it expires all files."""
+
+    trial_writes: list[Write] = attrs.field(factory=list)
+    """The acknowledged writes that are uncertain until their trial machines have merged."""
 
     def writes(self, *states: str) -> Iterator[Write]:
         """Yield the writes in these states, or all."""
