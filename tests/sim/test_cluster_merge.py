@@ -154,3 +154,27 @@ def test_erasure_coded_interim_files_move_to_the_established_generation():
     call(machines, 1, "POST", "/v1/deleted-buckets/coded/purge")
     machines.world.run_for(30)
     assert machines.get(1, "coded/interim").body == body
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [0, 7, 35, 65])
+def test_empty_nodes_that_meet_both_clusters_carry_no_settings_across(seed):
+    rng = Random(seed)
+    members = (1, 2, 3, 4)[: rng.choice((3, 4))]
+    machines = MachineFleet(seed, len(members))
+    for machine in (1, 2):
+        machines.start(machine, seeds=(machine,))
+        machines.await_health((machine,))
+        machines.create_bucket(machine, "docs", conflicts="latest")
+        if machine == 1:
+            call(machines, 1, "PUT", "/v1/buckets/docs/settings", {"versioning": "on"})
+        machines.put(machine, f"docs/{machine}", b"text")
+    if rng.random() < 0.5:
+        machines.isolate(1, 1.0, 2)
+    for machine in members[2:]:
+        machines.start(machine, seeds=members)
+    machines.await_health(members)
+    machines.world.run_for(2)
+    for machine in members:
+        assert call(machines, machine, "GET", "/v1/buckets/docs/settings")["versioning"] == "on"
+        assert [machines.get(machine, f"docs/{key}").status for key in (1, 2)] == [200, 200]

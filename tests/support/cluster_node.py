@@ -155,6 +155,9 @@ class NoGossip:
 
     def update_description(self, **changes: Any) -> None: ...
 
+    def handlers(self) -> dict[type, Any]:
+        return {}
+
     def count_incoming_hints(self) -> dict[str, int]:
         return {}
 
@@ -203,7 +206,7 @@ class ScriptedView:
         self.second_ring: Ring | None = None
         self.layout = Layout()
         self.layouts = ScriptedLayouts(cluster, name)
-        self.gossip = self.peers = NoGossip()
+        self.gossip = self.peers = self.merger = NoGossip()
         self.protocol = ScriptedVersions()
         self.revision = 0
         self.joined = True

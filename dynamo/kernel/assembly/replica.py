@@ -6,7 +6,6 @@ from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.storage import StorageParts
 from dynamo.kernel.background.admission import AdmissionControl
-from dynamo.kernel.membership.bucket_usage import BucketUsageSurvey
 from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.replica.chunk_leases import ChunkLeaseHandler
 from dynamo.kernel.replica.incoming_backlog import IncomingBacklog
@@ -19,7 +18,6 @@ from dynamo.kernel.replica.write_barrier import LayoutWriteBarrier
 from dynamo.kernel.ring.recovery import MerkleComparisonHistory
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
-from dynamo.kernel.wire.control_messages import BucketUsageRead
 
 
 class ReplicaParts:
@@ -72,5 +70,4 @@ class ReplicaParts:
         )
         for responder in (self.tombstone_responder, view.layouts, self.tree_responder, leases):
             self.local.handlers.update(responder.handlers())
-        usage = BucketUsageSurvey(cluster.identity, view.peers)
-        self.local.handlers[BucketUsageRead] = usage.handle_read
+        self.local.handlers.update(view.merger.handlers())

@@ -49,7 +49,7 @@ class BucketUsageSurvey:
         replies, _ = await gather_replies(identity.clock, calls, SURVEY_TIMEOUT_S)
         member_ids = [reply.ids for reply in replies.values() if reply.ids is not None]
         local_ids = self._read_local()
-        if local_ids is None or len(member_ids) < len(names):
+        if local_ids is None or len(member_ids) < len(names) or not layout.version:
             return None
         return local_ids.union(*member_ids)
 

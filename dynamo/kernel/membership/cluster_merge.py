@@ -7,6 +7,7 @@ merge also applies the deletes that the merged cluster has purged without it.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from math import inf
 from random import Random
 
@@ -35,7 +36,8 @@ from dynamo.kernel.model.table_merge import (
 )
 from dynamo.kernel.replica.bucket_sync import BucketSync, handle_bucket_list
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
-from dynamo.kernel.wire.control_messages import ForeignBucketList, JournalRead
+from dynamo.kernel.wire.control_messages import BucketUsageRead, ForeignBucketList, JournalRead
+from dynamo.kernel.wire.message import AnyRequest
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.peer_messages import BucketList, BucketsReply
 from dynamo.kernel.wire.protocol import RETAINED_BUCKETS
@@ -73,18 +75,27 @@ class ClusterMerger:
     _merge_stamp: int = 0
     """The timestamp of the latest merge of which this process has received the record."""
 
+    _first_lineage: int = 0
+    """The first lineage that this process has met."""
+
     usage: BucketUsageSurvey = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self.usage = BucketUsageSurvey(self._identity, self._peers)
         self._identity.buckets.incoming_filter = self
 
+    @property
+    def _lineage(self) -> int:
+        """The cluster of the local table. Its states may arrive before its layout is stored."""
+        return self._identity.layout_store.layout.lineage or self._first_lineage
+
     def check_pending(self, peer: MessageOrigin | NodeInfo) -> bool:
         """Note a peer's lineage. Return True if its table has yet to be reconciled."""
         if peer.standing is None:
             return False
         lineage = peer.standing.lineage
-        local_lineage = self._identity.layout_store.layout.lineage
+        self._first_lineage = self._first_lineage or lineage
+        local_lineage = self._lineage
         if lineage == local_lineage and peer.name in self._foreign_members:
             self._foreign_members.remove(peer.name)
             self._peers.record_merge(peer.name)
@@ -92,10 +103,10 @@ class ClusterMerger:
             return False
         if lineage not in self._lineages:
             self._lineages[lineage] = False
-        if local_lineage and peer.name in self._peers.by_name:
+        if peer.name in self._peers.by_name:
             self._foreign_members.add(peer.name)
         # An outdated peer lists nothing, and needs this node to recover.
-        return bool(local_lineage) and not peer.standing.is_outdated
+        return not peer.standing.is_outdated
 
     def refusal_reason(self, origin: MessageOrigin | None) -> str:
         """Return why this node rejects a peer's requests, or ""."""
@@ -105,12 +116,12 @@ class ClusterMerger:
 
     def require_reconciled(self, lineage: int) -> None:
         """Raise `NotReady` if this node must not adopt a layout of this lineage yet."""
-        local_lineage = self._identity.layout_store.layout.lineage
-        if local_lineage not in (0, lineage) and not self._lineages.get(lineage, True):
+        if self._lineage not in (0, lineage) and not self._lineages.get(lineage, True):
             raise NotReady("The buckets and keys of the two clusters have not merged yet.")
 
     def record_adoption(self, lineage: int) -> None:
         """Note that this node is about to store a layout, which may be of another cluster."""
+        self._first_lineage = self._first_lineage or lineage
         if self._identity.layout_store.layout.lineage not in (0, lineage):
             saving = self._identity.standing.record_merge(self._now_ms())
             saving.addErrback(lambda f: log.debug("The merge was not stored: {f}", f=f.value))
@@ -132,6 +143,7 @@ class ClusterMerger:
         """Reconcile a peer's table if that is pending, and return True. Raises `DynamoError`."""
         if hello.standing is None or not self.check_pending(hello):
             return False
+        self._require_own_table()
         lineage = hello.standing.lineage
         # If the merge of other members spoils a survey, the later listings have its result.
         local_ids = await self.usage.query_members()
@@ -147,6 +159,23 @@ class ClusterMerger:
         self._reconciled_peers[hello.name] = lineage
         self._lineages[lineage] = True
         return True
+
+    def handlers(self) -> dict[type[AnyRequest], Callable[..., object]]:
+        return {BucketUsageRead: self.usage.handle_read, ForeignBucketList: self._handle_list}
+
+    def _handle_list(self, request: ForeignBucketList) -> BucketsReply:
+        self._require_own_table()
+        return handle_bucket_list(self._identity.buckets, request.after)
+
+    def _require_own_table(self) -> None:
+        """Raise `NotReady` while a new node would merge in place of a table that it still lacks."""
+        is_new = self._identity.buckets.is_empty or not self._identity.node_state.actor
+        if is_new and any(
+            peer.is_running and peer.health.receives_requests and not (peer.info or peer.problem)
+            for peer in self._peers.by_name.values()
+            if peer.member.lineage == self._lineage
+        ):
+            raise NotReady("This node copies the buckets of its cluster before it merges another.")
 
     def _is_late_for_merge(self, hello: NodeInfo, table: ClusterTable) -> bool:
         """Return True if the peer's cluster has absorbed this node's, and has purged since."""
@@ -193,9 +222,7 @@ class ClusterMerger:
         local_ids: frozenset[bytes] | None,
     ) -> None:
         identity = self._identity
-        local = ClusterTable(
-            identity.layout_store.layout.lineage, await self._list_local(), local_ids
-        )
+        local = ClusterTable(self._lineage, await self._list_local(), local_ids)
         plan = plan_table_merge(local, remote, self._now_ms(), identity.buckets.default_copies)
         if plan.rules.stamp != self._rules.stamp or plan.rules.interim_used_ids is not None:
             self._rules = plan.rules

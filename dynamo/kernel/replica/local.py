@@ -30,7 +30,6 @@ from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.row_repair import merge_with_lost_chunks, verify_record
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
 from dynamo.kernel.wire import peer_messages
-from dynamo.kernel.wire.control_messages import ForeignBucketList
 from dynamo.kernel.wire.error_codec import RETRY_REPLY, encode_error
 from dynamo.kernel.wire.message import AnyRequest, PeerReply, PeerRequest, Reply
 
@@ -67,7 +66,6 @@ class LocalReplica:
             peer_messages.BucketRead: self._handle_bucket_read,
             peer_messages.BucketMerge: self._handle_bucket_merge,
             peer_messages.BucketList: self._handle_bucket_list,
-            ForeignBucketList: self._handle_bucket_list,
             peer_messages.BucketDifference: partial(handle_bucket_difference, self._buckets),
             peer_messages.BucketSizes: self._handle_bucket_sizes,
             peer_messages.ChunksMissing: self._handle_chunks_missing,
@@ -276,7 +274,7 @@ class LocalReplica:
         commit = self._buckets.merge(op.buckets)
         return commit.addCallback(lambda states: peer_messages.BucketsReply(tuple(states)))
 
-    def _handle_bucket_list(self, op: peer_messages.BucketList | ForeignBucketList) -> PeerReply:
+    def _handle_bucket_list(self, op: peer_messages.BucketList) -> PeerReply:
         return handle_bucket_list(self._buckets, op.after)
 
     def _handle_bucket_sizes(self, op: peer_messages.BucketSizes) -> PeerReply:
