@@ -178,3 +178,38 @@ def test_empty_nodes_that_meet_both_clusters_carry_no_settings_across(seed):
     for machine in members:
         assert call(machines, machine, "GET", "/v1/buckets/docs/settings")["versioning"] == "on"
         assert [machines.get(machine, f"docs/{key}").status for key in (1, 2)] == [200, 200]
+
+
+def begin_merge():
+    """Let n1 bring a file into a larger cluster in which n4 is down, and begin to join."""
+    machines = MachineFleet(1, 4)
+    machines.form_cluster((1,))
+    machines.create_bucket(1, "b")
+    machines.put(1, "b/k", b"text")
+    machines.kill(1)
+    for machine in (2, 3, 4):
+        machines.start(machine, seeds=(2, 3, 4))
+    machines.await_health((2, 3, 4))
+    machines.kill(4)
+    machines.start(1, seeds=(2,))
+    assert machines.world.run_until(lambda: machines.view(2).layout.has_member("n1"), 0.002, 30)
+    return machines
+
+
+@pytest.mark.long
+def test_a_merged_node_is_not_removed_until_the_owners_have_its_files():
+    machines = begin_merge()
+    removal = request_bytes(b"POST", b"/v1/cluster/remove", [], b'{"name": "n1"}')
+    machines.kill(1)
+    machines.world.run_for(15)
+    response = machines.send(2, removal)
+    assert (response.status, b"comes from another cluster" in response.body) == (409, True)
+    machines.start(1)
+    machines.start(4)
+    machines.await_health((1, 2, 3, 4))
+    machines.wait_until(lambda: not machines.view(1).readiness.history.merged_at_ms, "No handover")
+    machines.world.run_for(6)
+    machines.kill(1)
+    machines.world.run_for(15)
+    assert machines.send(2, removal).status == 202
+    assert machines.get(2, "b/k").body == b"text"

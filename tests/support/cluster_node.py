@@ -158,6 +158,9 @@ class NoGossip:
     def handlers(self) -> dict[type, Any]:
         return {}
 
+    def has_foreign_files(self, name: str) -> bool:
+        return False
+
     def count_incoming_hints(self) -> dict[str, int]:
         return {}
 

@@ -286,7 +286,8 @@ class Handshakes:
             return POLL_S
         if suspect_s > 0:
             return max(suspect_s, MIN_DELAY_S)
-        return BLOCKED_POLL_S if self._buckets.uncommitted or hello.moved.blocker else None
+        is_blocked = self._buckets.uncommitted or hello.moved.blocker
+        return BLOCKED_POLL_S if is_blocked or self._peers.has_foreign_files(hello.name) else None
 
     def _check_compatibility(self, peer: PeerState, hello: NodeInfo) -> str:
         local_info = self._local_info

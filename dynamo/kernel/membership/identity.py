@@ -188,6 +188,7 @@ class NodeIdentity:
             format=self.protocol.oldest,
             disks=self.disks.entries if is_first(config.node.name) else (),
             standing=self.standing.current,
+            is_merge_unverified=bool(self.standing.merged_at_ms),
             opened=self.opened,
             lost=self.lost,
         )

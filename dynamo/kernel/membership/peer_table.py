@@ -231,6 +231,11 @@ class PeerTable:
             self._merging.add(name)
             self.update_hint_holder(self.by_name[name])
 
+    def has_foreign_files(self, name: str) -> bool:
+        """Return True if a member has last reported files from another cluster."""
+        peer = self.by_name.get(name)
+        return bool(peer and peer.info and peer.info.has_foreign_files(self._layout.lineage))
+
     def hint_holders(self) -> tuple[str, ...]:
         """Return the members that hold hints for this node, or may hold some, sorted."""
         if self._sorted_holders is None:

@@ -225,6 +225,7 @@ class RedundancyService:
             devices=self.disk.devices,
             speed=self.health.speed_report(),
             is_catching_up=comparison.check_postponed(),
+            merging=tuple(filter(self._has_stranded_files, list_members(view))),
         )
 
     def _read_hints(self, targets: Iterable[str]) -> dict[str, tuple[int, ...]]:
@@ -251,6 +252,9 @@ class RedundancyService:
         peer = self.view.peers.by_name.get(name)
         has_hints = peer and peer.info and peer.info.hints.get(self.view.name)
         return bool(has_hints) and not self.view.is_healthy(name)
+
+    def _has_stranded_files(self, name: str) -> bool:
+        return not self.view.is_healthy(name) and self.view.peers.has_foreign_files(name)
 
     def _list_incomplete(self) -> dict[int, tuple[int, ...]]:
         ring = self.view.ring

@@ -146,6 +146,14 @@ class NodeInfo(msgspec.Struct, frozen=True):
     is_held: bool = False
     """True while a relocated directory waits (`dynamo.kernel.membership.relocation`)."""
 
+    is_merge_unverified: bool = False
+    """True while the owners may lack files that the node has brought from another cluster."""
+
+    def has_foreign_files(self, lineage: int) -> bool:
+        """Return True if the node may have files that have never reached this cluster's owners."""
+        is_foreign = self.standing is not None and self.standing.lineage not in (0, lineage)
+        return (is_foreign or self.is_merge_unverified) and bool(self.objects or self.bytes)
+
     @property
     def versions(self) -> tuple[int, int]:
         """The protocol range, corrected for the two releases before 0.2.0: both advertise version

@@ -164,6 +164,9 @@ class MemberReport(PeerReply, frozen=True, tag=141):
     is_catching_up: bool = False
     """True while a backlog of hints is delivered to the member. Comparisons with it can wait."""
 
+    merging: tuple[str, ...] = ()
+    """Members that are down, and last reported files from another cluster."""
+
 
 class ReadRedundancy(PeerRequest[MemberReport], frozen=True, tag=141):
     """Request the peer's `MemberReport`."""

@@ -378,7 +378,9 @@ class RingApi:
         have acknowledged is found.
         """
         view = self.view
-        members = {host: view.ring.members_of(host) for host in hosts}
+        members = {
+            host: view.ring.members_of(host) or view.layout.members_of(host) for host in hosts
+        }
         dead_hosts = [
             host
             for host, names in members.items()
@@ -387,7 +389,12 @@ class RingApi:
         if not dead_hosts:
             return ""
         survey = await self.redundancy.survey()
-        losses = {host: survey.describe_loss(members[host]) for host in dead_hosts}
+        losses = {
+            host: survey.describe_loss(members[host])
+            if survey.ring.members_of(host)
+            else survey.describe_merge_loss(members[host])
+            for host in dead_hosts
+        }
         if len(hosts) == 1:
             return losses[hosts[0]]
         return " ".join(f"{host}: {loss}" for host, loss in losses.items() if loss)

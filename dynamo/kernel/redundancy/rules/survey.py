@@ -212,7 +212,13 @@ class Survey:
         """
         removed_members = frozenset(members)
         losses = self._replica_loss(removed_members, is_strict), self._shard_loss(removed_members)
-        return " ".join(filter(None, losses))
+        return " ".join(filter(None, (*losses, self.describe_merge_loss(removed_members))))
+
+    def describe_merge_loss(self, members: Collection[str]) -> str:
+        """Like `describe_loss`, for the only files that a member can lose before it owns any."""
+        if any(name in members for report in self.reports.values() for name in report.merging):
+            return "It comes from another cluster, and may have files that their owners still lack."
+        return ""
 
     # Partition health.
 
