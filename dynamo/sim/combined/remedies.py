@@ -268,7 +268,7 @@ class SimulatedOperator:
         yield BlockingFault("an incomplete upload of", self._abort_uploads)
         yield BlockingFault("merge_conflict", self._settle_conflicts)
         yield BlockingFault("orphans discard", self._discard_orphans)
-        yield BlockingFault("secret_differs", self._distribute_secret)
+        yield BlockingFault(r"secret_differs|has another cluster\.secret", self._distribute_secret)
         for name in cluster.members():
             node = cluster.world.hosts[name].node
             if node is None or node.view.readiness.stop_reason:
