@@ -172,7 +172,7 @@ class SimulatedOperator:
             if cluster.get_json(host, path).get("differences"):
                 state = cluster.world.node(host).kernel.storage.buckets.get(bucket.name)
                 conflict = read_conflict(state.properties)
-                is_younger = conflict and conflict.created_ms[1] in self.checks.first_creations
+                is_younger = conflict and conflict.created_ms[0] not in self.checks.first_creations
                 cluster.request(host, "POST", path, {"keep": "younger" if is_younger else "older"})
         return False
 
