@@ -61,6 +61,8 @@ def watching_logs(
         is_dynamo_event = str(event.get("log_namespace", "")).startswith("dynamo")
         if level < (LogLevel.info if is_dynamo_event else LogLevel.warn):
             return
+        if is_dynamo_event and _is_from_finalization(event):
+            return
         source = current_machine[0] or "sim"
         message = _format_event(event)
         world.trace.add(source, f"log {level.name}: {message}")
@@ -78,6 +80,13 @@ def watching_logs(
     finally:
         globalLogPublisher.removeObserver(observe)
         log.set_level(previous_level)
+
+
+def _is_from_finalization(event: LogEvent) -> bool:
+    """Return True for an error of a killed node, whose collected coroutine has released a lock."""
+    failure = event.get("log_failure")
+    is_closing = failure is not None and isinstance(failure.value.__context__, GeneratorExit)
+    return is_closing and not current_machine[0]
 
 
 def _format_event(event: LogEvent) -> str:
