@@ -310,7 +310,15 @@ class SimulatedOperator:
         ]
 
     def _list_lost_files(self) -> Iterator[BlockingFault]:
-        for write in self._list_damaged_writes():
+        drives = self.checks.read_drives()
+        recordless_writes = [
+            write
+            for write in self.ledger.writes()
+            if any(write.file.key.encode() in drive.corrupt_keys for drive in drives)
+            and not any(w.number in drive.writes for w in write.file.writes for drive in drives)
+            and write.state != "removed"
+        ]
+        for write in (*self._list_damaged_writes(), *recordless_writes):
             yield BlockingFault(write.file.key, partial(self._discard, write))
 
     def _list_blocking_files(self) -> Iterator[BlockingFault]:
