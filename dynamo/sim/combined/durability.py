@@ -157,7 +157,13 @@ class DurabilityChecker:
             if not (_survives(write, drives) or self._is_being_purged(write)):
                 self.judge("I26", True, None, write, "was restored and served, and then erased")
                 del self.revived_writes[write]
+        evicted_drives = [d for d in drives if self._cluster.layout.is_evicted(d.member)]
         for write in self._ledger.writes("removed"):
+            # Restored members may evict the last one that knows of a purge.
+            if write in self.purged_writes and self.inspector.has_removal(
+                write.number, evicted_drives
+            ):
+                self._assess_removal(write, drives)
             write.return_excuse = write.return_excuse or self._find_return_excuse(write, drives)
 
     def _end_trials(self, drives: Sequence[DriveContents]) -> None:
