@@ -30,7 +30,7 @@ _LEAST_VALUES = {VERSIONING: "Suspended", LOCK: encode_lock_config(None), CODE: 
 
 _LABELS = {REPLICATION: "mirrors", NOTIFICATION: "webhooks", "code": "erasure code"}
 
-_QUOTED = ("n", "r", "w", "conflicts", "quorum", "public", VERSIONING, LOCK)
+_QUOTED = ("n", "r", "w", "conflicts", "quorum", "public", "max_bytes", VERSIONING, LOCK)
 """The settings whose values are short, and name no key or file."""
 
 

@@ -29,7 +29,7 @@ IMPORTS = "imports"
 CONFLICT = "merge-conflict"
 """The configuration entry that records in which settings two merged buckets differed."""
 
-HARMLESS = frozenset(("max_bytes", "tags", "transition size"))
+HARMLESS = frozenset(("tags", "transition size"))
 """The settings that affect no stored file. The older cluster's stay, and are not reported."""
 
 _BOOKKEEPING = (CLOSING, DELETION, IMPORTS, CONFLICT, "listened", "restored", "restoring")
@@ -147,7 +147,7 @@ def _list_statements(policy: dict[str, Any]) -> list[dict[str, Any]]:
 
 
 _RULES: Mapping[str, Callable[[Any, Any], Value]] = {
-    **dict.fromkeys((*HARMLESS, "r", "w", "owner", "cors"), _keep_older),
+    **dict.fromkeys((*HARMLESS, "max_bytes", "r", "w", "owner", "cors"), _keep_older),
     **dict.fromkeys((ENCRYPTION, "blocked encryption", "mfa delete", "code"), _keep_either),
     "quorum": _keep_stricter_quorum,
     VERSIONING: partial(_prefer, "Enabled"),

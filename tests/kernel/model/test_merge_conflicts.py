@@ -137,11 +137,11 @@ def test_a_member_that_lags_brings_back_no_former_setting():
 
 
 @pytest.mark.parametrize("public", [None, "read"])
-def test_a_quota_that_the_merge_has_missed_stays(public):
+def test_tags_that_the_merge_has_missed_stay(public):
     older = create(REAL_MS)
-    late = edit(older, REAL_MS + 1, max_bytes=7)
+    late = edit(older, REAL_MS + 1, tags="7")
     result = meet_late(older, create(INTERIM_MS, public=public), late)
-    assert describe(result) == ({"max_bytes": 7}, [("public", None, public, None)] * bool(public))
+    assert describe(result) == ({"tags": "7"}, [("public", None, public, None)] * bool(public))
     assert bool(read_conflict(result.properties)) == bool(public)
 
 
@@ -258,9 +258,9 @@ def test_the_grants_that_only_one_cluster_has_are_recorded(monkeypatch, holders,
     result = plan(older, [*younger, play(prefix + "0", "cp", INTERIM_MS)], empty).reconciled[-1]
     expected = [("grants", *values)] if values else []
     assert describe(result) == ({}, expected)
-    late = edit(buckets[0], REAL_MS + 1, max_bytes=7)
+    late = edit(buckets[0], REAL_MS + 1, tags="7")
     result = keep_missed_changes(late, result, result.made - 1, DEFAULT_N)
-    assert describe(result) == ({"max_bytes": 7}, expected)
+    assert describe(result) == ({"tags": "7"}, expected)
 
 
 @pytest.mark.parametrize("is_used", [False, True])
@@ -329,6 +329,12 @@ def test_settings_that_were_waived_or_settled_are_not_compared_again():
     merged = merge(older, younger, (1,))
     assert meet_late(older, younger, younger, merged) == merged
     assert encode_settled(read_conflict(merged.properties)) == merged.properties.document(CONFLICT)
+
+
+@pytest.mark.parametrize(("older", "younger"), [(7, None), (None, 7), (7, 8)])
+def test_a_quota_that_differs_is_reported(older, younger):
+    result = merge(create(REAL_MS, max_bytes=older), create(INTERIM_MS, max_bytes=younger))
+    assert describe(result)[1] == [("max_bytes", older, younger, older)]
 
 
 def test_harmless_differences_leave_no_record():

@@ -28,7 +28,7 @@ def play(name, history, start_ms, state=None):
     state = state or Bucket(name)
     for time_ms, step in enumerate(history, start_ms):
         stamp = time_ms << LOGICAL_BITS
-        properties = BucketProperties(entry=b"%d" % time_ms, max_bytes=time_ms)
+        properties = BucketProperties(entry=b"%d" % time_ms)
         properties = properties.with_documents(stamp, {"tags": str(time_ms)})
         if step == "c":
             state = state.create(stamp, time_ms, properties)
@@ -67,7 +67,7 @@ def test_the_reconciled_bucket_wins_in_any_order_and_frees_no_data():
         assert result.exists == (real.exists or interim.exists)
         if real.exists:
             assert result.bucket_id == real.bucket_id
-            assert result.properties.max_bytes == real.properties.max_bytes
+            assert result.properties.entry == real.properties.entry
             assert result.properties.document("tags") == real.properties.document("tags")
         assert merge_tables([real], table.values()) == table, histories
         assert merge_tables(table.values(), [interim]) == table, histories
