@@ -337,6 +337,14 @@ def test_a_quota_that_differs_is_reported(older, younger):
     assert describe(result)[1] == [("max_bytes", older, younger, older)]
 
 
+@pytest.mark.parametrize("public", [None, "read"])
+def test_a_quota_that_the_merge_has_missed_stays(public):
+    older = create(REAL_MS)
+    late = edit(older, REAL_MS + 1, max_bytes=7)
+    result = meet_late(older, create(INTERIM_MS, public=public), late)
+    assert describe(result)[0] == {"max_bytes": 7}
+
+
 def test_harmless_differences_leave_no_record():
     older = create(REAL_MS)
     changed = edit(older, REAL_MS + 1, **dict.fromkeys(HARMLESS, 1))

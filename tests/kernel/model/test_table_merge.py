@@ -23,12 +23,13 @@ NOW_MS = 3000
 HISTORIES = ["c", "ce", "cd", "cp", "cdc", "cpce", "cdu", "cdcd", "cpcpc", "cdcdu"]
 
 
-def play(name, history, start_ms, state=None):
+def play(name, history, start_ms, state=None, *, has_quota=False):
     """Return the state after these steps: create, edit, delete, purge and undelete."""
     state = state or Bucket(name)
     for time_ms, step in enumerate(history, start_ms):
         stamp = time_ms << LOGICAL_BITS
-        properties = BucketProperties(entry=b"%d" % time_ms)
+        quota = time_ms if has_quota else None
+        properties = BucketProperties(entry=b"%d" % time_ms, max_bytes=quota)
         properties = properties.with_documents(stamp, {"tags": str(time_ms)})
         if step == "c":
             state = state.create(stamp, time_ms, properties)
@@ -57,8 +58,8 @@ def merge_tables(first, second):
 
 def test_the_reconciled_bucket_wins_in_any_order_and_frees_no_data():
     for histories in product(HISTORIES, repeat=2):
-        real = play("b", histories[0], REAL_MS)
-        interim = play("b", histories[1], INTERIM_MS)
+        real = play("b", histories[0], REAL_MS, has_quota=True)
+        interim = play("b", histories[1], INTERIM_MS, has_quota=True)
         table = merge_tables([real], [interim])
         result = table["b"]
         for states in permutations((real, interim, result)):
@@ -67,7 +68,7 @@ def test_the_reconciled_bucket_wins_in_any_order_and_frees_no_data():
         assert result.exists == (real.exists or interim.exists)
         if real.exists:
             assert result.bucket_id == real.bucket_id
-            assert result.properties.entry == real.properties.entry
+            assert result.properties.max_bytes == real.properties.max_bytes
             assert result.properties.document("tags") == real.properties.document("tags")
         assert merge_tables([real], table.values()) == table, histories
         assert merge_tables(table.values(), [interim]) == table, histories
