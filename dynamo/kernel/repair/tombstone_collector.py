@@ -23,7 +23,7 @@ from dynamo.kernel.background.task import Task
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.membership.cluster_clock import AgreedClock
 from dynamo.kernel.merkle import fingerprint
-from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
+from dynamo.kernel.model.hybrid_clock import DRIFT_MS_MAX, LOGICAL_BITS
 from dynamo.kernel.model.record import RETRIED_MS, Record
 from dynamo.kernel.repair.purge_rounds import PurgeRounds
 from dynamo.kernel.storage.records import tombstone_index
@@ -241,11 +241,13 @@ class TombstoneCollector(Task):
         return bucket_id, key, fingerprint(index_row(bucket_id, key), record)
 
     def _is_needed(self, bucket_id: bytes, key: bytes, tombstone: Record) -> bool:
-        """Return True if a feature needs the tombstone, or a client may still retry an old
-        write."""
+        """Return True if a feature, a client's retry or a postdated version needs the tombstone."""
         now_ms = self.agreed_clock.wall_ms()
         if tombstone.newest_repeatable() > (now_ms - RETRIED_MS) << LOGICAL_BITS:
             return True
+        stamp = tombstone_index.read_deleted_stamp(self.records.engine.view(), bucket_id, key)
+        if stamp > (now_ms + DRIFT_MS_MAX) << LOGICAL_BITS:
+            return True  # Rounds would fail until then, and be reported as a problem.
         return any(
             keeper.needs_tombstone(bucket_id, key, tombstone, now_ms) for keeper in self.keepers
         )

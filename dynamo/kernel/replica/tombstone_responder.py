@@ -91,7 +91,9 @@ class TombstonePurgeResponder:
         self, candidates: Sequence[control_messages.PurgeCandidate]
     ) -> PeerReply:
         jobs: list[Deferred[Any]] = [
-            purge.check_purgeable(self.records, candidates, self.clock.wall_ms()),
+            purge.check_purgeable(
+                self.records, candidates, self.clock.wall_ms(), self.clock.tick()
+            ),
             purge.collect_evidence(self.records, candidates),
         ]
         verdicts, evidence = await gather_results(jobs)

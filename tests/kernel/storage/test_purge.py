@@ -74,7 +74,7 @@ def test_a_tombstone_stays_if_the_node_has_anything_else_of_its_key(obstacle):
         disk.merge(key, Record({"gone": 1}))
     asked = [disk.candidate(key) for key in (b"k", b"absent", b"clean")]
     OBSTACLES[obstacle](disk)
-    assert disk.run(purge.check_purgeable, asked, WALL_MS) == [False, True, True]
+    assert disk.run(purge.check_purgeable, asked, WALL_MS, STAMP) == [False, True, True]
     assert disk.run(purge.purge_tombstones, "me", asked) == 1
     assert disk.rows(RECORDS) == 1
 
@@ -83,10 +83,26 @@ def test_a_tombstone_stays_if_it_is_from_the_future_or_its_bucket_expects_files(
     disk = FullDisk()
     disk.delete(b"k")
     asked = [disk.candidate(b"k")]
-    assert disk.run(purge.check_purgeable, asked, WALL_MS) == [True]
-    assert disk.run(purge.check_purgeable, asked, WALL_MS - 1) == [False]
+    assert disk.run(purge.check_purgeable, asked, WALL_MS, STAMP) == [True]
+    assert disk.run(purge.check_purgeable, asked, WALL_MS - 1, STAMP) == [False]
     monkeypatch.setattr(BucketTable, "expects_files", lambda _, bucket_id: bucket_id == BUCKET_ID)
-    assert disk.run(purge.check_purgeable, asked, WALL_MS) == [False]
+    assert disk.run(purge.check_purgeable, asked, WALL_MS, STAMP) == [False]
+
+
+@pytest.mark.parametrize("key", [b"k", b"k" * 1024], ids=["short", "long"])
+@pytest.mark.parametrize("is_local", [True, False])
+def test_a_tombstone_stays_until_the_round_is_newer_than_the_deleted_version(key, is_local):
+    disk = FullDisk()
+    context = disk.put(key, draft("file"), stamp=STAMP + 1).context
+    if is_local:
+        disk.put(key, None)
+    else:
+        disk.merge(key, Record(context))
+    asked = [disk.candidate(key)]
+    assert disk.run(purge.check_purgeable, asked, WALL_MS, STAMP) == [False]
+    assert disk.run(purge.check_purgeable, asked, WALL_MS, STAMP + 1) == [True]
+    assert disk.run(purge.purge_tombstones, "me", asked) == 1
+    assert disk.rows("superseded") == 0
 
 
 def test_a_purge_settles_files_first_prunes_contexts_and_raises_the_dot_floor():

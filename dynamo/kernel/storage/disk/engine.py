@@ -53,7 +53,7 @@ TABLES = (
 - `proposals`: accepted but undecided conditional writes
 - `feeds`: change feed logs
 - `fragments`: this node's fragments of erasure-coded files
-- `superseded`: the evidence that erasure-coded files were deleted
+- `superseded`: the evidence that erasure-coded files were deleted, and deleted files' timestamps
 - `aside`: the versions that only this node had when it was rolled back
 """
 

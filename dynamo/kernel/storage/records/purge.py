@@ -28,6 +28,7 @@ from dynamo.kernel.storage.records import (
     purge_journal,
     record_rows,
     row_keys,
+    tombstone_index,
 )
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_rows import HELD, RECORDS, delete_record, put_record
@@ -39,13 +40,14 @@ PURGE_BATCH_BYTES = 1024 * 1024
 
 
 def check_purgeable(
-    records: RecordStore, candidates: Sequence[PurgeCandidate], wall_ms: int
+    records: RecordStore, candidates: Sequence[PurgeCandidate], wall_ms: int, stamp: int
 ) -> Deferred[list[bool]]:
     """Return for each tombstone whether this node agrees to purge it.
 
     The node must have exactly this tombstone or nothing, no hint or proposal for the key, and must
     expect no more files for the bucket. A future timestamp also prevents the purge, because it
-    would raise the timestamp floor of all later writes.
+    would raise the timestamp floor of all later writes. So does a deleted version that is newer
+    than `stamp`, this node's timestamp for the round, because the journal would not cover it.
     """
 
     def job(txn: Transaction, effects: CommitEffects) -> list[bool]:
@@ -53,6 +55,7 @@ def check_purgeable(
         return [
             not records.buckets.expects_files(candidate[0])
             and _is_safe_to_purge(txn, targets, candidate, wall_ms)
+            and tombstone_index.read_deleted_stamp(txn, *candidate[:2]) <= stamp
             for candidate in candidates
         ]
 

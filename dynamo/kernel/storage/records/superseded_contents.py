@@ -1,5 +1,6 @@
 """Table `superseded`: the evidence on which the fragments of erasure-coded files are freed.
 
+    a ROW_KEY                    see `tombstone_index.read_deleted_stamp`
     c BUCKET KEY_HASH CONTENT    a context that covers the deleted versions with this content
     n                            the next position in the queue
     q POSITION                   the content that was recorded at this position

@@ -13,10 +13,13 @@ from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.records.key_index import index_row
-from dynamo.kernel.storage.row_codec import FORMAT
+from dynamo.kernel.storage.records.superseded_contents import SUPERSEDED
+from dynamo.kernel.storage.row_codec import FORMAT, RowCodec
 
 TOMBSTONES = "graves"
 COUNT_KEY = b"graves"
+
+_STAMP_ROW = RowCodec(int, SUPERSEDED)
 
 
 def update_tombstone_index(
@@ -24,6 +27,9 @@ def update_tombstone_index(
 ) -> None:
     """Update the tombstone index. `new` is `EMPTY` if deleted, and `old` None if corrupt."""
     is_purgeable = new.is_purgeable()
+    if is_purgeable and not new.versions and old is not None and old.versions:
+        row = _stamp_row(bucket_id, key)
+        txn.put(SUPERSEDED, row, _STAMP_ROW.encode(row, old.newest_stamp()))
     if old is not None and old.is_purgeable() == is_purgeable:
         return
     index_key = index_row(bucket_id, key)
@@ -33,9 +39,23 @@ def update_tombstone_index(
         txn.put(TOMBSTONES, index_key, FORMAT + bucket_id + key)
     else:
         txn.delete(TOMBSTONES, index_key)
+        txn.delete(SUPERSEDED, _stamp_row(bucket_id, key))
     write_fact(
         txn, COUNT_KEY, max(0, count_tombstones(txn) + (1 if is_purgeable else -1)).to_bytes(8)
     )
+
+
+def read_deleted_stamp(view: View, bucket_id: bytes, key: bytes) -> int:
+    """Return the newest timestamp of the record that a tombstone has replaced here, or 0.
+
+    It is stored for tombstones without a version, in a table that older releases do not read.
+    """
+    row = _stamp_row(bucket_id, key)
+    return _STAMP_ROW.decode_intact(row, view.get(SUPERSEDED, row)) or 0
+
+
+def _stamp_row(bucket_id: bytes, key: bytes) -> bytes:
+    return b"a" + row_keys.row_key(bucket_id, key)
 
 
 def count_tombstones(view: View) -> int:
