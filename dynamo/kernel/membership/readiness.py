@@ -229,27 +229,26 @@ class ReadinessTracker:
         if self._admission.is_outdated or self._is_service_dated:
             return
         store = self._identity.standing
-        self._is_service_dated = self._list_intact_members() >= set(self._layouts.layout.names())
+        self._is_service_dated = self._has_met_all_members()
         if self._is_service_dated or store.served_at_ms < math.inf:
             now_ms = round(self._identity.wall_clock() * 1000)
             saving = store.record_service(now_ms if self._is_service_dated else UNDATED_MS)
             saving.addErrback(lambda f: log.debug("The start was not stored: {f}", f=f.value))
 
-    def _list_intact_members(self) -> set[str]:
-        """Return this node, and the members that have answered it and are not empty."""
+    def _has_met_all_members(self) -> bool:
+        """Return False while a member, an evicted one or the volume of an empty one may turn up."""
+        layout = self._layouts.layout
         hellos = self._peers.hello_responses()
-        return {self._name, *(h.name for h in hellos if h.actor and h.refill is None)}
+        intact_names = {self._name, *(h.name for h in hellos if h.actor and h.refill is None)}
+        return intact_names >= {*layout.names(), *layout.list_fully_evicted()}
 
     def _lacks_rollback_witness(self) -> bool:
         """Return True if a member is missing, and no other saw this node's previous process."""
         peers = [peer for peer in self._peers.by_name.values() if peer.info is not None]
         if any(set(peer.testimony.boots) - {self._identity.boot} for peer in peers):
             return False
-        # The volume of an empty member may still turn up, and so may an evicted member.
-        layout = self._layouts.layout
-        names = {*layout.names(), *layout.list_fully_evicted()}
         is_restart = bool(self._node_state.previous_boot)
-        return is_restart and not self._list_intact_members().issuperset(names)
+        return is_restart and not self._has_met_all_members()
 
     def _check_lost_deletes(self) -> None:
         """Mark a rolled-back directory as outdated if it lacks deletes that no generation reveals.
