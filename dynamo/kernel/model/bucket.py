@@ -7,6 +7,10 @@ only its own generation.
 `Bucket.merge` is a lattice join: the higher generation wins, then deletion, then the later
 creation, then the later timestamp. Updates may arrive late, repeatedly and in any order.
 
+The restore of snapshots can fork this history, so that a generation is deleted after its successor
+was undeleted. `Bucket.merge` then repeats a *confirmed* deletion in that successor. The result
+outranks the join, so members of every release converge on it.
+
 A failed creation may surface much later, and must not undo newer changes. A creation therefore
 first records its *intent* on a majority, and later changes rank above the latest intent.
 
@@ -57,6 +61,9 @@ INTENT = b"create"
 
 BALLOT = b"turn"
 """The key in `Bucket.changes` of the latest ballot for changing the bucket."""
+
+CONFIRMED = b"deleted"
+"""The key in `Bucket.changes` of a deletion that a majority has stored before any other change."""
 
 _PROPERTIES = ""
 """The name that stands for a bucket's plain properties in a set of configuration entry names."""
@@ -276,6 +283,10 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
         # The ballot has pushed an old intent out of `changes`.
         return msgspec.structs.replace(state, made=self._winning_creation_stamp)
 
+    def as_confirmed(self) -> Bucket:
+        """Return a copy of a deleted state that records its deletion as `CONFIRMED`."""
+        return self.with_idempotency_key(CONFIRMED, self.stamp)
+
     def has_same_metadata(self, other: Bucket) -> bool:
         """Return True if the metadata is equal, ignoring idempotency keys, intents and ballots."""
         return msgspec.structs.replace(self, changes=other.changes) == other
@@ -291,7 +302,7 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
         """Return True if this state brings back what `old_state` seems to have deleted afterwards.
 
         Restored members delete a generation that a member with its present data has left behind.
-        A delayed deletion with a fast clock looks the same, so this is no reason to delete again.
+        A delayed deletion with a fast clock looks the same, but is never `CONFIRMED`.
         """
         is_same = self.is_system_entry or self.bucket_id == old_state.bucket_id
         return self.exists and old_state.deleted and is_same and self.made < old_state.stamp
@@ -357,9 +368,30 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
             retained = _join_retained(self, other)
             vote = self.vote.merge(other.vote)
             latest = msgspec.structs.replace(latest, retained=retained, vote=vote)
+        if self.deleted != other.deleted:
+            latest = latest._with_missed_deletion(self if self.deleted else other)
         if self.changes == other.changes:
             return latest
         return msgspec.structs.replace(latest, changes=_join_changes(self.changes, other.changes))
+
+    def _with_missed_deletion(self, deletion: Bucket) -> Bucket:
+        """Repeat a confirmed deletion, if this state has only undone an earlier one."""
+        is_missed = (
+            (CONFIRMED, deletion.stamp) in deletion.changes
+            and self.overrides_later_deletion(deletion)
+            and self.since > deletion.made  # A merge of clusters also starts a generation.
+        )
+        if not is_missed:
+            return self
+        state = self.delete(max(self.stamp, deletion.stamp))
+        if self.is_system_entry:
+            return state
+        if self.created_ms != deletion.created_ms:
+            return self  # Another cluster's bucket has the same id.
+        deadlines_ms = {old.generation: old.until_ms for old in deletion.retained}
+        until_ms = deadlines_ms.get(deletion.generation, 0)
+        retained = RetainedBucket(self.without_history(), state.stamp, until_ms)
+        return msgspec.structs.replace(state, retained=(*self.retained, retained))
 
     def _merge(self, other: Bucket) -> Bucket:
         latest = max(self, other, key=_merge_rank)

@@ -117,6 +117,7 @@ BUCKET_USAGE = RELEASE_0_9  # The request `BucketUsageRead`.
 SECRET_PROOFS = RELEASE_0_9  # A connection can begin with proofs of the cluster secret.
 PACKED_CLAIMS = RELEASE_0_9  # Members read front-coded claims in session tokens.
 HEALTH_REPORTS = RELEASE_0_9  # The request `HealthRead`.
+CONFIRMED_DELETIONS = RELEASE_0_9  # An undelete is newer than every deletion that it has read.
 
 SPEAKS = (FIRST_RELEASE, RELEASE_0_9)
 """The oldest and newest protocol version that this release supports."""

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from twisted.logger import capturedLogs, formatEvent
 
 from dynamo.errors import NotReady
+from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.rebalance import record_review
 from dynamo.kernel.repair import purge_rounds
 from dynamo.kernel.storage.records import purge_journal, set_aside
@@ -280,7 +281,10 @@ def test_a_node_that_a_restore_has_missed_erases_no_restored_file(restarts, cloc
 
 
 @pytest.mark.long
-def test_a_bucket_that_a_missed_node_brings_back_is_whole_and_reported():
+@pytest.mark.parametrize("is_confirmed", [True, False])
+def test_a_missed_nodes_undelete_overrides_only_an_unconfirmed_deletion(is_confirmed, monkeypatch):
+    if not is_confirmed:
+        monkeypatch.setattr(Bucket, "as_confirmed", lambda state: state)
     fleet = RestoredFleet()
     paths = fleet.write("f")
     snapshots = {machine: fleet.copy_disk(machine) for machine in (1, 2)}
@@ -295,10 +299,33 @@ def test_a_bucket_that_a_missed_node_brings_back_is_whole_and_reported():
         fleet.wait_until(lambda: fleet.get(1, paths[0]).status == 200, "No file was restored")
         call(fleet, 1, "DELETE", "/v1/buckets/b")
         fleet.start(3)
-        assert fleet.served(paths) == paths
-    assert sum("bucket 'b' exists again" in formatEvent(event) for event in events) == 2
-    call(fleet, 1, "DELETE", "/v1/buckets/b")
-    assert fleet.served(paths) == []
+        assert fleet.served(paths) == ([] if is_confirmed else paths)
+    warning_count = sum("bucket 'b' exists again" in formatEvent(event) for event in events)
+    assert warning_count == (0 if is_confirmed else 2)
+    if not is_confirmed:
+        call(fleet, 1, "DELETE", "/v1/buckets/b")
+        assert fleet.served(paths) == []
+    call(fleet, 3, "POST", "/v1/deleted-buckets/b/undelete")
+    assert fleet.served(paths) == paths
+
+
+@pytest.mark.long
+def test_a_restored_node_revives_no_file_that_was_purged_while_all_clocks_were_behind():
+    fleet = RestoredFleet()
+    fleet.create_bucket(1, "c", conflicts="siblings")
+    fleet.put(1, "c/file", b"text", w="3")
+    snapshot = fleet.copy_disk(3)
+    fleet.kill(3)
+    fleet.delete(1, "c/file")
+    fleet.kill(1, 2)
+    for machine in ALL:
+        fleet.world.hosts[f"n{machine}"].wall_clock.jump(-90)
+        fleet.start(machine)
+    fleet.world.run_for(90)
+    fleet.await_tombstone_purge(ALL)
+    fleet.restore(3, snapshot)
+    fleet.start(3)
+    assert fleet.served(["c/file"]) == []
 
 
 @pytest.mark.long

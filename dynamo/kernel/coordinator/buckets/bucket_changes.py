@@ -49,6 +49,7 @@ from dynamo.kernel.model.bucket_limits import BucketLimits, check_configuration_
 from dynamo.kernel.model.formats.entries import (
     ACCESS_KEY_PREFIX,
     CONTESTED,
+    PERMISSION_PREFIX,
     holder_of_permission,
 )
 from dynamo.kernel.model.hybrid_clock import StampClock, wall_ms_of
@@ -57,7 +58,7 @@ from dynamo.kernel.replica.local import Handler
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.message import AnyRequest
 from dynamo.kernel.wire.peer_messages import BucketClaim, BucketClaimReply, BucketForward
-from dynamo.kernel.wire.protocol import RETAINED_BUCKETS
+from dynamo.kernel.wire.protocol import CONFIRMED_DELETIONS, RETAINED_BUCKETS
 from dynamo.log import make_logger
 
 log = make_logger()
@@ -316,11 +317,25 @@ class BucketCoordinator:
         deleted_state = _record_attempt(
             self._make_deletion(bucket, stamp, 0 if purge else self.grace_s), attempt, stamp
         )
-        await self.register.publish(deleted_state, deadline)
+        if await self.register.publish(deleted_state, deadline) == deleted_state:
+            await self._confirm_deletion(deleted_state, deadline)
         if not deleted_state.is_system_entry:
             self.notify(bucket_deleted(name, self.view.name))
             await self._purge_unretained(deleted_state, deadline)
         return BucketClaimReply(self.view.name, deleted_state, False)
+
+    async def _confirm_deletion(self, deleted_state: Bucket, deadline: float) -> None:
+        """Protect the deletion of a bucket or permission from an absent member's earlier undelete.
+
+        A majority must have replied with nothing newer. docs/internals/kernel/undelete.md says why.
+        """
+        view = self.view
+        names = (*view.layout.names(), *view.layout.list_fully_evicted())
+        is_undoable = deleted_state.retained or deleted_state.name.startswith(PERMISSION_PREFIX)
+        is_needed = is_undoable and not all(map(view.is_healthy, names))
+        if is_needed and not view.protocol.has_member_before(CONFIRMED_DELETIONS):
+            with suppress(QuorumNotMet):  # The deletion has taken effect.
+                await self.register.replicate(deleted_state.as_confirmed(), deadline)
 
     def supports_undelete(self) -> bool:
         """Return True unless a member is known to run a release that frees deleted buckets."""

@@ -73,7 +73,7 @@ class DeletedBucketService:
             if state.exists:
                 raise BucketExists(name)
             check_generation_limit(state)
-            stamp = buckets.stamps.tick(after=state.last_stamp)
+            stamp = buckets.stamps.tick(after=max(state.last_stamp, retained.stamp))
             new_state = retention.undelete(state, retained, stamp)
             buckets.limits.require_capacity(
                 buckets.table.live, buckets.table.sizes, state, new_state
