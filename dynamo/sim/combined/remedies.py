@@ -280,7 +280,8 @@ class SimulatedOperator:
         """Restart a member that has yielded to a copy, which no longer exists."""
         host = self.cluster.world.hosts[name]
         last_node = self.cluster.directory_of(name).last_node
-        if last_node is None or not (stop_reason := last_node.view.readiness.stop_reason):
+        stop_reason = last_node.view.readiness.stop_reason if last_node else host.start_error
+        if not stop_reason:
             return False
         if RECLAIM_NAME in stop_reason:
             host.data_folder.append(RECLAIM_NAME, b"")

@@ -67,6 +67,9 @@ class Host:
     reactor: Reactor | None = None
     """The node's reactor, or None while the node is down."""
 
+    start_error: str = ""
+    """Why the last start has failed, or ""."""
+
     start_count: int = 0
 
     data_folder: MemoryFolder = attrs.field(factory=MemoryFolder)
@@ -232,6 +235,7 @@ class World:
         if not host.machine.up:
             self.network.power_on(host.machine)
         host.start_count += 1
+        host.start_error = ""
         host.reactor = Reactor(host.machine)
         rng = Random(f"{self.seed}:node:{name}:{host.start_count}")
         if preparation is None and self.has_ring_changes and self.elapsed():
@@ -256,6 +260,7 @@ class World:
             node.startService()
         except SystemExit as error:
             self.trace.add(name, f"does not start: {error}")
+            host.start_error = str(error)
             host.drive.kill()
             self._end_process(host)
             return False
