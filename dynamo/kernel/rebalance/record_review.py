@@ -148,6 +148,8 @@ class RecordReviewer:
         if record.is_tombstone() and owners_record.newest_stamp() > record.newest_stamp():
             return RecordVerdict.SET_ASIDE  # It has no content, and could delete the newer file.
         lagging_names = await self._find_hint_targets(bucket_id, key)
+        if panel.history.was_absent:  # Owners that were added meanwhile copied nothing from it.
+            copies = min(copies, self.records.buckets.previous_copies.get(bucket_id, copies))
         other_owner_count = copies - 1 if table == record_rows.RECORDS else copies
         if len(lagging_names) >= other_owner_count or (
             panel.history.was_absent and has_isolated_write(record)

@@ -1,6 +1,7 @@
 """A node that has missed purges revives no file, and no recovery hides an acknowledged one."""
 
 from random import Random
+from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
@@ -156,6 +157,25 @@ def test_one_witness_suffices_although_another_owner_was_rebuilt(evidence):
         fleet.restore(machine, disk)
         fleet.start(machine)
         assert fleet.served(paths) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("evidence", ["expired"], indirect=True)
+@pytest.mark.parametrize("silence_s", [0, 30])
+def test_owners_that_a_higher_n_has_added_during_an_absence_are_no_witnesses(evidence, silence_s):
+    fleet = RestoredFleet(n=1)
+    paths = fleet.write("f", count=16)
+    volume = fleet.snapshot(3)
+    fleet.restore(3, None)
+    fleet.start(3)
+    assert fleet.served(paths) != paths
+    call(fleet, 1, "PUT", "/v1/buckets/b", {"n": 3})
+    fleet.purge(fleet.write("scratch", count=1))
+    fleet.restore(3, volume)
+    fleet.start(3)
+    with patch.dict(fleet.handlers(2), {JournalRead: refuse}):
+        fleet.world.run_for(silence_s)
+    assert (fleet.served(paths), fleet.count_set_aside()) == (paths, 0)
 
 
 @pytest.mark.long
