@@ -383,6 +383,8 @@ class SimulatedOperator:
 
     def _may_free(self, write: Write, drive: DriveContents) -> bool:
         """Return False if a drive has no evidence on which to delete a removed write's chunks."""
+        if write.number in drive.set_aside:
+            return False  # Only the operator discards it.
         if write.number not in drive.writes:
             pins = self.cluster.world.node(drive.member).kernel.storage.records.pins
             return not (drive.corrupt_keys or pins.evicted)  # Either may need any chunk.
