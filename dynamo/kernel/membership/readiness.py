@@ -258,13 +258,17 @@ class ReadinessTracker:
         identity = self._identity
         if self._has_checked_deletes or self._initial_history.is_recovering:
             return
-        self._has_checked_deletes = True
+        # Until gossip has joined, the only member that knows of those deletes may be unknown.
+        self._has_checked_deletes = self._swim.joined and self._peers.all_running(
+            lambda peer: peer.handshake_attempted
+        )
         if not identity.protocol.all_support(NUMBERED_PURGES):
             return
         has_lost_tombstones = 1 in identity.buckets.copy_counts(
             identity.config.replication.n
         ) and self.rollback.has_lost_sole_tombstones(self._peers.hello_responses())
         if has_lost_tombstones or self.predates_numbered_purges:
+            self._has_checked_deletes |= has_lost_tombstones
             self._admission.mark_outdated(has_lost_tombstones=has_lost_tombstones)
 
     def _start_without_seeds(self) -> None:

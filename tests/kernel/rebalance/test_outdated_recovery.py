@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from twisted.logger import capturedLogs, formatEvent
 
 from dynamo.errors import NotReady
+from dynamo.kernel.gossip.udp import GossipProtocol
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.rebalance import record_review
 from dynamo.kernel.repair import purge_rounds
@@ -176,6 +177,28 @@ def test_owners_that_a_higher_n_has_added_during_an_absence_are_no_witnesses(evi
     with patch.dict(fleet.handlers(2), {JournalRead: refuse}):
         fleet.world.run_for(silence_s)
     assert (fleet.served(paths), fleet.count_set_aside()) == (paths, 0)
+
+
+@pytest.mark.long
+def test_lost_sole_deletes_are_noticed_although_another_member_answers_first():
+    fleet = RestoredFleet(n=1)
+    paths = fleet.write("f", count=16)
+    snapshot = fleet.copy_disk(3)
+    fleet.isolate(3, 0.3, 2)
+    for path in paths:
+        fleet.delete(1, path)
+    fleet.restore(3, snapshot)
+    fleet.world.run_for(0.3)
+    with patch.object(GossipProtocol, "receive_state"):
+        fleet.isolate(3, 8, 1)
+        fleet.start(3)
+        fleet.world.run_for(7)
+        assert fleet.view(3).readiness.rollback.is_reset
+        assert not fleet.view(3).admission.is_outdated
+        fleet.world.run_for(20)
+    fleet.wait_until(
+        lambda: "keep_records" in fleet.view(3).readiness.outdated_detail, "n3 does not ask"
+    )
 
 
 @pytest.mark.long
