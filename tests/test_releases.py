@@ -9,6 +9,7 @@ import pytest
 import yaml
 
 from dynamo import __version__
+from dynamo.text.releases import release_sort_key
 from tests.support.processes import ROOT
 from tests.support.releases import FIRST, RELEASES, Release
 
@@ -18,6 +19,11 @@ MISSING = Release("0.0.1", "1" * 40, FIRST.protocol)
 def test_upgrades_are_tested_from_each_release_in_the_changelog() -> None:
     named = re.findall(r"^## (\d+\.\d+\.\d+)", (ROOT / "CHANGELOG.md").read_text(), re.M)
     assert set() < set(named) - {__version__} <= {release.name for release in RELEASES}
+
+
+def test_releases_are_ordered_by_their_numbers() -> None:
+    names = [*(release.name for release in RELEASES), __version__]
+    assert sorted(names, key=release_sort_key) == names
 
 
 def test_the_chart_has_the_version_of_the_program() -> None:

@@ -7,6 +7,7 @@
     pem          certificates and private keys
     credentials  common mistakes in access keys and tokens
     keys         access key formats
+    releases     release numbers
     urls         webhook and mirror URLs
 
 Parsers raise `ValueError` with a message that continues after the field and value, such as "is not

@@ -12,8 +12,9 @@ import pytest_twisted
 import yaml
 from twisted.internet.threads import deferToThread
 
-from dynamo.features.rollback.rules import SETTINGS, release_sort_key
+from dynamo.features.rollback.rules import SETTINGS
 from dynamo.kernel.wire.protocol import IDENTITY_POLICIES, RELEASE_0_6
+from dynamo.text.releases import release_sort_key
 from tests.live.test_upgrade_storage import backup as run_backup
 from tests.live.test_upgrade_storage import running
 from tests.support.processes import ROOT, Cluster, until

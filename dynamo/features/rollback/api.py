@@ -12,7 +12,6 @@ from dynamo.errors import Corrupt
 from dynamo.features.backup.rules.cipher import SEGMENTS_NOTE
 from dynamo.features.backup.table_reader import needs_segments
 from dynamo.features.rollback.messages import ObstaclesRead, ObstaclesReply, RollbackObstacle
-from dynamo.features.rollback.rules import release_sort_key
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
@@ -22,6 +21,7 @@ from dynamo.kernel.hosts import host_of
 from dynamo.kernel.replica.fan_out import query_members
 from dynamo.kernel.wire.protocol import UNKNOWN
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
+from dynamo.text.releases import release_sort_key
 
 TIMEOUT_S = 5.0
 

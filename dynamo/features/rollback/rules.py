@@ -172,10 +172,6 @@ _OBSTACLE_TEMPLATES = {
 """The release, reason and remedy of each obstacle that concerns named things."""
 
 
-def release_sort_key(release: str) -> tuple[int, ...]:
-    return tuple(map(int, release.split(".")))
-
-
 def _obstacle_if_any(code: str, names: Collection[str]) -> Iterator[RollbackObstacle]:
     """Yield an obstacle that lists the affected buckets, keys or issuers, if there are any."""
     if names:

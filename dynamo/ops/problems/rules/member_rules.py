@@ -8,6 +8,7 @@ from dynamo.kernel.model.size_limits import VERSIONS_MANY, VERSIONS_MAX
 from dynamo.ops.problems.rules.dns_rules import describe_unresolved, dns_remedies, is_hidden_by_dns
 from dynamo.ops.problems.rules.snapshot import HealthSnapshot, PeerSnapshot, Problem, Remedy
 from dynamo.text.phrases import format_count, format_names
+from dynamo.text.releases import release_sort_key
 
 SIMULTANEOUS_S = 3.0
 """Member failures detected within this many seconds count as simultaneous."""
@@ -158,8 +159,8 @@ def _zone_outage_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
 
 def _mixed_releases_problem(snapshot: HealthSnapshot) -> Problem:
     summary = ", ".join(
-        f"{release or 'an older one'} ({format_names(names)})"
-        for release, names in sorted(snapshot.releases.items())
+        f"{release or 'an older one'} ({format_names(snapshot.releases[release])})"
+        for release in sorted(snapshot.releases, key=release_sort_key)
     )
     return Problem(
         "releases_mixed",
