@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import click
-import pytest
 
 from dynamo.cli.root import root
 
@@ -40,7 +39,6 @@ def find_mistakes(line: str) -> Iterator[str]:
         yield from set(re.findall(r"(?<!\S)--[a-z0-9-]+", " ".join(words))) - known - {"--help"}
 
 
-@pytest.mark.long
 def test_each_printed_command_has_its_subcommands_and_options() -> None:
     paths = [path for pattern in SOURCES for path in ROOT.glob(pattern) if path.is_file()]
     lines = {

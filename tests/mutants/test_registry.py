@@ -19,8 +19,6 @@ from tests.mutants.registry import MUTANTS, SITUATIONS
 from tests.mutants.seeds import KNOWN
 from tests.mutants.stories import STORIES, WrongAnswer
 
-pytestmark = pytest.mark.long
-
 PROBES = OTHER_PROBES | SITUATIONS
 
 Picture = dict[str, tuple[Mapping[str, Any], dict[str, Any]]]
@@ -63,11 +61,15 @@ def test_each_mutant_finds_the_text_that_it_changes() -> None:
     assert dynamo.node
     before = first_picture()
     for mutant in MUTANTS.values():
+        places = [edit.place() for edit in mutant.edits]
+        originals = [vars(owner)[name] for owner, name in places]
+        assert originals
         with applied(mutant):
-            assert changes(before)
+            assert not any(map(is_, originals, (vars(owner)[name] for owner, name in places)))
     assert changes(before) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", sorted(PROBES.keys() - STORIES.keys()))
 def test_mutant_fails_its_probe_only_while_applied(name: str) -> None:
     """Its probe fails only while the mutant is applied."""
@@ -81,11 +83,13 @@ def test_mutant_fails_its_probe_only_while_applied(name: str) -> None:
     assert probe()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("story", dict.fromkeys(STORIES.values()))
 def test_scenario_passes_without_a_mutant(story: Any) -> None:
     story()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", sorted(STORIES))
 def test_mutant_causes_a_wrong_response_in_its_scenario(name: str) -> None:
     with applied(MUTANTS[name]), pytest.raises(WrongAnswer):

@@ -318,7 +318,6 @@ def test_the_matrix_has_every_condition_key():
         assert any(matches_pattern(pattern, action) for pattern in ROUTES), action
 
 
-@pytest.mark.long
 def test_the_matrix_has_every_route():
     """A route that may touch files must be listed with the values that it gives to conditions."""
     with_arguments = frozenset().union(*ACTIONS_OF_KEYS.values())

@@ -6,8 +6,6 @@ import re
 from collections.abc import Iterator
 from unittest.mock import patch
 
-import pytest
-
 from dynamo.features.access.rules.s3_actions import ACTIONS
 from dynamo.features.s3 import api as s3_api
 from dynamo.features.s3.operations import OperationTable
@@ -41,7 +39,6 @@ def find_rest_routes() -> Iterator[tuple[str, str, str]]:
                 yield method, rule.rule, description_of(api.app.endpoints[rule.endpoint]).unaudited
 
 
-@pytest.mark.long
 def test_each_route_of_both_apis_is_audited_or_exempt() -> None:
     with patch.object(s3_api, "OperationTable", wraps=OperationTable) as table:
         store = CommandedS3Cluster(1, access="open")
