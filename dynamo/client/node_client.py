@@ -152,11 +152,20 @@ class NodeClient:
         response = self.exchange(
             method, target, request_headers, read_all, blocks, repeat=repeat, is_new_key=is_new_key
         )
-        is_denied = response.status == 403 and _json_field(response, "code") == "access_denied"
-        if is_denied and self._auth_header(self._last_node, target, 1):
-            response = self.exchange(
-                method, target, request_headers, read_all, blocks, repeat=repeat, credential_index=1
-            )
+        if _is_denied(response) and self._auth_header(self._last_node, target, 1):
+            # If this fails too, the refusal of the credential that suits the request says more.
+            with suppress(BodyConsumed):
+                second_response = self.exchange(
+                    method,
+                    target,
+                    request_headers,
+                    read_all,
+                    blocks,
+                    repeat=repeat,
+                    credential_index=1,
+                )
+                if not _is_denied(second_response):
+                    response = second_response
         if response.status > 300 and response.status not in (304, *accept):
             failure = self.make_failure(response)
             raise failure if repeat else _add_unknown_outcome_note(failure)
@@ -462,6 +471,10 @@ def _mark_first_attempt(headers: dict[str, str]) -> None:
 def _lost_connection(error: NetworkError) -> Failure:
     message = f"The connection was lost before the response arrived ({error})."
     return _add_unknown_outcome_note(Failure(message, is_outcome_unknown=True))
+
+
+def _is_denied(response: NodeAnswer) -> bool:
+    return response.status == 403 and _json_field(response, "code") == "access_denied"
 
 
 def _is_gateway_error(response: StreamedResponse) -> bool:

@@ -45,3 +45,18 @@ def test_the_s3_port_of_a_balancer_counts_only_if_it_answers_as_s3(
         assert find_url(s3_port) == s3.url
         assert find_url(s3_port, node_port=api_port) is None
         assert not any("Authorization" in request.headers for request in s3.seen)
+
+
+def test_a_denial_names_the_key_and_not_the_admin_token(
+    store: ScriptedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("DYNAMO_KEY", KEY)
+    monkeypatch.setenv("DYNAMO_ADMIN_TOKEN", "the-admin-token-of-this-test")
+    store.prepare(
+        "GET /v1/buckets/photos/objects",
+        problem(403, "access_denied", "A policy denies this key."),
+        problem(403, "access_denied", "The admin token may not list this bucket."),
+    )
+    result = run_command("ls", "photos", url=store.url)
+    assert (result.exit_code, result.stderr) == (4, "A policy denies this key.\n")
+    assert len(store.requests("GET", "/v1/buckets/photos/objects")) == 2
