@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
-from dynamo.client.paths import Probe, StoredPath, find_file, is_file
+from dynamo.client.paths import Probe, StoredPath, find_file, has_files, is_file, not_found_error
 from dynamo.client.session import warn
 
 
@@ -22,6 +22,23 @@ def warn_of_unchecked_file(path: StoredPath) -> None:
         f"Your key may not look for a file {path}, so this covers only the folder. "
         f"Write {path.as_folder()} if that is what you mean."
     )
+
+
+def find_folder_and_file(client: NodeClient, path: StoredPath) -> list[StoredPath]:
+    """Return the folder and the file that have this name, in that order."""
+    if path.is_folder:
+        return [path]
+    file = probe_file(client, path)
+    folder = Probe(has_files, client, path.as_folder())
+    if folder.result:
+        if file.refusal:
+            warn_of_unchecked_file(path)
+        return [path.as_folder(), path] if file.result else [path.as_folder()]
+    if not file.result:
+        raise folder.refusal or not_found_error(path, file.refusal)
+    if folder.refusal:
+        warn_of_unchecked_folder(path)
+    return [path]
 
 
 def probe_file(client: NodeClient, path: StoredPath) -> Probe[bool]:

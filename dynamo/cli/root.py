@@ -13,14 +13,15 @@ from dynamo.client.command_aliases import unknown_command_message
 from dynamo.client.session import Session
 
 SECTIONS = {
+    "Getting started": ("demo", "init", "login", "bucket", "connect"),
+    "Files": ("ls", "cat", "cp", "mv", "rm", "du", "versions", "restore", "link", "uploads"),
     "Monitoring": ("status", "doctor", "watch", "trace", "audit", "where"),
-    "Files": ("ls", "cat", "cp", "rm", "versions", "restore", "link", "bucket", "connect"),
     "Object lock": ("retention", "legal-hold"),
     "Configuration": ("apply",),
     "Backup and replication": ("backup", "snapshot", "mirror", "remote", "aside"),
     "Events": ("webhook",),
-    "Access": ("login", "key", "issuer", "token", "secret"),
-    "Nodes": ("init", "start", "invite", "expand", "unit", "demo"),
+    "Access": ("key", "issuer", "token", "secret"),
+    "Nodes": ("start", "invite", "expand", "unit"),
     "Maintenance": ("ring", "disk", "rebuild", "scrub", "orphans", "wait"),
     "Shell": ("completion",),
 }
@@ -108,6 +109,14 @@ class LazyGroup(click.Group):
 @click.pass_context
 def root(ctx: click.Context, node: str | None) -> None:
     """Use and administer a dynamo cluster.
+
+    \b
+        dynamo demo                  try a cluster on this machine
+        dynamo login URL             or use an existing one
+        dynamo bucket make photos    create a bucket
+        dynamo cp cat.jpg photos/    store a file
+        dynamo ls photos             list the files
+        dynamo cp --help             learn more about a command
 
     Files are named BUCKET/KEY, such as photos/2026/cat.jpg. The command connects to the node given
     by --node, DYNAMO_NODE or `dynamo login`, or else to the local node. If that node is down, it

@@ -8,7 +8,10 @@
     partition_aware                      the optional routing of requests to the owners of a file
     transport, network_errors            single requests through urllib3, and why they fail
     queue_wait                           the longer timeout for a busy node
-    download, upload, paths              streaming, names and listings
+    download, paths, versions            streaming, names and listings
+    upload, multipart                    the choice between one PUT and parts, and the parts
+    upload_source, upload_limits         what an upload reads, and how large it may be
+    stored_copy, newer_routes            copies, and requests that older nodes lack
     login, failure                       credentials and errors
 
 The other modules serve only the command line: its options, terminal and shell completion.
@@ -28,6 +31,7 @@ if TYPE_CHECKING:
         FetchedSibling,
         FileInfo,
         FileStat,
+        FileVersion,
         NotFound,
         PutResult,
     )
@@ -51,6 +55,7 @@ __all__ = [
     "FetchedSibling",
     "FileInfo",
     "FileStat",
+    "FileVersion",
     "NotFound",
     "PutResult",
 ]

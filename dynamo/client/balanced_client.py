@@ -20,6 +20,7 @@ READY_TIMEOUT_S = 0.75
 
 LAST_WRITERS_MAX = 10_000
 
+_FILE_WRITES = {("PUT", "objects"), ("PUT", "uploads"), ("POST", "parts"), ("POST", "copy")}
 _ORDERING_HEADERS = {"x-dynamo-context", "if-match", "if-none-match"}
 
 
@@ -48,7 +49,7 @@ class BalancedClient(NodeClient):
         alternatives = [url for url in other_urls if not self.nodes.is_avoided(url)]
         if alternatives and not self.nodes.is_healthy(node) and not self._check_readiness(node):
             return False
-        if attempts.method != "PUT" or attempts.path.split("/")[4:5] != ["objects"]:
+        if (attempts.method, *attempts.path.split("/")[4:5]) not in _FILE_WRITES:
             return True
         name = file_name(attempts.path)
         previous_writer = self._last_writer.get(name)
@@ -79,8 +80,10 @@ class BalancedClient(NodeClient):
         if attempts.is_outcome_unknown or _ORDERING_HEADERS & set(map(str.lower, attempts.headers)):
             return True
         self._probe(node)
-        headers = self._auth_header(node, attempts.path)
-        response = read_all(self._send(node, "HEAD", attempts.path, headers))
+        segments = attempts.path.split("/")
+        segments[4] = "objects"
+        path = "/".join(segments)
+        response = read_all(self._send(node, "HEAD", path, self._auth_header(node, path)))
         if context := response.headers["X-Dynamo-Context"]:
             attempts.headers["X-Dynamo-Context"] = context
         return response.status in (200, 300, 404)

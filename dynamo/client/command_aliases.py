@@ -14,9 +14,12 @@ _SUGGESTIONS = {
     "get": "cp",
     "list": "ls",
     "mb": "bucket make",
+    "move": "mv",
     "put": "cp",
     "rb": "bucket rm",
+    "rename": "mv",
     "sync": "cp",
+    "upload": "cp",
 }
 """Subcommands of other S3 tools, and the closest equivalent to suggest."""
 

@@ -19,6 +19,9 @@ if TYPE_CHECKING:
 RESUMES_MAX = 100
 """The maximum number of times that a download is resumed."""
 
+RESTARTS_MAX = 5
+"""How often a copy starts over because its source was overwritten."""
+
 _DIGEST = re.compile(r'"([0-9a-f]{64})"')
 """Matches an ETag that is the BLAKE3 digest of the file."""
 
@@ -125,6 +128,10 @@ class Download:
             f"{self._path} has {format_count(len(versions), 'sibling')}, because clients wrote "
             f"it at the same time. Choose one with {self._version_option}:\n" + "\n".join(lines)
         )
+
+
+def overwritten_error() -> Failure:
+    return Failure("The file was repeatedly overwritten during the copy. Try again later.")
 
 
 def _range_start(response: StreamedResponse) -> int | None:

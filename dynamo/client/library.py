@@ -18,7 +18,9 @@ from dynamo.client.derived_metadata import headers_for_update
 from dynamo.client.download import Download, FileReplaced
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_TEMPFAIL, EXIT_USAGE, Failure
 from dynamo.client.login import check_credential, effective_login, read_ca
+from dynamo.client.multipart import UploadTarget
 from dynamo.client.network_errors import ErrorAdvice
+from dynamo.client.newer_routes import explain_old_node, with_idempotency_key
 from dynamo.client.node_client import (
     BLOCK_BYTES,
     NodeAnswer,
@@ -42,15 +44,21 @@ from dynamo.client.results import (
     FetchedFile,
     FileInfo,
     FileStat,
+    FileVersion,
     NotFound,
     PutResult,
     parse_entry,
     parse_multipart,
+    parse_put_result,
     parse_sibling,
     parse_stat,
+    parse_version,
 )
 from dynamo.client.session import DEFAULT_NODE, REAL_TIME
-from dynamo.client.upload import IterableReader, Readable, upload_file
+from dynamo.client.stored_copy import StoredCopy
+from dynamo.client.upload import Uploader
+from dynamo.client.upload_source import IterableReader, ProgressCallback, Readable
+from dynamo.client.versions import delete_version, list_file_versions, list_versions
 
 Quorum = int | Literal["quorum"] | None
 """A number of replicas, a majority of them, or None for the bucket's setting."""
@@ -72,7 +80,9 @@ _ERRORS: dict[str, type[Failure]] = {
     **dict.fromkeys(("no_such_bucket", "no_such_file", "no_such_version"), NotFound),
     "precondition_failed": ConditionFailed,
     "siblings": Conflict,
+    "concurrent_versions": Conflict,
 }
+_REPLACED = PutResult("", "", 0, is_replaced=True)
 
 
 class Client:
@@ -266,18 +276,57 @@ class Client:
         if_match: str | None = None,
         if_absent: bool = False,
         w: Quorum = None,
+        part_size: int | None = None,
+        progress: ProgressCallback | None = None,
     ) -> PutResult:
         """Store bytes, or stream an iterable of bytes or the rest of a binary file object.
 
         With the `context` of a read, this replaces only what that read returned. `if_match` (an
         ETag) and `if_absent` are conditions, which raise `ConditionFailed`.
+
+        Content above `part_size` bytes, or too large for one request, is sent in parallel parts.
+        `progress` is called with the bytes sent so far, perhaps from another thread.
         """
         headers = write_condition_headers(context, if_match, if_absent) | metadata_headers(
             metadata or {}
         )
         if content_type:
             headers["Content-Type"] = content_type
-        return self._upload(_file_path(bucket, key).url_with(w=w), data, headers)
+        target = UploadTarget(_file_path(bucket, key), headers, {"w": w})
+        return self._upload(target, data, part_size, progress)
+
+    def copy(
+        self,
+        bucket: str,
+        key: str,
+        to_bucket: str,
+        to_key: str,
+        *,
+        version: str | None = None,
+        tags: bool = True,
+        context: str | None = None,
+        if_match: str | None = None,
+        if_absent: bool = False,
+        w: Quorum = None,
+    ) -> PutResult:
+        """Copy a file, or one `version` of it, on the server, with its metadata and `tags`.
+
+        The other arguments concern the target, as in `put`. If the server cannot make the copy and
+        no tags would be lost, the content passes through this client.
+        """
+        source = _file_path(bucket, key)
+        headers = write_condition_headers(context, if_match, if_absent)
+        target = UploadTarget(_file_path(to_bucket, to_key), headers, {"w": w})
+        if version is not None:
+            require_value(version, "version")
+        with (
+            _suppress_replaced_error(),
+            self._node_client() as client,
+            explain_old_node("copy this file without tags=False"),
+        ):
+            copy = StoredCopy(Uploader(client), source, target, version, "version=")
+            return parse_put_result(copy.run(_ignore_progress, tags=tags).json())
+        return _REPLACED
 
     def delete(
         self,
@@ -292,6 +341,36 @@ class Client:
         url = _file_path(bucket, key).url_with(w=w)
         with _suppress_replaced_error():
             self.request("DELETE", url, None, write_condition_headers(context, if_match))
+
+    def versions(self, bucket: str, key: str) -> Iterator[FileVersion]:
+        """Yield the versions of a file, newest first. Raise `NotFound` if it has none."""
+        with self._node_client() as client:
+            yield from map(parse_version, list_file_versions(client, _file_path(bucket, key)))
+
+    def list_versions(self, bucket: str, prefix: str = "") -> Iterator[FileVersion]:
+        """Yield the versions of all files whose keys begin with `prefix`, even of deleted ones."""
+        folder = StoredPath(require_value(bucket, "bucket"), prefix)
+        with self._node_client() as client:
+            yield from map(parse_version, list_versions(client, folder))
+
+    def delete_version(
+        self, bucket: str, key: str, version: str, *, bypass_governance: bool = False
+    ) -> None:
+        """Erase a version or a delete marker for good, if it exists."""
+        file = _file_path(bucket, key)
+        require_value(version, "version")
+        with _suppress_replaced_error(), self._node_client() as client:
+            delete_version(client, file, version, bypass_governance=bypass_governance)
+
+    def tags(self, bucket: str, key: str) -> dict[str, str]:
+        """Return the tags of a file. Raise `Conflict` if it has several siblings."""
+        return dict(self.request("GET", _file_path(bucket, key).route_url("tags")).json()["tags"])
+
+    def set_tags(self, bucket: str, key: str, tags: Mapping[str, str]) -> None:
+        """Replace all tags of a file. Raise `Conflict` if it has several siblings."""
+        url = _file_path(bucket, key).route_url("tags")
+        with _suppress_replaced_error(), self._node_client() as client:
+            client.request("PUT", url, body={"tags": dict(tags)})
 
     def presign(
         self, bucket: str, key: str, *, method: Literal["GET", "PUT"] = "GET", seconds: int = 3600
@@ -383,23 +462,33 @@ class Client:
                 repeat=method != "POST",
             )
 
-    def _upload(self, url: str, data: object, headers: Mapping[str, str]) -> PutResult:
+    def _upload(
+        self,
+        target: UploadTarget,
+        data: object,
+        part_size: int | None = None,
+        progress: ProgressCallback | None = None,
+    ) -> PutResult:
+        file = _as_readable(data)
         with _suppress_replaced_error(), self._node_client() as client:
-            receipt = upload_file(client, _as_readable(data), url, lambda _: None, headers).json()
-            return PutResult(receipt["id"], receipt["etag"], receipt["size"])
-        return PutResult("", "", 0, is_replaced=True)
+            uploader = Uploader(client, part_size)
+            response = uploader.upload_file(file, target, progress or _ignore_progress)
+            return parse_put_result(response.json())
+        return _REPLACED
 
     def _replace_content(
         self, file: StoredPath, data: bytes, headers: Mapping[str, str], r: Quorum, w: Quorum
     ) -> None:
         # Both requests have one key, since an attempt of the first may have reached a newer node.
-        headers = {**headers, "Idempotency-Key": secrets.token_hex(16)}
+        headers = with_idempotency_key(headers)
+        query = {"r": r, "w": w, "keep_attributes": "true"}
         try:
-            self._upload(file.url_with(r=r, w=w, keep_attributes="true"), data, headers)
+            self._upload(UploadTarget(file, headers, query), data)
         except Failure as failure:
             if failure.code != "bad_parameter" or "keep_attributes" not in failure.message:
                 raise
-            self._upload(file.url_with(w=w), data, headers)  # The node is older than 0.6.0.
+            # The node is older than 0.6.0.
+            self._upload(UploadTarget(file, headers, {"w": w}), data)
 
     def _conflict_mode(self, bucket: str) -> str:
         mode, expires_at = self._conflict_modes.get(bucket, ("", 0.0))
@@ -425,6 +514,10 @@ class Client:
         nodes = BalancedNodeList(self._urls, self._timing.now)
         factory = PartitionAwareClient if self._is_partition_aware else BalancedClient
         return factory(nodes, self._timing, self._login, timeout_s=self._timeout, advice=_ADVICE)
+
+
+def _ignore_progress(sent_bytes: int) -> None:
+    pass
 
 
 def _send_head(client: NodeClient, url: str) -> NodeAnswer | None:

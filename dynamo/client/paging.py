@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from typing import Any
 
-from dynamo.client.node_client import NodeAnswer
+from dynamo.client.node_client import NodeAnswer, NodeClient
 
 
 def paginate(
@@ -24,3 +25,11 @@ def paginate(
         if (cursor := response.json().get(field)) is None:
             return
         position = {parameter: cursor}
+
+
+def list_entries(
+    client: NodeClient, url: str, field: str, **query: str
+) -> Iterator[dict[str, Any]]:
+    """Lazily yield the entries in `field` of each page of a listing."""
+    for response in paginate(lambda position: client.request("GET", url, query | position)):
+        yield from response.json()[field]

@@ -38,7 +38,7 @@ packets thus takes 2 % of the client's time, however many nodes it hides."""
 
 BUCKETS_MAX = 1000
 
-_FILE_PATH = re.compile(r"(/v1/buckets/[^/]+)/objects/(.+)")
+_FILE_PATH = re.compile(r"(/v1/buckets/[^/]+)/(?:objects|uploads|parts|copy)/(.+)")
 
 
 class BucketRing(msgspec.Struct):

@@ -31,14 +31,28 @@ class StoredPath(NamedTuple):
         return escape_control_chars(f"{self.bucket}/{self.key}")
 
     @property
+    def bucket_url(self) -> str:
+        return f"/v1/buckets/{quote_segment(self.bucket)}"
+
+    @property
     def url(self) -> str:
         """The path of the file in URLs."""
-        return f"/v1/buckets/{quote_segment(self.bucket)}/objects/{quote_segment(self.key)}"
+        return self.route_url("objects")
 
     def url_with(self, **parameters: str | int | None) -> str:
-        """Return `url` with a query of those parameters that are not None."""
+        return self.route_url("objects", **parameters)
+
+    def route_url(self, route: str, /, **parameters: str | int | None) -> str:
+        """Return the file's URL under a route such as "tags", with the parameters that are set."""
+        url = f"{self.bucket_url}/{route}/{quote_segment(self.key)}"
         query = {name: value for name, value in parameters.items() if value is not None}
-        return f"{self.url}?{urlencode(query, quote_via=quote)}" if query else self.url
+        return f"{url}?{urlencode(query, quote_via=quote)}" if query else url
+
+    def covers(self, other: StoredPath) -> bool:
+        """Return True if `other` is this path, or lies in this folder."""
+        if not self.is_folder:
+            return self == other
+        return self.bucket == other.bucket and other.key.startswith(self.key)
 
     @property
     def is_folder(self) -> bool:
@@ -77,7 +91,7 @@ def list_pages(
     query: dict[str, str | int] = {"prefix": path.key, "limit": PAGE_SIZE}
     if not recursive:
         query["delimiter"] = "/"
-    url = f"/v1/buckets/{quote_segment(path.bucket)}/objects"
+    url = f"{path.bucket_url}/objects"
     return paginate(
         lambda position: client.request("GET", url, {**query, **parameters, **position})
     )
@@ -115,7 +129,7 @@ def find_file(client: NodeClient, path: StoredPath) -> NodeAnswer | None:
     """Return a listing response with just this file, or None if it does not exist."""
     # An exact match sorts first among the keys with this prefix.
     query: dict[str, str | int] = {"prefix": path.key, "limit": 1}
-    response = client.request("GET", f"/v1/buckets/{quote_segment(path.bucket)}/objects", query)
+    response = client.request("GET", f"{path.bucket_url}/objects", query)
     entries = response.json()["objects"]
     return response if entries and entries[0]["key"] == path.key else None
 
@@ -145,7 +159,7 @@ def has_siblings(client: NodeClient, path: StoredPath) -> bool:
 def has_files(client: NodeClient, folder: StoredPath) -> bool:
     """Return True if there is at least one file in a folder."""
     query: dict[str, str | int] = {"prefix": folder.key, "limit": 1}
-    response = client.request("GET", f"/v1/buckets/{quote_segment(folder.bucket)}/objects", query)
+    response = client.request("GET", f"{folder.bucket_url}/objects", query)
     return bool(response.json()["objects"])
 
 

@@ -115,6 +115,19 @@ class FileStat(FileInfo):
 
 
 @dataclass(frozen=True)
+class FileVersion:
+    """A version of a file, or a delete marker, which has no size and no ETag."""
+
+    key: str
+    version: str
+    size: int | None
+    etag: str | None
+    modified: datetime
+    is_latest: bool
+    is_delete_marker: bool
+
+
+@dataclass(frozen=True)
 class PutResult:
     """The result of a write."""
 
@@ -151,6 +164,23 @@ def parse_entry(entry: Mapping[str, Any]) -> FileInfo:
     """Return the file in an entry of a listing."""
     modified = datetime.fromisoformat(entry["modified"])
     return FileInfo(entry["key"], entry["size"], entry["etag"], modified, entry.get("versions", 1))
+
+
+def parse_version(entry: Mapping[str, Any]) -> FileVersion:
+    """Return the version in an entry of a listing."""
+    return FileVersion(
+        key=entry["key"],
+        version=entry["id"],
+        size=entry["size"],
+        etag=entry["etag"],
+        modified=datetime.fromisoformat(entry["modified"]),
+        is_latest=entry["latest"],
+        is_delete_marker=entry["deleted"],
+    )
+
+
+def parse_put_result(receipt: Mapping[str, Any]) -> PutResult:
+    return PutResult(receipt["id"], receipt["etag"], receipt["size"])
 
 
 def parse_sibling(headers: Message, data: bytes) -> FetchedSibling:

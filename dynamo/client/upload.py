@@ -1,234 +1,306 @@
-"""Uploads from local files and streams, and copies within the store."""
+"""Uploads a file or a stream of any size, with one PUT or in parts.
+
+Parts change the ETag and need a strict quorum. They are therefore used only if one request cannot
+take the content, or if the user asks for them.
+"""
 
 from __future__ import annotations
 
 import hashlib
-import os
-import stat
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, BinaryIO, Protocol
+import json
+import secrets
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from functools import cached_property
+from threading import Lock
+from typing import Any
 
 from blake3 import blake3
 
-from dynamo.client.download import Download, FileReplaced
 from dynamo.client.failure import Failure
-from dynamo.client.node_client import BLOCK_BYTES, BodyConsumed, NodeAnswer, NodeClient
-from dynamo.client.paths import StoredPath
-from dynamo.client.results import stored_headers
-from dynamo.text.media_types import guess_media_type
+from dynamo.client.multipart import MultipartUpload, UploadTarget, create_upload
+from dynamo.client.node_client import BodyConsumed, BodyFactory, NodeAnswer, NodeClient
+from dynamo.client.upload_limits import (
+    MIB,
+    PART_BYTES,
+    UPGRADE_ADVICE,
+    UploadLimits,
+    check_part_size,
+    fetch_limits,
+)
+from dynamo.client.upload_source import (
+    FileSource,
+    ProgressCallback,
+    Readable,
+    StreamSource,
+    file_changed_error,
+    read_blocks,
+    report_progress,
+)
 
-ProgressCallback = Callable[[int], None]
-"""A progress callback that takes the bytes copied so far. The count restarts on a retry."""
-
-BUFFER_BYTES = 8 * 1024 * 1024
-"""Streams up to this size are buffered, so that their upload can be retried."""
-
-RESTARTS_MAX = 5
-
-
-class Readable(Protocol):
-    """A binary file object. If it can also seek, its upload is retried at any size."""
-
-    def read(self, size: int, /) -> bytes: ...
-
-
-class IterableReader:
-    """Presents an iterable of bytes as a `Readable`."""
-
-    def __init__(self, blocks: Iterable[bytes]) -> None:
-        self._blocks = (view for block in blocks if (view := memoryview(block)))
-        self._remainder = memoryview(b"")
-
-    def read(self, size: int, /) -> bytes:
-        block = self._remainder or next(self._blocks, self._remainder)
-        self._remainder = block[size:]
-        return bytes(block[:size])
+BUFFER_BYTES = 8 * MIB
+"""Smaller content is sent without asking for the limits. Such a stream is buffered for retries."""
 
 
-def upload_path(
-    client: NodeClient, path: str, target: StoredPath, on_progress: ProgressCallback
-) -> NodeAnswer:
-    """Upload a local file, pipe or device."""
-    try:
-        with open(path, "rb") as file:
-            if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
-                return upload_stream(client, file, target, on_progress)
-            return upload_file(client, file, target.url, on_progress, _guess_content_type(path))
-    except OSError as error:
-        raise Failure(f"The file cannot be read: {error.strerror}.") from None
+class UploadObserver:
+    """Is told what a user may want to know about an upload. This one tells nobody."""
+
+    part_size_option = "part_size="
+
+    def resuming(self, target: UploadTarget, stored_bytes: int) -> None:
+        """An earlier attempt has left parts."""
+
+    def parts_unavailable(self) -> None:
+        """The user has asked for parts, but the cluster takes none."""
 
 
-def upload_file(
-    client: NodeClient,
-    source: Readable,
-    url: str,
-    on_progress: ProgressCallback,
-    headers: Mapping[str, str],
-) -> NodeAnswer:
-    """Upload the rest of an open file. A seekable file is retried on failure."""
-    file: Any = source
-    if not (hasattr(file, "seekable") and file.seekable()):
-        return _upload_unseekable(client, file, url, on_progress, headers)
-    start = file.tell()
-    digest = hashlib.sha256()
-    while block := _read_up_to(file, BLOCK_BYTES):
-        digest.update(block)
-    length = file.tell() - start
-    return _put_with_digest(
-        client,
-        url,
-        lambda: _read_blocks(file, start, length, on_progress),
-        digest.hexdigest(),
-        length,
-        headers,
-    )
+class Uploader:
+    """Uploads files with the same options. Threads may share it."""
 
+    def __init__(
+        self,
+        client: NodeClient,
+        part_bytes: int | None = None,
+        observer: UploadObserver | None = None,
+        *,
+        resumes: bool = False,
+    ) -> None:
+        """`part_bytes` asks for parts. With `resumes`, those of a failed upload stay for reuse."""
+        check_part_size(part_bytes)
+        self.client = client
+        self._part_bytes = part_bytes
+        self._observer = observer or UploadObserver()
+        self._resumes = resumes
+        self._small_bytes = min(BUFFER_BYTES, part_bytes or BUFFER_BYTES)
+        self._parts_lock = Lock()
+        """Only one file at a time has parts in memory."""
 
-def upload_stream(
-    client: NodeClient, stream: Readable, target: StoredPath, on_progress: ProgressCallback
-) -> NodeAnswer:
-    """Upload a non-seekable stream, with the content type that its key suggests."""
-    return _upload_unseekable(
-        client, stream, target.url, on_progress, _guess_content_type(target.key)
-    )
+        self.unfinished_uploads: dict[str, UploadTarget] = {}
+        """The uploads that a later attempt can resume, by id."""
 
+    def upload_file(
+        self, file: Any, target: UploadTarget, on_progress: ProgressCallback, name: str = ""
+    ) -> NodeAnswer:
+        """Upload the rest of an open file. A later attempt finds its parts by `name`."""
+        if not (hasattr(file, "seekable") and file.seekable()):
+            return self.upload_stream(file, target, on_progress)
+        source = FileSource(file)
+        size = source.estimate_size()
+        if not self.needs_parts(size):
+            digest, size = _measure(source.read_all())
+            if response := self.put_whole(
+                target, lambda: source.read_exactly(size), size, on_progress, sha256=digest
+            ):
+                return response
+        stream = StreamSource(_read_unchanged(source, size))
+        return self.upload_parts(stream, target, on_progress, size, name)
 
-def _upload_unseekable(
-    client: NodeClient,
-    stream: Readable,
-    url: str,
-    on_progress: ProgressCallback,
-    headers: Mapping[str, str],
-) -> NodeAnswer:
-    first_block = _read_up_to(stream, BUFFER_BYTES)
-    if len(first_block) < BUFFER_BYTES:
-        digest = hashlib.sha256(first_block).hexdigest()
-        on_progress(len(first_block))
-        return _put_with_digest(
-            client, url, lambda: (first_block,), digest, len(first_block), headers
-        )
-    hasher = blake3()
-    unsent_blocks = [first_block]
+    def upload_stream(
+        self, file: Readable, target: UploadTarget, on_progress: ProgressCallback
+    ) -> NodeAnswer:
+        """Upload content of unknown length, reading it once."""
+        source = StreamSource(read_blocks(file))
+        buffer_bytes = self._small_bytes
+        if self._part_bytes and _has_bytes(source, buffer_bytes) and self._limits.can_use_parts:
+            buffer_bytes = self._limits.fit_part_size(self._part_bytes) + 1
+        if not _has_bytes(source, buffer_bytes):
+            digest, size = _measure(source.peek(buffer_bytes))
+            if response := self.put_whole(
+                target, lambda: source.peek(size), size, on_progress, sha256=digest
+            ):
+                return response
+        elif not self.needs_parts(buffer_bytes):
+            return self._put_unbuffered(source, target, on_progress)
+        name, _ = _measure(source.peek(buffer_bytes))
+        return self.upload_parts(source, target, on_progress, None, name)
 
-    def read_blocks() -> Iterator[bytes]:
-        if not unsent_blocks:
-            raise BodyConsumed(
-                "The connection was lost, and the input cannot be read a second time."
-            )
-        block = unsent_blocks.pop()
-        sent_bytes = 0
-        while block:
-            hasher.update(block)
-            sent_bytes += len(block)
-            on_progress(sent_bytes)
-            yield block
-            block = _read_up_to(stream, BLOCK_BYTES)
+    def needs_parts(self, size: int) -> bool:
+        """Return False to try a single PUT. Raise `Failure` if the file is too large."""
+        if size < self._small_bytes:
+            return False
+        limits = self._limits
+        limits.check_size(size)
+        if self._part_bytes and limits.can_use_parts:
+            return size > limits.fit_part_size(self._part_bytes)
+        return size > limits.max_request_bytes
 
-    response = client.request("PUT", url, blocks=read_blocks, headers=headers)
-    _verify_digest(response, hasher.hexdigest())
-    return response
-
-
-def copy_within_store(
-    source: NodeClient,
-    target: NodeClient,
-    paths: tuple[StoredPath, StoredPath],
-    version: str | None,
-    on_progress: ProgressCallback,
-) -> NodeAnswer:
-    """Copy a file and its metadata within the store, through this client.
-
-    If source and target are the same, the sibling `version` replaces all others.
-    """
-    for _ in range(RESTARTS_MAX):
-        file = Download(source, paths[0], version)
-        headers = stored_headers(file.headers)
-        headers["Content-Length"] = str(file.size)
-        if paths[0] == paths[1]:
-            headers["X-Dynamo-Context"] = file.headers["X-Dynamo-Context"]
-        unread_downloads = [file]
-
-        def read_blocks(
-            expected_etag: str = file.etag, unread_downloads: list[Download] = unread_downloads
-        ) -> Iterator[bytes]:
-            download = (
-                unread_downloads.pop() if unread_downloads else Download(source, paths[0], version)
-            )
-            if download.etag != expected_etag:
-                raise FileReplaced
-            sent_bytes = 0
-            for block in download:
-                sent_bytes += len(block)
-                on_progress(sent_bytes)
-                yield block
-
+    def put_whole(
+        self,
+        target: UploadTarget,
+        blocks: BodyFactory,
+        size: int,
+        on_progress: ProgressCallback,
+        *,
+        sha256: str = "",
+    ) -> NodeAnswer | None:
+        """Send a single PUT. Return None if the file turns out to need parts."""
+        headers = {**target.headers, "Content-Length": str(size)}
+        if sha256:
+            headers["X-Dynamo-SHA256"] = sha256
         try:
-            response = target.request("PUT", paths[1].url, blocks=read_blocks, headers=headers)
-        except FileReplaced:
-            continue
-        _verify_digest(response, file.etag.strip('"'))
-        return response
-    raise Failure("The file was repeatedly overwritten during the copy. Try again later.")
+            return self._put(target.url(), lambda: report_progress(blocks(), on_progress), headers)
+        except Failure as failure:
+            if failure.code != "too_large" or size <= self._limits.max_request_bytes:
+                raise
+        self._limits.check_size(size)
+        return None
+
+    def upload_parts(
+        self,
+        source: StreamSource,
+        target: UploadTarget,
+        on_progress: ProgressCallback,
+        size: int | None,
+        name: str,
+    ) -> NodeAnswer:
+        """Upload in parts. `size` is None if it is unknown, and `name` identifies the source."""
+        key = secrets.token_hex(16)
+        if self._resumes:
+            # The same key returns the same upload, so resuming needs no local state.
+            part_bytes = self._part_bytes or PART_BYTES
+            identity = [name, size, part_bytes, target.select_headers(for_completion=False)]
+            key = blake3(json.dumps(identity, sort_keys=True).encode()).hexdigest(16)
+        with self._parts_lock:
+            upload_id = create_upload(self.client, target, key)
+            with self._open_upload(target, upload_id, on_progress, resumes=self._resumes) as upload:
+                if self._resumes:
+                    self._find_earlier_parts(upload, target)
+                return self._send_parts(upload, source, size)
+
+    @cached_property
+    def _limits(self) -> UploadLimits:
+        limits = fetch_limits(self.client)
+        if self._part_bytes and not limits.can_use_parts:
+            self._observer.parts_unavailable()
+        return limits
+
+    def _put(self, url: str, blocks: BodyFactory, headers: dict[str, str]) -> NodeAnswer:
+        try:
+            return self.client.request("PUT", url, blocks=blocks, headers=headers)
+        except Failure as failure:
+            if failure.code == "digest_mismatch":
+                raise file_changed_error() from None
+            is_too_long = failure.code == "too_large" and "metadata" not in failure.message
+            if is_too_long and not self._limits.multipart:
+                failure.add_advice(UPGRADE_ADVICE)
+            raise
+
+    def _put_unbuffered(
+        self, source: StreamSource, target: UploadTarget, on_progress: ProgressCallback
+    ) -> NodeAnswer:
+        """Send a stream as one PUT. If it is too long, the node keeps that as the first part."""
+        limits = self._limits
+        digest = blake3()
+        is_consumed = False
+
+        def read_once() -> Iterator[bytes]:
+            nonlocal is_consumed
+            if is_consumed:
+                raise self._consumed_error()
+            is_consumed = True
+            for block in report_progress(source.take(limits.max_request_bytes), on_progress):
+                digest.update(block)
+                yield block
+            yield from source.peek(1)  # This tells the node that more follows.
+
+        url = target.url("uploads" if limits.can_use_parts else "objects")
+        response = self._put(url, read_once, dict(target.headers))
+        result = response.json()
+        if response.status != 202:
+            verify_etag(result["etag"], digest.hexdigest())
+            return response
+        with (
+            self._parts_lock,
+            self._open_upload(target, result["upload"], on_progress, resumes=False) as upload,
+        ):
+            verify_etag(result["part"]["etag"], digest.hexdigest())
+            upload.adopt_first_part(result["part"])
+            return self._send_parts(upload, source, None)
+
+    def _consumed_error(self) -> BodyConsumed:
+        error = BodyConsumed("The connection was lost, and the input cannot be read a second time.")
+        if self._limits.can_use_parts:
+            option = self._observer.part_size_option
+            error.add_advice(f"With {option}, it is sent in parts that can be repeated.")
+        return error
+
+    @contextmanager
+    def _open_upload(
+        self, target: UploadTarget, upload_id: str, on_progress: ProgressCallback, *, resumes: bool
+    ) -> Iterator[MultipartUpload]:
+        """Provide an upload. If it fails, abort it unless a later attempt can use its parts."""
+        upload = MultipartUpload(self.client, target, upload_id, on_progress)
+        if resumes:
+            self.unfinished_uploads[upload_id] = target
+        try:
+            yield upload
+        except BaseException as error:
+            upload.stop()
+            code = error.code if isinstance(error, Failure) else ""
+            if not resumes or code in ("too_large", "no_such_upload", "replaced"):
+                self.unfinished_uploads.pop(upload_id, None)
+                if code != "unreachable":
+                    upload.abort()
+            raise
+        self.unfinished_uploads.pop(upload_id, None)
+
+    def _find_earlier_parts(self, upload: MultipartUpload, target: UploadTarget) -> None:
+        try:
+            if stored_bytes := upload.find_earlier_parts():
+                self._observer.resuming(target, stored_bytes)
+        except Failure as failure:
+            if not failure.is_refusal:  # A key that may only write sends all parts again.
+                raise
+
+    def _send_parts(
+        self, upload: MultipartUpload, source: StreamSource, size: int | None
+    ) -> NodeAnswer:
+        limits = self._limits
+        preferred_bytes = self._part_bytes or PART_BYTES
+        while source.peek(1):
+            limits.check_size(upload.size + 1)
+            if size is None:
+                number = upload.part_count + 1
+                part_bytes = limits.fit_stream_part_size(preferred_bytes, number, upload.size)
+            else:
+                part_bytes = limits.fit_part_size(preferred_bytes, size)
+            upload.start_part(source, part_bytes)
+        return upload.complete()
 
 
-def _put_with_digest(
-    client: NodeClient,
-    url: str,
-    blocks: Callable[[], Iterator[bytes] | tuple[bytes, ...]],
-    digest: str,
-    length: int,
-    headers: Mapping[str, str],
-) -> NodeAnswer:
-    headers = {**headers, "Content-Length": str(length), "X-Dynamo-SHA256": digest}
-    try:
-        return client.request("PUT", url, blocks=blocks, headers=headers)
-    except Failure as failure:
-        if failure.code == "digest_mismatch":
-            raise _file_changed_error() from None
-        raise
-
-
-def _guess_content_type(name: str) -> dict[str, str]:
-    content_type, encoding = guess_media_type(name)
-    return {"Content-Type": content_type} if content_type and not encoding else {}
-
-
-def _read_blocks(
-    file: BinaryIO, start: int, length: int, on_progress: ProgressCallback
-) -> Iterator[bytes]:
-    """Yield `length` bytes of a file, from the offset `start`."""
-    file.seek(start)
-    sent_bytes = 0
-    while sent_bytes < length:
-        block = _read_up_to(file, min(BLOCK_BYTES, length - sent_bytes))
-        if not block:
-            raise _file_changed_error()
-        sent_bytes += len(block)
-        on_progress(sent_bytes)
-        yield block
-
-
-def _read_up_to(file: Readable, max_bytes: int) -> bytes:
-    """Read up to `max_bytes`. `OSError` is wrapped, or it would look like a network error."""
-    try:
-        blocks = []
-        # An unbuffered stream may return fewer bytes although more follow.
-        while max_bytes and (block := file.read(max_bytes)) != b"":
-            blocks.append(block)
-            max_bytes -= len(block)
-        return b"".join(blocks)
-    except OSError as error:
-        raise Failure(f"The file cannot be read: {error.strerror}.") from None
-
-
-def _file_changed_error() -> Failure:
-    return Failure("The file changed while it was copied. Copy it again.")
-
-
-def _verify_digest(response: NodeAnswer, digest: str) -> None:
+def verify_etag(stored_etag: str, digest: str) -> None:
     """Compare the digest of what was sent with that of what was stored."""
-    stored_etag = response.json()["etag"]
     if len(stored_etag) == len(digest) and stored_etag != digest:
         raise Failure(
             "The checksum of the stored file does not match the data sent. Copy the file again."
         )
+
+
+def _has_bytes(source: StreamSource, size: int) -> bool:
+    return sum(map(len, source.peek(size))) == size
+
+
+def _measure(blocks: Iterable[bytes]) -> tuple[str, int]:
+    """Return the SHA-256 and the size."""
+    digest = hashlib.sha256()
+    size = 0
+    for block in blocks:
+        digest.update(block)
+        size += len(block)
+    return digest.hexdigest(), size
+
+
+def _read_unchanged(source: FileSource, size: int) -> Iterator[bytes]:
+    """Yield a file's content. At the end, raise `Failure` unless a second pass reads the same.
+
+    The modification time would miss writes through a memory map, and not every file object has one.
+    """
+    first_digest = blake3()
+    for block in source.read_exactly(size):
+        first_digest.update(block)
+        yield block
+    second_digest = blake3()
+    for block in source.read_exactly(size):
+        second_digest.update(block)
+    if first_digest.digest() != second_digest.digest():
+        raise file_changed_error()

@@ -11,7 +11,7 @@ from threading import Thread
 import pytest
 from blake3 import blake3
 
-from dynamo.cli.commands.cp import FAILURES_MAX
+from dynamo.cli.copying.plan import FAILURES_MAX
 from dynamo.client.upload import BUFFER_BYTES
 from tests.support.scripted_node import (
     FakeTime,
@@ -23,6 +23,7 @@ from tests.support.scripted_node import (
 )
 
 CAT = "GET /v1/buckets/photos/objects/cat%2Ejpg"
+NO_ROUTE = problem(404, "no_such_route", "Nothing is served here.")
 PUT_CAT = "PUT /v1/buckets/photos/objects/cat%2Ejpg"
 
 
@@ -76,7 +77,14 @@ def test_names_of_downloads(store: ScriptedNode, args: list[str], written: list[
     assert sorted(files) == written
 
 
-def test_copy_within_the_store_preserves_metadata(store: ScriptedNode) -> None:
+@pytest.mark.parametrize(
+    "refusal",
+    [NO_ROUTE, problem(403, "access_denied", "No."), problem(413, "too_large", "No."), Reply(405)],
+)
+def test_a_copy_that_the_server_refuses_passes_through_the_client(
+    store: ScriptedNode, refusal: Reply
+) -> None:
+    store.prepare("POST /v1/buckets/backup/copy/cat%2Ejpg", refusal)
     headers = {"Content-Type": "image/jpeg", "X-Dynamo-Meta-Camera": "old", "X-Other": "1"}
     reply = file_reply(b"meow")
     store.prepare(CAT, Reply(200, b"meow", {**reply.headers, **headers}))
@@ -90,6 +98,7 @@ def test_copy_within_the_store_preserves_metadata(store: ScriptedNode) -> None:
 
 
 def test_one_of_several_versions_can_replace_all(store: ScriptedNode) -> None:
+    store.prepare("POST /v1/buckets/photos/copy/cat", NO_ROUTE)
     store.prepare("GET /v1/buckets/photos/objects/cat", file_reply(b"meow"))
     store.prepare("PUT /v1/buckets/photos/objects/cat", Reply(200, {"etag": ""}))
     args = ("cp", "photos/cat", "photos/cat", "--version", "n1.2")
@@ -161,7 +170,8 @@ def test_the_standard_input_is_stored(store: ScriptedNode, size: int) -> None:
 
 
 def test_a_long_input_cannot_be_sent_twice(store: ScriptedNode) -> None:
-    store.prepare("PUT /v1/buckets/photos/objects/x", Reply(200, b"....", breaks_after=1))
+    for route in ("objects", "uploads"):
+        store.prepare(f"PUT /v1/buckets/photos/{route}/x", Reply(200, b"....", breaks_after=1))
     data = bytes(BUFFER_BYTES + 1)
     result = run_command("cp", "-", "photos/x", url=store.url, input=data)
     assert result.exit_code == 1

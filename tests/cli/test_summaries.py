@@ -18,3 +18,9 @@ def test_the_summaries_are_those_of_the_subcommands() -> None:
 def test_the_help_imports_no_subcommand(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(type(root), "get_command")
     assert SUMMARIES["ls"] in run_command("--help").stdout
+
+
+def test_the_help_begins_with_the_first_steps() -> None:
+    text = run_command("--help").stdout
+    landmarks = ["dynamo demo", "dynamo cp", "Getting started:", "Files:", "Monitoring:"]
+    assert sorted(landmarks, key=text.index) == landmarks

@@ -5,34 +5,36 @@ from __future__ import annotations
 import os
 import stat
 import sys
-from collections.abc import Callable
 from contextlib import nullcontext
 from threading import Lock, Thread
 
 import click
 
-from dynamo.cli.copying.plan import CopyItem, CopyPlan, needs_recursive_error, parse_copy_path
-from dynamo.client.download import Download, FileReplaced
+from dynamo.cli.copying.local_upload import UploadMessages, report_unfinished_uploads, upload_path
+from dynamo.cli.copying.plan import (
+    CONCURRENT_FILES,
+    FAILURES_MAX,
+    CopyItem,
+    CopyPlan,
+    needs_recursive_error,
+    parse_copy_path,
+)
+from dynamo.cli.copying.siblings import confirm_sibling_overwrite
+from dynamo.client.download import RESTARTS_MAX, Download, FileReplaced, overwritten_error
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.local_target import DownloadDirectory, DownloadSink, StreamSink
+from dynamo.client.multipart import UploadTarget
 from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.client.option_types import SIZE
 from dynamo.client.paths import ANY_PATH, Probe, StoredPath, has_files, is_file
-from dynamo.client.session import Session, confirm_or_warn, with_cluster, with_yes_option
+from dynamo.client.session import Session, with_cluster, with_yes_option
+from dynamo.client.stored_copy import StoredCopy
 from dynamo.client.terminal import ProgressBar
 from dynamo.client.threads import run_in_threads
-from dynamo.client.upload import (
-    RESTARTS_MAX,
-    ProgressCallback,
-    copy_within_store,
-    upload_path,
-    upload_stream,
-)
+from dynamo.client.upload import Uploader
+from dynamo.client.upload_source import ProgressCallback
 from dynamo.runtime.paths import exists
-from dynamo.text.phrases import escape_control_chars, format_count, render_names, render_size
-
-CONCURRENT_FILES = 4
-FAILURES_MAX = 100
-"""The copy is aborted after this many failed transfers."""
+from dynamo.text.phrases import escape_control_chars, format_count, render_size
 
 
 @click.command()
@@ -40,6 +42,9 @@ FAILURES_MAX = 100
 @click.argument("target", type=ANY_PATH)
 @click.option("--recursive", "-r", "deep", is_flag=True, help="Copy folders recursively.")
 @click.option("--version", metavar="ID", help="The sibling or old version to copy.")
+@click.option(
+    "--part-size", type=SIZE, help="Upload larger files in parts of this size, such as 16MiB."
+)
 @with_yes_option
 @with_cluster
 def command(
@@ -48,6 +53,7 @@ def command(
     target: str,
     deep: bool,
     version: str | None,
+    part_size: int | None,
     yes: bool,
 ) -> None:
     """Copy files into the store, out of it, or within it.
@@ -62,9 +68,14 @@ def command(
     machine. If TARGET ends in a slash, the copies keep their names in that folder. Otherwise TARGET
     is the name of the copy. To copy files into an existing folder on this machine, you can leave
     out the slash. The command asks before it overwrites a file that has siblings.
+
+    A file that is too large for one request (5 GiB by default) is sent in parallel parts. A failed
+    part is repeated, and the same command resumes an interrupted upload. For a smaller file or a
+    pipe, that needs --part-size.
     """
+    uploader = Uploader(session.client(), part_size, UploadMessages(), resumes=True)
     try:
-        _copy_all(session, sources, target, deep, version, yes)
+        _copy_all(session, uploader, sources, target, deep, version, yes)
     except Failure as failure:
         is_file_unavailable = failure.code == "no_such_file" or failure.is_refusal
         if is_file_unavailable and not deep and _is_stored_folder(session, sources[0]):
@@ -84,24 +95,28 @@ def command(
             raise
         advice = f"The {noun} on this machine is ./{escape_control_chars(local_path)}."
         raise Failure(f"{failure.message} {advice}", EXIT_NOT_FOUND, failure.code) from None
+    finally:
+        report_unfinished_uploads(uploader)
 
 
 def _copy_all(
     session: Session,
+    uploader: Uploader,
     sources: tuple[str, ...],
     target: str,
     recursive: bool,
     version: str | None,
     yes: bool,
 ) -> None:
-    client = session.client()
+    client = uploader.client
     plan = CopyPlan(
         client,
         [parse_copy_path(source) for source in sources],
         parse_copy_path(target),
         recursive=recursive,
     )
-    _confirm_sibling_overwrite(plan, yes)
+    target_files = (item.target for item in plan.items())
+    confirm_sibling_overwrite(client, plan.stored_targets(), target_files, yes=yes)
     stream = _open_stream_sink(plan, target)
     is_bar_hidden = target == "-" and sys.stdout.isatty()
     folder = DownloadDirectory(plan.folder) if plan.folder and stream is None else None
@@ -109,25 +124,15 @@ def _copy_all(
         folder or nullcontext(),
         ProgressBar(session.timing, in_bytes=True, hidden=is_bar_hidden) as bar,
     ):
-        job = _CopyJob(session, plan, bar, folder, stream, version)
+        job = _CopyJob(session, uploader, plan, bar, folder, stream, version)
         if bar.is_visible:
             Thread(target=job.measure_total, daemon=True).start()
-        run_in_threads(
-            plan.items(), job.make_worker, 1 if plan.is_single_file else CONCURRENT_FILES
-        )
+        if plan.is_single_file and not plan.folder:
+            # Ctrl-C also ends a pipe's writer. Another thread could take that for the file's end.
+            job.copy_item(next(plan.items()))
+        else:
+            run_in_threads(plan.items(), lambda: job.copy_item, CONCURRENT_FILES)
     job.print_summary()
-
-
-def _confirm_sibling_overwrite(plan: CopyPlan, yes: bool) -> None:
-    try:
-        if conflicted_paths := [*map(str, plan.targets_with_siblings())]:
-            confirm_or_warn(
-                f"This overwrites all siblings of {render_names(conflicted_paths)}.", yes
-            )
-    except Failure as failure:
-        if failure.code != "quorum_not_met":
-            raise
-        confirm_or_warn(f"The target cannot be checked for siblings. {failure.message}", yes)
 
 
 class _CopyJob:
@@ -136,6 +141,7 @@ class _CopyJob:
     def __init__(
         self,
         session: Session,
+        uploader: Uploader,
         plan: CopyPlan,
         bar: ProgressBar,
         folder: DownloadDirectory | None,
@@ -143,6 +149,7 @@ class _CopyJob:
         version: str | None,
     ) -> None:
         self._session = session
+        self._uploader = uploader
         self._plan = plan
         self._bar = bar
         self._folder = folder
@@ -150,15 +157,6 @@ class _CopyJob:
         self._version = version
         self._lock = Lock()
         self._copied_files = self._failed_files = self._failed_transfers = self._copied_bytes = 0
-
-    def make_worker(self) -> Callable[[CopyItem], None]:
-        """Return the function that copies one file."""
-        clients = self._session.client(), self._session.client()
-
-        def copy_item(item: CopyItem) -> None:
-            self._copy_item(item, *clients)
-
-        return copy_item
 
     def measure_total(self) -> None:
         """Compute the total size for the progress bar."""
@@ -179,7 +177,7 @@ class _CopyJob:
         if not self._plan.is_single_file:
             click.echo(f"Copied: {summary}.", err=True)
 
-    def _copy_item(self, item: CopyItem, client: NodeClient, upload_client: NodeClient) -> None:
+    def copy_item(self, item: CopyItem) -> None:
         reported_bytes = 0
 
         def on_progress(copied_bytes: int) -> None:
@@ -194,7 +192,7 @@ class _CopyJob:
         try:
             if item.fault:
                 raise Failure(item.fault)
-            response = self._transfer(item, client, upload_client, on_progress)
+            response = self._transfer(item, on_progress)
         except Failure as failure:
             if self._plan.is_single_file or failure.ends_all:
                 raise
@@ -213,30 +211,20 @@ class _CopyJob:
         if response is not None and self._session.as_json:
             self._session.print_response(response)
 
-    def _transfer(
-        self,
-        item: CopyItem,
-        client: NodeClient,
-        upload_client: NodeClient,
-        on_progress: ProgressCallback,
-    ) -> NodeAnswer | None:
+    def _transfer(self, item: CopyItem, on_progress: ProgressCallback) -> NodeAnswer | None:
         source = item.source
         target = item.target
-        if isinstance(source, StoredPath):
-            if isinstance(target, StoredPath):
-                return copy_within_store(
-                    client, upload_client, (source, target), self._version, on_progress
-                )
-            self._download(source, target, client, on_progress)
-            return None
-        assert isinstance(target, StoredPath), "one of the two is in the store"
-        if source == "-":
-            return upload_stream(client, sys.stdin.buffer, target, on_progress)
-        return upload_path(client, source, target, on_progress)
+        if isinstance(source, str):
+            assert isinstance(target, StoredPath), "one of the two is in the store"
+            return upload_path(self._uploader, source, target, on_progress)
+        if isinstance(target, StoredPath):
+            copy = StoredCopy(self._uploader, source, UploadTarget(target), self._version)
+            return copy.run(on_progress)
+        self._download(source, target, on_progress)
+        return None
 
-    def _download(
-        self, source: StoredPath, name: str, client: NodeClient, on_progress: ProgressCallback
-    ) -> None:
+    def _download(self, source: StoredPath, name: str, on_progress: ProgressCallback) -> None:
+        client = self._uploader.client
         if self._stream is not None:
             download_to_sink(source, self._stream, client, self._version, on_progress)
             self._stream.finish()
@@ -269,7 +257,7 @@ def download_to_sink(
             return
         except FileReplaced:
             sink.restart()
-    raise Failure("The file was repeatedly overwritten during the copy. Try again later.")
+    raise overwritten_error()
 
 
 def _is_stored_folder(session: Session, argument: str) -> bool:

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from functools import partial
 from itertools import islice
 from threading import Lock
 from typing import Any
 
 import click
 
-from dynamo.cli.path_lookup import probe_file, warn_of_unchecked_file, warn_of_unchecked_folder
-from dynamo.client.failure import EXIT_USAGE, Failure
+from dynamo.cli.path_lookup import (
+    find_folder_and_file,
+    probe_file,
+)
+from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import (
     STORED_PATH,
@@ -21,6 +25,7 @@ from dynamo.client.paths import (
     has_siblings,
     list_folder,
     not_found_error,
+    parse_file_path,
     parse_path,
 )
 from dynamo.client.session import (
@@ -33,6 +38,7 @@ from dynamo.client.session import (
 )
 from dynamo.client.terminal import ProgressBar
 from dynamo.client.threads import run_in_threads
+from dynamo.client.versions import delete_version, list_file_versions
 from dynamo.text.phrases import escape_control_chars, format_count, render_names
 
 CONCURRENT_FILES = 4
@@ -44,22 +50,48 @@ COUNTED_MAX = 10_000
 @click.argument("places", nargs=-1, required=True, type=STORED_PATH, metavar="BUCKET/KEY...")
 @click.option("--recursive", "-r", "deep", is_flag=True, help="Delete folders recursively.")
 @click.option("--dry-run", is_flag=True, help="List the files, and delete nothing.")
+@click.option("--version", metavar="ID", help="Delete this version or delete marker for good.")
+@click.option(
+    "--bypass-governance", is_flag=True, help="Delete the version despite a governance retention."
+)
 @with_yes_option
 @with_cluster
 def command(
-    session: Session, places: tuple[str, ...], deep: bool, dry_run: bool, yes: bool
+    session: Session,
+    places: tuple[str, ...],
+    deep: bool,
+    dry_run: bool,
+    version: str | None,
+    bypass_governance: bool,
+    yes: bool,
 ) -> None:
     """Delete files.
 
-    The command asks before it deletes a folder, or a file that has siblings.
+    The command asks before it deletes a folder, a version, or a file that has siblings.
     """
+    if version is None:
+        if bypass_governance:
+            raise click.UsageError("--bypass-governance needs --version.")
+        _remove_paths(session, places, deep=deep, dry_run=dry_run, yes=yes)
+        return
+    if deep or len(places) > 1 or not version:
+        raise click.UsageError("--version needs an id and exactly one file, without -r.")
+    file = parse_file_path(places[0])
+    _remove_version(
+        session, file, version, bypass_governance=bypass_governance, dry_run=dry_run, yes=yes
+    )
+
+
+def _remove_paths(
+    session: Session, places: tuple[str, ...], *, deep: bool, dry_run: bool, yes: bool
+) -> None:
     client = session.client()
     paths = [parse_path(argument) for argument in places]
     targets: list[StoredPath] = []
     unreadable_files: dict[StoredPath, Failure] = {}
     for path in paths:
         if deep:
-            targets += _find_recursive_targets(client, path)
+            targets += find_folder_and_file(client, path)
         elif refusal := _check_file(client, path):
             unreadable_files[path] = refusal
         else:
@@ -104,21 +136,38 @@ def _check_file(client: NodeClient, path: StoredPath) -> Failure | None:
     return file.refusal
 
 
-def _find_recursive_targets(client: NodeClient, path: StoredPath) -> list[StoredPath]:
-    """Return the folder and the file that have this name, in that order."""
-    if path.is_folder:
-        return [path]
-    file = probe_file(client, path)
-    folder = Probe(has_files, client, path.as_folder())
-    if folder.result:
-        if file.refusal:
-            warn_of_unchecked_file(path)
-        return [path.as_folder(), path] if file.result else [path.as_folder()]
-    if not file.result:
-        raise folder.refusal or not_found_error(path, file.refusal)
-    if folder.refusal:
-        warn_of_unchecked_folder(path)
-    return [path]
+def _remove_version(
+    session: Session,
+    file: StoredPath,
+    version: str,
+    *,
+    bypass_governance: bool,
+    dry_run: bool,
+    yes: bool,
+) -> None:
+    client = session.client()
+    label = f"version {escape_control_chars(version)} of {file}"
+    lookup = Probe(partial(_has_version, version), client, file)
+    if lookup.refusal and dry_run:
+        raise lookup.refusal
+    if lookup.refusal:
+        warn(f"Your key may not list versions, so it is unknown whether {label} exists.")
+    elif not lookup.result:
+        raise Failure(
+            f"There is no {label}. Use an id from the column VERSION of `dynamo versions`.",
+            EXIT_NOT_FOUND,
+        )
+    if dry_run:
+        if session.as_json:
+            click.echo(json.dumps({**file._asdict(), "version": version}))
+        click.echo(f"Would delete {label}. Nothing was changed.", err=True)
+        return
+    confirm(f"Delete {label} for good?", yes)
+    delete_version(client, file, version, bypass_governance=bypass_governance)
+
+
+def _has_version(version: str, client: NodeClient, file: StoredPath) -> bool:
+    return any(entry["id"] == version for entry in list_file_versions(client, file))
 
 
 def _confirm_sibling_delete(client: NodeClient, file: StoredPath, yes: bool) -> None:

@@ -12,14 +12,13 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from dynamo.cli.path_lookup import probe_file, warn_of_unchecked_file, warn_of_unchecked_folder
-from dynamo.client.failure import EXIT_DENIED, EXIT_NOT_FOUND, EXIT_USAGE, Failure
+from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import (
     Probe,
     StoredPath,
     find_file,
     has_files,
-    has_siblings,
     is_file,
     list_folder,
     not_found_error,
@@ -27,6 +26,10 @@ from dynamo.client.paths import (
 )
 from dynamo.runtime.paths import exists, is_dir, lexists
 from dynamo.text.phrases import escape_control_chars
+
+CONCURRENT_FILES = 4
+FAILURES_MAX = 100
+"""A copy or move is aborted after this many failed transfers."""
 
 CopyPath = StoredPath | str
 """A path in the store, or a local path. `-` is standard input or output."""
@@ -94,7 +97,7 @@ class CopyPlan:
 
     def _require_unique_names(self) -> None:
         """Raise `Failure` if two sources would overwrite each other."""
-        names = [_base_name(source) for source in self._sources]
+        names = [base_name(source) for source in self._sources]
         duplicate_name = next((name for name in names if name and names.count(name) > 1), None)
         if duplicate_name is not None:
             raise Failure(
@@ -111,7 +114,7 @@ class CopyPlan:
     def items(self, client: NodeClient | None = None) -> Iterator[CopyItem]:
         """Lazily yield the files to copy. Other threads must pass their own `client`."""
         for source, is_folder in zip(self._sources, self._is_folder_source, strict=True):
-            name = _base_name(source) if self._is_target_container else self._name
+            name = base_name(source) if self._is_target_container else self._name
             if isinstance(source, str):
                 yield from self._local_items(source, name, is_folder)
             elif is_folder:
@@ -124,36 +127,16 @@ class CopyPlan:
             else:
                 yield CopyItem(source, self._file_target(name), None)
 
-    def targets_with_siblings(self) -> list[StoredPath]:
-        """Return the stored files with several siblings that the copy would overwrite."""
-        conflicted_paths: list[StoredPath] = []
-        candidates: set[StoredPath] = set()
+    def stored_targets(self) -> Iterator[StoredPath]:
+        """Yield the file or folder in the store that each source becomes."""
         for source, is_folder in zip(self._sources, self._is_folder_source, strict=True):
-            target = self._file_target(_base_name(source) if self._is_target_container else "")
-            if isinstance(target, str):
-                return []
-            if is_folder:
-                candidates.update(self._siblings_in(target.as_folder()))
-            elif has_siblings(self._client, target):
-                conflicted_paths.append(target)
-        if candidates:
-            conflicted_paths += sorted(
-                candidates.intersection(item.target for item in self.items())
-            )
-        return conflicted_paths
-
-    def _siblings_in(self, folder: StoredPath) -> Iterator[StoredPath]:
-        try:
-            for entry in list_folder(self._client, folder):
-                if entry.get("versions", 1) > 1:
-                    yield StoredPath(folder.bucket, entry["key"])
-        except Failure as failure:
-            if failure.exit_code != EXIT_DENIED:  # A key may be allowed only to upload.
-                raise
+            target = self._file_target(base_name(source) if self._is_target_container else "")
+            if isinstance(target, StoredPath):
+                yield target.as_folder() if is_folder else target
 
     def _local_items(self, source: str, name: str, is_folder: bool) -> Iterator[CopyItem]:
         if not is_folder:
-            yield CopyItem(source, self._file_target(name), None)
+            yield CopyItem(source, self._file_target(name), _local_size(source))
             return
         prefix = f"{name}/" if name else ""
         for path, size, fault in _walk_files(source):
@@ -165,7 +148,7 @@ class CopyPlan:
     ) -> Iterator[CopyItem]:
         prefix = f"{name}/" if name else ""
         target = self._path_in_target(prefix)
-        if isinstance(target, StoredPath) and _is_ancestor(source, target):
+        if isinstance(target, StoredPath) and source.covers(target):
             raise Failure(f"{target} is in {source}, so the copy would never end.", EXIT_USAGE)
         for entry in list_folder(client, source):
             relative_key = entry["key"][len(source.key) :]
@@ -240,13 +223,13 @@ class CopyPlan:
         )
 
 
-def needs_recursive_error(source: CopyPath) -> Failure:
-    """Return the error for a folder that is copied without `--recursive`."""
-    message = f"{escape_control_chars(str(source))} is a folder. Add -r to copy it recursively."
+def needs_recursive_error(source: CopyPath, verb: str = "copy") -> Failure:
+    """Return the error for a folder that is named without `--recursive`."""
+    message = f"{escape_control_chars(str(source))} is a folder. Add -r to {verb} it recursively."
     return Failure(message, EXIT_USAGE)
 
 
-def _base_name(path: CopyPath) -> str:
+def base_name(path: CopyPath) -> str:
     """Return the base name of a path, or "" for `.` and `..`, whose contents are copied."""
     if isinstance(path, str):
         name = os.path.basename(path.rstrip("/"))
@@ -254,8 +237,11 @@ def _base_name(path: CopyPath) -> str:
     return path.key.removesuffix("/").rpartition("/")[2] if path.key else path.bucket
 
 
-def _is_ancestor(outer: StoredPath, inner: StoredPath) -> bool:
-    return outer.bucket == inner.bucket and inner.key.startswith(outer.key)
+def _local_size(path: str) -> int | None:
+    try:
+        return None if path == "-" else os.path.getsize(path)
+    except OSError:
+        return None
 
 
 def _walk_files(folder: str) -> Iterator[tuple[str, int | None, str]]:

@@ -30,8 +30,8 @@ from dynamo.text.phrases import (
 def command(session: Session, file: str) -> None:
     """List a file's versions, or the deleted files under a prefix/.
 
-    The newest version comes first. Restore one with `dynamo restore`, or download it with `dynamo
-    cp --version`.
+    The newest version comes first. Restore one with `dynamo restore`, download it with `dynamo cp
+    --version`, or delete it for good with `dynamo rm --version`.
     """
     stored_path = parse_path(file)
     client = session.client()

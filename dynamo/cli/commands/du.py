@@ -1,0 +1,125 @@
+"""The subcommand `dynamo du`."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import click
+
+from dynamo.cli.path_lookup import warn_of_unchecked_file
+from dynamo.client.failure import Failure
+from dynamo.client.node_client import NodeClient
+from dynamo.client.paths import (
+    STORED_PATH,
+    StoredPath,
+    find_file,
+    list_folder,
+    not_found_error,
+    parse_path,
+)
+from dynamo.client.session import Session, warn, with_cluster
+from dynamo.client.terminal import ProgressBar, print_table
+from dynamo.client.versions import list_file_versions, list_versions
+from dynamo.text.phrases import format_count, render_size
+
+_COLUMNS = {"bytes": "SIZE", "files": "FILES"}
+_VERSION_COLUMNS = {"old_bytes": "OLD-SIZE", "old_versions": "OLD-VERSIONS"}
+
+
+@click.command()
+@click.argument("place", required=False, type=STORED_PATH, metavar="[BUCKET[/FOLDER]]")
+@click.option("--versions", is_flag=True, help="Also sum the old versions, even of deleted files.")
+@with_cluster
+def command(session: Session, place: str | None, versions: bool) -> None:
+    """Show the size of a folder, and of each folder in it.
+
+    Without a path, it shows each bucket. The command lists all files, so a large folder takes a
+    while. The sizes leave out replicas and unfinished uploads.
+    """
+    client = session.client()
+    if place is None:
+        buckets = client.request("GET", "/v1/buckets").json()["buckets"]
+        paths = [StoredPath(bucket["name"], "") for bucket in buckets]
+    else:
+        paths = [parse_path(place)]
+    total = Counter[str]()
+    folders = defaultdict[str, Counter[str]](Counter)
+    with ProgressBar(session.timing) as bar:
+        for path in paths:
+            for entry in _list_entries(client, path, versions=versions):
+                usage = _measure_entry(entry)
+                total.update(usage)
+                folder = f"{path.bucket}/" if place is None else _find_subfolder(path, entry["key"])
+                if folder:
+                    folders[folder].update(usage)
+                bar.show(f"{total['files']:,} files")
+            if path.key and not total:
+                raise not_found_error(path)
+    _print_usage(session, folders, total, _COLUMNS | _VERSION_COLUMNS if versions else _COLUMNS)
+    if count := total["unreadable"]:
+        warn(f"The sizes leave out {format_count(count, 'file')} that cannot be read now.")
+    if count := total["conflicted"]:
+        warn(f"Of {format_count(count, 'file')} with siblings, only the newest sibling counts.")
+
+
+def _list_entries(
+    client: NodeClient, path: StoredPath, *, versions: bool
+) -> Iterator[dict[str, Any]]:
+    """Yield the entries of the folder and of the file that have this name."""
+    yield from (list_versions if versions else list_folder)(client, path.as_folder())
+    if path.is_folder:
+        return
+    try:
+        if versions:
+            yield from list_file_versions(client, path)
+        elif listing := find_file(client, path):
+            yield from listing.json()["objects"]
+    except Failure as failure:
+        if failure.is_refusal:
+            warn_of_unchecked_file(path)
+        elif failure.code != "no_such_file":
+            raise
+
+
+def _measure_entry(entry: Mapping[str, Any]) -> dict[str, int]:
+    if entry.get("deleted"):
+        return {"delete_markers": 1}
+    if entry.get("unreadable"):
+        return {"files": 1, "unreadable": 1}
+    if not entry.get("latest", True):
+        return {"old_versions": 1, "old_bytes": entry["size"]}
+    return {"files": 1, "bytes": entry["size"], "conflicted": int(entry.get("versions", 1) > 1)}
+
+
+def _find_subfolder(path: StoredPath, key: str) -> str:
+    """Return the folder directly in `path` that holds a key, or "" if there is none."""
+    end = key.find("/", len(path.as_folder().key))
+    return "" if end < 0 else f"{path.bucket}/{key[: end + 1]}"
+
+
+def _print_usage(
+    session: Session,
+    folders: Mapping[str, Counter[str]],
+    total: Counter[str],
+    columns: Mapping[str, str],
+) -> None:
+    if session.as_json:
+        entries = [
+            {"path": name, **{field: usage[field] for field in columns}}
+            for name, usage in folders.items()
+        ]
+        click.echo(json.dumps({**{field: total[field] for field in columns}, "folders": entries}))
+        return
+    rows = [
+        (name, *(_format_figure(field, usage[field]) for field in columns))
+        for name, usage in (*folders.items(), ("total", total))
+    ]
+    titles = columns.values()
+    print_table(("FOLDER", *titles), rows, right=" ".join(titles), wrapped="FOLDER")
+
+
+def _format_figure(field: str, value: int) -> str:
+    return render_size(value) if field.endswith("bytes") else f"{value:,}"

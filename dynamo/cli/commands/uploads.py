@@ -1,0 +1,116 @@
+"""The subcommand `dynamo uploads`."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from datetime import datetime
+from typing import NamedTuple
+
+import click
+
+from dynamo.client.command_aliases import AliasGroup
+from dynamo.client.failure import EXIT_NOT_FOUND, Failure
+from dynamo.client.newer_routes import explain_old_node
+from dynamo.client.node_client import NodeClient
+from dynamo.client.option_types import RETENTION
+from dynamo.client.paging import list_entries
+from dynamo.client.paths import STORED_PATH, StoredPath, parse_path
+from dynamo.client.session import Session, confirm, with_cluster, with_yes_option
+from dynamo.client.terminal import print_table
+from dynamo.text.phrases import MISSING, format_count, render_local_time, render_names, render_size
+
+
+class _Upload(NamedTuple):
+    file: StoredPath
+    id: str
+    started: str
+
+    @property
+    def url(self) -> str:
+        return self.file.route_url("parts", upload=self.id)
+
+
+@click.group(cls=AliasGroup)
+def command() -> None:
+    """List or remove unfinished uploads.
+
+    An interrupted multipart upload keeps its parts, so that it can be resumed. They take up space
+    until you remove them, or they expire: by default after 30 days.
+    """
+
+
+@command.command("ls")
+@click.argument("place", type=STORED_PATH, metavar="BUCKET[/KEY]")
+@with_cluster
+def list_uploads(session: Session, place: str) -> None:
+    """List the unfinished uploads of a bucket, folder or file."""
+    client = session.client()
+    path = parse_path(place)
+    rows = []
+    for upload in _find_uploads(client, path):
+        response = client.request("GET", upload.url, accept=(403, 404))
+        size = None
+        if response.status == 200:
+            size = sum(part["size"] for part in response.json()["parts"])
+        if session.as_json:
+            details = {"upload": upload.id, "started": upload.started, "size": size}
+            click.echo(json.dumps(upload.file._asdict() | details))
+        else:
+            started = render_local_time(upload.started, session.timing.wall())
+            stored = MISSING if size is None else render_size(size)
+            rows.append((str(upload.file), started, stored, upload.id))
+    if rows:
+        print_table(("FILE", "STARTED", "STORED", "ID"), rows, right="STORED", wrapped="FILE")
+    elif not session.as_json:
+        click.echo(f"{path} has no unfinished uploads.", err=True)
+
+
+@command.command("rm")
+@click.argument("place", type=STORED_PATH, metavar="BUCKET[/KEY]")
+@click.option("--id", "upload_id", metavar="ID", help="Remove only this upload.")
+@click.option(
+    "--older-than", type=RETENTION, help="Remove only uploads started this long ago, such as 2d."
+)
+@with_yes_option
+@with_cluster
+def remove_uploads(
+    session: Session, place: str, upload_id: str | None, older_than: int | None, yes: bool
+) -> None:
+    """Remove the unfinished uploads of a bucket, folder or file.
+
+    An upload that is still running fails. Stored files do not change.
+    """
+    client = session.client()
+    path = parse_path(place)
+    uploads = [upload for upload in _find_uploads(client, path) if upload_id in (None, upload.id)]
+    if upload_id is not None and not uploads:
+        raise Failure(f"{path} has no unfinished upload {upload_id!r}.", EXIT_NOT_FOUND)
+    if older_than is not None:
+        cutoff = session.timing.wall() - older_than
+        uploads = [
+            upload
+            for upload in uploads
+            if datetime.fromisoformat(upload.started).timestamp() <= cutoff
+        ]
+    count = format_count(len(uploads), "unfinished upload")
+    if uploads:
+        names = render_names(sorted({str(upload.file) for upload in uploads}))
+        confirm(f"Remove {count} of {names}, even if still running?", yes)
+    for upload in uploads:
+        try:
+            with explain_old_node("remove uploads"):
+                client.request("DELETE", upload.url)
+        except Failure as failure:
+            if failure.code != "no_such_upload":
+                raise
+    click.echo(f"Removed: {count}.", err=True)
+
+
+def _find_uploads(client: NodeClient, path: StoredPath) -> Iterator[_Upload]:
+    """Yield the uploads of the file and of the folder that have this name."""
+    with explain_old_node("list uploads"):
+        for entry in list_entries(client, f"{path.bucket_url}/uploads", "uploads", prefix=path.key):
+            file = StoredPath(path.bucket, entry["key"])
+            if file == path or path.as_folder().covers(file):
+                yield _Upload(file, entry["upload"], entry["started"])

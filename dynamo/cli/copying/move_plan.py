@@ -1,0 +1,123 @@
+"""Maps the sources of `dynamo mv` to targets, which are named as in `dynamo cp`.
+
+No target may lie in a source. A suitable order would make one run safe, but a repeat could not tell
+a moved file from one that is still to be moved, and would move it over another.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import permutations
+from typing import NamedTuple
+
+from dynamo.cli.copying.plan import base_name, needs_recursive_error
+from dynamo.cli.path_lookup import find_folder_and_file
+from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
+from dynamo.client.node_client import NodeClient
+from dynamo.client.paths import (
+    Probe,
+    StoredPath,
+    has_files,
+    is_file,
+    list_folder,
+    not_found_error,
+)
+
+
+class Move(NamedTuple):
+    source: StoredPath
+    target: StoredPath
+
+
+class MovePlan:
+    """The files that one `dynamo mv` moves."""
+
+    def __init__(
+        self,
+        client: NodeClient,
+        sources: Sequence[StoredPath],
+        target: StoredPath,
+        *,
+        recursive: bool,
+    ) -> None:
+        if len(sources) > 1 and not target.is_folder:
+            raise Failure(f"To move several files, write {target}/ with a slash.", EXIT_USAGE)
+        self._client = client
+        self.roots: list[Move] = []
+        """The files and folders that the arguments stand for."""
+
+        self.missing_sources: list[Failure] = []
+        """These do not stop the others, since an interrupted run may have moved them."""
+
+        for source in sources:
+            name = base_name(source) if target.is_folder else ""
+            new_path = StoredPath(target.bucket, target.key + name)
+            try:
+                self.roots += [
+                    Move(path, new_path.as_folder() if path.is_folder else new_path)
+                    for path in self._look_up(source, recursive=recursive)
+                ]
+            except Failure as failure:
+                if failure.exit_code != EXIT_NOT_FOUND or len(sources) == 1:
+                    raise
+                self.missing_sources.append(failure)
+        self._check_roots()
+
+    @property
+    def is_single_file(self) -> bool:
+        is_alone = len(self.roots) == 1 and not self.missing_sources
+        return is_alone and not self.roots[0].source.is_folder
+
+    def files(self) -> Iterator[Move]:
+        """Lazily yield the files to move. Raise `Failure` at one whose target lies in a source."""
+        for root in self.roots:
+            for move in self._list_files(root):
+                for source, _ in self.roots:
+                    if source.covers(move.target):
+                        raise Failure(
+                            f"{move.source} would become {move.target}, but {source} is moved too. "
+                            "Move it to an unused name first, and from there to the target.",
+                            EXIT_USAGE,
+                        )
+                yield move
+
+    def _list_files(self, root: Move) -> Iterator[Move]:
+        source, target = root
+        if not source.is_folder:
+            yield root
+            return
+        for entry in list_folder(self._client, source):
+            new_key = target.key + entry["key"].removeprefix(source.key)
+            yield Move(StoredPath(source.bucket, entry["key"]), StoredPath(target.bucket, new_key))
+
+    def _look_up(self, source: StoredPath, *, recursive: bool) -> list[StoredPath]:
+        client = self._client
+        if recursive:
+            if source.is_folder and not has_files(client, source) and source.key:
+                raise not_found_error(source)
+            return find_folder_and_file(client, source)
+        if not source.is_folder and is_file(client, source):
+            return [source]
+        if source.is_folder or Probe(has_files, client, source.as_folder()).result:
+            raise needs_recursive_error(source, "move")
+        raise not_found_error(source)
+
+    def _check_roots(self) -> None:
+        for source, target in self.roots:
+            if source.covers(target):
+                relation = "onto" if source == target else "into"
+                raise Failure(
+                    f"{source} cannot be moved {relation} itself. Nothing was changed.", EXIT_USAGE
+                )
+        for first, second in permutations(self.roots, 2):
+            if first.source.covers(second.source):
+                raise Failure(
+                    f"{first.source} already includes {second.source}. Name only one of them.",
+                    EXIT_USAGE,
+                )
+            if first.target.covers(second.target):
+                raise Failure(
+                    f"{first.source} and {second.source} would both go to {first.target}. Move "
+                    "them to different folders.",
+                    EXIT_USAGE,
+                )

@@ -1,0 +1,71 @@
+"""The sizes that a cluster accepts, and the part sizes that follow from them."""
+
+from __future__ import annotations
+
+from math import ceil
+from typing import NamedTuple
+
+from dynamo.client.failure import EXIT_USAGE, Failure
+from dynamo.client.node_client import NodeClient
+from dynamo.text.phrases import render_size
+
+MIB = 1024 * 1024
+PART_BYTES_MIN = 5 * MIB
+PART_BYTES = 16 * MIB
+"""The default part size."""
+
+GROWN_PART_BYTES = 48 * MIB
+"""The size to which the parts of a stream grow before their numbers would run out."""
+
+UPGRADE_ADVICE = "Upgrade all nodes to 0.10.0 or later, or use an S3 client."
+
+
+class UploadLimits(NamedTuple):
+    """The response of `GET /v1/limits`. The defaults are the most that an older node may accept."""
+
+    max_request_bytes: int = 400_000 * MIB
+    max_file_bytes: int = 400_000 * MIB
+    min_part_bytes: int = PART_BYTES_MIN
+    max_parts: int = 1
+    multipart: bool = False
+
+    @property
+    def can_use_parts(self) -> bool:
+        return self.multipart and self.max_request_bytes >= self.min_part_bytes
+
+    def check_size(self, size: int) -> None:
+        """Raise `Failure` if no kind of upload takes so many bytes."""
+        limit = self.max_file_bytes if self.can_use_parts else self.max_request_bytes
+        if size > limit:
+            raise Failure(
+                f"The file is larger than the {render_size(limit)} that this cluster accepts. "
+                + (UPGRADE_ADVICE if size <= self.max_file_bytes else "Split it."),
+                code="too_large",
+            )
+
+    def fit_part_size(self, preferred_bytes: int, file_bytes: int = 0) -> int:
+        """Return the nearest part size that the cluster accepts for a file.
+
+        It is whole MiB, because a file has a limited number of chunks of that size.
+        """
+        size = max(preferred_bytes, self.min_part_bytes, ceil(file_bytes / self.max_parts))
+        return min(ceil(size / MIB) * MIB, self.max_request_bytes // MIB * MIB)
+
+    def fit_stream_part_size(self, preferred_bytes: int, number: int, offset: int) -> int:
+        """Return the size of a stream's part, such that the later ones can reach the file limit."""
+        grown_bytes = self.fit_part_size(GROWN_PART_BYTES, self.max_file_bytes)
+        needed_bytes = self.max_file_bytes - offset - (self.max_parts - number) * grown_bytes
+        return self.fit_part_size(max(preferred_bytes, needed_bytes))
+
+
+def fetch_limits(client: NodeClient) -> UploadLimits:
+    response = client.request("GET", "/v1/limits", accept=(401, 403, 404, 405))
+    if response.status != 200:
+        return UploadLimits()
+    limits = response.json()
+    return UploadLimits(*(limits[name] for name in UploadLimits._fields))
+
+
+def check_part_size(part_bytes: int | None) -> None:
+    if part_bytes is not None and part_bytes < PART_BYTES_MIN:
+        raise Failure("The part size must be at least 5MiB.", EXIT_USAGE, "bad_parameter")

@@ -1,0 +1,33 @@
+"""Lists the versions under a prefix, and erases one."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from dynamo.client.newer_routes import explain_old_node
+from dynamo.client.node_client import NodeClient
+from dynamo.client.paging import list_entries
+from dynamo.client.paths import StoredPath
+
+
+def list_versions(client: NodeClient, prefix: StoredPath) -> Iterator[dict[str, Any]]:
+    """Yield the versions and delete markers under a prefix, by key and then newest first."""
+    url = f"{prefix.bucket_url}/versions"
+    with explain_old_node("list the versions in a folder"):
+        yield from list_entries(client, url, "versions", prefix=prefix.key)
+
+
+def list_file_versions(client: NodeClient, file: StoredPath) -> Iterator[dict[str, Any]]:
+    """Yield the versions and delete markers of one file, newest first."""
+    for entry in list_entries(client, file.route_url("versions"), "versions"):
+        yield {"key": file.key, **entry}
+
+
+def delete_version(
+    client: NodeClient, file: StoredPath, version: str, *, bypass_governance: bool
+) -> None:
+    bypass = "true" if bypass_governance else None
+    url = file.route_url("versions", version=version, bypass_governance=bypass)
+    with explain_old_node("delete a version"):
+        client.request("DELETE", url)
