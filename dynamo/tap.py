@@ -38,14 +38,13 @@ from dynamo.config.machine_check import check_twistd_paths, check_usable
 from dynamo.config.yaml_file import NO_FILE
 from dynamo.errors import DynamoError
 from dynamo.features.disks.folders import LIST
-from dynamo.features.multicore.directories import find_used_indexes
 from dynamo.kernel.storage.disk.files import suggest_remedy
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.process.real_node import (
     NODE_CLOCK,
+    exempting_from_gc,
     gc_freeze_startup_objects,
     make_real_node,
-    reduce_gc_frequency,
     thread_pool_executor,
     use_monotonic_time,
 )
@@ -245,10 +244,13 @@ class MultiProcessNodeService(NodeService):
         _stop_soon(reactor)
 
 
+@exempting_from_gc()
 def makeService(options: Options) -> IService:
     """Return the service for the file `options["conf"]`. twistd calls this and then starts it."""
     install_pid1_handlers()
-    reduce_gc_frequency()
+    # This imports much of the kernel, which is faster here.
+    from dynamo.features.multicore.directories import find_used_indexes
+
     path = options["conf"]
     twistd = getattr(options, "parent", None) or {}
     try:

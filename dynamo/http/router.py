@@ -14,7 +14,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 from werkzeug.exceptions import HTTPException, NotFound
-from werkzeug.routing import Map, MapAdapter
+from werkzeug.routing import Map, MapAdapter, Rule
 
 from dynamo.errors import ClientLeft, DynamoError, marking_rejections
 from dynamo.http import error_handlers
@@ -228,11 +228,23 @@ def _reject_over_limit(request: Request) -> None:
         reject_overloaded(request, "memory")
 
 
+class _CompiledRule(Rule):
+    """An unbound copy of a rule that Klein has compiled, which takes a millisecond."""
+
+    def __init__(self, rule: Rule, endpoint: tuple[int, str]) -> None:
+        vars(self).update(
+            vars(rule), map=None, endpoint=endpoint, strict_slashes=False, merge_slashes=False
+        )
+
+    def compile(self) -> None:
+        """Keep the original's compiled form."""
+
+
 @lru_cache(maxsize=16)
 def _join_routes(maps: tuple[Map, ...]) -> MapAdapter:
     """Merge URL maps. Each endpoint becomes (index in `maps`, original endpoint).
 
-    Werkzeug takes milliseconds to compile a route, so simulated nodes share the cached result.
+    Simulated nodes share the cached result.
     """
     url_map = Map(
         strict_slashes=False,
@@ -242,8 +254,5 @@ def _join_routes(maps: tuple[Map, ...]) -> MapAdapter:
     )
     for index, routes in enumerate(maps):
         for rule in routes.iter_rules():
-            copy = rule.empty()
-            copy.strict_slashes = copy.merge_slashes = False
-            copy.endpoint = (index, rule.endpoint)
-            url_map.add(copy)
+            url_map.add(_CompiledRule(rule, (index, rule.endpoint)))
     return url_map.bind("node", "")

@@ -18,6 +18,10 @@ if sys.argv[1:2] != [str(os.getppid())]:
 for signal_number in (signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
     signal.signal(signal_number, signal.SIG_IGN)
 
-from dynamo.process.member import run  # noqa: E402
+from dynamo.process.real_node import exempting_from_gc  # noqa: E402
+
+with exempting_from_gc():
+    import dynamo.node  # noqa: F401
+    from dynamo.process.member import run
 
 run()

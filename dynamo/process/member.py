@@ -28,7 +28,6 @@ from dynamo.process.real_node import (
     NODE_CLOCK,
     gc_freeze_startup_objects,
     make_real_node,
-    reduce_gc_frequency,
 )
 from dynamo.process.restart import RESTART_S, Restarter
 from dynamo.process.signals import make_stop_idempotent
@@ -40,7 +39,6 @@ from dynamo.runtime.process_limits import return_free_memory
 
 def run() -> None:
     """Wait for the supervisor's start message, and run the member until it is stopped."""
-    reduce_gc_frequency()
     link = SupervisorLink()
     commands = list[Any]()
     while not commands:

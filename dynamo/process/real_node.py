@@ -7,7 +7,8 @@ import os
 import random
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
@@ -81,9 +82,19 @@ def thread_pool_executor(reactor: IReactorThreads) -> Executor:
     return partial(deferToThreadPool, reactor, reactor.getThreadPool())
 
 
-def reduce_gc_frequency() -> None:
-    """Make garbage collections rare. This saves a tenth of the time to import the node."""
-    gc.set_threshold(20_000, 20, 50)
+@contextmanager
+def exempting_from_gc() -> Iterator[None]:
+    """Never scan the objects that exist at the end of this block, which is meant for imports.
+
+    Scanning the node's modules would take a tenth of its start, and free only a few megabytes.
+    """
+    gc.disable()
+    try:
+        yield
+        gc.freeze()
+    finally:
+        gc.set_threshold(20_000, 20, 50)  # Opening a store also creates mostly long-lived objects.
+        gc.enable()
 
 
 def gc_freeze_startup_objects() -> None:
