@@ -14,7 +14,7 @@ CHUNK_BYTES_MIN = 64 * 1024
 """Smaller writes are buffered. An error before the first chunk can still set the HTTP status."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ChunkedResponse:
     """A streamed response with status 200."""
 

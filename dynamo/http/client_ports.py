@@ -17,7 +17,7 @@ Endpoint = tuple[str, int]
 """A host and a port."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ClientPorts:
     """The listening ports for `sites`. `make_factory` returns a site's protocol factory."""
 

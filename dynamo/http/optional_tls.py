@@ -32,7 +32,7 @@ FIRST_BYTE_TIMEOUT_S = 20.0
 """Timeout for the first byte of a connection."""
 
 
-@attrs.define(eq=False, slots=False)
+@attrs.define(eq=False, repr=False, slots=False)
 class OptionalTlsFactory(Factory):
     """Wraps a factory to accept TLS, and also plaintext while `accepts_plaintext()`.
 

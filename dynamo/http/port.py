@@ -39,7 +39,7 @@ ErrorFormat = Callable[[BaseException, bytes], HttpResponse]
 """Builds the response for an unhandled error, given the error and the request path."""
 
 
-@attrs.define(kw_only=True, eq=False, slots=False)
+@attrs.define(kw_only=True, eq=False, repr=False, slots=False)
 class Port:
     """Settings and shared state of an HTTP port."""
 

@@ -25,7 +25,7 @@ from dynamo.runtime.pause_detector import PauseDetector
 __all__ = ["ApiRoutes", "Audit", "ErrorFormat", "LatencyObserver", "Observer", "Site", "site"]
 
 
-@attrs.define(kw_only=True, eq=False, slots=False)
+@attrs.define(kw_only=True, eq=False, repr=False, slots=False)
 class Site(Port, ServerFactory):
     """The protocol factory of an HTTP port. Create it with `site`."""
 

@@ -33,7 +33,7 @@ SLOTS_MAX = 1024
 KEY_BYTES = 32
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class SpoolSlot:
     """The region of the spool file that holds one upload's data."""
 

@@ -239,7 +239,7 @@ def _request_metrics(
     yield latencies
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class _FunctionCollector(Collector):
     """A collector that calls a function at scrape time."""
 

@@ -66,7 +66,7 @@ _DESCRIBE_COMMAND = describe(
 )
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class BackgroundApi:
     """The routes below `/v1/background`."""
 

@@ -15,7 +15,7 @@ T = TypeVar("T")
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class CheckRunner:
     """Runs named checks, and remembers those that raised an error until they succeed again.
 

@@ -64,7 +64,7 @@ class DiskFolder:
         return shutil.disk_usage(self.path.parent).free
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class MemoryFolder:
     """An in-memory `Folder` for tests and the simulator."""
 

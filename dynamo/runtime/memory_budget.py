@@ -67,7 +67,7 @@ def clear_tracebacks(error: BaseException | None) -> None:
             causes += {cause.__cause__, cause.__context__}.difference(causes)
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class MemoryLease:
     """Bytes reserved from a budget. `free` is idempotent."""
 

@@ -18,7 +18,7 @@ RETRY_DELAY_S = 60.0
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class Repeater:
     """Like `LoopingCall`, but each run chooses the next delay, and `wake` can trigger a run
     early."""

@@ -76,7 +76,7 @@ class RequestTimeline:
 current: ContextVar[RequestTimeline | None] = ContextVar("timeline", default=None)
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class _NamedWait:
     category: str
     timeline: RequestTimeline

@@ -70,7 +70,7 @@ class _AccessJson(msgspec.Struct):
     """Present for a key: whether it may create a bucket of some name."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class AccessApi:
     keys: KeysApi
     s3: str | None

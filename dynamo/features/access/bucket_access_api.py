@@ -68,7 +68,7 @@ class _BucketAccessJson(msgspec.Struct):
     """What the list does not show."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class BucketAccessApi:
     """`wall_clock()` returns seconds since the epoch."""
 

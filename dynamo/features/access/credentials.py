@@ -122,7 +122,7 @@ ADMIN = Principal("admin")
 METRICS = Principal("metrics")
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class Credentials:
     """Checks the credentials of requests. `wall_clock()` returns seconds since the epoch."""
 

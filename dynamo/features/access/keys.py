@@ -115,7 +115,7 @@ class RevocationStatus:
     """Members that are down. They catch up before they authenticate clients again."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class AccessKeyManager:
     buckets: BucketCoordinator
     sealing: SealingKeyring

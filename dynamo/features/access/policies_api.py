@@ -95,7 +95,7 @@ class _KeyDisablingJson(msgspec.Struct, forbid_unknown_fields=True):
     """Identifies a key that is not marked as imported."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class PoliciesApi:
     """The routes for identity policies. `wall_clock()` returns seconds since the epoch."""
 

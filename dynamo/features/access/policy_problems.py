@@ -42,7 +42,7 @@ class QualifierIndexSource(Protocol):
         """Return the same index until an issuer, a trust rule or an access key changes."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class PolicyProblemSource:
     """Implements `ProblemSource`. Its problems are notes, which change no exit status."""
 

@@ -58,7 +58,7 @@ FIRST_KEY = "first_key"
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class AccessBootstrapTask:
     """Background task that maintains the first access key and the admin token."""
 

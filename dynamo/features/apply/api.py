@@ -48,7 +48,7 @@ class _StepRefusalsJson(msgspec.Struct):
     refusals: list[_StepRefusalJson]
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ApplyApi:
     coordinator: Coordinator
     keys: AccessKeyManager

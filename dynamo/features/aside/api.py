@@ -87,7 +87,7 @@ class _AsideRestoredJson(msgspec.Struct):
     outcomes: list[AsideOutcome]
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class AsideApi:
     kernel: Kernel
     _restorer: AsideRestorer = attrs.field(init=False)

@@ -67,7 +67,7 @@ class AsideOutcome(msgspec.Struct, frozen=True):
     """Why it has failed, or why a restored file is still set aside too."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class AsideRestorer:
     """Runs the restores that clients have requested from this node."""
 

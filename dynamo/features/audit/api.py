@@ -86,7 +86,7 @@ class _AuditPageJson(msgspec.Struct):
     dropped: list[_DroppedJson]
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class AuditApi:
     coordinator: Coordinator
     find_issuer_url: Callable[[str], str | None]

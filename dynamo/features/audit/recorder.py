@@ -41,7 +41,7 @@ BUFFERED_MAX = 20_000
 _US_PER_S = 1_000_000
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class AuditLog:
     """The audit log of one process. Raises `ConfigError` if `log.audit` cannot be written."""
 

@@ -46,7 +46,7 @@ class _OpenSegment:
     last_number: int = 0
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class AuditSegmentStore:
     """One process's access to the audit segments. All `processes` share `limit` bytes."""
 

@@ -58,7 +58,7 @@ def _describe_route(
     )
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class BackupApi:
     """Backup and restore routes. Every request can be retried on any node."""
 

@@ -76,7 +76,7 @@ _LOCAL_DOCUMENTS = (CLOSING, CONFLICT, DELETION, IMPORTS, LISTENED, RESTORED)
 _PROPERTIES = [f for f in fields(BucketProperties) if f.name not in ("documents", "entry")]
 
 
-@attrs.frozen
+@attrs.frozen(repr=False)
 class CatalogService:
     coordinator: Coordinator
     sealing: SealingKeyring

@@ -78,7 +78,7 @@ class BodySection:
             pass
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class RecordImporter:
     coordinator: Coordinator
     bucket: Bucket

@@ -19,7 +19,7 @@ from dynamo.kernel.model.formats.last_backup import LAST_BACKUP, LastBackup, rea
 from dynamo.rest.json_body import read_json
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class LastBackupApi:
     """The route by which `dynamo backup make` reports its success."""
 

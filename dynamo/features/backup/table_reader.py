@@ -67,7 +67,7 @@ async def read_table(
     return export
 
 
-@attrs.frozen
+@attrs.frozen(repr=False)
 class _TableSnapshotReader:
     table: BucketTable
     view: View

@@ -32,7 +32,7 @@ RETRY_S = 0.1
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class Bootstrapper:
     config: BootstrapConfig
     keys: AccessKeyManager

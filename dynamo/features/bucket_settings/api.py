@@ -56,7 +56,7 @@ _OPTIONAL_ACTIONS = {
 _LOCK_ACTIONS = dict.fromkeys(("locks", "default_retention"), "BucketObjectLockConfiguration")
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class SettingsApi:
     coordinator: Coordinator
 

@@ -49,7 +49,7 @@ class _RunningScan(NamedTuple):
     waiters: list[Deferred[None]]
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class BucketUsageMeter:
     """Runs at most one scan of a bucket at a time, and shares its result."""
 

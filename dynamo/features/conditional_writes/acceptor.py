@@ -46,7 +46,7 @@ BALLOTS = b"ballots"
 """The `meta` row that stores an upper bound on this node's promised ballots."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class Acceptor:
     records: RecordStore
     view: ClusterView

@@ -55,7 +55,7 @@ class KeyLocks:
             del self._waiters[record_id]
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class _Lock:
     _locks: KeyLocks
     _record_id: RecordId

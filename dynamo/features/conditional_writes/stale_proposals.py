@@ -27,7 +27,7 @@ SCAN_ROWS_MAX = 1000
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class StaleProposalResolver(Task):
     """A background task that resolves proposals found in two consecutive scans."""
 

@@ -40,7 +40,7 @@ QUERY_TIMEOUT_S = 2.0
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ProposalTakeOver:
     """Copies Paxos state from other members before a partition transfer."""
 

@@ -90,7 +90,7 @@ class _PendingWrite:
         return self.has_proposed or not self.request.attempt.first
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ConditionalWriter:
     replicas: Replicas
     _ballots: BallotClock = attrs.field(factory=BallotClock)

@@ -27,7 +27,7 @@ class _Deliveries(msgspec.Struct):
     deliveries: list[DeliveryStatus]
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class DeliveriesApi:
     coordinator: Coordinator
     deliveries: DeliveryService

@@ -70,7 +70,7 @@ AUDIT_DUE_POLL_S = 0.25
 log = make_logger()
 
 
-@attrs.define(kw_only=True)
+@attrs.define(kw_only=True, repr=False)
 class DeliveryWorkerContext:
     """State shared by all delivery workers of a member."""
 

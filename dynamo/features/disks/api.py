@@ -26,7 +26,7 @@ _REFUSED = OperationRefused(
 )
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class DisksApi:
     """The routes below `/v1/disks`."""
 

@@ -113,7 +113,7 @@ class SalvageProgress(msgspec.Struct):
     is_done: bool = False
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class DiskSalvager:
     """Runs salvages on this node, and handles peers' salvage requests."""
 
@@ -198,7 +198,7 @@ class DiskSalvager:
             )
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class _SalvageRun:
     """One salvage run. It records errors and continues with the next chunk or file."""
 

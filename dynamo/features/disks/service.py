@@ -120,7 +120,7 @@ class DiskPlan(msgspec.Struct):
     """True if the added disk was being removed, and now stays."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class DiskService:
     """Applies operators' disk changes. `data_dir` is the primary process's data directory."""
 

@@ -32,7 +32,7 @@ ID_BYTES = 8
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class SealingKeyring:
     buckets: BucketCoordinator
     cluster_secrets: Sequence[str | None]

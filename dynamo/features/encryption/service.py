@@ -39,7 +39,7 @@ CLUSTER_KEY: Final = b""
 """Sentinel passed instead of a customer key to select SSE-S3."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class Encryption:
     """Implements the coordinator's `Cipher` extension point."""
 

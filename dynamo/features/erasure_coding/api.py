@@ -201,7 +201,7 @@ class _Fragments(msgspec.Struct):
     """One entry per sibling. Empty if the file is small or does not exist."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ErasureCodingApi:
     """The routes `/v1/codes`, and `code` and `fragments` below a bucket."""
 

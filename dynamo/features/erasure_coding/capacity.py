@@ -41,7 +41,7 @@ def needs_forecast(plan: CodePlan, old_ks: Iterable[int]) -> bool:
     return any(0 < k < plan.k or plan.k < min(k, plan.setting.k) for k in old_ks)
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ConversionSpaceChecker:
     """Checks the free space before a conversion. `bodies` supplies the chunk size."""
 

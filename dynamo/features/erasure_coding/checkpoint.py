@@ -43,7 +43,7 @@ class _State(msgspec.Struct, forbid_unknown_fields=True):
     """The evidence of such a release."""
 
 
-@attrs.define(eq=False, slots=False)
+@attrs.define(eq=False, repr=False, slots=False)
 class CodingCheckpointer:
     """Saves and restores the work queues and totals of one member's erasure coding tasks."""
 

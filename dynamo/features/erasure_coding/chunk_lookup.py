@@ -34,7 +34,7 @@ class RowRepairer(Protocol):
     def schedule_repair(self, bucket_id: bytes, row: bytes) -> None: ...
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ChunkLookup:
     """Handles `FindChunks` and `ListFragments`, reading on a worker thread."""
 

@@ -40,7 +40,7 @@ from dynamo.kernel.wire.protocol import CODED_FILES
 from dynamo.text.phrases import format_names
 
 
-@attrs.define(eq=False, slots=False)
+@attrs.define(eq=False, repr=False, slots=False)
 class EncodingTask(ScanningTask):
     """The task that erasure-codes this member's replicas, and counts encoded and waiting bytes."""
 

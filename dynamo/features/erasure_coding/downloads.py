@@ -22,7 +22,7 @@ from dynamo.kernel.quorum.scatter_gather import HedgedRequest
 from dynamo.runtime.outcomes import gather_results
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class DownloadSourceSelector:
     """Chooses replicas or fragments as a download's source. Implements `ErasureCodedReader`."""
 
@@ -84,7 +84,7 @@ class _TailSplitFinder:
         return list(self.reader.cuts)
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class _ReplicaOrigin:
     """Reads replicas, and falls back to fragments if the file has been encoded meanwhile."""
 
@@ -115,7 +115,7 @@ class _ReplicaOrigin:
         return pieces
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class _FragmentOrigin(_ReplicaOrigin):
     """Reads directly from the planned holders, and searches other members only after a miss."""
 

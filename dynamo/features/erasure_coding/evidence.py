@@ -40,7 +40,7 @@ from dynamo.kernel.storage.records.fragment_rows import row_key_prefix
 from dynamo.kernel.wire.protocol import ASIDE_FRAGMENTS, FRAGMENT_EVIDENCE, UNKNOWN
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ContentSurvey:
     """Both sides of the requests for what the members know about some contents."""
 

@@ -20,7 +20,7 @@ from dynamo.ops.erasure_coding_forecasts import ErasureCodingForecaster
 from dynamo.runtime.worker_threads import Executor
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class CodeForecaster(ErasureCodingForecaster):
     """Builds forecasts from the current cluster status."""
 

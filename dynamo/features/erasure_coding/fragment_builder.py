@@ -46,7 +46,7 @@ DISK_FULL_BACKOFF_S = 10.0
 """Seconds for which new builds are rejected after a disk-full error."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class FragmentBuild:
     """A fragment under construction."""
 
@@ -81,7 +81,7 @@ class FragmentBuild:
         return len(self.stripe_chunks) >= self.fragment.stripes
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class FragmentBuilder:
     """Runs this member's fragment builds."""
 

@@ -84,7 +84,7 @@ class _BucketSweep:
     due_at: float = 0.0
 
 
-@attrs.define(eq=False, slots=False)
+@attrs.define(eq=False, repr=False, slots=False)
 class FragmentCollector(Task):
     """The fragment garbage collection task and its request handlers."""
 

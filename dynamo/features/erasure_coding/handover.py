@@ -12,7 +12,7 @@ from dynamo.features.erasure_coding.messages import CodedFile, Content
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class FragmentHandover:
     """One attempt to move some files of a bucket to their fragment holders."""
 

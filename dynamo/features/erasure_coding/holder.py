@@ -44,7 +44,7 @@ ABANDONED_S = 600.0
 """Seconds without a request after which a verification starts again, as after a paused task."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class _VerificationProgress:
     """The progress in verifying one fragment, since the latest attempt to free data began."""
 
@@ -53,7 +53,7 @@ class _VerificationProgress:
     """The number of chunks that were read back."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class _FileState:
     """One file of a request, with its local state and the response so far."""
 
@@ -85,7 +85,7 @@ class _FileState:
         return Fragment(self.file.key, self.file.chunks, plan.k, self.index, dots=self.file.dots)
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class FragmentHolder:
     """Handles `KeepFragments` and `BuildInTurn`."""
 

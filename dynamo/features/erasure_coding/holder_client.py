@@ -50,7 +50,7 @@ def blocked_verdict(down_holders: Sequence[str]) -> Verdict:
     )
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class HolderClient:
     """Sends `KeepFragments` for one background task."""
 

@@ -35,7 +35,7 @@ class _Orphan:
     has_consent: bool = False
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class OrphanList:
     """The orphans that this member has found, and the operator's consent to free them."""
 

@@ -48,7 +48,7 @@ class _OrphansAccepted(msgspec.Struct):
     """The number of ids that still name an orphan."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class OrphansApi:
     rounds: PurgeRounds
     app = ApiRoutes()

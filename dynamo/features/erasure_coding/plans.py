@@ -20,7 +20,7 @@ NEAR_HOSTS = 2
 """Extra hosts in a key's preference list to search, because they may be former holders."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class CodePlanRegistry(ErasureSchemeProvider):
     """Computes and caches each bucket's `CodePlan`."""
 

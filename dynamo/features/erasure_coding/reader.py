@@ -48,7 +48,7 @@ class FileLost(MissingChunks):
     """All members have responded, and too few fragments remain to decode a chunk."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class RecentChunkCache:
     """A short-lived chunk cache. Degraded reads need chunks both to send and to decode others."""
 
@@ -87,7 +87,7 @@ class RecentChunkCache:
             self._drop_oldest()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ReaderContext:
     """State shared by all `FragmentReader`s of a member. `timeout` applies to each request."""
 
@@ -121,7 +121,7 @@ class ReaderContext:
         return fetch
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class FragmentReader:
     """Reads the chunks of one file. Sequential access is cheapest."""
 

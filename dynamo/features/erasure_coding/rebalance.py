@@ -78,7 +78,7 @@ class _LocalFragment:
     """False if the row is corrupt, or one of its chunks has no reference count."""
 
 
-@attrs.define(eq=False, slots=False)
+@attrs.define(eq=False, repr=False, slots=False)
 class FragmentRebalance(ScanningTask):
     """The task that repairs this member's fragments, and hands over misplaced ones."""
 

@@ -22,7 +22,7 @@ from dynamo.kernel.model.record import Record
 from dynamo.kernel.wire.protocol import FRAGMENT_EVIDENCE
 
 
-@attrs.define(eq=False, slots=False)
+@attrs.define(eq=False, repr=False, slots=False)
 class FragmentRepairTask(ScanningTask):
     """The task that checks the fragments of the files that this member owns."""
 

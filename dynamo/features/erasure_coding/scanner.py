@@ -61,7 +61,7 @@ ScanPage = tuple[list[tuple[bytes, list[Version]]], bytes | None]
 """Keys with their large versions, and the first key of the next page or None."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class BucketScan:
     """A task's scan state for one bucket under one placement."""
 
@@ -98,7 +98,7 @@ class SavedScan(NamedTuple):
     items: dict[bytes, float]
 
 
-@attrs.define(eq=False, slots=False)
+@attrs.define(eq=False, repr=False, slots=False)
 class ScanningTask(Task):
     """A task that scans buckets for work, and processes it in batches."""
 

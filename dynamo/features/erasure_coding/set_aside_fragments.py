@@ -19,7 +19,7 @@ from dynamo.features.erasure_coding.scanner import QUEUE_MAX
 from dynamo.features.erasure_coding.work_queue import BATCH
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class SetAsideFragmentTracker:
     """Reports the contents of files that were restored or discarded."""
 

@@ -29,7 +29,7 @@ from dynamo.kernel.replica.fan_out import query_members
 from dynamo.ops.problems.rules.snapshot import Problem
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class CodingStatusCollector:
     """Collects erasure coding status from the local tasks and from peers."""
 

@@ -13,7 +13,7 @@ from dynamo.kernel.wire.redundancy_messages import InspectFiles
 TIMEOUT_S = 1.0
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class StoreEpochTracker:
     """Polls each member's store epoch, an id that changes when its store may have lost data."""
 

@@ -49,7 +49,7 @@ class StripeChunk(NamedTuple):
     cut: Cut | None = None
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class StripeCoder:
     """Computes stripe chunks for local builds and for peers."""
 

@@ -42,7 +42,7 @@ class UsageResult(NamedTuple):
     usage: FragmentUsage
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class _Measurement:
     """A measurement in progress."""
 
@@ -115,7 +115,7 @@ class _Measurement:
                     self._replicas.add(digest, version.size / len(version.chunks))
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class UsageMeter:
     """Runs and caches this member's usage measurements."""
 

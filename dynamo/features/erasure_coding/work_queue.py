@@ -15,7 +15,7 @@ WorkItem = tuple[bytes, bytes]
 """A unit of work: a bucket id, and a record key or fragment row key."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class WorkQueue:
     """A priority queue of distinct items, ordered by due time."""
 

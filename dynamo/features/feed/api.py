@@ -68,7 +68,7 @@ class _ChangePage(msgspec.Struct):
     """True if more changes are available immediately."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ChangesApi:
     feed: Feed
 

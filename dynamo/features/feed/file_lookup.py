@@ -38,7 +38,7 @@ REPLY_TIMEOUT_S = 1.0
 MAJORITY = RequestOptions(r="quorum", w="quorum", quorum="strict", timeout=3.0)
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class FileLookup:
     """Looks up the current state of the files on one feed page."""
 

@@ -12,7 +12,7 @@ from twisted.internet.interfaces import IReactorTime
 from dynamo.features.feed.messages import FeedWake, FeedWakeReply
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class WakeSignal:
     """A wake-up flag for one consumer, which may be set before `wait` is called."""
 
@@ -33,7 +33,7 @@ class WakeSignal:
             self._wakeup.callback(None)
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class LongPollRegistry:
     """The long-polling consumers on this node, by bucket id."""
 

@@ -78,7 +78,7 @@ class _PageResult:
     is_complete: bool = False
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class FeedReader:
     coordinator: Coordinator
     keep_ms: int

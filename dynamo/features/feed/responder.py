@@ -29,7 +29,7 @@ from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.message import AnyRequest, PeerReply
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class FeedResponder:
     """A `CommitHook` that logs changes and wakes long polls, plus the feed's peer handlers."""
 

@@ -17,7 +17,7 @@ IDLE_MAX_S = 60.0
 """Maximum interval between checks for expired log entries."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class LogTrimmer(Task):
     """Deletes expired entries and unused logs. Also the feed's `TombstoneKeeper`."""
 

@@ -68,7 +68,7 @@ class _OAuthError(msgspec.Struct):
     error_description: str = ""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class IssuerClient:
     """Sends requests with the webhooks' treq client. All methods raise `IssuerFailed`."""
 

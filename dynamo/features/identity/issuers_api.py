@@ -138,7 +138,7 @@ class _Issuers(msgspec.Struct):
     issuers: list[_Issuer]
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class IssuersApi:
     registry: IssuerRegistry
     client: IssuerClient

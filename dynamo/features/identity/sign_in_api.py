@@ -94,7 +94,7 @@ class _SignInSessions(msgspec.Struct):
     sessions: list[_SignInSession]
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class SignInApi:
     identity: WebIdentityVerifier
     user_info: UserInfoReader

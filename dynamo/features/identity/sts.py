@@ -79,7 +79,7 @@ _S3_ERRORS = {
 """The errors that STS reports differently from S3, by their S3 code."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class SecurityTokenService:
     """Implements `dynamo.features.s3.hooks.StsHooks`. `gate` is None if access is open."""
 

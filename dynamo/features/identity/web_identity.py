@@ -41,7 +41,7 @@ from dynamo.text.phrases import render_names
 from dynamo.text.timestamps import timestamp
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class WebIdentityVerifier:
     registry: IssuerRegistry
     client: IssuerClient

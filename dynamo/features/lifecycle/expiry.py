@@ -58,7 +58,7 @@ from dynamo.runtime.outcomes import gather_results
 _Change = tuple[FileVersion, Action]
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class FileExpirer:
     coordinator: Coordinator
     day_ms: int

@@ -157,7 +157,7 @@ Action = Literal["hide", "delete"]
 """`hide` puts a delete marker on top of the current version. `delete` removes a version."""
 
 
-@attrs.define
+@attrs.define(repr=False)
 class FileExpiryEvaluator:
     """Evaluates the rules for one file. Call `review` per version, newest first, then `finish`.
 

@@ -87,7 +87,7 @@ class _ScanFailureStreak(NamedTuple):
     reason: str
 
 
-@attrs.define
+@attrs.define(repr=False)
 class _BucketScan:
     """The state of a running lifecycle scan of one bucket."""
 
@@ -117,7 +117,7 @@ class _BucketScan:
         return key == self.failing_key and self.failures >= FAILURES_MAX
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class LifecycleTask(Task):
     name = "lifecycle"
 

@@ -31,7 +31,7 @@ class _MergeDifferences(msgspec.Struct):
     differences: list[SettingDifference]
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class MergeConflictsApi:
     service: MergeConflictService
     coordinator: Coordinator

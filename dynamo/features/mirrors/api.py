@@ -146,7 +146,7 @@ class _VerifiedPage(msgspec.Struct):
     """The value to pass as `after` to get the next page, or null on the last page."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class MirrorsApi:
     mirrors: Mirrors
 

@@ -89,7 +89,7 @@ async def read_copy(
         yield response.body
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ContentComparer:
     """Compares source and target content byte by byte."""
 

@@ -92,7 +92,7 @@ def _has_mirrors(bucket: Bucket) -> bool:
     return any(mirror.is_enabled for mirror in mirrors_of(bucket.properties))
 
 
-@attrs.frozen
+@attrs.frozen(repr=False)
 class OfferReceiver:
     """Applies one batch of replicated versions and deletes to the local bucket."""
 

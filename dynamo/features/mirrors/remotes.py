@@ -32,7 +32,7 @@ def read_remotes(table: BucketTable) -> dict[str, Remote]:
     }
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class RemoteRegistry:
     buckets: BucketCoordinator
     sealing: SealingKeyring

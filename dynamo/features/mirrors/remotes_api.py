@@ -92,7 +92,7 @@ class _Remotes(msgspec.Struct):
     remotes: list[RemoteJson]
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class RemotesApi:
     mirrors: Mirrors
 

@@ -154,7 +154,7 @@ async def prepare_target(
     return capabilities
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class Replicator:
     """Copies and compares the files of a bucket for one of its mirrors."""
 

@@ -63,7 +63,7 @@ _MISSED = -1
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class MirrorSender:
     replicator: Replicator
     audit_at: float = -inf

@@ -36,7 +36,7 @@ REPLICATORS_MAX = 64
 """Size of the replicator cache, which lets replication and verification share a rate limit."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class Mirrors:
     """The `TargetKind` that replicates buckets to remote stores."""
 

@@ -72,7 +72,7 @@ class SourceVersion:
     """The source bucket's id in the metadata of target copies."""
 
 
-@attrs.frozen
+@attrs.frozen(repr=False)
 class SourceBucketReader:
     coordinator: Coordinator
     bucket: Bucket

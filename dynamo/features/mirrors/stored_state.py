@@ -31,7 +31,7 @@ _WRITE_OPTIONS = RequestOptions(w="quorum", quorum="sloppy")
 T = TypeVar("T")
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class MirrorStateStore:
     """The persistent state of one mirror. Methods propagate `Coordinator` errors."""
 

@@ -88,7 +88,7 @@ class _PendingResend(NamedTuple):
     """True to overwrite the target's version even if it appears identical."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ClusterSyncBatch:
     """Replicates or compares one batch of files using the native protocol."""
 

@@ -94,7 +94,7 @@ SyncOutcome = tuple[Mismatch | None, bool]
 """The mismatch found, and whether synchronization is finished."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class S3SyncBatch:
     """Replicates or compares one batch of files using plain S3 requests."""
 

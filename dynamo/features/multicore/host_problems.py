@@ -64,7 +64,7 @@ STALE_S = 10.0
 """Age at which the other processes' cached problems are discarded."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class HostProblemCollector:
     """The problems of all processes of this host, the worst first."""
 

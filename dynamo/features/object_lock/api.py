@@ -84,7 +84,7 @@ class _VersionLegalHold(msgspec.Struct):
     legal_hold: bool
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class FileLocksApi:
     coordinator: Coordinator
 

@@ -32,7 +32,7 @@ class _RebuildPause(msgspec.Struct):
     """Null if there is none."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class RebuildApi:
     coordinator: Coordinator
 

@@ -75,7 +75,7 @@ class _RestoredJson(msgspec.Struct):
     """Days until a lifecycle rule may expire the versions that this restore made noncurrent."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class RestoreApi:
     coordinator: Coordinator
     day_s: float

@@ -47,7 +47,7 @@ class Remark(msgspec.Struct, frozen=True):
     detail: str
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class RestoreMetadataBuilder:
     """Builds the mutable metadata for a restored copy of the version `old_version`.
 

@@ -80,7 +80,7 @@ class RestoredFile(msgspec.Struct):
     remarks: list[Remark] = []
 
 
-@attrs.define(eq=False, kw_only=True)
+@attrs.define(eq=False, repr=False, kw_only=True)
 class Restorer:
     coordinator: Coordinator
     request: Request

@@ -89,7 +89,7 @@ class _FileStates(msgspec.Struct):
     states: list[FileState]
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ScrubApi:
     kernel: Kernel
 

@@ -36,7 +36,7 @@ def handle_slice(
     )
 
 
-@attrs.define(eq=False, slots=False)
+@attrs.define(eq=False, repr=False, slots=False)
 class _SliceScrubber:
     kernel: Kernel
     codes: ErasureCodingService

@@ -67,7 +67,7 @@ class _ClusterAuthorityJson(msgspec.Struct):
     """The CA certificates (PEM) of secrets/ca.pem, or "" if this node generates no certificate."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class SecretApi:
     changes: SecretRotator
     cluster: str

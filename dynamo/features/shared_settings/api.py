@@ -26,7 +26,7 @@ class _SharedSettings(msgspec.Struct):
     """The names of the settings that contain secrets, or refer to files."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class SharedSettingsApi:
     exchange: SettingsExchange
 

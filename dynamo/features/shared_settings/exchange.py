@@ -41,7 +41,7 @@ class _FetchedReport:
     fetched_at: float
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class SettingsExchange:
     """Holds the reports of the other hosts, which their primary processes supply."""
 

@@ -33,7 +33,7 @@ _NORMAL_FORMS: dict[str, Callable[[str], str]] = {
 }
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class SettingsReporter:
     """Builds this member's report."""
 

@@ -39,7 +39,7 @@ class _ReleasedHold(msgspec.Struct):
     """False if there was no hold, or it had expired."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class SnapshotHoldApi:
     service: SnapshotHoldService
 

@@ -44,7 +44,7 @@ class _TraceJson(msgspec.Struct):
     silent: list[SilentNode]
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class TraceApi:
     coordinator: Coordinator
 

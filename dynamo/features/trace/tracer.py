@@ -32,7 +32,7 @@ _CompletedTrace = tuple[float, TracedRequest]
 """(completion time on the reactor's clock, request)."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class Tracer:
     name: str
     env: Environment

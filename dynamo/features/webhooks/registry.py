@@ -41,7 +41,7 @@ class AllowedWebhook(NamedTuple):
 _webhook_decoder = msgspec.msgpack.Decoder(StoredWebhook)
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class WebhookRegistry:
     configured: Mapping[str, Webhook]
     """Webhooks from the node's configuration. They override stored ones of the same name."""

@@ -72,7 +72,7 @@ class _RulesJson(msgspec.Struct):
     """The names of the webhooks that the bucket may use."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class WebhookRulesApi:
     registry: WebhookRegistry
     coordinator: Coordinator

@@ -76,7 +76,7 @@ class _WebhooksJson(msgspec.Struct):
     webhooks: list[WebhookJson]
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class WebhooksApi:
     registry: WebhookRegistry
     coordinator: Coordinator

@@ -59,7 +59,7 @@ class _ZipLink(msgspec.Struct):
     """The path and query to submit the form to. Valid for five minutes."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ZipsApi:
     coordinator: Coordinator
     _active_downloads: int = 0

@@ -16,7 +16,7 @@ IN_MEMORY_MAX = 8
 """Maximum blocks held in memory when the spool is full."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class SpooledBytes:
     """An append-only buffer that spills to the node's spool. Call `free` when done."""
 

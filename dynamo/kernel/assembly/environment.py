@@ -20,7 +20,7 @@ from dynamo.runtime.process_limits import OPEN_FILES
 from dynamo.runtime.worker_threads import Executor, run_inline
 
 
-@attrs.define(kw_only=True, eq=False)
+@attrs.define(kw_only=True, eq=False, repr=False)
 class Environment:
     """The clocks, random sources, disk, journal and metrics of one node."""
 

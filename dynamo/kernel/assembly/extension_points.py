@@ -16,7 +16,7 @@ from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.peers.message_table import KERNEL_MESSAGES, MessageDecoderTable
 
 
-@attrs.frozen(kw_only=True)
+@attrs.frozen(kw_only=True, repr=False)
 class ExtensionPoints:
     """The hooks that features install in the kernel (`dynamo.node.features`). All are optional."""
 

@@ -21,7 +21,7 @@ class PartitionState(Protocol):
         """Fetch the state of this node's partitions from these members. Return errors by member."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class StateCopyTracker:
     """Tracks from which members `PartitionState` was copied during one recovery or ring change."""
 

@@ -48,7 +48,7 @@ State = Literal["running", "idle", "paused"]
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ScheduledTask:
     """The state of a task in the runner."""
 

@@ -34,7 +34,7 @@ class OtherAttemptStored(Exception):
         self.responses = responses
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class RetryDeduplicator:
     """Finds the earlier attempt of a retried write, and reconstructs its result."""
 

@@ -19,7 +19,7 @@ RENEWAL_S = 60.0
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class DotIssuer:
     """Issues dots for versions that their coordinators create and replicate."""
 

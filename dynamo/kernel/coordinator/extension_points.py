@@ -180,7 +180,7 @@ class ErasureCodedReader(Protocol):
         """
 
 
-@attrs.frozen(kw_only=True)
+@attrs.frozen(kw_only=True, repr=False)
 class CoordinatorExtensions:
     """The feature implementations injected into a `Coordinator`. All are optional."""
 

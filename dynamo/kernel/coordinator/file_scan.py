@@ -26,7 +26,7 @@ REPLY_TIMEOUT_S = 0.5
 """The wait for a dead range. Without all replies, the scan merges the records one by one."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class FileScan:
     """A merged scan of one file that may omit deleted versions."""
 

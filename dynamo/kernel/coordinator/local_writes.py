@@ -37,7 +37,7 @@ class DiskStalled(StorageFault):
         super().__init__(reason)
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class LocalWrite:
     """A write that is committed locally, with a local dot, before it is replicated."""
 
@@ -54,7 +54,7 @@ class LocalWrite:
     has_failed_over: bool = False
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class LocalWrites:
     """Tracks the client writes whose local commits are pending."""
 

@@ -54,7 +54,7 @@ class ScanObserver(Protocol):
         """Raise an exception if the scan should restart instead of sending a further request."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class MergedScan:
     """The scans of several nodes, merged key by key."""
 

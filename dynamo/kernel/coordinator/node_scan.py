@@ -56,7 +56,7 @@ def count_through(entries: Entries, last_key: bytes) -> int:
     return bisect_right(entries, last_key, key=_KEY)
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class NodeScan:
     """The keys of one node in order, fetched as they are needed."""
 

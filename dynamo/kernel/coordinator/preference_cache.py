@@ -10,7 +10,7 @@ from dynamo.kernel.ring.preference_list import PreferenceList, make_preference_l
 from dynamo.kernel.ring.ring import Ring
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class PreferenceCache:
     """Preference lists by partition, invalidated when `view.revision` changes."""
 

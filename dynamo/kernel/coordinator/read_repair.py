@@ -24,7 +24,7 @@ REPAIRS_MAX = 64
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ReadRepair:
     """Repairs stale replicas in the background after a read."""
 

@@ -53,7 +53,7 @@ class ReplicaResponses(msgspec.Struct, frozen=True):
     """True if all responding replicas have the same versions."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ReadCoordinator:
     replication: ReplicationContext
 

@@ -47,7 +47,7 @@ class LaggingHosts(NamedTuple):
 NO_LAG = LaggingHosts((), ())
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class LagTracker:
     """Collects the evidence of lag that this node has without asking for it."""
 

@@ -55,7 +55,7 @@ FALLBACK_AFTER_S = 0.3
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ReplicationContext:
     """The node components shared by all quorum reads and writes."""
 

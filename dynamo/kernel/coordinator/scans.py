@@ -54,7 +54,7 @@ class _BacklogFound(Exception):
     """Raised if a scan should restart, because it can do without a host with many stale records."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class _NodeChoice:
     """Reconsiders the nodes of one attempt of a scan as it finds stale records."""
 
@@ -84,7 +84,7 @@ class _NodeChoice:
             raise _BacklogFound
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class Scanner:
     """Chooses the nodes for a bucket scan, and restarts the scan when one fails or lags."""
 

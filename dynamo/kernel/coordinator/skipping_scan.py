@@ -37,7 +37,7 @@ DELETED_FILES = (DeadRule.MARKER_ON_TOP, DeadRule.ONLY_MARKERS, DeadRule.TOMBSTO
 """The rules for a listing of current versions. The last is the only one that can end mid-file."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class DeadKeySkippingScan:
     """A merged scan that may omit keys which are dead by one of `rules`."""
 

@@ -17,7 +17,7 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.record import Context, Version
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class VersionImport:
     """A context manager for one version: `receive` its content, then `commit` it.
 

@@ -30,7 +30,7 @@ SETTLED_MS = 60_000
 Rebalancing does that instead."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class MajorityWriteBack:
     """Ensures that a majority of owners stores the record that a request has read."""
 

@@ -52,7 +52,7 @@ FEW_WRITES = 4
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class WriteCoordinator:
     """Starts each client write as a `QuorumWrite`, and holds the components that they share."""
 
@@ -95,7 +95,7 @@ class WriteCoordinator:
             replication.in_flight.leave(epoch)
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class QuorumWrite:
     """The state and the steps of one write or delete."""
 

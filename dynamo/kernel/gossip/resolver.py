@@ -44,7 +44,7 @@ def format_address(ip: str, port: int) -> str:
 
 
 @implementer(IResolutionReceiver)
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class _AddressCollector:
     """The receiver of one lookup. It calls `on_complete` with all IP addresses found."""
 
@@ -76,7 +76,7 @@ def resolve_host(
         on_complete([])
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class _CacheEntry:
     resolved: HostPort | None = None
     """The last successful result, which stays in use while lookups fail."""

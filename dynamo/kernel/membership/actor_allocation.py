@@ -28,7 +28,7 @@ NOT_STORED = "This node cannot store its actor id, so it is not ready; retrying:
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ActorAllocator:
     """Allocates this node's actor id and records those of the other members."""
 

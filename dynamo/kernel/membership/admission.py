@@ -32,7 +32,7 @@ NO_TESTIMONY = Testimony()
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class PeerAdmission:
     """Compares this node's standing with those of its peers."""
 

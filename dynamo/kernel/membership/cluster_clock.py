@@ -21,7 +21,7 @@ RECOMPUTE_S = 5.0
 """Interval between recomputations of the clock correction."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class AgreedClock:
     """A callable that returns Unix time, corrected to agree with a majority of hosts.
 

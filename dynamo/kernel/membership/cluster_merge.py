@@ -50,7 +50,7 @@ NAMES_LOGGED_MAX = 20
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ClusterMerger:
     """This node's part in the merge of two clusters."""
 

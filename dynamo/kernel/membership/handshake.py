@@ -76,7 +76,7 @@ class HandshakeListener(Protocol):
         """Notify a member over UDP that its TCP port is unreachable."""
 
 
-@attrs.define(eq=False, slots=False)
+@attrs.define(eq=False, repr=False, slots=False)
 class Handshakes:
     """Schedules and runs this node's handshakes with all members."""
 

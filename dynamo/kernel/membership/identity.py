@@ -33,7 +33,7 @@ from dynamo.kernel.wire.traffic import TrafficReport
 from dynamo.runtime.node_reactor import INodeReactor
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class NodeIdentity:
     """Builds this node's gossip record, message headers and `NodeInfo` from its components."""
 

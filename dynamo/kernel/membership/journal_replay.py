@@ -33,7 +33,7 @@ SETS_ASIDE = (
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class PeerJournal:
     """The journal of another member."""
 
@@ -93,7 +93,7 @@ async def find_journals(
     return JournalSearch(journals, [name for name in members if name not in replies])
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class JournalReplay:
     """Frees the versions that the missed rounds prove deleted, and copies those rounds.
 

@@ -29,7 +29,7 @@ REACHABLE_S = 5.0
 """Seconds after its last datagram or response for which a member counts as reachable."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class LocalHealth:
     """This node's staleness and reachability, as reported by the other members."""
 

@@ -28,7 +28,7 @@ RETURN_S = 3.0
 """How long a possibly restarted member receives requests before gossip must confirm it is up."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class PeerState:
     """Everything this node knows about one other member."""
 

@@ -45,7 +45,7 @@ class RelocationHost(Protocol):
         """Contact the seeds and the remembered members."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class RelocationGuard:
     """Decides when a starting node may gossip."""
 

@@ -52,7 +52,7 @@ NOT_STORED = "The new actor epoch cannot be stored. This node tries again: {why}
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class RollbackDetector:
     """The disk rollback check for one process start."""
 

@@ -21,7 +21,7 @@ from dynamo.kernel.membership.peer_table import Dialer
 from dynamo.kernel.peers.peer_link import SECRET_MISMATCH, SECRET_NOT_PROVEN
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class TcpFallback:
     """Gossip probes and push-pull over HTTP, which work even if UDP is blocked."""
 

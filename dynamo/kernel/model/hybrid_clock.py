@@ -20,7 +20,7 @@ DRIFT_MS_MAX = 60_000
 """Maximum tolerated clock skew of a remote timestamp."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class HybridClock:
     """The clock of one node. The caller passes the wall clock time to each call."""
 
@@ -42,7 +42,7 @@ class HybridClock:
             self.last = stamp
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class StampClock:
     """The hybrid clock of a node together with its wall clock."""
 

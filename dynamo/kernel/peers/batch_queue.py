@@ -64,7 +64,7 @@ Batch = dict[Deferred[PeerReply], AnyRequest]
 """The requests of a batch in order, keyed by the Deferred for each reply."""
 
 
-@attrs.define(eq=False, slots=False)
+@attrs.define(eq=False, repr=False, slots=False)
 class BatchQueue:
     """Batches the requests of one class, such as reads, to one peer.
 

@@ -28,7 +28,7 @@ class _QueuedChunk(NamedTuple):
     status: Deferred[int]
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ChunkQueue:
     """The chunks to send to one peer at the end of the current reactor iteration."""
 

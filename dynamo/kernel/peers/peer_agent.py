@@ -118,7 +118,7 @@ class PeerResponse:
         """Do nothing: peers never redirect."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class _PeerPoolEntry:
     """The endpoint of one peer address and its idle connections."""
 

@@ -78,7 +78,7 @@ def _to_body_producer(data: Any) -> InMemoryBody:
     return data if isinstance(data, InMemoryBody) else InMemoryBody(data)
 
 
-@attrs.frozen(kw_only=True)
+@attrs.frozen(kw_only=True, repr=False)
 class PeerClient:
     """The HTTP client, settings and state shared by all of a node's `RemoteReplica`s."""
 

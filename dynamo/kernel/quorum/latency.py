@@ -29,7 +29,7 @@ RequestSample = tuple[float, float]
 """The time at which a request was sent, and its cost."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class PeerLatency:
     round_trip: MinRttEstimator = attrs.field(factory=MinRttEstimator)
     responded_at: float = -inf

@@ -16,7 +16,7 @@ INTERVAL_MAX_S = 1.0
 """Even over the budget, a request notices within this time that it is no longer blocked."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class RetryBudget:
     """Divides `RETRIES_PER_S` among the requests that wait for a retry."""
 

@@ -18,7 +18,7 @@ SPREAD_MAX = 2.0
 """A period is congested if its mean response time exceeds this multiple of its minimum."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class MinRttEstimator:
     """The minimum response time of one peer since the start of the last uncongested period."""
 

@@ -42,7 +42,7 @@ RETRYING = "{names}, which will be retried shortly"
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class DiskRecovery(Task):
     name = "refill"
     busy_s = 0.001

@@ -47,7 +47,7 @@ BLOCKED_MAX = 1000
 RETRY_S = 5.0
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class DrainScan:
     """One scan of the records of a member that is not in the pending ring."""
 

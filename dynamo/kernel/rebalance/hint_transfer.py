@@ -33,7 +33,7 @@ RETRY_S = 5.0
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class HintTransfer:
     context: RepairContext
     gate: HandoverGate

@@ -23,7 +23,7 @@ from dynamo.kernel.storage.state.standing_store import PurgeStandingStore
 from dynamo.runtime.outcomes import gather_results
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class JournalInheritance:
     """Compares this member's journal with that of each other member, once."""
 

@@ -51,7 +51,7 @@ _DECISIONS = {KEEP_RECORDS: RecordVerdict.UNVERIFIED, SET_ASIDE_RECORDS: RecordV
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class OutdatedNodeRecovery:
     """Reviews this node's records whenever it turns out to be outdated."""
 

@@ -52,7 +52,7 @@ START_MESSAGE = "The ring is changing. Copying {left} partitions from other memb
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class OwnershipTransfer(Task):
     name = "transfer"
     idle_s = 1.0

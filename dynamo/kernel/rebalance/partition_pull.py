@@ -78,7 +78,7 @@ DISK_FULL_MESSAGE = (
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class PartitionPuller:
     """Copies the missing data of all partitions in `state`. `clock` is monotonic."""
 

@@ -47,7 +47,7 @@ class PullScheduler(Protocol):
         """Fetch a chunk unless it is intact locally. Return the number of bytes copied."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class PartitionPull(PartitionSync):
     """A partition that is being copied from `peer`."""
 

@@ -47,7 +47,7 @@ class RecordVerdict(Enum):
     """An owner that is up did not respond, or still expects writes from a third member."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class RecordReviewer:
     """Compares local records with those of their keys' other owners."""
 

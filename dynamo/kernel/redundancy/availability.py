@@ -44,7 +44,7 @@ class BucketSettings(NamedTuple):
     is_used_through_s3: bool = False
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class AvailabilityCache:
     """Computes the availability again when the members' health, the ring or a bucket changes."""
 

@@ -36,7 +36,7 @@ Partitions = dict[int, tuple[int, ...]]
 """Partitions by replication factor."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class MissedWriteScan(PartitionSync):
     """Scans a partition for writes that only `peer` has, pausing at each until it is repaired."""
 
@@ -80,7 +80,7 @@ class MissedWriteScan(PartitionSync):
         )
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ReplicaComparisonTracker:
     """Tracks which of this member's partitions have been verified in the current epoch."""
 

@@ -94,7 +94,7 @@ def _scan_fragments(view: View, bucket_id: bytes, start: bytes) -> _Rows:
             yield row, [ReferencedFile(file, fragment.own_chunks)], len(fragment.chunks)
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class LocalShardInspector:
     """Inspects the local replicas and fragments of files. Checks chunks for existence only."""
 

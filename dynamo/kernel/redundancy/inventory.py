@@ -53,7 +53,7 @@ COOLDOWN_FACTOR = 3
 """Cooldown before a slow scan is repeated for a report, as a multiple of its duration."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class InventoryPass:
     """The progress and results of one inventory scan."""
 
@@ -85,7 +85,7 @@ class InventoryPass:
     lost: dict[bytes, LostFiles] = attrs.field(factory=dict)
 
 
-@attrs.define(eq=False, slots=False)
+@attrs.define(eq=False, repr=False, slots=False)
 class Inventory(Task):
     """The background task that rescans when the disk or the placement changes."""
 

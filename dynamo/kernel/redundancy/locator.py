@@ -36,7 +36,7 @@ def list_members(view: ClusterView) -> list[str]:
     return sorted({member.name for ring in rings for member in ring.members})
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ShardLocator:
     """Sends and serves `InspectFiles` requests. `boot` is this process's boot id."""
 

@@ -18,7 +18,7 @@ EXPIRY_S = 8 * 86400.0
 """How long a request counts. A weekly job renews it in time."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class S3UsageTracker:
     """The time of each bucket's last S3 request, on any member."""
 

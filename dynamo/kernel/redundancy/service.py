@@ -57,7 +57,7 @@ class MemberHealthProvider:
         return SpeedReport()
 
 
-@attrs.define(eq=False, slots=False)
+@attrs.define(eq=False, repr=False, slots=False)
 class RedundancyService:
     """The service that reports on the cluster's redundancy."""
 

@@ -51,7 +51,7 @@ Batch = tuple[int, list[int]]
 """A replication factor and the partitions to compare for it."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class PeerSchedule:
     """The anti-entropy schedule for one peer, in monotonic seconds."""
 
@@ -72,7 +72,7 @@ class PeerSchedule:
             self.retry_at = now + RETRY_S
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class AntiEntropy(Task):
     name = "antientropy"
     busy_s = 0.001

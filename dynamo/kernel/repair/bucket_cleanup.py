@@ -44,7 +44,7 @@ class DeletedBucket(NamedTuple):
         return not self.generation
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class PurgedBucketCleaner(Task):
     """Deletes the records of purged buckets, a few hundred per step.
 

@@ -27,7 +27,7 @@ BATCH = 64
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class RetainedBucketPurger:
     """The part of `PurgedBucketCleaner` that ends the retention of deleted buckets."""
 

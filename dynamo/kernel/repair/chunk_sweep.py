@@ -76,7 +76,7 @@ def _without_set_aside(records: RecordStore, digests: list[bytes]) -> list[bytes
     return [digest for digest in digests if not set_aside.has_chunk(view, digest)]
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class OrphanChunkSweeper(Task):
     """The background task that removes orphaned chunks, and corrects the saved byte counts.
 

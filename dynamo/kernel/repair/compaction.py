@@ -41,7 +41,7 @@ RUNS_PACKED = 4
 """Maximum page runs rewritten per step: a few milliseconds on the commit thread."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class Compaction(Task):
     name = "packing"
     idle_s = 60.0

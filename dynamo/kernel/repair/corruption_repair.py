@@ -71,7 +71,7 @@ class ChunkRebuilder(Protocol):
         """Schedule the repair of a corrupt fragment row."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class CorruptionRepair(Task):
     name = "mending"
     idle_s = 5.0

@@ -11,7 +11,7 @@ FLUSH_THRESHOLD = 8192
 """Logged index changes that trigger a flush on a busy node. They take at most about 3 MB."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class IndexMaintenance(Task):
     """Prepares the Merkle trees, then flushes the key index, then steps the `VersionedFileCounter`.
 

@@ -47,7 +47,7 @@ def pages_in_half_of_memory() -> int:
     return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // PAGE_BYTES // 2
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class IndexCacheWarmer(Task):
     """Touches index pages. At most `loaded_max` pages are preloaded after a start."""
 

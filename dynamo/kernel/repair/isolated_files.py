@@ -42,7 +42,7 @@ class FragmentSource(Protocol):
         """Return a function that fetches a record's chunks from its replicas or fragments."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class IsolatedFiles:
     view: ClusterView
     records: RecordStore

@@ -38,7 +38,7 @@ SETTLE_S = 1.0
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class RepairCounters:
     """The work that anti-entropy has done since the node started."""
 
@@ -55,7 +55,7 @@ class RepairCounters:
     """Keys that were repaired, on either node."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class RepairContext:
     """The node components shared by anti-entropy and rebalancing."""
 
@@ -96,7 +96,7 @@ class RepairContext:
         return reply
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class PartitionSync:
     """The repair of one partition that differs between this node and `peer`."""
 

@@ -62,7 +62,7 @@ class PurgeResult(NamedTuple):
     """Each member's reply in the purge phase, with this node's last."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class PurgeRounds:
     """Leads purge rounds with all members."""
 

@@ -81,7 +81,7 @@ START = ScrubPosition()
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class Scrubber(Task):
     name = "scrub"
     idle_s = 1.0

@@ -32,7 +32,7 @@ GRACE_S = 60.0
 _ENCODING = struct.Struct(">dd?")
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ScrubSchedule:
     """The scrub schedule of one disk. `interval` and `rate_max` are None unless configured."""
 

@@ -66,7 +66,7 @@ class TombstoneKeeper(Protocol):
         """Return True if the tombstone must not be purged yet. Called on the primary owner."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class TombstoneCollector(Task):
     name = "tombstones"
     idle_s = 2.0

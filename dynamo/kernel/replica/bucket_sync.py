@@ -80,7 +80,7 @@ def _is_listable(view: View, prefix: str) -> bool:
     return len(prefix) >= BY_NAME.depth or BY_NAME.read_sum(view, prefix).items <= RANGE_STATES_MAX
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class BucketSync:
     """One exchange of bucket states with a member. Its methods raise `DynamoError`."""
 

@@ -35,7 +35,7 @@ SUSPECTS_MAX = 3
 """The limit on recently freed chunks whose existence is checked when a download starts."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ChunkLeaseHandler:
     """The handler of `ChunksKeep` requests. `clock` is monotonic."""
 

@@ -33,7 +33,7 @@ FILE_RECORDS_MAX = 16
 """Records that are read of one file. If they do not prove it dead, it ends the range."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class DeadRangeSearch:
     """The handler of `FindDeadRange` requests."""
 

@@ -28,7 +28,7 @@ class HintReports(Protocol):
         """Return the hints for this node by running holder, and 0 for one that has yet to tell."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class IncomingBacklog:
     _reports: HintReports
     _clock: IReactorTime

@@ -40,7 +40,7 @@ Replies = list[PeerReply] | Deferred[list[PeerReply]]
 """The responses to a batch in request order, directly or as a Deferred."""
 
 
-@attrs.define(eq=False, slots=False)
+@attrs.define(eq=False, repr=False, slots=False)
 class LocalReplica:
     """This node's storage, behind the same interface as a remote replica."""
 

@@ -14,7 +14,7 @@ from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class RereplicationTracker:
     """The buckets whose files this node may still lack (`BucketTable.previous_copies`)."""
 

@@ -21,7 +21,7 @@ LIVE_SHARE = 0.97
 """The share of undecoded rows that counts toward the page. The rest makes up for tombstones."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class PagePredictor:
     """Predicts a page in an unversioned bucket."""
 
@@ -88,7 +88,7 @@ class PagePredictor:
         return folder
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class VersionedPagePredictor(PagePredictor):
     """Predicts a page in a versioned bucket.
 

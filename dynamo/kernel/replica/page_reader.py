@@ -35,7 +35,7 @@ ROWS_AT_ONCE = 64
 row probably begins another."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class PageReader:
     """The state of one `Scan`. It may run in any one thread."""
 

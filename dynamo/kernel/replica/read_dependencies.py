@@ -28,7 +28,7 @@ from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.state.node_state import NodeState
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ReadDependencies:
     """Computes the members that must confirm this node's reads and scans."""
 

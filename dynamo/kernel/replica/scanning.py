@@ -27,7 +27,7 @@ LOAD_S = 0.5
 """The time limit for preloading a scan in a reader thread."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ScanResponder:
     """The handler of `Scan` requests."""
 

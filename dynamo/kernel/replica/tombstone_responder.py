@@ -45,7 +45,7 @@ def ring_id(view: ClusterView) -> str:
     return f"{view.ring.version}/{view.layout.version}"
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class TombstonePurgeResponder:
     """Handles the requests of the tombstone purge protocol."""
 

@@ -39,7 +39,7 @@ PULL_BYTES = 512 * 1024
 """The size at which a pull response is cut off."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class MerkleTreeResponder:
     """The handlers of requests about this node's Merkle trees."""
 

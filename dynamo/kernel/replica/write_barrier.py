@@ -24,7 +24,7 @@ times."""
 POLL_S = 0.05
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class LayoutWriteBarrier:
     """A barrier for writes that were coordinated without knowledge of the pending ring."""
 

@@ -62,7 +62,7 @@ class IncomingStateFilter(Protocol):
         """Return the state to merge into `local`: `incoming`, or one that outranks it."""
 
 
-@attrs.define
+@attrs.define(repr=False)
 class BucketTable:
     """All known bucket states, including deleted buckets and replicated entries
     (`ENTRY_PREFIX`)."""

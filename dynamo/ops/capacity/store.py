@@ -49,7 +49,7 @@ def usable_bytes(space: DiskSpace) -> int:
     return min(free_bytes, space.inodes_free * min(bytes_per_inode, CHUNK_BYTES))
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class UsageHistoryStore:
     """One node's usage history. `wall_clock` returns Unix time."""
 

@@ -36,7 +36,7 @@ METERED_BUCKETS_MAX = 1000
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class CapacityMonitor:
     """One node's view of the cluster's capacity."""
 

@@ -211,7 +211,7 @@ class _PlanJson(msgspec.Struct):
     """If set, members that are down prevent this leave or removal. It includes the remedy."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class RingApi:
     """The routes `/v1/ring/plan`, `/v1/cluster/leave` and `/v1/cluster/remove`."""
 

@@ -56,7 +56,7 @@ def _hash_id(birth: int) -> str:
     return blake2b(b"%d" % birth, digest_size=8).hexdigest()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class RoutingApi:
     view: ClusterView
     coordinator: Coordinator

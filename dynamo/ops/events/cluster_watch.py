@@ -33,7 +33,7 @@ JITTER_S = 0.005
 encode = msgspec.json.encode
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ClusterStatePublisher:
     """The cluster state as last published to event streams."""
 

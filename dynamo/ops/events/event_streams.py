@@ -60,7 +60,7 @@ class TooManyStreams(Unavailable):
         )
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class _Stream:
     request: Request
     last_sent: int

@@ -50,7 +50,7 @@ _LAST_ID: ParameterTypes = {
 }
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class EventsApi:
     """The route `/v1/events`."""
 

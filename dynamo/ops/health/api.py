@@ -55,7 +55,7 @@ class ClusterHealthJson(msgspec.Struct):
     nodes: list[_NodeHealthJson]
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class HealthApi:
     """The cluster's verdict, for its route and for event streams."""
 

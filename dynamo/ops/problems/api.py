@@ -68,7 +68,7 @@ class HostProblemProvider(Protocol):
         """Return how many more nodes may fail, or None if that is unknown."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ProblemsApi:
     """The route `/v1/problems`."""
 

@@ -62,7 +62,7 @@ class ProblemSource(Protocol):
         """Return the present problems, without waiting."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class SelfCheck(MemberHealthProvider):
     kernel: Kernel
     examiner: HealthSnapshotter

@@ -11,7 +11,7 @@ from dynamo.ops.problems.examiner import CHECK_INTERVAL_S
 from dynamo.ops.problems.rules.task_rules import STALLED_S, is_stall_explained
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class TaskStallDetector:
     """Counts the self-checks during which a task failed or stayed in one step, without progress.
 

@@ -72,7 +72,7 @@ class _RedundancyJson(msgspec.Struct):
     by_partition: list[_PartitionRedundancyJson] | UnsetType = UNSET
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class RedundancyApi:
     """The route `/v1/redundancy`."""
 

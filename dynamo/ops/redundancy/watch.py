@@ -35,7 +35,7 @@ BUCKETS_MAX = 1000
 SURVEY_CHECK = "redundancy survey"
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class RedundancyMonitor:
     """Runs and caches the redundancy surveys of one process."""
 

@@ -38,7 +38,7 @@ CONNECTED_S = 5.0
 """A member counts as accepting connections for this long after it accepted one."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class SlownessMonitor:
     """Monitors this member's latency, and publishes it in `NodeIdentity.speed`."""
 

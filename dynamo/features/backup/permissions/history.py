@@ -86,7 +86,7 @@ def _infer_permissions(catalog: Catalog) -> Permissions:
     return Permissions(entries, buckets, requires_keys=any(key_id_of(e.name) for e in entries))
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class PermissionHistory:
     """The permissions of the snapshot being restored, and changes recorded by other snapshots."""
 

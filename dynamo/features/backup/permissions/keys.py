@@ -31,7 +31,7 @@ def secret_of(entry: EntryState, sealing_keys: Iterable[bytes]) -> str:
     )
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class KeyHistory:
     """The history of one access key id across all snapshots."""
 

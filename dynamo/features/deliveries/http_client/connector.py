@@ -29,7 +29,7 @@ _Connect = Callable[[IProtocolFactory], Coroutine[Any, Any, Any]]
 """Opens a connection for a factory, and returns its protocol."""
 
 
-@attrs.frozen
+@attrs.frozen(repr=False)
 class TargetConnector:
     tcp: TcpConnector
     clock: IReactorTime

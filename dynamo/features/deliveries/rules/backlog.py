@@ -62,7 +62,7 @@ def file_backoff_s(attempts: int, size: int) -> float:
     return backoff(doublings, PAUSE_MAX_S * min(max(weight, 1), 6), max_s)
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class _PendingFeedPage:
     """The position after a feed page, and the number of the page's outstanding changes."""
 
@@ -71,7 +71,7 @@ class _PendingFeedPage:
     outstanding: int = 0
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class _SendQueue:
     pause_max_s: float
     """Maximum backoff while the target is up."""
@@ -90,7 +90,7 @@ class _SendQueue:
         return self.not_before if self.waiting and not is_probing else inf
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class _QueuedFile:
     change: Change
     lane: _SendQueue

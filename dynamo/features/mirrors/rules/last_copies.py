@@ -95,7 +95,7 @@ def add_blind_spot(spots: tuple[BlindSpot, ...], new_spot: BlindSpot) -> tuple[B
     return (*other_spots[: SPOTS_MAX - 1], new_spot)
 
 
-@attrs.frozen(kw_only=True)
+@attrs.frozen(kw_only=True, repr=False)
 class OverwriteGuard:
     """Decides whether a target copy may be replaced. Times use the source's clock by default."""
 

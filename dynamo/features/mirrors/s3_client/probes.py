@@ -53,7 +53,7 @@ class _ProbeUpload(NamedTuple):
     headers: Headers
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class TargetProber:
     """Probes one target bucket, and caches the results."""
 

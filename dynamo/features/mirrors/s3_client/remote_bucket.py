@@ -104,7 +104,7 @@ def piece_bytes(size: int) -> int:
 EMPTY_PAYLOAD = make_payload(b"")
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class RemoteBucketClient:
     """An S3 client for one bucket on a remote."""
 

@@ -35,7 +35,7 @@ def guess_region(url: TargetUrl, region: str) -> str:
     return match[1] if match and region == DEFAULT_REGION else region
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class S3RequestSigner:
     url: TargetUrl
     region: str

@@ -68,7 +68,7 @@ class _PendingUpload:
     """Number of 500 errors since the last successful part."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class Uploader:
     target: RemoteBucketClient
     probes: TargetProber = attrs.Factory(lambda self: TargetProber(self.target), takes_self=True)

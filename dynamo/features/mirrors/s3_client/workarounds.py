@@ -128,7 +128,7 @@ _WORKAROUNDS = (
 """All workarounds, lossless ones first."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class WorkaroundNegotiator:
     """Applies and caches the workarounds for one target bucket."""
 

@@ -34,7 +34,7 @@ class RequestTicket:
     """Requests in flight when this one started, including itself."""
 
 
-@attrs.define
+@attrs.define(repr=False)
 class AdaptiveConcurrencyLimit:
     maximum: int
     timeout_s: float

@@ -41,7 +41,7 @@ _LAST_S = 2**32 - 1
 """The range that fits both DOS and Unix timestamps: 1980 to 2106."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ZipEntry:
     """A file in a zip file, or a folder if its path ends with a slash."""
 

@@ -82,7 +82,7 @@ class ChunkTargets(NamedTuple):
     """Owners that are down. They join the upload if they return."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class _Chunk:
     digest: bytes
     data: bytes
@@ -92,7 +92,7 @@ class _Chunk:
     batched."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class _Target:
     replica: Replica
     window: SendWindow

@@ -46,7 +46,7 @@ from dynamo.kernel.model.record import RecordId, Version
 from dynamo.kernel.wire.peer_messages import ChunkListRead
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class FileContentService:
     """The part of a node that receives the contents of files, and streams them to clients."""
 

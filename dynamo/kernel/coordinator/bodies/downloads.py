@@ -133,7 +133,7 @@ class ChunkOrigin(Protocol):
         """Map each chunk that erasure coding has split to the digests of its tail chunks."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ReplicaChunkFetcher:
     """Fetches each chunk from the replica that is the best at that time."""
 

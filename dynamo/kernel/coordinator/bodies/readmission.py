@@ -17,7 +17,7 @@ ATTEMPTS_MAX = 16
 """Maximum number of times that one replica rejoins an upload."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ReadmissionSchedule:
     """The replicas that one upload has left behind."""
 

@@ -28,7 +28,7 @@ DELAY_MAX_S = 2.0
 """Lower and upper bound, in seconds, on the transfer time for which a send window is sized."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class SendWindow:
     """Limits the unacknowledged chunks that one upload may have in flight to one replica."""
 

@@ -113,7 +113,7 @@ class StoredBody:
         raise AssertionError("a stored body is not read again")
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class StreamedBody:
     """Adapts the download stream of a stored file to a `ByteSource`, for copying."""
 
@@ -135,7 +135,7 @@ class StreamedBody:
         return b"".join(pieces)
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class BodyReplicator:
     """Receives request bodies and replicates their chunks."""
 

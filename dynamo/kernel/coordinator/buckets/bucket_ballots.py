@@ -40,7 +40,7 @@ DeriveState = Callable[[Bucket, int], Awaitable[Bucket]]
 called repeatedly."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class BucketBallotRunner:
     """Runs ballots for bucket updates, and grants leases to other nodes."""
 

@@ -64,7 +64,7 @@ from dynamo.log import make_logger
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class BucketCoordinator:
     """Executes client operations on buckets."""
 

@@ -22,7 +22,7 @@ from dynamo.kernel.model.bucket import Bucket, BucketVote
 from dynamo.kernel.model.retention import revives_purged_data
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class BucketConsensus:
     """The Paxos proposer for purge and undelete. Acceptors only merge bucket states."""
 

@@ -54,7 +54,7 @@ FIRST_ATTEMPT_S = 0.5
 _BucketRequests = ScatterGather[str, BucketsReply]
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class BucketRegister:
     """Reads and writes bucket metadata across the cluster."""
 

@@ -61,7 +61,7 @@ class UsageBounds(NamedTuple):
     """The sum of the counters of all members that responded."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class BucketTotalsCollector:
     """Collects and sums the members' per-bucket counters."""
 

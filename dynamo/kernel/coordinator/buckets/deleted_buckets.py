@@ -30,7 +30,7 @@ class NoSuchDeletedBucket(CallersFault):
         )
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class DeletedBucketService:
     replicas: Replicas
 

@@ -43,7 +43,7 @@ MEASURED_CHUNKS_MAX = 256
 """Maximum number of chunk files that are opened per bucket."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class SpaceShortageDetector:
     records: RecordStore
     health: DiskHealthTracker

@@ -27,7 +27,7 @@ HEADER_BYTES = 2
 """Bytes by which the MessagePack array header may grow as updates are added."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class Disseminator:
     _local: MachineState
     _table: MemberTable

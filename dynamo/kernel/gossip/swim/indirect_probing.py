@@ -30,7 +30,7 @@ class RelayedProbe(NamedTuple):
     sender: str
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ProbeRelay:
     """The probes that this node relays for other members."""
 

@@ -60,7 +60,7 @@ class Challenge:
     """True if the challenge may fall back to TCP."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class MemberVerifier:
     """Holds untrusted member records until their subjects confirm them."""
 

@@ -54,7 +54,7 @@ def exchange_interval_scale(member_count: int) -> int:
     return max(1, (member_count - 1).bit_length() - 4)
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class Joiner:
     """Decides when and with whom to exchange full membership state."""
 

@@ -25,7 +25,7 @@ MEMBERS_MAX = 10_000
 """Maximum size of the member table. Further members are ignored."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class LivenessRules:
     """Applies gossip updates and probe results to the member table."""
 

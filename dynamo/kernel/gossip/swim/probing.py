@@ -58,7 +58,7 @@ class Probe:
     """True if the target's port refused a TCP connection."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class Prober:
     """Schedules this node's probes and handles their results."""
 

@@ -52,7 +52,7 @@ class PendingReminder:
         )
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ReminderSender:
     """Sends and retransmits missed-change notifications."""
 

@@ -90,7 +90,7 @@ class TimerHeap:
             self.set(key, deadline + seconds)
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class LocalHealthScore:
     """The local health score (Lifeguard §IV-A, LHA-Probe), from 0 (healthy) to `limit` - 1.
 
@@ -109,7 +109,7 @@ class LocalHealthScore:
         return seconds * (self.score + 1)
 
 
-@attrs.define
+@attrs.define(repr=False)
 class MachineState:
     """This node's record and timers, plus the time and effects of the current `SwimMachine`
     call."""

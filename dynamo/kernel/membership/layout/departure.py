@@ -16,7 +16,7 @@ from dynamo.kernel.wire.commit_watermarks import CommitWatermarkTracker
 from dynamo.text.phrases import format_names
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class DepartureCheck:
     """Watches the owners' data directories from this member's receipt, or its start, on."""
 

@@ -42,7 +42,7 @@ class ReadmissionApproval:
         return (self.layout, self.ready_members) == (layout, ready_members)
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class HostMembers:
     """Computes each host's desired ring members.
 

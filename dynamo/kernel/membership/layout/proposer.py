@@ -39,7 +39,7 @@ BACKOFF_S = 0.2
 """Base delay after a failed ballot. It grows with each further failure."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class Proposer:
     """Runs Paxos ballots for new layouts."""
 
@@ -113,7 +113,7 @@ class Proposer:
         return self.view.replica(name).call(op).addTimeout(TIMEOUT_S, self.clock)
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class BallotRound:
     """Runs the prepare and accept phases of one Paxos ballot."""
 

@@ -31,7 +31,7 @@ TIMEOUT_S = 5.0
 Action = Literal["leave", "remove", "cancel"]
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class HostRemovalService:
     layouts: LayoutService
     view: ClusterView

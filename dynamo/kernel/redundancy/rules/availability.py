@@ -70,7 +70,7 @@ Spares = list[tuple[int, Sequence[int]]]
 """Groups of partitions, each after the number of hosts that may fail."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class RingOutage:
     """The rings, and the members that cannot take part in requests."""
 

@@ -42,7 +42,7 @@ class HostDisk(msgspec.Struct, frozen=True, omit_defaults=True):
     """The current fault, worded to follow the disk's name ("is read-only"), or ""."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class HostDiskList:
     """The current disk list of this host. The disks feature may replace `entries` at any time."""
 

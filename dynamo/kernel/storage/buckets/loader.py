@@ -27,7 +27,7 @@ class StateCache(Protocol):
         """Update the memory for a committed state."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class TableLoader:
     """Reads the rows of a `BucketTable`, whose attributes of the same names it shares."""
 

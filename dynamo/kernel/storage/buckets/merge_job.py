@@ -58,7 +58,7 @@ class _StateChange(NamedTuple):
     new: Bucket
 
 
-@attrs.frozen
+@attrs.frozen(repr=False)
 class BucketMergeJob:
     """Merges `incoming`. The other arguments are those of the `BucketTable`."""
 

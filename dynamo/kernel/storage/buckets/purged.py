@@ -12,7 +12,7 @@ from dynamo.kernel.storage.buckets import index
 from dynamo.kernel.storage.disk.engine import Engine, View
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class PurgedBucketIndex:
     """The ids of purged buckets. The commit thread reads them while the reactor changes them."""
 

@@ -104,7 +104,7 @@ def check_directory(config: Settings, *, has_only_replicas: bool = False) -> Non
         opener.check_store()
 
 
-@attrs.define
+@attrs.define(repr=False)
 class _DirectoryOpener:
     """The checks and repairs of a data directory during one startup."""
 

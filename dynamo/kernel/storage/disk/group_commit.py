@@ -50,7 +50,7 @@ class CommitState(Enum):
     CLOSED = auto()
 
 
-@attrs.define(eq=False, slots=False)
+@attrs.define(eq=False, repr=False, slots=False)
 class GroupCommitter:
     """The single writer of an `Engine`.
 

@@ -30,7 +30,7 @@ def find_mapping(data: memoryview) -> range:
     return range(0)
 
 
-@attrs.define(eq=False, slots=False)
+@attrs.define(eq=False, repr=False, slots=False)
 class UncachedDeviceView:
     """Implements `Engine.view_device`. `cached_view` returns buffers in the `mapping` of `path`."""
 

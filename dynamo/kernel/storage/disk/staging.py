@@ -28,7 +28,7 @@ GROUP_CHUNKS = 64
 """The number of staged chunks that triggers a flush. It bounds the wait of their record."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class StagedChunk:
     """A completely written temporary file."""
 

@@ -17,7 +17,7 @@ SLOW_SYNC_S = 0.08
 """The sync latency above which a disk is suspected to be slow, even if it is a hard disk."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class SyncLatencyTracker:
     """Recent sync latencies of one directory. `seconds` is a monotonic clock. Thread-safe."""
 

@@ -50,7 +50,7 @@ class DownloadLease:
     """Time at which the reader expires if it is not renewed, in seconds."""
 
 
-@attrs.define
+@attrs.define(repr=False)
 class ChunkPinTracker:
     """The chunk pins of one process. Only `is_pinned` and `has_reader` are thread-safe."""
 

@@ -63,7 +63,7 @@ class CommitWatermarkStore:
             txn.put("meta", row, data)
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class CommitEffectAccumulator:
     """Accumulates the effects of one commit's jobs, on the commit thread.
 

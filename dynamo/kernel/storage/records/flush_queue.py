@@ -23,7 +23,7 @@ from dynamo.kernel.storage.disk.group_commit import QUEUE_MAX
 T = TypeVar("T")
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class ChunkFlushQueue:
     """The operations that wait for a flush, in order of arrival. They share one chunk thread."""
 

@@ -43,7 +43,7 @@ T = TypeVar("T")
 _decode_owned = RECORD_ROWS[RECORDS].decode_summary_or_row
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class PrefetchedRead:
     """A read whose record is loaded and whose body is being prefetched."""
 
@@ -85,7 +85,7 @@ class CorruptionListener(Protocol):
         """Count a newly detected corruption of a kind such as "record"."""
 
 
-@attrs.define
+@attrs.define(repr=False)
 class RecordReader:
     engine: Engine
 

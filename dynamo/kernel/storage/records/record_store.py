@@ -83,7 +83,7 @@ T = TypeVar("T")
 log = make_logger()
 
 
-@attrs.define
+@attrs.define(repr=False)
 class RecordStore(RecordReader):
     """One node's records, with their indexes, hints and chunk references."""
 

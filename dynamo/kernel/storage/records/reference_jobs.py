@@ -44,7 +44,7 @@ class JobSubmitter(Protocol):
     def __call__(self, work: Work[T], /, *, frees_space: bool) -> Deferred[T]: ...
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class BatchedReferenceCounter:
     """The pending lists of one node, and the jobs that count their chunks."""
 

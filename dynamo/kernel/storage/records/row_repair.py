@@ -113,7 +113,7 @@ def _reinstate_row(
     restore_row(txn, effects, table, bucket_id, key, stored, merged_record)
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class CorruptRowRepairer:
     records: RecordStore
 

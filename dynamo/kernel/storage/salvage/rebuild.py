@@ -99,7 +99,7 @@ class RebuildOutcome:
     """True if states of buckets and access keys may be missing or out of date."""
 
 
-@attrs.define
+@attrs.define(repr=False)
 class StoreRebuilder:
     """Salvages the corrupt `file` (None if it is missing) into the empty `engine`."""
 

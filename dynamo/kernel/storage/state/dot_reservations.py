@@ -30,7 +30,7 @@ class UnissuedDot(NotReady):
     """A causal context or record contains a dot of this node that the node never issued."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class DotReserver:
     """The dots that one node has reserved for other nodes' writes."""
 

@@ -38,7 +38,7 @@ OUT_ROW = b"out"
 """A `meta` key that exists once this node has left the ring."""
 
 
-@attrs.define
+@attrs.define(repr=False)
 class LayoutStore:
     """The current layout and this node's Paxos acceptor state."""
 

@@ -59,7 +59,7 @@ UNNUMBERED_RELEASES = (b"", *(b"0.%d." % minor for minor in range(7)))
 log = make_logger()
 
 
-@attrs.define
+@attrs.define(repr=False)
 class NodeState:
     """This node's identity, known members and recovery status."""
 

@@ -219,7 +219,7 @@ class DiskState:
     """Why the store cannot grow despite free disk space, or ""."""
 
 
-@attrs.frozen(kw_only=True)
+@attrs.frozen(kw_only=True, repr=False)
 class HealthSnapshot:
     """The state of a node (host) and its peers at one point in time."""
 
