@@ -1,7 +1,5 @@
 """The requests to list, read, resolve and discard a member's set-aside files."""
 
-from __future__ import annotations
-
 import msgspec
 
 from dynamo.kernel.storage.records.set_aside import SetAsideFile

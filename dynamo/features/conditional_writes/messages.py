@@ -1,7 +1,5 @@
 """The Paxos messages for conditional writes, handled by `acceptor`."""
 
-from __future__ import annotations
-
 from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.model.size_limits import estimate_record_size

@@ -1,7 +1,5 @@
 """Peer messages for reading the change feed, handled by `responder`."""
 
-from __future__ import annotations
-
 from dynamo.features.feed.rules.page import MemberNews
 from dynamo.features.feed.rules.position import Scope
 from dynamo.features.feed.rules.replica_states import FileCopy

@@ -1,7 +1,5 @@
 """The request to verify a slice of a member's disk, and its reply."""
 
-from __future__ import annotations
-
 import msgspec
 
 from dynamo.kernel.wire.message import PeerReply, PeerRequest, RequestLane

@@ -4,8 +4,6 @@ They are handled by `dynamo.kernel.membership.layout.service` and
 `dynamo.kernel.replica.tombstone_responder`.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from dynamo.kernel.model.purge_evidence import JournalCoverage, JournalRound

@@ -1,7 +1,5 @@
 """`NodeInfo`: the state that a node reports to its peers in a `hello` response."""
 
-from __future__ import annotations
-
 import msgspec
 
 from dynamo.errors import PeerProtocolError

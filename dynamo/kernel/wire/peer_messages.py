@@ -4,8 +4,6 @@
 attributes.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -1,7 +1,5 @@
 """The messages from which redundancy is computed (`dynamo.kernel.redundancy`)."""
 
-from __future__ import annotations
-
 import msgspec
 
 from dynamo.kernel.wire.message import PeerReply, PeerRequest, RequestLane

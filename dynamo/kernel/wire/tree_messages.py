@@ -3,8 +3,6 @@
 `dynamo.kernel.replica.tree_responder` handles them.
 """
 
-from __future__ import annotations
-
 from dynamo.kernel.wire.message import PeerReply, PeerRequest, RequestLane
 
 TREES = RequestLane(1)

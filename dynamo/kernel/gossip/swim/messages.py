@@ -4,8 +4,6 @@ A reply echoes the request's `number`. A node also acks a ping meant for another
 `origin` reveals who has the address. Any datagram may piggyback `updates`.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from dynamo.kernel.gossip.swim.member import MemberId, MemberRecord, Update
