@@ -8,7 +8,8 @@ Each route declares its requirement with `@describe(needs=...)`:
                Without a bucket in the path, a policy can deny it as `s3:ListAllMyBuckets`.
     "signer"   any access key; the handler authorizes the resources named in the body
     "identity" credentials are optional, but must be valid if sent
-    "form"     like "identity"; the handler authorizes the resources named in the form
+    "form"     like "identity"; the handler authorizes once it has read the form, or whatever
+               else decides the permission
     "greeting" credentials are optional, and invalid ones are ignored
     "nothing"  credentials are not checked
 

@@ -96,6 +96,12 @@ class RouteDescription:
 
     error_headers: Mapping[int, ParameterTypes] = MappingProxyType({})
 
+    required_query: Sequence[str] = ()
+    """The names in `query` without which the handler refuses a request."""
+
+    lists_one_folder: bool = False
+    """True for a listing that policies see with the delimiter `/`."""
+
     has_head: bool = False
     """True to document HEAD as a separate operation."""
 

@@ -51,6 +51,9 @@ from dynamo.features.feed.messages import FeedWake
 from dynamo.features.feed.reader import FeedReader
 from dynamo.features.feed.rules.subscriptions import has_feed_consumers
 from dynamo.features.feed.service import FeedComponents
+from dynamo.features.file_operations.copies_api import CopiesApi
+from dynamo.features.file_operations.uploads_api import UploadsApi
+from dynamo.features.file_operations.versions_api import VersionDeletionApi
 from dynamo.features.first_release.responder import FirstReleaseResponder
 from dynamo.features.first_release.service import FirstRelease
 from dynamo.features.identity.service import IdentityService
@@ -236,6 +239,9 @@ class FeatureServices:
         coordinator = self._kernel.coordinator
         view = self._kernel.cluster.view
         yield VersionsApi(coordinator).app
+        yield VersionDeletionApi(coordinator).app
+        yield UploadsApi(coordinator, self.encryption).app
+        yield CopiesApi(coordinator, self.encryption).app
         yield FileLocksApi(coordinator).app
         yield ChangesApi(self.changes).app
         yield DeliveriesApi(coordinator, self.deliveries).app

@@ -5,6 +5,7 @@ A write that includes the token replaces exactly the siblings that were read (Dy
 
 from __future__ import annotations
 
+from dynamo.http.request import Request
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ReadResult
 from dynamo.kernel.model.record import Context, Version
@@ -38,3 +39,11 @@ async def decode_context_token(
     """Decode a context token. Raise `BadRequest` if it is invalid or belongs to another file."""
     bucket = await coordinator.find_bucket(bucket_name)
     return coordinator.tokens.decode(token, bucket.bucket_id, key)
+
+
+async def read_context(
+    request: Request, coordinator: Coordinator, bucket: str, key: str
+) -> Context | None:
+    """Decode a request's `X-Dynamo-Context`, if it has one."""
+    token = request.header(b"x-dynamo-context")
+    return None if token is None else await decode_context_token(coordinator, token, bucket, key)

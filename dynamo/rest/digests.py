@@ -139,6 +139,10 @@ def with_digest_checks(
     """Wrap a body so that all digest headers are verified. Raise `BadRequest` if they conflict."""
     if _DIGEST_HEADERS.isdisjoint(fields):
         return body
+    return DigestVerifyingBody(body, read_digest_claims(fields), in_thread=in_thread)
+
+
+def read_digest_claims(fields: Mapping[bytes, bytes]) -> list[DigestClaim]:
     digests: dict[str, bytes] = {}
     for name, algorithm, is_hex in _PLAIN_DIGESTS:
         encoded = fields.get(name)
@@ -147,8 +151,7 @@ def with_digest_checks(
     for name in _DIGEST_LISTS:
         if name in fields:
             _read_digest_list(digests, name, fields[name].decode("latin-1"))
-    claims = [DigestClaim(name, digests[name], _mismatch_error) for name in sorted(digests)]
-    return DigestVerifyingBody(body, claims, in_thread=in_thread)
+    return [DigestClaim(name, digests[name], _mismatch_error) for name in sorted(digests)]
 
 
 def _signature_error(claim: DigestClaim, actual: bytes) -> BadRequest:

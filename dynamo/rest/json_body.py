@@ -15,7 +15,7 @@ from dynamo.errors import BadRequest
 from dynamo.http.browser_guard import require_json
 from dynamo.http.request import Request
 from dynamo.rest.parameters import read_query
-from dynamo.rest.write_headers import read_small_body, reject_unsupported_headers
+from dynamo.rest.write_headers import NO_HEADERS, read_small_body, reject_unsupported_headers
 from dynamo.text.decoding import decode_text, has_unexpanded_variable, parse_json
 from dynamo.text.values import (
     MalformedQuantity,
@@ -51,13 +51,15 @@ async def read_json(
     code: str = "bad_body",
     label: str = "body",
     query: Collection[str] = (),
+    headers: frozenset[bytes] = NO_HEADERS,
 ) -> T:
     """Decode the JSON body into the struct `body_type`. An empty body yields the defaults.
 
     Parameters not in `query` are rejected: an ignored `?cancel=true` would start a decommission.
+    So are significant headers not in `headers`.
     """
     read_query(request, query)
-    reject_unsupported_headers(request.head.fields)
+    reject_unsupported_headers(request.head.fields, headers)
     body = await read_small_body(request, bytes_max, label)
     request.access.confirm()
     if body:

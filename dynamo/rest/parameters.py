@@ -27,6 +27,7 @@ from dynamo.rest.bucket_properties import ReplicaCountParam
 
 TIMEOUT_SECONDS_MAX = 3600.0
 PARAMETERS_MAX = 32
+PAGE_MAX = 1000
 CONTENT_TYPE_CHARS_MAX = 255
 IDEMPOTENCY_KEY_CHARS_MAX = 255
 
@@ -75,6 +76,9 @@ WRITE_OPTIONS: ParameterTypes = {
     ),
 }
 PREFIX_PARAMETER: ParameterTypes = {"prefix": documented(str, "List only names with this prefix.")}
+NEXT_PAGE: ParameterTypes = {
+    "start_after": documented(str, "The `next` value of the previous page.")
+}
 PAGE_LIMIT: ParameterTypes = {
     "limit": documented(int, "Maximum number of entries per page, capped at 1000.", ge=1, lt=10**9)
 }
@@ -169,6 +173,19 @@ def parse_bounded_int(name: str, text: str, maximum: int) -> int:
     if _NUMBER.fullmatch(text) is None or not 1 <= int(text) <= maximum:
         raise _parameter_error(f"{name} must be a whole number from 1 to {maximum}.")
     return int(text)
+
+
+def read_flag(params: Mapping[str, str], name: str) -> bool:
+    """Parse a boolean parameter, which is false by default."""
+    text = params.get(name, "false")
+    if text not in ("true", "false"):
+        raise _parameter_error(f"{name} must be true or false.")
+    return text == "true"
+
+
+def read_page_limit(params: Mapping[str, str]) -> int:
+    """Parse the parameter that `PAGE_LIMIT` describes."""
+    return min(parse_bounded_int("limit", params.get("limit", str(PAGE_MAX)), 10**9), PAGE_MAX)
 
 
 def read_idempotent_attempt(request: Request, scope: bytes = b"") -> Attempt | None:

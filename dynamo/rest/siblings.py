@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing
 from hashlib import blake2b
 from typing import Any
@@ -11,6 +11,7 @@ from urllib.parse import quote
 import msgspec
 from werkzeug.http import parse_accept_header
 
+from dynamo.errors import NoSuchVersion
 from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, documented
 from dynamo.kernel.coordinator.coordinator import Coordinator
@@ -18,6 +19,7 @@ from dynamo.kernel.coordinator.requests import ReadResult
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.actors import node_of, short_names
 from dynamo.kernel.model.dates import date_ms_of
+from dynamo.kernel.model.formats.versions import PRIVATE_DOT
 from dynamo.kernel.model.names import encode_key, encode_segment
 from dynamo.kernel.model.record import Version
 from dynamo.rest.contexts import context_token
@@ -165,3 +167,11 @@ def _format_part_head(boundary: bytes, version: Version) -> bytes:
         *meta_headers(version),
     ]
     return b"--%b\r\n%b\r\n" % (boundary, b"".join(b"%b: %b\r\n" % header for header in headers))
+
+
+def find_sibling(siblings: Sequence[Version], sibling_id: str) -> Version:
+    """Return the sibling that a client names by its dot, or raise `NoSuchVersion`."""
+    for version in siblings:
+        if version.id == sibling_id and (len(siblings) > 1 or PRIVATE_DOT not in version.meta):
+            return version
+    raise NoSuchVersion(f"The file has no sibling {sibling_id!r}. It may have been replaced.")

@@ -63,7 +63,7 @@ _RESPONSE_HEADERS = frozenset(
 """Response headers, ignored because copy tools echo them in uploads."""
 _PLAIN_TRANSFER = (b"binary", b"8bit", b"7bit")
 
-_DIGEST_HEADERS = frozenset(
+DIGEST_HEADERS = frozenset(
     (
         b"content-md5",
         b"content-digest",
@@ -75,7 +75,7 @@ _DIGEST_HEADERS = frozenset(
         b"x-amz-checksum-type",
     )
 )
-SUPPORTED_ON_PART = frozenset((*STORED_HEADERS, *_DIGEST_HEADERS, META_PREFIX))
+SUPPORTED_ON_PART = frozenset((*STORED_HEADERS, *DIGEST_HEADERS, META_PREFIX))
 """Headers supported on the file part of a form."""
 SUPPORTED_ON_DELETE = frozenset((b"x-dynamo-context", b"if-match", b"if-none-match"))
 """Headers supported when deleting a file."""
@@ -97,11 +97,11 @@ CONTEXT_HEADERS: ParameterTypes = {
     ),
 }
 """OpenAPI descriptions of the `SUPPORTED_ON_DELETE` headers."""
-FILE_HEADERS: ParameterTypes = {
-    **{
-        name.decode(): documented(str, "Stored, and returned by a GET.")
-        for name in STORED_HEADERS.values()
-    },
+STORED_HEADER_TYPES: ParameterTypes = {
+    name.decode(): documented(str, "Stored, and returned by a GET.")
+    for name in STORED_HEADERS.values()
+}
+DIGEST_HEADER_TYPES: ParameterTypes = {
     "Content-MD5": documented(str, "The MD5 that the body must have, in base64."),
     "X-Dynamo-SHA256": documented(
         str, "The SHA-256 that the body must have, in hex.", pattern="^[0-9a-fA-F]{64}$"
@@ -110,6 +110,7 @@ FILE_HEADERS: ParameterTypes = {
         str, "`sha-256=:BASE64:` or `md5=:BASE64:` of the body (RFC 9530)."
     ),
 }
+FILE_HEADERS: ParameterTypes = {**STORED_HEADER_TYPES, **DIGEST_HEADER_TYPES}
 """OpenAPI descriptions of the common `SUPPORTED_ON_PART` headers."""
 
 _SIGNIFICANT_HEADER = re.compile(

@@ -177,7 +177,7 @@ def _authorize_route_action(
     is_file = "key" in variables and action != "list"
     arguments = read_rest_arguments(request, is_listing=action == "list")
     key = decode_key(variables["key"]) if is_file else arguments.prefix or ""
-    if action == "ListBucketVersions" and not is_file:  # This route lists one folder.
+    if request.description.lists_one_folder:
         arguments = replace(arguments, prefix=key, delimiter="/")
     access.set_arguments(arguments)
     return access.admit(action, bucket, key, "unread" if action in _BODY_ACTIONS else "one")

@@ -396,8 +396,22 @@ class EnforcedRequestAccess(RequestAccess):
                     replace(operation, stored=object_permissions(version)) for version in versions
                 ]
                 operation = max(candidates, key=self._is_operation_allowed, default=operation)
+            if await self._is_refused_read_of_current_version(operation):
+                self.set_arguments(replace(operation.arguments, version_id=None))
+                await self.require_readable(*file)
+                return
         self._enforce(operation)
         self._record_for_recheck(operation)
+
+    async def _is_refused_read_of_current_version(self, operation: AccessOperation) -> bool:
+        """Under `/v1`, `s3:GetObject` suffices to read the current version by its id."""
+        is_rest_read = operation.action == "GetObjectVersion" and not self._s3_action
+        if not is_rest_read or self._is_operation_allowed(operation):
+            return False
+        read_result = await self._state.coordinator.get(
+            operation.bucket.name, operation.key, options=_BRIEF_READ
+        )
+        return read_result.version_id == operation.arguments.version_id
 
     def _is_denied_before_read(self, operation: AccessOperation) -> bool:
         return decide(self._table, replace(operation, scope="unread")).is_explicit_deny

@@ -19,7 +19,7 @@ import msgspec
 
 from dynamo.errors import NoSuchBucket
 from dynamo.features.audit.recorder import AuditLog
-from dynamo.features.conditional_writes.rules.proposals import position_after
+from dynamo.features.conditional_writes.delete_markers import add_marker_after
 from dynamo.features.feed.rules.changes import EXPIRED
 from dynamo.features.lifecycle.rules import (
     LIFECYCLE,
@@ -31,28 +31,24 @@ from dynamo.features.lifecycle.rules import (
 from dynamo.features.s3.multipart.outcome import UploadFinalizer
 from dynamo.features.versioning.reader import VersionScan, read_version_records
 from dynamo.features.versioning.rules.file_versions import (
-    SALT_MAX,
     FileVersion,
     VersionSorter,
-    make_delete_marker,
     max_null_stamp,
-    version_id_after,
     versioning_of,
 )
-from dynamo.features.versioning.rules.history import with_history
-from dynamo.features.versioning.version_changes import remove_version, replace_version
+from dynamo.features.versioning.version_changes import (
+    make_empty_read,
+    remove_version,
+)
 from dynamo.kernel.coordinator.client_disconnects import require_recent_read
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.merged_scan import MergedScan
 from dynamo.kernel.coordinator.node_scan import FETCH_KEYS
-from dynamo.kernel.coordinator.requests import STRICT, ReadResult
+from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import join_documents, make_documents
-from dynamo.kernel.model.formats.authors import LIFECYCLE_RULE, with_author
-from dynamo.kernel.model.formats.versions import NULL, make_version_id
-from dynamo.kernel.model.record import EMPTY
+from dynamo.kernel.model.formats.authors import LIFECYCLE_RULE
 from dynamo.kernel.model.size_limits import VERSIONS_MAX
-from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
 from dynamo.runtime.outcomes import gather_results
 
 _Change = tuple[FileVersion, Action]
@@ -105,7 +101,7 @@ class FileExpirer:
         if action == "hide":
             await self._add_delete_marker(bucket, file, client_left)
         else:
-            read_result = self._make_read_result(bucket, file, file.id)
+            read_result = make_empty_read(self.coordinator, bucket, file.key, file.id)
             notes = join_documents(file.version.notes, make_documents({EXPIRED: "true"}))
             expired_version = msgspec.structs.replace(file.version, notes=notes)
             await remove_version(
@@ -176,38 +172,14 @@ class FileExpirer:
         self, bucket: Bucket, file: FileVersion, client_left: Callable[[], bool]
     ) -> None:
         """Add a delete marker after a version. With suspended versioning it replaces `null`."""
-        stamp = max(file.stamp, file.version.stamp) + 1
-        # The marker must not hide a conditional write that directly follows the version.
-        has_conditional_writes = self.coordinator.view.protocol.oldest >= CONDITIONAL_WRITES
-        marker_id = (
-            version_id_after(file) if has_conditional_writes else make_version_id(stamp, SALT_MAX)
+        is_added = await add_marker_after(
+            self.coordinator,
+            bucket,
+            file,
+            replaces_null=versioning_of(bucket.properties) == "Suspended",
+            author=LIFECYCLE_RULE,
+            meta={EXPIRED: ""},
+            client_left=client_left,
         )
-        draft = with_history(make_delete_marker(marker_id.encode()), file)
-        draft = with_author(draft, LIFECYCLE_RULE)
-        draft = msgspec.structs.replace(draft, meta={**draft.meta, EXPIRED: ""})
-        if versioning_of(bucket.properties) != "Suspended":
-            read_result = self._make_read_result(bucket, file, marker_id)
-        else:
-            read_result = await self.coordinator.get(
-                bucket.name, file.key, options=STRICT, version_id=NULL
-            )
-            if any(version.stamp >= stamp for version in read_result.record.versions):
-                return  # The file was overwritten meanwhile.
-            position = position_after(read_result.record, file) if has_conditional_writes else None
-            draft = msgspec.structs.replace(draft, stamp=stamp, follows=position)
-        await replace_version(
-            self.coordinator, read_result, draft, options=STRICT, client_left=client_left
-        )
-        self.audit.record_expiry(f"{bucket.name}/{file.key}", "")
-
-    def _make_read_result(self, bucket: Bucket, file: FileVersion, version_id: str) -> ReadResult:
-        """Build the `ReadResult` that `replace_version` and `remove_version` expect."""
-        return ReadResult(
-            bucket=bucket,
-            key=file.key,
-            coordinator=self.coordinator.name,
-            replicas=(),
-            record=EMPTY,
-            clocks={},
-            version_id=version_id,
-        )
+        if is_added:
+            self.audit.record_expiry(f"{bucket.name}/{file.key}", "")

@@ -10,6 +10,7 @@ operations, which `dynamo.node.s3_port` registers.
     buckets, listing          bucket operations; ListObjects
     objects, attributes       PUT, GET and HEAD; GetObjectAttributes
     copying, deletion         CopyObject; DeleteObject and DeleteObjects (`delete_conditions`)
+    copy_source               authorizes a copy and shares its chunks, for `/v1` too
     post_object, multipart/   browser form uploads; multipart uploads
     form_redirect             where a form upload sends the browser
     uploads, aws_chunked      read request bodies
@@ -25,6 +26,5 @@ operations, which `dynamo.node.s3_port` registers.
     unsupported_operations    stubs for unsupported bucket features
     storage_classes           `x-amz-storage-class`
     minio/                    MinIO's health checks and listings with metadata
-    keepalive_responses       keeps the connection alive during slow operations
     commands/                 `dynamo connect`
 """

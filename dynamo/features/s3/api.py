@@ -29,9 +29,8 @@ from dynamo.features.s3.access.users import check_expected_owner
 from dynamo.features.s3.call import S3Call, read_bucket_call, read_call
 from dynamo.features.s3.checksums import presigned_checksums
 from dynamo.features.s3.error_responses import xml_error_response
-from dynamo.features.s3.errors import S3Error
+from dynamo.features.s3.errors import XML_CONTENT_TYPE, XML_DECLARATION, S3Error
 from dynamo.features.s3.hooks import SiteHooks, StsHooks
-from dynamo.features.s3.keepalive_responses import respond_with_keepalive
 from dynamo.features.s3.minio.routes import MINIO, MinioRoutes
 from dynamo.features.s3.multipart import completion, creation, listings, parts
 from dynamo.features.s3.operation_names import COPY_OPERATIONS
@@ -41,6 +40,7 @@ from dynamo.features.s3.validation.headers import check_headers
 from dynamo.features.s3.validation.parameters import check_parameters
 from dynamo.http.browser_guard import PAGE_ORIGIN_HEADERS
 from dynamo.http.errors import HttpResponse, error_status
+from dynamo.http.keepalive_responses import respond_with_keepalive
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.retries import add_outcome_header
 from dynamo.http.routes import ApiRoutes
@@ -55,6 +55,9 @@ OPERATIONS = (
     *(*tagging.operations, *bucket_encryption.operations, *unsupported_operations.operations),
 )
 """The core S3 operations. Other features add their own."""
+
+EARLY_RESPONSE = HttpResponse(200, [XML_CONTENT_TYPE], XML_DECLARATION)
+"""What a slow operation sends before its result is known."""
 
 METHODS = ("GET", "HEAD", "PUT", "POST", "DELETE", "OPTIONS")
 _BUCKET_FILE_OPERATIONS = frozenset(
@@ -136,7 +139,9 @@ class S3Api:
             pending_response = self._run_handler(handler, call)
             is_copy = call.method == "PUT" and b"x-amz-copy-source" in call.fields
             if is_copy or handler is completion.complete_upload:
-                return await respond_with_keepalive(request, pending_response, render_error)
+                return await respond_with_keepalive(
+                    request, pending_response, render_error, EARLY_RESPONSE
+                )
             return await pending_response
         except Exception as error:
             # A handler is cancelled when its client disconnects.

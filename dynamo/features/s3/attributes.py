@@ -6,14 +6,14 @@ import base64
 
 from dynamo.features.access.permissions import object_permissions
 from dynamo.features.s3.call import S3Call
-from dynamo.features.s3.checksums import checksum_type
+from dynamo.features.s3.checksums import checksum_type, checksums_of
 from dynamo.features.s3.encryption import check_customer_key, encryption_headers, reject_sse_on_read
 from dynamo.features.s3.errors import invalid_argument
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.storage_classes import (
     storage_class_of,
 )
-from dynamo.features.s3.store import S3Store, checksums_of, version_headers
+from dynamo.features.s3.store import S3Store, version_headers
 from dynamo.features.s3.stored_objects import find_authorized
 from dynamo.features.s3.xml import element, xml_response
 from dynamo.http.errors import HttpResponse

@@ -12,6 +12,7 @@ from dynamo.errors import BadRequest
 from dynamo.features.access.credentials import PARAMETERS_MAX
 from dynamo.features.access.permissions import RequestAccess, access_of
 from dynamo.features.s3.errors import S3Error, invalid_argument
+from dynamo.features.s3.multipart.pending import UploadName
 from dynamo.http.browser_guard import find_subdomain
 from dynamo.http.ignored_options import OptionKind
 from dynamo.http.query import CACHED_PARAMETERS_MAX, count_parameters, parse_query
@@ -101,6 +102,10 @@ class S3Call:
         """The validated `versionId` parameter, or ""."""
         text = self.query.get("versionId")
         return "" if text is None else check_version_id(text)
+
+    @property
+    def upload_name(self) -> UploadName:
+        return UploadName(self.bucket, self.key, self.query["uploadId"])
 
     def read_number(self, name: str, default: int, maximum: int) -> int:
         """Return a non-negative integer query parameter, capped at `maximum`."""

@@ -13,6 +13,8 @@ from awscrt import checksums as aws
 
 from dynamo.features.s3.checksum_sizes import CHECKSUM_SIZES
 from dynamo.features.s3.errors import S3Error, invalid_request
+from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX
+from dynamo.kernel.model.record import Version
 from dynamo.rest.digests import Checksum, decode_digest
 
 DEFAULT_ALGORITHM = "crc64nvme"
@@ -162,3 +164,12 @@ def combine_checksums(
     for digest, size in part_checksums[1:]:
         crc = _CRC_COMBINERS[algorithm](crc, int.from_bytes(digest, "big"), size)
     return encode_digest(crc.to_bytes(CHECKSUM_SIZES[algorithm], "big"))
+
+
+def checksums_of(version: Version) -> dict[str, str]:
+    """Return the checksums that were stored with an object, by algorithm, in base64."""
+    return {
+        name.removeprefix(CHECKSUM_META_PREFIX): value
+        for name, value in version.meta.items()
+        if name.startswith(CHECKSUM_META_PREFIX)
+    }

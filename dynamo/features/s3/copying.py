@@ -4,17 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
-from urllib.parse import quote, unquote_to_bytes
+from urllib.parse import unquote_to_bytes
 
 from msgspec.structs import replace
 
 from dynamo.errors import AccessDenied, NoSuchFile
-from dynamo.features.access.permissions import object_permissions
 from dynamo.features.access.rules.operation import Arguments
-from dynamo.features.encryption.service import default_key, key_kind, kind_of, require_key_allowed
+from dynamo.features.encryption.service import default_key, require_key_allowed
 from dynamo.features.s3.access.users import check_expected_owner
 from dynamo.features.s3.call import Headers, S3Call, check_version_id
-from dynamo.features.s3.checksums import DEFAULT_ALGORITHM, checksum_type, read_algorithm
+from dynamo.features.s3.checksums import (
+    DEFAULT_ALGORITHM,
+    checksum_type,
+    checksums_of,
+    read_algorithm,
+)
+from dynamo.features.s3.copy_source import CopySource, authorize_copy
 from dynamo.features.s3.digests import ChecksummedBody, DeclaredDigests
 from dynamo.features.s3.encryption import (
     SOURCE_SSE_C_PREFIX,
@@ -28,18 +33,17 @@ from dynamo.features.s3.redirects import redirect_meta
 from dynamo.features.s3.storage_classes import (
     storage_class_meta,
 )
-from dynamo.features.s3.store import S3Store, checksums_of, headers_to_meta, new_version_headers
+from dynamo.features.s3.store import S3Store, headers_to_meta, new_version_headers
 from dynamo.features.s3.stored_objects import ObjectName, find_authorized
 from dynamo.features.s3.uploads import DEFAULT_TYPE, store_object
 from dynamo.features.s3.xml import element, xml_response
-from dynamo.features.tags.rules import tags_of
 from dynamo.http.errors import HttpResponse
-from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, StreamedBody
+from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.client_disconnects import require_client
 from dynamo.kernel.coordinator.requests import ReadResult, Upload
 from dynamo.kernel.model.dates import DateValidator, date_ms_of
-from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX, KEY_META, visible_meta
-from dynamo.kernel.model.formats.parts import PARTS_META, unquoted_s3_etag
+from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX, visible_meta
+from dynamo.kernel.model.formats.parts import unquoted_s3_etag
 from dynamo.kernel.model.names import check_bucket, check_key, decode_text
 from dynamo.kernel.model.record import Version
 from dynamo.rest.conditional_requests import evaluate_preconditions, quote_etags
@@ -138,8 +142,9 @@ async def authorize_and_read_source(
         # Most clients send %2B for a plus. Some send the plus itself, and others mean a space.
         name_with_spaces = _parse_copy_source(quoted_name.replace(b"+", b" "))
         source_read, version = await _find_source(store, call, (*name_with_spaces, version_id))
-    _authorize_copy(
-        call, (source_read.bucket.name, source_read.key, version_id), version, copies_tags
+    arguments = _source_arguments(call, version_id)
+    authorize_copy(
+        call.access, call.bucket, call.key, source_read, version, arguments, copies_tags=copies_tags
     )
     check_expected_owner(call, source_read.bucket, "x-amz-source-expected-bucket-owner")
     conditions = {name: call.header(header) for header, name in _CONDITIONS.items()}
@@ -152,19 +157,6 @@ async def authorize_and_read_source(
     ):
         raise S3Error(412, "PreconditionFailed", "A condition on the source does not hold.")
     return source_read, version
-
-
-def _authorize_copy(call: S3Call, name: ObjectName, source: Version, copies_tags: bool) -> None:
-    """Authorize the write, now that its source and the tags that it copies are known."""
-    access = call.access
-    bucket, key, version_id = name
-    copy_source = quote(f"{bucket}/{key}") + (f"?versionId={version_id}" if version_id else "")
-    tags = tags_of(source) if copies_tags else access.arguments.tags
-    access.set_arguments(replace(access.arguments, copy_source=copy_source, tags=tags))
-    access.require("write", call.bucket, call.key)
-    if copies_tags and tags:
-        arguments = _source_arguments(call, version_id)
-        access.require("CopyTags", bucket, key, object_permissions(source), arguments)
 
 
 def _source_arguments(call: S3Call, version_id: str) -> Arguments:
@@ -209,7 +201,7 @@ async def _build_copy_upload(
 ) -> Upload:
     """Build an upload from a version's content, encrypted if there is an `encryption_key`."""
     customer_key = check_customer_key(store, call, version, SOURCE_SSE_C_PREFIX)
-    encryption = store.encryption
+    source = CopySource(store.coordinator, store.encryption, source_read, version, customer_key)
     checksums = checksums_of(version)
     requested_algorithm = call.header("x-amz-checksum-algorithm")
     algorithm = next(iter(checksums), DEFAULT_ALGORITHM)
@@ -217,30 +209,17 @@ async def _build_copy_upload(
         algorithm = read_algorithm(requested_algorithm)
 
     def open_source() -> ChecksummedBody:
-        pieces = store.coordinator.stream(source_read, version, 0, version.size, customer_key)
-        source = StreamedBody(pieces, version.size)
-        return ChecksummedBody(source, DeclaredDigests(), algorithm, store.in_thread)
+        return ChecksummedBody(source.open(), DeclaredDigests(), algorithm, store.in_thread)
 
-    # If the copy is encrypted in the same way, it has the same chunks and the same ETag.
-    has_same_encryption = key_kind(version) == kind_of(encryption_key)
     has_checksum = requested_algorithm is None or algorithm in checksums
-    if version.chunks and has_same_encryption and has_checksum:
-        meta |= _select_content_meta(version)
+    if source.can_share_chunks(encryption_key) and has_checksum:
+        upload = await source.share_chunks(encryption_key, unquoted_s3_etag(version.etag))
+        meta |= upload.meta
         if requested_algorithm and checksum_type(checksums[algorithm]) == "COMPOSITE":
             # Uploading the content again would limit the copy to the size of a single PUT.
             field = CHECKSUM_META_PREFIX + algorithm
             meta[field] = (await _compute_digests(call, open_source()))[field]
-        if encryption_key is not None:
-            # Reuse the ciphertext, and only rewrap the content key.
-            content_key = encryption.content_key(version, customer_key)
-            meta[KEY_META] = await encryption.wrap(content_key, encryption_key)
-        etag = unquoted_s3_etag(version.etag)
-        return Upload(
-            body=store.coordinator.contents.stored_body(source_read, version),
-            content_type=content_type,
-            meta=meta,
-            describe=lambda: {"etag": etag},
-        )
+        return replace(upload, content_type=content_type, meta=meta)
     body = open_source()
     return Upload(
         body=body,
@@ -249,12 +228,6 @@ async def _build_copy_upload(
         key=encryption_key,
         describe=partial(body.describe, encryption_key),
     )
-
-
-def _select_content_meta(version: Version) -> dict[str, str]:
-    """Return the metadata that describes a version's parts and checksums."""
-    names = (PARTS_META, *(CHECKSUM_META_PREFIX + name for name in checksums_of(version)))
-    return {name: version.meta[name] for name in names if name in version.meta}
 
 
 async def _compute_digests(call: S3Call, body: ChecksummedBody) -> dict[str, str]:

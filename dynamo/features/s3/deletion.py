@@ -6,14 +6,12 @@ version unless it is locked.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from functools import partial
 from xml.etree import ElementTree
 
 import attrs
-from msgspec.structs import replace
 
-from dynamo.errors import NoSuchFile, PreconditionFailed, QuorumNotMet, ResultReplaced
+from dynamo.errors import NoSuchFile, ResultReplaced
 from dynamo.features.access.request_values import normalize_etags
 from dynamo.features.access.rules.operation import Arguments
 from dynamo.features.s3.call import S3Call, check_object_key
@@ -22,24 +20,19 @@ from dynamo.features.s3.delete_conditions import (
     parse_condition_element,
     parse_condition_headers,
 )
-from dynamo.features.s3.errors import S3Error, malformed_xml, not_implemented, status_and_code_of
+from dynamo.features.s3.errors import S3Error, malformed_xml, status_and_code_of
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, version_headers
 from dynamo.features.s3.uploads import read_verified_body
 from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
-from dynamo.features.versioning.rules.file_versions import versioning_of
-from dynamo.features.versioning.version_changes import remove_version
+from dynamo.features.versioning.version_deletion import VersionDeletion, delete_precondition_failed
 from dynamo.http.errors import HttpResponse
 from dynamo.http.route_description import FILE_DELETE
-from dynamo.kernel.coordinator.client_disconnects import require_recent_read
-from dynamo.kernel.coordinator.requests import STRICT, ReadResult, RequestOptions, WriteResult
-from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.kernel.model.conditions import Condition, with_guard
+from dynamo.kernel.coordinator.requests import STRICT
+from dynamo.kernel.model.conditions import with_guard
 from dynamo.kernel.model.formats.versions import (
-    NULL,
     is_delete_marker,
     is_version_id,
-    supports_object_lock,
 )
 from dynamo.rest.parameters import read_idempotent_attempt
 from dynamo.runtime.outcomes import gather_in_batches
@@ -100,120 +93,40 @@ class _DeleteOperation:
         guard = self.call.access.write_guard(self.call.bucket, self.key)
         condition = with_guard(None if precondition is None else precondition.check_version, guard)
         try:
-            write_result = await self._send_delete(self.call.request.check_client_left, condition)
+            write_result = await self.store.coordinator.delete(
+                self.call.bucket,
+                self.key,
+                options=STRICT,
+                condition=condition,
+                attempt=read_idempotent_attempt(self.call.request),
+                client_left=self.call.request.check_client_left,
+                author=self.call.access.author(),
+            )
         except ResultReplaced:  # An earlier attempt succeeded, and the object was rewritten since.
             return DeletionResult()
         except NoSuchFile:
             if precondition is None or precondition.etags is not None:
                 raise
             # As on AWS, size and time preconditions pass if the object is missing.
-            if any(map(is_delete_marker, (await self._read_record()).record.versions)):
-                raise _precondition_failed() from None
+            get = self.store.coordinator.get
+            read_result = await get(self.call.bucket, self.key, options=STRICT)
+            if any(map(is_delete_marker, read_result.record.versions)):
+                raise delete_precondition_failed() from None
             return DeletionResult()
         return DeletionResult(marker_id=write_result.version_id)
 
     async def _delete_version(self) -> DeletionResult:
-        """Permanently delete a version. It is immutable, so a read can check preconditions."""
-        call = self.call
-        coordinator = self.store.coordinator
-        precondition = self.precondition
-        if precondition is not None and self._is_mutable_null_version(call.known_bucket.properties):
-            raise not_implemented(
-                "A conditional delete cannot target the null version, which writes can replace. "
-                "Omit the version ID."
-            )
-        attempt = read_idempotent_attempt(call.request)
-        client_left = require_recent_read(coordinator.clock, call.request.check_client_left)
-        try:
-            read_result = await self._find_version()
-        except QuorumNotMet:
-            # The version may be permanently unreadable. Delete it unless it could be locked.
-            if precondition or supports_object_lock(
-                (await coordinator.find_bucket(call.bucket)).properties
-            ):
-                raise
-            with suppress(ResultReplaced):  # As in `_delete_object`.
-                await self._send_delete(call.request.check_client_left)
-            return DeletionResult(self.version_id)
-        version = next(iter(read_result.record.siblings()), None)
-        if version is None:
-            return DeletionResult(self.version_id)
-        if precondition is not None and (
-            is_delete_marker(version) or precondition.check_version(version)
-        ):
-            raise _precondition_failed()
-        self.store.locks.require_unlocked(version, bypass=self.bypass)
-        properties = read_result.bucket.properties
-        with suppress(ResultReplaced):
-            if precondition is None and self._is_mutable_null_version(properties):
-                # The null version cannot be locked here, but can be overwritten. A delayed attempt
-                # of this request must not delete its replacement.
-                await self._send_delete(client_left)
-            else:
-                await remove_version(
-                    coordinator,
-                    read_result,
-                    version,
-                    options=STRICT,
-                    attempt=attempt,
-                    client_left=client_left,
-                )
-        if is_delete_marker(version):
-            return DeletionResult(self.version_id, self.version_id)
-        if supports_object_lock(properties):
-            await self._verify_deleted()
-        return DeletionResult(self.version_id)
-
-    async def _find_version(self) -> ReadResult:
-        """Read the version. Raise `QuorumNotMet` if it may exist only on an unresponsive owner.
-
-        A listing can show an in-flight or failed write that reached one owner. If the delete missed
-        that version, it would reappear.
-        """
-        read_result = await self._read_record()
-        owner_count = self.store.coordinator.replicas.quorum_for(
-            read_result.bucket, STRICT, "read"
-        ).n
-        if (
-            read_result.record.has_history()
-            or self.version_id == NULL
-            or len(read_result.replicas) >= owner_count
-        ):
-            return read_result
-        return await self._read_record(replace(STRICT, r=owner_count))
-
-    async def _verify_deleted(self) -> None:
-        """Raise `S3Error` if a concurrent lock change prevented the deletion."""
-        for version in (await self._read_record()).record.siblings():
-            self.store.locks.require_unlocked(version, bypass=self.bypass)
-            message = "The lock of this version was changed meanwhile. Try again."
-            raise S3Error(409, "OperationAborted", message)
-
-    def _is_mutable_null_version(self, properties: BucketProperties) -> bool:
-        """Return True if the target is the null version and a write could overwrite it."""
-        return self.version_id == NULL and versioning_of(properties) != "Enabled"
-
-    def _read_record(self, options: RequestOptions = STRICT) -> Awaitable[ReadResult]:
-        get = self.store.coordinator.get
-        return get(self.call.bucket, self.key, options=options, version_id=self.version_id)
-
-    def _send_delete(
-        self, client_left: Callable[[], bool], condition: Condition | None = None
-    ) -> Awaitable[WriteResult]:
-        return self.store.coordinator.delete(
+        deletion = VersionDeletion(
+            self.store.coordinator,
+            self.call.request,
             self.call.bucket,
             self.key,
-            options=STRICT,
-            version_id=self.version_id,
-            condition=condition,
-            attempt=read_idempotent_attempt(self.call.request),
-            client_left=client_left,
-            author=self.call.access.author(),
+            self.version_id,
+            require_unlocked=partial(self.store.locks.require_unlocked, bypass=self.bypass),
+            condition=None if self.precondition is None else self.precondition.check_version,
         )
-
-
-def _precondition_failed() -> PreconditionFailed:
-    return PreconditionFailed("The version does not match the precondition, so it was not deleted.")
+        was_marker = await deletion.run()
+        return DeletionResult(self.version_id, self.version_id if was_marker else "")
 
 
 @operations.route("POST /bucket?delete", "DeleteObject", unaudited=FILE_DELETE)

@@ -6,11 +6,11 @@ import hashlib
 import hmac
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from dynamo.features.s3.aws_chunked import AwsChunkedDecoder
-from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksum_sizes import CHECKSUM_SIZES
 from dynamo.features.s3.checksums import (
     CHECKSUM_HEADER_PREFIX,
@@ -24,6 +24,9 @@ from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX
 from dynamo.rest.digests import Checksum, DigestClaim, DigestVerifyingBody, decode_digest
 from dynamo.runtime.byte_source import ByteSource
 from dynamo.runtime.worker_threads import Executor
+
+if TYPE_CHECKING:  # The API port uses this module too.
+    from dynamo.features.s3.call import S3Call
 
 _SHA256 = re.compile(rb"[0-9a-f]{64}")
 _MD5_BYTES = 16

@@ -21,6 +21,8 @@ from dynamo.errors import (
 )
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.access.rules.post_policy import BadFormPolicy
+from dynamo.features.s3.multipart.errors import InvalidPart, NoSuchUpload, PartTooSmall
+from dynamo.features.versioning.version_deletion import LockChanged
 from dynamo.http.errors import MethodNotAllowed, error_status
 from dynamo.rest.ranges import RangeNotSatisfiable
 
@@ -105,6 +107,10 @@ _CODES_OF_400 = {
 _CODES: dict[type[BaseException], str] = {
     NoSuchBucket: "NoSuchBucket",
     NoSuchFile: "NoSuchKey",
+    NoSuchUpload: "NoSuchUpload",
+    InvalidPart: "InvalidPart",
+    PartTooSmall: "EntityTooSmall",
+    LockChanged: "OperationAborted",
     BucketExists: "BucketAlreadyExists",
     TooManyBuckets: "TooManyBuckets",
     PreconditionFailed: "PreconditionFailed",

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from dynamo.errors import MissingChunks
 from dynamo.features.s3.call import Headers, S3Call
-from dynamo.features.s3.checksums import checksum_type
+from dynamo.features.s3.checksums import checksum_type, checksums_of
 from dynamo.features.s3.copying import copy_object
 from dynamo.features.s3.encryption import (
     check_customer_key,
@@ -26,7 +26,6 @@ from dynamo.features.s3.storage_classes import (
 from dynamo.features.s3.store import (
     META_HEADER_PREFIX,
     S3Store,
-    checksums_of,
     new_version_headers,
     version_headers,
 )

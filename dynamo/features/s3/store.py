@@ -12,9 +12,7 @@ from dynamo.features.s3.call import Headers
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.hooks import EventHooks, ExpiryHooks, LockHooks
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX
 from dynamo.kernel.model.formats.versions import NULL
-from dynamo.kernel.model.record import Version
 from dynamo.kernel.redundancy.s3_usage import S3UsageTracker
 from dynamo.rest.write_headers import CONTENT_ENCODING, read_meta
 from dynamo.runtime.worker_threads import Executor, run_inline
@@ -73,15 +71,6 @@ def headers_to_meta(fields: Mapping[bytes, bytes]) -> dict[str, str]:
         else:
             del meta[CONTENT_ENCODING]
     return meta
-
-
-def checksums_of(version: Version) -> dict[str, str]:
-    """Return the checksums that were stored with an object, by algorithm, in base64."""
-    return {
-        name.removeprefix(CHECKSUM_META_PREFIX): value
-        for name, value in version.meta.items()
-        if name.startswith(CHECKSUM_META_PREFIX)
-    }
 
 
 def _decode_header(value: bytes) -> str:

@@ -7,7 +7,7 @@ the record keys of versions (`dynamo.kernel.model.formats.versions`).
     service          writes, reads and lists current versions
     reader           finds the newest version, and those written by earlier attempts
     listing          paginated listings of all versions
-    version_changes  metadata updates and permanent deletion
+    version_changes  metadata updates and permanent deletion; a client's is in `version_deletion`
     api, command     the REST routes, and `dynamo versions`
     counter          file and byte counts, with `version_counts`, `deleted_runs`, `restored_bytes`
 """

@@ -1,4 +1,4 @@
-"""REST routes that list versions and deleted files. Both require `s3:ListBucketVersions`."""
+"""REST routes that list versions and deleted files. All require `s3:ListBucketVersions`."""
 
 from __future__ import annotations
 
@@ -22,23 +22,29 @@ from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.formats.authors import Author, author_of
 from dynamo.kernel.model.formats.versions import is_version_id
 from dynamo.kernel.model.names import check_bucket, check_key, decode_path
-from dynamo.rest.parameters import PAGE_LIMIT, Timestamp, parse_bounded_int, read_query
+from dynamo.rest.parameters import (
+    NEXT_PAGE,
+    PAGE_LIMIT,
+    PREFIX_PARAMETER,
+    Timestamp,
+    parse_bounded_int,
+    read_page_limit,
+    read_query,
+)
 from dynamo.text.timestamps import timestamp
 
 PAGE_SIZE = 1000
 SCAN_MAX = 100_000_000
 """The default and maximum number of versions that one request searches for deleted files."""
 
-_NEXT_PAGE: ParameterTypes = {
-    "start_after": documented(str, "The `next` value of the previous page.")
-}
-_VERSIONS_QUERY: ParameterTypes = {**_NEXT_PAGE, **PAGE_LIMIT}
+_VERSIONS_QUERY: ParameterTypes = {**NEXT_PAGE, **PAGE_LIMIT}
+_ALL_VERSIONS_QUERY: ParameterTypes = {**PREFIX_PARAMETER, **_VERSIONS_QUERY}
 _DELETED_QUERY: ParameterTypes = {
     "prefix": documented(str, "The folder, such as `photos/`."),
     "scan_limit": documented(
         int, "End the page after about this many versions, even if it is empty."
     ),
-    **_NEXT_PAGE,
+    **NEXT_PAGE,
 }
 
 
@@ -60,6 +66,18 @@ class _VersionPage(msgspec.Struct):
 
     versioning: Versioning
     versions: list[_VersionJson]
+    next: str | None
+    """The `start_after` for the next page, None on the last one."""
+
+
+class _ListedVersion(_VersionJson):
+    key: str
+
+
+class _BucketVersionPage(msgspec.Struct):
+    """Versions by the name of their file, the newest first for each."""
+
+    versions: list[_ListedVersion]
     next: str | None
     """The `start_after` for the next page, None on the last one."""
 
@@ -104,9 +122,7 @@ class VersionsApi:
         if start_after and not is_version_id(start_after):
             raise BadRequest("bad_parameter", "start_after must be the id of a version.")
         bucket_info = await self.coordinator.find_bucket(name)
-        limit = min(
-            parse_bounded_int("limit", params.get("limit", str(PAGE_SIZE)), 10**9), PAGE_SIZE
-        )
+        limit = read_page_limit(params)
         page = await list_file_versions(
             self.coordinator,
             name,
@@ -130,10 +146,47 @@ class VersionsApi:
         )
         return json_response(content)
 
+    @app.route("/v1/buckets/<bucket>/versions", methods=["GET"])
+    @describe(
+        "Versions",
+        needs="ListBucketVersions",
+        query=_ALL_VERSIONS_QUERY,
+        responses={200: _BucketVersionPage},
+    )
+    async def list_all_versions(self, request: Request, bucket: str) -> HttpResponse:
+        """List the versions of all files under a prefix."""
+        params = read_query(request, _ALL_VERSIONS_QUERY)
+        start_after = params.get("start_after", "")
+        version_marker, _, key = start_after.partition("/")
+        marker = VersionMarker.parse(key, version_marker)
+        if start_after and not (key and is_version_id(marker.version_id)):
+            raise BadRequest("bad_parameter", "start_after must be the `next` of a page.")
+        page = await list_file_versions(
+            self.coordinator,
+            decode_bucket_name(bucket),
+            prefix=params.get("prefix", ""),
+            delimiter="",
+            start_after=(marker.key, marker.version_id),
+            limit=read_page_limit(params),
+            options=STRICT,
+            bounded=True,
+        )
+        dates_ms = list_dates((*page.versions, *page.lookahead), marker)
+        versions = [
+            _ListedVersion(key=file.key, **msgspec.structs.asdict(_version_json(file, date_ms)))
+            for file, date_ms in zip(page.versions, dates_ms, strict=False)
+        ]
+        next_marker = None
+        if page.next is not None:
+            key, version_id = page.next
+            next_marker = f"{format_marker(version_id, page.lookahead[0], dates_ms[-1])}/{key}"
+        return json_response(_BucketVersionPage(versions, next_marker))
+
     @app.route("/v1/buckets/<bucket>/deleted", methods=["GET"])
     @describe(
         "Versions",
         needs="ListBucketVersions",
+        lists_one_folder=True,
         query=_DELETED_QUERY,
         responses={200: _DeletedPageJson},
     )

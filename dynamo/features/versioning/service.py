@@ -38,8 +38,15 @@ from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.folders import AFTER_COLOCATED
 from dynamo.kernel.model.formats.authors import with_author
-from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, make_version_id, record_key
+from dynamo.kernel.model.formats.versions import (
+    NULL,
+    PRIVATE_DOT,
+    is_delete_marker,
+    make_version_id,
+    record_key,
+)
 from dynamo.kernel.model.record import EMPTY, Record, Version
+from dynamo.kernel.wire.protocol import REST_VERSION_IDS
 
 
 @attrs.frozen
@@ -61,6 +68,8 @@ class VersionedFiles:
             make_delete_marker(replicas.write_id(attempt)), request.author
         )
         is_enabled = versioning_of(bucket.properties) == "Enabled"
+        if is_enabled and replicas.view.protocol.all_support(REST_VERSION_IDS):
+            draft = replace(draft, meta={**draft.meta, PRIVATE_DOT: ""})
         attempts = list[AttemptRecord]()
         if attempt is not None and is_enabled:
             newest, attempts = await find_attempts(

@@ -22,14 +22,15 @@ from dynamo.kernel.coordinator.requests import (
     never_disconnects,
 )
 from dynamo.kernel.coordinator.write_request import WriteRequest
+from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import Document, Documents, join_documents
 from dynamo.kernel.model.formats.merge_attributes import min_attribute_stamp
 from dynamo.kernel.model.formats.versions import NULL, has_versions, record_key
-from dynamo.kernel.model.record import Record, Version
+from dynamo.kernel.model.record import EMPTY, Record, Version
 
 
 class ConcurrentVersions(CallersFault):
-    """The tags or ACL of a file cannot be changed while it has siblings."""
+    """The operation needs a file without siblings."""
 
     code = "concurrent_versions"
     http_status = 409
@@ -131,7 +132,8 @@ async def _read_and_edit_version(
     """Read the version (bucket, key, version ID), and return it with its edited revision."""
     bucket, key, version_id = version_ref
     read_result = await coordinator.get(bucket, key, options=options, version_id=version_id)
-    if read_result.version_id and not version_id:
+    # A read by id would return a delete marker as if it were a file.
+    if read_result.version_id and not version_id and read_result.record.siblings():
         read_result = await coordinator.get(
             bucket, key, options=options, version_id=read_result.version_id
         )
@@ -222,6 +224,21 @@ async def replace_version(
         bucket_id, _record_key_of(read_result), draft, context, quorum, attempt, client_left
     )
     await coordinator.replicas.write(request)
+
+
+def make_empty_read(
+    coordinator: Coordinator, bucket: Bucket, key: str, version_id: str
+) -> ReadResult:
+    """Name a version's record for `replace_version` or `remove_version`, without reading it."""
+    return ReadResult(
+        bucket=bucket,
+        key=key,
+        coordinator=coordinator.name,
+        replicas=(),
+        record=EMPTY,
+        clocks={},
+        version_id=version_id,
+    )
 
 
 def _record_key_of(read_result: ReadResult) -> bytes:

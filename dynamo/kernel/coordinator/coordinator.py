@@ -111,7 +111,9 @@ class Coordinator(BucketOperations):
         body = await self.contents.receive(request.upload, bucket, encoded_key, quorum, write_id)
         draft = with_author(body.draft, request.author)
         try:
-            late_context = None if request.before_write is None else await request.before_write()
+            late_context = (
+                None if request.before_write is None else await request.before_write(body)
+            )
             # A plain last-write-wins write overlaps this wait with its timestamp read.
             if conditional is not None or not quorum.keeps_latest:
                 await body.wait_until_stored(leaves_stragglers=conditional is None)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Literal
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Literal, Protocol
 
 import attrs
 import msgspec
@@ -153,6 +153,18 @@ def never_disconnects() -> bool:
     return False
 
 
+class ReceivedContent(Protocol):
+    """A body that no record refers to yet (`bodies.uploads.ReceivedBody`)."""
+
+    @property
+    def draft(self) -> Version: ...
+
+    @property
+    def keepers(self) -> Sequence[str]: ...
+
+    async def wait_until_stored(self) -> None: ...
+
+
 class PutRequest(msgspec.Struct, frozen=True):
     """A file for `Coordinator.put` to store."""
 
@@ -162,7 +174,7 @@ class PutRequest(msgspec.Struct, frozen=True):
     options: RequestOptions
     context: Context | None = None
     """The causal context to supersede. None means all versions on the node that issues the dot."""
-    before_write: Callable[[], Awaitable[Context | None]] | None = None
+    before_write: Callable[[ReceivedContent], Awaitable[Context | None]] | None = None
     """Runs once the body has been received. It may raise, or return a context that came after the
     body."""
     expect: Literal["any", "absent", "present"] = "any"

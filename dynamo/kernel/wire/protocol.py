@@ -119,7 +119,12 @@ PACKED_CLAIMS = RELEASE_0_9  # Members read front-coded claims in session tokens
 HEALTH_REPORTS = RELEASE_0_9  # The request `HealthRead`.
 CONFIRMED_DELETIONS = RELEASE_0_9  # An undelete is newer than every deletion that it has read.
 
-SPEAKS = (FIRST_RELEASE, RELEASE_0_9)
+# Release 0.10.0.
+RELEASE_0_10 = 11
+REST_VERSION_IDS = RELEASE_0_10  # No member gives clients the dot of an object version as its id.
+REST_UPLOADS = RELEASE_0_10  # Every member serves multipart uploads under `/v1`.
+
+SPEAKS = (FIRST_RELEASE, RELEASE_0_10)
 """The oldest and newest protocol version that this release supports."""
 
 _VERSION_PATTERN = re.compile(rb"v(\d{1,9});")

@@ -22,7 +22,7 @@ from dynamo.kernel.hosts import host_of, hosts_of, process_index_of
 from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.model.actors import short_names
 from dynamo.kernel.model.formats.last_backup import LAST_BACKUP, read_last_backup
-from dynamo.kernel.model.formats.versions import is_delete_marker
+from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, version_id_of
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.model.record import Record
@@ -263,6 +263,11 @@ class OperatorApi:
             _host_replica_json(host, hosts.get(host, ()), replies, actor_names, is_latest)
             for host in hosts_of(replies)
         ]
+        version_id = version_id_of(record_id[1].decode())
+        if version_id != NULL:
+            for replica in replicas:
+                for held_version in replica.versions or ():
+                    held_version.id = version_id
         owners = hosts_of(preference.owners)
         fallbacks = hosts_of(t.name for t in preference.targets if t.fallback_for)
         stand_ins = [host for host in fallbacks if host not in owners]

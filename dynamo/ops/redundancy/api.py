@@ -6,7 +6,6 @@ import attrs
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from dynamo.errors import BadRequest
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, describe, documented
@@ -21,7 +20,7 @@ from dynamo.ops.redundancy.rules import (
     list_unhealthy_reasons,
 )
 from dynamo.ops.redundancy.watch import RedundancyMonitor
-from dynamo.rest.parameters import read_query
+from dynamo.rest.parameters import read_flag, read_query
 
 PARAMETERS: ParameterTypes = {"partitions": documented(bool, "`true` to list each partition.")}
 
@@ -84,9 +83,7 @@ class RedundancyApi:
     @describe("Cluster", query=PARAMETERS, responses={200: _RedundancyJson})
     async def get_redundancy(self, request: Request) -> HttpResponse:
         """Ask all nodes, and get the number of healthy, degraded and unavailable partitions."""
-        partitions_flag = read_query(request, PARAMETERS).get("partitions", "false")
-        if partitions_flag not in ("true", "false"):
-            raise BadRequest("bad_parameter", "partitions must be true or false.")
+        lists_partitions = read_flag(read_query(request, PARAMETERS), "partitions")
         survey = await self.watch.refresh()
         lost_files = (loss for report in survey.reports.values() for loss in report.lost)
         redundancy = _RedundancyJson(
@@ -100,7 +97,7 @@ class RedundancyApi:
             unavailable_buckets=survey.unavailable_buckets,
             apis={api: _api_availability_json(survey, api) for api in CLIENT_APIS},
         )
-        if partitions_flag == "true":
+        if lists_partitions:
             redundancy.by_partition = [
                 _PartitionRedundancyJson(*grade) for grade in survey.partitions
             ]

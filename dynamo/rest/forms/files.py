@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import ExitStack
-from functools import partial
 from typing import Literal
 
 import attrs
@@ -201,7 +200,7 @@ class FileFormRoutes:
                     context={} if is_new else await self._read_context(fields, bucket, key),
                     before_write=None
                     if is_new
-                    else partial(self._read_context, fields, bucket, key),
+                    else lambda received: self._read_context(fields, bucket, key),
                     options=_OPTIONS,
                     expect=expect,
                     condition=permissions_of(request).write_guard(bucket, key),

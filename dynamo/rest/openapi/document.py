@@ -51,7 +51,16 @@ TAGS: dict[Tag, str] = {
     "Node": "Health, metrics and background tasks of this node.",
 }
 
-FILE_WRITES = ("create_file", "update_file", "put_object")
+FILE_WRITES = (
+    "create_file",
+    "update_file",
+    "put_object",
+    "put_stream",
+    "create_upload",
+    "put_part",
+    "copy_file",
+    "move_file",
+)
 BUCKET_DELETES = ("remove_bucket", "delete_bucket")
 ExtraErrors = Mapping[type[DynamoError], Sequence[str]]
 """Errors that features add to core routes, mapped to the names of the affected handlers."""
@@ -176,7 +185,7 @@ class _OperationBuilder:
                 yield {
                     "name": name,
                     "in": location,
-                    "required": location == "path",
+                    "required": location == "path" or name in route.required_query,
                     **self._describe_value(annotation),
                 }
 

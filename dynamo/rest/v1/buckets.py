@@ -9,7 +9,7 @@ import attrs
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from dynamo.errors import BadRequest, BucketExists, ResultReplaced, SettingsFull, TooManyBuckets
+from dynamo.errors import BucketExists, ResultReplaced, SettingsFull, TooManyBuckets
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
@@ -28,6 +28,7 @@ from dynamo.rest.parameters import (
     IDEMPOTENCY_HEADER,
     NO_PARAMETERS,
     Timestamp,
+    read_flag,
     read_idempotent_attempt,
     read_query,
 )
@@ -153,13 +154,11 @@ class BucketsApi:
     async def delete_bucket(self, request: Request, bucket: str) -> HttpResponse:
         """Delete a bucket with all its files. It can be restored during the grace period."""
         name = decode_bucket(bucket)
-        purge = read_query(request, _PURGE).get("purge", "false")
-        if purge not in ("true", "false"):
-            raise BadRequest("bad_parameter", "purge must be true or false.")
+        purge = read_flag(read_query(request, _PURGE), "purge")
         await reject_bucket_options(request, name)
         node, _ = await self.coordinator.delete_bucket(
             name,
-            purge=purge == "true",
+            purge=purge,
             attempt=read_idempotent_attempt(request),
             client_left=request.check_client_left,
         )

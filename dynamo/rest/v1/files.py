@@ -10,9 +10,6 @@ import msgspec
 from dynamo.errors import (
     NoSuchFile,
     NoSuchVersion,
-    PreconditionFailed,
-    ResultReplaced,
-    TooManyVersions,
 )
 from dynamo.http.errors import HttpResponse, error_response, json_response
 from dynamo.http.request import Request
@@ -26,12 +23,11 @@ from dynamo.http.route_description import (
 )
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import PutRequest
-from dynamo.kernel.model.formats.versions import is_delete_marker, is_version_id
+from dynamo.kernel.model.formats.versions import is_delete_marker, is_version_id, public_version_id
 from dynamo.kernel.model.names import decode_bucket, decode_key
-from dynamo.kernel.model.record import Context, Version
+from dynamo.kernel.model.record import EMPTY
 from dynamo.rest.conditional_requests import parse_write_precondition
-from dynamo.rest.contexts import context_token, decode_context_token
+from dynamo.rest.contexts import context_token, read_context
 from dynamo.rest.object_response import (
     NODE_HEADERS,
     OCTET_STREAM,
@@ -47,7 +43,6 @@ from dynamo.rest.object_response import (
     serve_version,
 )
 from dynamo.rest.parameters import (
-    ETAG_HEADER,
     IDEMPOTENCY_HEADER,
     READ_OPTIONS,
     WRITE_OPTIONS,
@@ -60,19 +55,24 @@ from dynamo.rest.siblings import (
     MULTIPART_MIXED,
     SIBLING_COUNT,
     SiblingJson,
+    find_sibling,
     is_multipart_preferred,
     list_siblings,
     serve_multipart,
     sibling_headers,
 )
-from dynamo.rest.v1.kept_attributes import PUT_PARAMETERS, keep_attributes
+from dynamo.rest.v1.file_writes import (
+    STORED_RESPONSE,
+    WRITE_ERRORS,
+    put_response,
+    read_put_request,
+)
+from dynamo.rest.v1.kept_attributes import PUT_PARAMETERS
 from dynamo.rest.v1.listing import ListingApi
 from dynamo.rest.write_headers import (
     CONTEXT_HEADERS,
     FILE_HEADERS,
     SUPPORTED_ON_DELETE,
-    SUPPORTED_ON_PUT,
-    read_upload,
     reject_unsupported_headers,
 )
 
@@ -80,16 +80,7 @@ _GET_PARAMETERS: ParameterTypes = {
     "version": documented(str, "The ID of a sibling or of an object version."),
     **READ_OPTIONS,
 }
-_WRITE_ERRORS = (ResultReplaced, TooManyVersions, PreconditionFailed)
 _VERSION: ParameterTypes = {"X-Dynamo-Version": documented(str, "The id of this version.")}
-
-
-class _StoredFileJson(msgspec.Struct):
-    """The ID, size and ETag of the stored file."""
-
-    id: str
-    size: int
-    etag: str
 
 
 class _SiblingsJson(msgspec.Struct):
@@ -113,8 +104,8 @@ class FilesApi:
         query=PUT_PARAMETERS,
         headers={**CONTEXT_HEADERS, **IDEMPOTENCY_HEADER, **FILE_HEADERS},
         body={OCTET_STREAM: Binary},
-        responses={200: ResponseSpec(_StoredFileJson, headers={**ETAG_HEADER, **NODE_HEADERS})},
-        errors=(NoSuchFile, *_WRITE_ERRORS),
+        responses={200: STORED_RESPONSE},
+        errors=(NoSuchFile, *WRITE_ERRORS),
         unaudited=FILE_WRITE,
     )
     async def put_object(self, request: Request, bucket: str, key: str) -> HttpResponse:
@@ -123,36 +114,8 @@ class FilesApi:
         Without a context or a precondition, the write replaces all siblings known to the
         coordinator. Content-Type and any `X-Dynamo-Meta-NAME` headers are stored with the file.
         """
-        bucket_name = decode_bucket(bucket)
-        object_key = decode_key(key)
-        query = read_query(request, PUT_PARAMETERS)
-        options = read_request_options(query)
-        reject_unsupported_headers(request.head.fields, SUPPORTED_ON_PUT)
-        upload = read_upload(request, self.coordinator.bodies.in_thread)
-        request.foreground = True
-        if "keep_attributes" in query:
-            upload = await keep_attributes(
-                request, self.coordinator, bucket_name, object_key, upload, query
-            )
-        context = await self._read_context(request, bucket_name, object_key)
-        write_result = await self.coordinator.put(
-            PutRequest(
-                bucket_name,
-                object_key,
-                upload,
-                context=context,
-                options=options,
-                condition=await parse_write_precondition(request, bucket_name, object_key),
-                attempt=read_idempotent_attempt(request),
-                client_left=request.check_client_left,
-                author=permissions_of(request).author(),
-            )
-        )
-        version = write_result.version
-        replica_headers = node_headers(write_result.coordinator, write_result.replicas)
-        assert version is not None, "a put makes a version"
-        headers = [(b"ETag", b'"%s"' % version.etag.encode()), *replica_headers]
-        return json_response(_StoredFileJson(version.id, version.size, version.etag), 200, headers)
+        put = await read_put_request(request, self.coordinator, bucket, key)
+        return put_response(self.coordinator, put, await self.coordinator.put(put))
 
     @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["DELETE"])
     @describe(
@@ -163,7 +126,7 @@ class FilesApi:
         responses={
             204: ResponseSpec(None, "The file was deleted, or did not exist.", NODE_HEADERS)
         },
-        errors=(NoSuchFile, *_WRITE_ERRORS),
+        errors=(NoSuchFile, *WRITE_ERRORS),
         unaudited=FILE_DELETE,
     )
     async def delete_object(self, request: Request, bucket: str, key: str) -> HttpResponse:
@@ -173,7 +136,7 @@ class FilesApi:
         options = read_request_options(read_query(request, WRITE_OPTIONS))
         reject_unsupported_headers(request.head.fields, SUPPORTED_ON_DELETE)
         request.foreground = True
-        context = await self._read_context(request, bucket_name, object_key)
+        context = await read_context(request, self.coordinator, bucket_name, object_key)
         with request.record_deletion(bucket_name, object_key):
             write_result = await self.coordinator.delete(
                 bucket_name,
@@ -228,7 +191,7 @@ class FilesApi:
     ) -> HttpResponse | None:
         version_id = params.get("version")
         if version_id is not None and is_version_id(version_id):
-            return await self._serve_old_version(request, bucket, key, params)
+            return await self._serve_object_version(request, bucket, key, params)
         options = msgspec.structs.replace(read_request_options(params), brief=True)
         read_result = await self.coordinator.get(bucket, key, options=options)
         headers = read_result_headers(self.coordinator, read_result)
@@ -240,7 +203,7 @@ class FilesApi:
         if len(siblings) > 1:
             headers += sibling_headers(len(siblings))
         if version_id is not None:
-            version = _find_sibling(siblings, version_id)
+            version = find_sibling(siblings, version_id)
         elif len(siblings) == 1:
             version = siblings[0]
         elif is_multipart_preferred(request):
@@ -252,13 +215,16 @@ class FilesApi:
             context = context_token(self.coordinator, read_result)
             return json_response(_SiblingsJson(list_siblings(siblings), context), 300, headers)
         permissions_of(request).require_version_readable(bucket, key, version)
-        headers.append((b"X-Dynamo-Version", encode_header_value(version.id)))
+        version_id = version_id or public_version_id(
+            read_result.bucket.properties, read_result.version_id, version
+        )
+        headers.append((b"X-Dynamo-Version", encode_header_value(version_id)))
         content_type = version.content_type or OCTET_STREAM
         return await serve_version(
             request, self.coordinator, read_result, version, content_type, headers
         )
 
-    async def _serve_old_version(
+    async def _serve_object_version(
         self, request: Request, bucket: str, key: str, params: Mapping[str, str]
     ) -> HttpResponse | None:
         """Serve a specific object version from a versioned bucket."""
@@ -273,23 +239,11 @@ class FilesApi:
                 f"The version {version_id!r} does not exist, or is a delete marker."
             )
         permissions_of(request).require_version_readable(bucket, key, version)
-        headers = [(b"X-Dynamo-Version", encode_header_value(version_id))]
+        # Each version has a record of its own, whose context must not reach another one.
+        contextless_read = msgspec.structs.replace(read_result, record=EMPTY)
+        headers = read_result_headers(self.coordinator, contextless_read)
+        headers.append((b"X-Dynamo-Version", encode_header_value(version_id)))
         content_type = version.content_type or OCTET_STREAM
         return await serve_version(
             request, self.coordinator, read_result, version, content_type, headers
         )
-
-    async def _read_context(self, request: Request, bucket: str, key: str) -> Context | None:
-        token = request.header(b"x-dynamo-context")
-        return (
-            None
-            if token is None
-            else await decode_context_token(self.coordinator, token, bucket, key)
-        )
-
-
-def _find_sibling(siblings: tuple[Version, ...], version_id: str) -> Version:
-    for version in siblings:
-        if version.id == version_id:
-            return version
-    raise NoSuchVersion(f"The file has no sibling {version_id!r}. It may have been replaced.")

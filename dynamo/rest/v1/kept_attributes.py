@@ -6,14 +6,13 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from dynamo.errors import BadRequest
 from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, documented
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.formats.metadata import KEY_META, TAGS_ATTRIBUTE
-from dynamo.rest.parameters import WRITE_OPTIONS, read_request_options
+from dynamo.rest.parameters import WRITE_OPTIONS, read_flag, read_request_options
 from dynamo.rest.permissions import permissions_of
 
 PUT_PARAMETERS: ParameterTypes = {
@@ -35,10 +34,8 @@ async def keep_attributes(
     It gets the tags of the newest sibling that has any, and the cluster's key if any sibling is
     encrypted. If the client may not store those tags, the upload has none, like a plain PUT.
     """
-    if query["keep_attributes"] == "false":
+    if not read_flag(query, "keep_attributes"):
         return upload
-    if query["keep_attributes"] != "true":
-        raise BadRequest("bad_parameter", "keep_attributes must be true or false.")
     read_result = await coordinator.get(
         bucket, key, options=replace(read_request_options(query), brief=True)
     )

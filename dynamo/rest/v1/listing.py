@@ -19,13 +19,11 @@ from dynamo.rest.parameters import (
     PREFIX_PARAMETER,
     READ_OPTIONS,
     Timestamp,
-    parse_bounded_int,
+    read_page_limit,
     read_query,
     read_request_options,
 )
 from dynamo.text.timestamps import timestamp
-
-LIST_LIMIT_MAX = 1000
 
 _LIST_PARAMETERS: ParameterTypes = {
     **PREFIX_PARAMETER,
@@ -75,13 +73,13 @@ class ListingApi:
         """List the files of a bucket."""
         bucket_name = decode_bucket(bucket)
         params = read_query(request, _LIST_PARAMETERS)
-        limit = parse_bounded_int("limit", params.get("limit", str(LIST_LIMIT_MAX)), 10**9)
+        limit = read_page_limit(params)
         page = await self.coordinator.list(
             bucket_name,
             prefix=params.get("prefix", ""),
             delimiter=params.get("delimiter", ""),
             start_after=params.get("start_after", ""),
-            limit=min(limit, LIST_LIMIT_MAX),
+            limit=limit,
             options=read_request_options(params),
             bounded=limit > 1,  # Clients use limit=1 to test whether any file exists.
         )

@@ -9,7 +9,7 @@ from random import Random
 from types import ModuleType
 from unittest.mock import patch
 
-from dynamo.features.s3.multipart import completion
+from dynamo.features.s3.multipart import assembly
 
 JOURNAL = "kernel.storage.records.purge_journal:JOURNAL_BYTES_MAX"
 
@@ -73,7 +73,7 @@ def list_modules(constant: str) -> list[ModuleType]:
 def using_sizes(sizes: Mapping[str, int]) -> Iterator[None]:
     """Replace constants while the context is active. Parts of uploads may have any size."""
     with ExitStack() as patches:
-        patches.enter_context(patch.object(completion, "PART_BYTES_MIN", 1))
+        patches.enter_context(patch.object(assembly, "PART_BYTES_MIN", 1))
         for constant, size in sizes.items():
             for module in list_modules(constant):
                 patches.enter_context(patch.object(module, constant.partition(":")[2], size))

@@ -76,6 +76,13 @@ ROWS: dict[str, frozenset[str]] = {
     "PUT /v1/buckets/<bucket>/objects/<rest:key>": frozenset(("write", "owner")),
     "DELETE /v1/buckets/<bucket>/objects/<rest:key>": frozenset(("write", "owner")),
     "GET /v1/buckets/<bucket>/versions/<rest:key>": frozenset(("read", "owner")),
+    "DELETE /v1/buckets/<bucket>/versions/<rest:key>": frozenset(("write", "owner")),
+    "GET /v1/buckets/<bucket>/versions": frozenset(("read", "owner")),
+    "GET /v1/limits": ALL - {"expired", "revoked"},
+    "GET /v1/buckets/<bucket>/uploads": frozenset(("write", "owner")),
+    "PUT /v1/buckets/<bucket>/uploads/<rest:key>": frozenset(("write", "owner")),
+    "GET /v1/buckets/<bucket>/parts/<rest:key>": frozenset(("write", "owner")),
+    "DELETE /v1/buckets/<bucket>/parts/<rest:key>": frozenset(("write", "owner")),
     "GET /v1/buckets/<bucket>/deleted": frozenset(("read", "owner")),
     "GET /v1/buckets/<bucket>/tags/<rest:key>": frozenset(("read", "owner")),
     "PUT /v1/buckets/<bucket>/tags/<rest:key>": frozenset(("write", "owner")),
@@ -207,8 +214,14 @@ IN_HANDLERS = {
         "delete/file",
         "read/file",
     )
+} | {
+    "PUT /v1/buckets/<bucket>/parts/<rest:key>",
+    *(
+        f"POST /v1/buckets/<bucket>/{what}/<rest:key>"
+        for what in ("uploads", "parts", "copy", "move")
+    ),
 }
-"""Forms name the bucket in their body, so their handlers check the rights."""
+"""The permission depends on the body or on an upload, so the handlers check it."""
 
 
 class NoFiles:

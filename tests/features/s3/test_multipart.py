@@ -12,8 +12,7 @@ import pytest
 from twisted.internet.task import deferLater
 
 from dynamo.errors import QuorumNotMet
-from dynamo.features.s3.multipart import parts as stored_parts
-from dynamo.features.s3.multipart import pending
+from dynamo.features.s3.multipart import part_writer, pending
 from dynamo.kernel.coordinator.bodies import uploads
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import PutRequest, WriteResult
@@ -150,7 +149,7 @@ def test_parts_that_exceed_the_largest_object_are_rejected_immediately(
     s3: S3Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The client would otherwise send terabytes before it learns that nobody can store them."""
-    monkeypatch.setattr(stored_parts, "CHUNKS_MAX", 11)
+    monkeypatch.setattr(part_writer, "CHUNKS_MAX", 11)
     upload, body = s3.begin("huge"), b"a" * 5 * MIB
     etags = {1: upload.put(1, body), 3: upload.put(3, body)}
     assert upload.put(3, body) == etags[3]  # It replaces the first one.

@@ -20,16 +20,12 @@ from dynamo.features.access.rules.acl import (
 )
 from dynamo.features.access.rules.operation import Arguments
 from dynamo.features.access.rules.s3_actions import PERMISSIONS, Permission
+from dynamo.features.s3.access.acl_headers import CANNED_ACL_HEADER, GRANT_HEADERS
 from dynamo.features.s3.access.users import Users, find_by_email, find_user, user_elements
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
 from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
 from dynamo.http.errors import HttpResponse
-
-CANNED_ACL_HEADER = "x-amz-acl"
-GRANT_HEADERS: dict[str, Permission] = {
-    f"x-amz-grant-{name.lower().replace('_', '-')}": name for name in PERMISSIONS
-}
 
 _GROUP_URIS = {
     EVERYBODY: "http://acs.amazonaws.com/groups/global/AllUsers",

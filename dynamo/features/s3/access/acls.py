@@ -15,13 +15,13 @@ from dynamo.features.access.rules.bucket_rules import (
     rules_of,
 )
 from dynamo.features.s3.access.acl_format import (
-    CANNED_ACL_HEADER,
     acl_response,
     add_grant_headers,
     has_acl_headers,
     parse_acl_body,
     parse_acl_headers,
 )
+from dynamo.features.s3.access.acl_headers import CANNED_ACL_HEADER
 from dynamo.features.s3.access.policies import parse_ownership, reject_acl_grants
 from dynamo.features.s3.bucket_configuration import change_configuration
 from dynamo.features.s3.call import S3Call

@@ -8,15 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from dynamo.features.access.request_values import decode_value, normalize_count, normalize_etags
 from dynamo.features.access.rules.operation import NO_ARGUMENTS, Arguments
-from dynamo.features.s3.access.acl_format import CANNED_ACL_HEADER, GRANT_HEADERS
-from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.access.acl_headers import CANNED_ACL_HEADER, GRANT_HEADERS
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.xml import read_date
 from dynamo.features.tags.rules import OBJECT_TAGS_MAX, decode_tags
 from dynamo.rest.conditional_requests import WRITE_PRECONDITIONS
+
+if TYPE_CHECKING:  # The API port uses this module too.
+    from dynamo.features.s3.call import S3Call
 
 _SSE_HEADER = b"x-amz-server-side-encryption"
 _SSE_C_HEADERS = frozenset((_SSE_HEADER + b"-customer-algorithm",))
@@ -62,12 +65,17 @@ def read_arguments(
     if not (names or inherited_headers or "versionId" in call.query):
         return NO_ARGUMENTS
     fields = {name: call.fields[name] for name in names} | dict(inherited_headers or {})
+    return parse_arguments(fields, call.query.get("versionId") or None)
+
+
+def parse_arguments(fields: Mapping[bytes, bytes], version_id: str | None = None) -> Arguments:
+    """Return the arguments in these headers, all of which take effect."""
 
     def get_header(name: bytes) -> str | None:
         return decode_value(fields.get(name) or None)
 
     return Arguments(
-        version_id=call.query.get("versionId") or None,
+        version_id=version_id,
         if_match=normalize_etags(fields.get(b"if-match")),
         if_none_match=normalize_etags(fields.get(b"if-none-match")),
         metadata_directive=(get_header(b"x-amz-metadata-directive") or "").upper() or None,

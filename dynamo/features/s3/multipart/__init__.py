@@ -9,4 +9,7 @@ An incomplete upload is stored in hidden records:
 
 Parts are co-located with their object (`dynamo.kernel.ring.ring.position`), so completion only
 writes a record that references their chunks. An upload id begins with its creation time.
+
+`creation`, `parts`, `completion` and `listings` are the S3 operations. The other modules also serve
+`/v1` (`dynamo.features.file_operations`), and must not import the S3 port's `call`.
 """

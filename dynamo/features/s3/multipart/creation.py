@@ -14,9 +14,8 @@ from dynamo.features.s3.checksums import (
 )
 from dynamo.features.s3.encryption import encryption_headers, read_encryption_key
 from dynamo.features.s3.errors import invalid_request
-from dynamo.features.s3.multipart.pending import CHECKSUM_META, REPEATS_MAX
+from dynamo.features.s3.multipart.pending import CHECKSUM_META, start_upload
 from dynamo.features.s3.multipart.permissions import authorize_creation
-from dynamo.features.s3.multipart.stored_parts import find_upload_ids
 from dynamo.features.s3.mutable_metadata import read_upload_attributes
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.redirects import redirect_meta
@@ -30,7 +29,6 @@ from dynamo.http.errors import HttpResponse
 from dynamo.http.request_body import BufferedBody
 from dynamo.http.route_description import FILE_WRITE
 from dynamo.kernel.coordinator.requests import STRICT, PutRequest, Upload
-from dynamo.kernel.model.formats.upload_names import make_upload_id, marker_key
 from dynamo.rest.parameters import read_idempotent_attempt
 
 operations = Operations()
@@ -39,54 +37,41 @@ operations = Operations()
 @operations.route("POST /bucket/key?uploads", "PutObject", unaudited=FILE_WRITE)
 async def create_upload(store: S3Store, call: S3Call) -> HttpResponse:
     """Start a multipart upload. A retry of the same request returns the same upload id."""
-    meta = authorize_creation(call)
+    meta = authorize_creation(call.access, call.known_bucket, call.key, call.fields)
     encryption_key = read_encryption_key(call)
     checksum_choice = _read_checksum_choice(call)
     bucket = call.known_bucket
     meta |= headers_to_meta(call.fields) | redirect_meta(call) | storage_class_meta(call)
     if checksum_choice is not None:
         meta[CHECKSUM_META] = " ".join(checksum_choice)
-    attempt = read_idempotent_attempt(call.request)
-    may_be_retry = attempt is not None and not attempt.first
-    upload = Upload(
+    attributes = Upload(
         body=BufferedBody(b""),
         content_type=call.header("content-type") or DEFAULT_TYPE,
         meta=meta,
         notes=read_upload_attributes(store, call, bucket),
         key=default_key(bucket) if encryption_key is None else encryption_key,
-        is_new_key=not may_be_retry,
+    )
+    file = PutRequest(
+        call.bucket,
+        call.key,
+        attributes,
+        options=STRICT,
+        attempt=read_idempotent_attempt(call.request),
+        client_left=call.request.check_client_left,
     )
     initiated_ms = store.coordinator.wall_ms()
-    id_suffix = store.new_id() if attempt is None else attempt.write.hex()
-    upload_id = make_upload_id(initiated_ms, id_suffix)
-    if may_be_retry:
-        # All attempts of a request share the id's suffix.
-        existing_ids = await find_upload_ids(store.coordinator, call.bucket, call.key, REPEATS_MAX)
-        upload_id = next(
-            (existing_id for existing_id in existing_ids if existing_id.endswith(id_suffix)),
-            upload_id,
-        )
-    write_result = await store.coordinator.put(
-        PutRequest(
-            call.bucket,
-            marker_key(call.key, upload_id),
-            upload,
-            options=STRICT,
-            client_left=call.request.check_client_left,
-        )
-    )
+    upload = await start_upload(store.coordinator, file, store.new_id)
     elements = (
         element("Bucket", call.bucket),
         element("Key", call.key),
-        element("UploadId", upload_id),
+        element("UploadId", upload.id),
     )
     response = xml_response("InitiateMultipartUploadResult", elements)
     response.headers.extend(store.expiry.abort_headers(bucket.properties, call.key, initiated_ms))
     if checksum_choice is not None:
         response.headers.append((b"X-Amz-Checksum-Algorithm", checksum_choice[0].upper().encode()))
         response.headers.append((b"X-Amz-Checksum-Type", checksum_choice[1].encode()))
-    assert write_result.version is not None
-    response.headers.extend(encryption_headers(call, write_result.version))
+    response.headers.extend(encryption_headers(call, upload.version))
     return response
 
 

@@ -13,7 +13,7 @@ from dynamo.features.s3.multipart.pending import (
     find_upload,
     iter_uploads,
 )
-from dynamo.features.s3.multipart.stored_parts import find_parts
+from dynamo.features.s3.multipart.stored_parts import find_parts, part_number
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.storage_classes import (
     storage_class_of,
@@ -38,7 +38,7 @@ operations = Operations()
 async def list_parts(store: S3Store, call: S3Call) -> HttpResponse:
     """List the parts that were uploaded so far."""
     call.access.require("write", call.bucket, call.key)
-    upload = await find_upload(store, call)
+    upload = await find_upload(store.coordinator, call.upload_name)
     part_marker = call.read_number("part-number-marker", 0, _NUMBER_MAX)
     limit = call.read_number("max-parts", _LIST_MAX, _LIST_MAX)
     parts = []
@@ -55,7 +55,7 @@ async def list_parts(store: S3Store, call: S3Call) -> HttpResponse:
         *render_owners(upload.version.notes),
         element("StorageClass", storage_class_of(upload.version.meta)),
         element("PartNumberMarker", part_marker),
-        element("NextPartNumberMarker", _part_number(page[-1]) if page else 0),
+        element("NextPartNumberMarker", part_number(page[-1]) if page else 0),
         element("MaxParts", limit),
         element("IsTruncated", len(parts) > limit),
     ]
@@ -86,16 +86,12 @@ def _part_element(part: ListEntry, algorithm: str) -> str:
     return element(
         "Part",
         None,
-        element("PartNumber", _part_number(part)),
+        element("PartNumber", part_number(part)),
         element("LastModified", timestamp(part.modified_ms)),
         element("ETag", f'"{part.etag}"'),
         element("Size", part.size),
         "" if checksum is None else element(f"Checksum{algorithm.upper()}", checksum),
     )
-
-
-def _part_number(part: ListEntry) -> int:
-    return int(part.key[-5:])
 
 
 @operations.route("GET /bucket?uploads", "ListBucketMultipartUploads")
@@ -113,7 +109,9 @@ async def list_uploads(store: S3Store, call: S3Call) -> HttpResponse:
     is_truncated = False
     next_key = next_id = ""
     render_owners = _make_owners_renderer(store, call)
-    async for name, entry in iter_uploads(store, call.bucket, prefix, delimiter, key, upload_id):
+    async for name, entry in iter_uploads(
+        store.coordinator, call.bucket, prefix, delimiter, key, upload_id
+    ):
         if len(common_prefixes) + len(uploads) >= limit:
             is_truncated = limit > 0
             break

@@ -1,21 +1,30 @@
-"""Finds, lists and adds to incomplete multipart uploads."""
+"""Starts, finds and lists incomplete multipart uploads."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+import re
+from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 
 import attrs
+from msgspec.structs import replace
 
 from dynamo.errors import NoSuchFile
-from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import DEFAULT_ALGORITHM, ChecksumType
-from dynamo.features.s3.errors import S3Error
-from dynamo.features.s3.store import S3Store
+from dynamo.features.s3.multipart.errors import NoSuchUpload
+from dynamo.features.s3.multipart.stored_parts import find_upload_ids
 from dynamo.features.s3.version_lookup import find_version
-from dynamo.kernel.coordinator.client_disconnects import run_shielded
-from dynamo.kernel.coordinator.requests import STRICT, Attempt, ListEntry, PutRequest, Upload
+from dynamo.http.request_body import BufferedBody
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import STRICT, ListEntry, PutRequest, Upload
 from dynamo.kernel.model.formats.metadata import SYSTEM_META_PREFIX
-from dynamo.kernel.model.formats.upload_names import MARKERS, marker_key, parse_marker_key, part_key
+from dynamo.kernel.model.formats.upload_names import (
+    MARKERS,
+    make_upload_id,
+    marker_key,
+    parse_marker_key,
+    part_key,
+)
 from dynamo.kernel.model.record import Version
 
 CHECKSUM_META = SYSTEM_META_PREFIX + "upload-checksum"
@@ -33,13 +42,31 @@ _LAST_CHAR = "\U0010ffff"
 """The highest code point. Appending it to a prefix skips the keys with that prefix."""
 
 
+_UPLOAD_ID = re.compile("[^\0/]{1,256}")
+
+
 @attrs.frozen
-class PendingUpload:
-    """An incomplete multipart upload."""
+class UploadName:
+    """The upload that a client names, which may not exist."""
 
     bucket: str
     key: str
     id: str
+
+    def require_valid(self) -> None:
+        """Raise `NoSuchUpload` for an id that could select other internal records."""
+        if _UPLOAD_ID.fullmatch(self.id) is None:
+            raise NoSuchUpload
+
+    def part_key(self, number: int) -> str:
+        """Return the key under which a part is stored."""
+        return part_key(self.key, self.id, number)
+
+
+@attrs.frozen
+class PendingUpload(UploadName):
+    """An incomplete multipart upload."""
+
     version: Version
     """The upload's marker, which holds the headers of the future object."""
 
@@ -51,12 +78,11 @@ class PendingUpload:
     @property
     def algorithm(self) -> str:
         """The algorithm of the checksum that the object will have."""
-        checksum_choice = self.checksum_choice
-        return DEFAULT_ALGORITHM if checksum_choice is None else checksum_choice[0]
+        return self.checksum_method[0]
 
-    def part_key(self, number: int) -> str:
-        """Return the key under which a part is stored."""
-        return part_key(self.key, self.id, number)
+    @property
+    def checksum_method(self) -> tuple[str, ChecksumType]:
+        return self.checksum_choice or (DEFAULT_ALGORITHM, "FULL_OBJECT")
 
 
 def decode_checksum_choice(encoded_choice: str | None) -> tuple[str, ChecksumType] | None:
@@ -67,57 +93,66 @@ def decode_checksum_choice(encoded_choice: str | None) -> tuple[str, ChecksumTyp
     return algorithm, "COMPOSITE" if checksum_type == "COMPOSITE" else "FULL_OBJECT"
 
 
-async def find_upload(store: S3Store, call: S3Call) -> PendingUpload:
-    """Read the upload identified by the request's `uploadId`, or raise NoSuchUpload."""
-    upload_id = call.query["uploadId"]
-    if "\0" not in upload_id:
-        try:
-            _, version = await find_version(
-                store.coordinator, call.bucket, marker_key(call.key, upload_id)
-            )
-            return PendingUpload(call.bucket, call.key, upload_id, version)
-        except NoSuchFile:
-            pass
-    raise no_such_upload()
+async def find_upload(coordinator: Coordinator, name: UploadName) -> PendingUpload:
+    """Read an upload's marker, or raise `NoSuchUpload`."""
+    name.require_valid()
+    try:
+        _, version = await find_version(coordinator, name.bucket, marker_key(name.key, name.id))
+    except NoSuchFile:
+        raise NoSuchUpload from None
+    return PendingUpload(name.bucket, name.key, name.id, version)
 
 
-def no_such_upload() -> S3Error:
-    """Return the S3 error for an unknown, completed or aborted upload."""
-    return S3Error(404, "NoSuchUpload", "There is no such upload. It was completed or aborted.")
-
-
-async def store_part_record(
-    store: S3Store, call: S3Call, key: str, body: Upload, attempt: Attempt | None
-) -> Version:
-    """Store a part under `key`, then check that its upload still exists.
-
-    If not, delete the orphaned part and raise `S3Error`, even if the client has disconnected.
-    """
-
-    async def store_and_verify() -> Version:
-        write_result = await store.coordinator.put(
-            PutRequest(
-                call.bucket,
-                key,
-                body,
-                options=STRICT,
-                attempt=attempt,
-                client_left=call.request.check_client_left,
-            )
+async def start_upload(
+    coordinator: Coordinator, file: PutRequest, new_id: Callable[[], str]
+) -> PendingUpload:
+    """Start an upload of `file`, whose body is ignored. A retry returns the same upload."""
+    attempt = file.attempt
+    may_be_retry = attempt is not None and not attempt.first
+    id_suffix = new_id() if attempt is None else attempt.write.hex()
+    upload_id = make_upload_id(coordinator.wall_ms(), id_suffix)
+    marker = replace(file.upload, body=BufferedBody(b""), is_new_key=not may_be_retry)
+    if may_be_retry and (upload := await _find_by_suffix(coordinator, file, id_suffix)):
+        # The marker may have missed its quorum. Its parts depend on its encryption key.
+        upload_id = upload.id
+        marker = copy_attributes(upload.version)
+    write_result = await coordinator.put(
+        PutRequest(
+            file.bucket_name,
+            marker_key(file.key, upload_id),
+            marker,
+            options=STRICT,
+            client_left=file.client_left,
         )
-        assert write_result.version is not None
-        try:
-            await find_upload(store, call)
-        except S3Error:
-            await store.coordinator.delete(call.bucket, key, options=STRICT)
-            raise
-        return write_result.version
+    )
+    assert write_result.version is not None
+    return PendingUpload(file.bucket_name, file.key, upload_id, write_result.version)
 
-    return await run_shielded(store_and_verify())
+
+def copy_attributes(version: Version) -> Upload:
+    """Return an empty upload with the headers, tags and encryption key of a version."""
+    return Upload(
+        body=BufferedBody(b""),
+        content_type=version.content_type,
+        meta=version.meta,
+        notes={note.name: note.text for note in version.notes},
+        is_plain=True,
+    )
+
+
+async def _find_by_suffix(
+    coordinator: Coordinator, file: PutRequest, id_suffix: str
+) -> PendingUpload | None:
+    for upload_id in await find_upload_ids(coordinator, file.bucket_name, file.key, REPEATS_MAX):
+        if upload_id.endswith(id_suffix):
+            name = UploadName(file.bucket_name, file.key, upload_id)
+            with suppress(NoSuchUpload):
+                return await find_upload(coordinator, name)
+    return None
 
 
 async def iter_uploads(
-    store: S3Store, bucket: str, prefix: str, delimiter: str, key: str, upload_id: str
+    coordinator: Coordinator, bucket: str, prefix: str, delimiter: str, key: str, upload_id: str
 ) -> AsyncIterator[tuple[str, ListEntry | None]]:
     """Yield a bucket's uploads in order, each with its object key.
 
@@ -126,7 +161,7 @@ async def iter_uploads(
     start_after = marker_key(key, upload_id or _LAST_CHAR) if key else ""
     last_prefix = ""
     while True:
-        page = await store.coordinator.list(
+        page = await coordinator.list(
             bucket,
             prefix=MARKERS + prefix,
             delimiter="",

@@ -49,6 +49,10 @@ async def find_parts(
     return parts
 
 
+def part_number(part: ListEntry) -> int:
+    return int(part.key[-5:])
+
+
 async def find_upload_ids(coordinator: Coordinator, bucket: str, key: str, limit: int) -> list[str]:
     """Return the ids of up to `limit` unfinished uploads of one object."""
     page = await coordinator.list(

@@ -23,6 +23,13 @@ NULL = "null"
 DELETE_MARKER = "::delete-marker"
 """Metadata that makes a version a delete marker."""
 
+PRIVATE_DOT = "::id"
+"""Metadata of an object version whose dot no client has received as its id.
+
+Releases up to 0.9.0 return the dot, although all versions of a file can have the same one. A dot
+therefore still selects the current version, unless this shows that it was meant for another.
+"""
+
 VERSION_PREFIX = b"#"
 """Follows the NUL in the record key of an object version."""
 
@@ -71,6 +78,15 @@ def is_version_id(text: str) -> bool:
         return True
     is_hexadecimal = all(digit in "0123456789abcdef" for digit in text)
     return is_hexadecimal and len(text) in (ID_LENGTH, FOLLOWING_ID_LENGTH)
+
+
+def public_version_id(properties: BucketProperties, version_id: str, version: Version) -> str:
+    """Return the id under which `/v1` offers a version. `version_id` is "" without versioning.
+
+    If the next write replaces the version, that is its dot, which never selects the new content.
+    """
+    is_replaceable = version_id == NULL and properties.document(VERSIONING) != "Enabled"
+    return version.id if is_replaceable or not version_id else version_id
 
 
 def record_key(key: str, version_id: str) -> str:

@@ -1,8 +1,8 @@
 """Keeps the connection alive during slow copies and multipart completions.
 
 Clients and proxies drop idle connections after about a minute. A slow operation therefore sends
-status 200, the XML declaration and periodic whitespace before its result is known. A later failure
-is reported in the XML body, as on AWS.
+a status and periodic whitespace before its result is known. A later failure is reported in the
+body, as on AWS.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from collections.abc import Awaitable, Callable
 import attrs
 from twisted.internet.defer import CancelledError
 
-from dynamo.features.s3.errors import XML_CONTENT_TYPE, XML_DECLARATION
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request import Request
 from dynamo.runtime.repeater import Repeater
@@ -26,14 +25,16 @@ async def respond_with_keepalive(
     request: Request,
     pending_response: Awaitable[HttpResponse | None],
     render_error: Callable[[Exception], HttpResponse],
+    early_response: HttpResponse,
 ) -> HttpResponse | None:
     """Await a response while sending keepalives. Return it, or None if already streamed.
 
-    `render_error` converts an exception into a response.
+    `render_error` converts an exception into a response. `early_response` has the status and
+    headers of a slow response, and the prologue with which every body begins.
     """
     if request.head.http10:
         return await pending_response  # HTTP/1.0 has no chunked encoding.
-    keepalive = _Keepalive(request)
+    keepalive = _Keepalive(request, early_response)
     timer = Repeater(request.site.reactor, keepalive.send)
     timer.wake(KEEPALIVE_S)
     try:
@@ -47,7 +48,9 @@ async def respond_with_keepalive(
     if not keepalive.headers_sent or response is None:
         return response
     unsent_body = (
-        response.body.removeprefix(XML_DECLARATION) if keepalive.declaration_sent else response.body
+        response.body.removeprefix(early_response.body)
+        if keepalive.prologue_sent
+        else response.body
     )
     await request.send((_encode_chunk(unsent_body) if unsent_body else b"") + _encode_chunk(b""))
     return None
@@ -58,21 +61,23 @@ class _Keepalive:
     """The keepalive state of one response."""
 
     request: Request
+    early_response: HttpResponse
     headers_sent: bool = False
     """True once a keepalive has sent the response headers."""
 
-    declaration_sent: bool = False
-    """True once the XML declaration is sent. Whitespace must not precede it."""
+    prologue_sent: bool = False
+    """True once the prologue is sent. Whitespace must not precede an XML declaration."""
 
     async def send(self) -> float | None:
         """Send a keepalive, and return the delay until the next one."""
         if not self.headers_sent:
             if self.request.startedWriting:
                 return None  # The handler is sending its own response.
-            self.request.begin(200, [XML_CONTENT_TYPE, (b"Transfer-Encoding", b"chunked")])
+            headers = [*self.early_response.headers, (b"Transfer-Encoding", b"chunked")]
+            self.request.begin(self.early_response.status, headers)
             self.headers_sent = True
-        piece = b" " if self.declaration_sent else XML_DECLARATION
-        self.declaration_sent |= self.request.try_send(_encode_chunk(piece))
+        piece = b" " if self.prologue_sent else self.early_response.body or b" "
+        self.prologue_sent |= self.request.try_send(_encode_chunk(piece))
         return KEEPALIVE_S
 
 

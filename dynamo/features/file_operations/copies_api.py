@@ -1,0 +1,165 @@
+"""The `/v1` routes that copy and move a file within the store."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import attrs
+import msgspec
+from msgspec import Meta
+from msgspec.structs import replace
+
+from dynamo.errors import FileExists, NoSuchFile, NoSuchVersion
+from dynamo.features.encryption.service import Encryption
+from dynamo.features.file_operations.copies import FileCopier
+from dynamo.features.file_operations.moves import Move, TargetChanged
+from dynamo.features.file_operations.permissions import prepare_write_check
+from dynamo.features.file_operations.slow_responses import (
+    KEEPALIVE,
+    SLOW_RESPONSE,
+    respond_patiently,
+)
+from dynamo.features.versioning.version_changes import ConcurrentVersions
+from dynamo.http.errors import HttpResponse, json_response
+from dynamo.http.request import Request
+from dynamo.http.route_description import FILE_DELETE, FILE_WRITE, ParameterTypes, describe
+from dynamo.http.routes import ApiRoutes
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.model.names import check_bucket, check_key, decode_bucket, decode_key
+from dynamo.rest.json_body import read_json
+from dynamo.rest.parameters import (
+    IDEMPOTENCY_HEADER,
+    WRITE_OPTIONS,
+    read_query,
+    read_request_options,
+)
+from dynamo.rest.v1.file_writes import (
+    STORED_RESPONSE,
+    WRITE_ERRORS,
+    StoredFileJson,
+    describe_stored_file,
+    make_put_request,
+    put_response,
+)
+from dynamo.rest.write_headers import CONTEXT_HEADERS, SUPPORTED_ON_DELETE
+
+_BODY_BYTES_MAX = 16 * 1024
+_COPY_QUERY: ParameterTypes = {**WRITE_OPTIONS, **KEEPALIVE}
+_ERRORS = (NoSuchFile, FileExists, ConcurrentVersions, *WRITE_ERRORS)
+
+
+class _MoveSource(msgspec.Struct, forbid_unknown_fields=True):
+    """The file to move."""
+
+    bucket: str
+    key: str
+    overwrite: bool = True
+    """False refuses a target that exists. This check is not atomic."""
+
+
+class _CopySource(_MoveSource):
+    """The file to copy."""
+
+    version: Annotated[str, Meta(min_length=1)] | None = None
+    """The id of a version or of a sibling. The default is the current version."""
+
+    tags: bool = True
+    """False leaves the tags out, and needs no permission for them."""
+
+
+class _MovedFile(StoredFileJson):
+    """The ID, size and ETag of the target."""
+
+    source_deleted: bool
+    """False if the source stays, because it was written during the move."""
+
+
+@attrs.define(eq=False)
+class CopiesApi:
+    coordinator: Coordinator
+    encryption: Encryption
+
+    app = ApiRoutes()
+
+    @app.route("/v1/buckets/<bucket>/copy/<rest:key>", methods=["POST"])
+    @describe(
+        "Files",
+        needs="form",
+        query=_COPY_QUERY,
+        headers={**CONTEXT_HEADERS, **IDEMPOTENCY_HEADER},
+        body=_CopySource,
+        responses={200: STORED_RESPONSE, 202: SLOW_RESPONSE},
+        errors=(*_ERRORS, NoSuchVersion),
+        unaudited=FILE_WRITE,
+    )
+    async def copy_file(self, request: Request, bucket: str, key: str) -> HttpResponse | None:
+        """Copy a file to this name, with its type, metadata and tags.
+
+        The context and the conditions apply to the target.
+        """
+        copier = await self._make_copier(request, bucket, key)
+        query = read_query(request, _COPY_QUERY)
+        options = read_request_options(query)
+        body = await read_json(
+            request, _CopySource, _BODY_BYTES_MAX, query=query, headers=SUPPORTED_ON_DELETE
+        )
+        source = await copier.find_source(
+            check_bucket(body.bucket),
+            check_key(body.key),
+            body.version or "",
+            replace(options, n=None, w=None),
+            copies_tags=body.tags,
+        )
+
+        async def copy() -> HttpResponse:
+            upload = await copier.describe_copy(source, copies_tags=body.tags)
+            put = await make_put_request(
+                request, self.coordinator, copier.bucket, copier.key, upload, options
+            )
+            if not body.overwrite:
+                # Where siblings are kept, a concurrent write becomes one.
+                put = replace(put, expect="absent", context=put.context or {})
+            result = await self.coordinator.put(put)
+            return put_response(self.coordinator, put, result)
+
+        return await respond_patiently(request, query, copy)
+
+    @app.route("/v1/buckets/<bucket>/move/<rest:key>", methods=["POST"])
+    @describe(
+        "Files",
+        needs="form",
+        query=KEEPALIVE,
+        headers=IDEMPOTENCY_HEADER,
+        body=_MoveSource,
+        responses={200: _MovedFile, 202: SLOW_RESPONSE},
+        errors=(*_ERRORS, TargetChanged),
+        unaudited=FILE_DELETE,
+    )
+    async def move_file(self, request: Request, bucket: str, key: str) -> HttpResponse | None:
+        """Copy a file to this name, then delete the version that was copied.
+
+        This is not atomic. After a failure both files may exist, and a repeat finishes the move.
+        """
+        copier = await self._make_copier(request, bucket, key)
+        query = read_query(request, KEEPALIVE)
+        body = await read_json(request, _MoveSource, _BODY_BYTES_MAX, query=query)
+        source_name = check_bucket(body.bucket), check_key(body.key)
+        move = Move(self.coordinator, request, copier, *source_name, overwrites=body.overwrite)
+
+        async def run_move() -> HttpResponse:
+            result = await move.run()
+            file = describe_stored_file(
+                self.coordinator, copier.bucket, result.version, result.version_id
+            )
+            return json_response(
+                _MovedFile(file.id, file.size, file.etag, result.is_source_deleted)
+            )
+
+        return await respond_patiently(request, query, run_move)
+
+    async def _make_copier(self, request: Request, bucket: str, key: str) -> FileCopier:
+        """Refuse a client that may not write the target, whatever the source is."""
+        target = decode_bucket(bucket), decode_key(key)
+        access = await prepare_write_check(request, *target)
+        access.require("write", *target, scope="unread")
+        return FileCopier(self.coordinator, self.encryption, request, *target)

@@ -1,0 +1,39 @@
+"""The responses of operations whose duration grows with the size of a file."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any
+
+from dynamo.http.errors import JSON, HttpResponse, error_response, error_status
+from dynamo.http.keepalive_responses import respond_with_keepalive
+from dynamo.http.request import Request
+from dynamo.http.route_description import ParameterTypes, ResponseSpec, documented
+from dynamo.log import make_logger
+from dynamo.rest.parameters import read_flag
+
+KEEPALIVE: ParameterTypes = {
+    "keepalive": documented(bool, "Send status 202 and whitespace if the result takes long.")
+}
+SLOW_RESPONSE = ResponseSpec(
+    {JSON.decode(): dict[str, Any]},
+    "With `keepalive`: whitespace, then the result or a problem document, which has a `code`.",
+)
+_EARLY_RESPONSE = HttpResponse(202, [(b"Content-Type", JSON)])
+
+log = make_logger()
+
+
+async def respond_patiently(
+    request: Request, query: Mapping[str, str], run: Callable[[], Awaitable[HttpResponse]]
+) -> HttpResponse | None:
+    """Run an operation, with keepalives if the client has asked for them."""
+    if not read_flag(query, "keepalive"):
+        return await run()
+
+    def render_error(error: Exception) -> HttpResponse:
+        if error_status(error) is None:
+            log.failure("Unexpected error in a request for {path!r}.", path=request.path)
+        return error_response(error, request.path)
+
+    return await respond_with_keepalive(request, run(), render_error, _EARLY_RESPONSE)

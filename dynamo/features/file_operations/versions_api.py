@@ -1,0 +1,83 @@
+"""The `/v1` route that permanently deletes a version."""
+
+from __future__ import annotations
+
+import attrs
+
+from dynamo.errors import BadRequest, CallersFault
+from dynamo.features.access.permissions import access_of
+from dynamo.features.object_lock.rules import lock_reason
+from dynamo.features.versioning.version_deletion import LockChanged, VersionDeletion
+from dynamo.http.errors import HttpResponse
+from dynamo.http.request import Request
+from dynamo.http.route_description import (
+    FILE_DELETE,
+    ParameterTypes,
+    ResponseSpec,
+    describe,
+    documented,
+)
+from dynamo.http.routes import ApiRoutes
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.model.formats.versions import is_version_id
+from dynamo.kernel.model.names import decode_bucket, decode_key
+from dynamo.kernel.model.record import Version
+from dynamo.rest.parameters import IDEMPOTENCY_HEADER, read_flag, read_query
+from dynamo.rest.write_headers import reject_unsupported_headers
+
+_QUERY: ParameterTypes = {
+    "version": documented(str, "The id of a version or of a delete marker."),
+    "bypass_governance": documented(
+        bool, "Ignore a GOVERNANCE retention. Requires `s3:BypassGovernanceRetention`."
+    ),
+}
+
+
+class VersionLocked(CallersFault):
+    """A retention or a legal hold protects the version."""
+
+    code = "version_locked"
+    http_status = 403
+
+
+@attrs.define(eq=False)
+class VersionDeletionApi:
+    coordinator: Coordinator
+
+    app = ApiRoutes()
+
+    @app.route("/v1/buckets/<bucket>/versions/<rest:key>", methods=["DELETE"])
+    @describe(
+        "Versions",
+        needs="DeleteObjectVersion",
+        query=_QUERY,
+        required_query=("version",),
+        headers=IDEMPOTENCY_HEADER,
+        responses={204: ResponseSpec(None, "The version was deleted, or did not exist.")},
+        errors=(VersionLocked, LockChanged),
+        unaudited=FILE_DELETE,
+    )
+    async def delete_version(self, request: Request, bucket: str, key: str) -> HttpResponse:
+        """Delete one version permanently. If it is the newest, the one before becomes current."""
+        file = decode_bucket(bucket), decode_key(key)
+        query = read_query(request, _QUERY)
+        version_id = query.get("version", "")
+        if not is_version_id(version_id):
+            raise BadRequest(
+                "bad_parameter", "version must be an id from the list of the file's versions."
+            )
+        bypass = read_flag(query, "bypass_governance")
+        reject_unsupported_headers(request.head.fields)
+        request.foreground = True
+
+        def require_unlocked(version: Version) -> None:
+            if reason := lock_reason(version, self.coordinator.wall_ms(), bypass=bypass):
+                raise VersionLocked(f"{reason} It was not deleted.")
+
+        with request.record_deletion(*file, version_id):
+            if bypass:
+                access_of(request).require("BypassGovernanceRetention", *file)
+            await VersionDeletion(
+                self.coordinator, request, *file, version_id, require_unlocked
+            ).run()
+        return HttpResponse(204, [])

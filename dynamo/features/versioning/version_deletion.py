@@ -1,0 +1,148 @@
+"""Permanently deletes the version that a client names, for S3 and `/v1` alike."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import attrs
+from msgspec.structs import replace
+
+from dynamo.errors import (
+    CallersFault,
+    PreconditionFailed,
+    QuorumNotMet,
+    ResultReplaced,
+    UnsupportedFeature,
+)
+from dynamo.features.versioning.rules.file_versions import versioning_of
+from dynamo.features.versioning.version_changes import remove_version
+from dynamo.http.request import Request
+from dynamo.kernel.coordinator.client_disconnects import require_recent_read
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import STRICT, ReadResult, RequestOptions, WriteResult
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.conditions import Condition
+from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, supports_object_lock
+from dynamo.kernel.model.record import Version
+from dynamo.rest.parameters import read_idempotent_attempt
+from dynamo.rest.permissions import permissions_of
+
+
+class LockChanged(CallersFault):
+    """The version was not deleted, because its lock changed at the same time."""
+
+    code = "lock_changed"
+    http_status = 409
+
+
+@attrs.frozen
+class VersionDeletion:
+    """An authorized request to delete one version."""
+
+    coordinator: Coordinator
+    request: Request
+    bucket: str
+    key: str
+    version_id: str
+    require_unlocked: Callable[[Version], None]
+    """Raises an error if object lock protects the version from this request."""
+
+    condition: Condition | None = None
+    """The client's precondition. A version is immutable, so a read can check it."""
+
+    async def run(self) -> bool:
+        """Delete the version, if it exists. Return True if it was a delete marker."""
+        coordinator = self.coordinator
+        precondition = self.condition
+        if precondition is not None and self._is_mutable_null_version(
+            coordinator.buckets.table.get(self.bucket).properties
+        ):
+            raise UnsupportedFeature(
+                "A conditional delete cannot target the null version, which writes can replace. "
+                "Omit the version ID."
+            )
+        attempt = read_idempotent_attempt(self.request)
+        client_left = require_recent_read(coordinator.clock, self.request.check_client_left)
+        try:
+            read_result = await self._find_version()
+        except QuorumNotMet:
+            # The version may be permanently unreadable. Delete it unless it could be locked.
+            if precondition or supports_object_lock(
+                (await coordinator.find_bucket(self.bucket)).properties
+            ):
+                raise
+            with suppress(ResultReplaced):  # An earlier attempt succeeded.
+                await self._send_delete(self.request.check_client_left)
+            return False
+        version = next(iter(read_result.record.siblings()), None)
+        if version is None:
+            return False
+        if precondition is not None and (is_delete_marker(version) or precondition(version)):
+            raise delete_precondition_failed()
+        self.require_unlocked(version)
+        properties = read_result.bucket.properties
+        with suppress(ResultReplaced):
+            if precondition is None and self._is_mutable_null_version(properties):
+                # The null version cannot be locked here, but can be overwritten. A delayed attempt
+                # of this request must not delete its replacement.
+                await self._send_delete(client_left)
+            else:
+                await remove_version(
+                    coordinator,
+                    read_result,
+                    version,
+                    options=STRICT,
+                    attempt=attempt,
+                    client_left=client_left,
+                )
+        if is_delete_marker(version):
+            return True
+        if supports_object_lock(properties):
+            await self._verify_deleted()
+        return False
+
+    async def _find_version(self) -> ReadResult:
+        """Read the version. Raise `QuorumNotMet` if it may exist only on an unresponsive owner.
+
+        A listing can show an in-flight or failed write that reached one owner. If the delete missed
+        that version, it would reappear.
+        """
+        read_result = await self._read_record()
+        owner_count = self.coordinator.replicas.quorum_for(read_result.bucket, STRICT, "read").n
+        if (
+            read_result.record.has_history()
+            or self.version_id == NULL
+            or len(read_result.replicas) >= owner_count
+        ):
+            return read_result
+        return await self._read_record(replace(STRICT, r=owner_count))
+
+    async def _verify_deleted(self) -> None:
+        """Raise an error if a concurrent lock change prevented the deletion."""
+        for version in (await self._read_record()).record.siblings():
+            self.require_unlocked(version)
+            raise LockChanged("The lock of this version was changed meanwhile. Try again.")
+
+    def _is_mutable_null_version(self, properties: BucketProperties) -> bool:
+        """Return True if the target is the null version and a write could overwrite it."""
+        return self.version_id == NULL and versioning_of(properties) != "Enabled"
+
+    def _read_record(self, options: RequestOptions = STRICT) -> Awaitable[ReadResult]:
+        get = self.coordinator.get
+        return get(self.bucket, self.key, options=options, version_id=self.version_id)
+
+    def _send_delete(self, client_left: Callable[[], bool]) -> Awaitable[WriteResult]:
+        return self.coordinator.delete(
+            self.bucket,
+            self.key,
+            options=STRICT,
+            version_id=self.version_id,
+            attempt=read_idempotent_attempt(self.request),
+            client_left=client_left,
+            author=permissions_of(self.request).author(),
+        )
+
+
+def delete_precondition_failed() -> PreconditionFailed:
+    return PreconditionFailed("The version does not match the precondition, so it was not deleted.")

@@ -1,0 +1,147 @@
+"""Multipart uploads and streams under `/v1`."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+from blake3 import blake3
+
+from dynamo.features.s3.checksums import encode_digest, new_checksum
+from tests.features.file_operations.store import (
+    KINDS,
+    REQUEST_BYTES,
+    S3,
+    Rest,
+    decode,
+    problem,
+)
+
+LONG = Random(1).randbytes(REQUEST_BYTES + 9)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_the_listed_parts_become_a_file_with_the_headers_of_the_upload(store, kind):
+    bucket = store.add_bucket(kind)
+    upload, _ = bucket.send_parts("a", b"head", b"end", content_type="a/b", x_dynamo_meta_by="me")
+    assert bucket.get("a").status == 404
+    parts = decode(bucket.list_parts("a", upload))
+    file = decode(bucket.call(f"POST parts/a?upload={upload}&w=3", parts))
+    answer = bucket.get("a", file["id"])
+    assert (answer.body, answer.headers["etag"]) == (b"headend", f'"{file["etag"]}"')
+    assert (answer.headers["content-type"], answer.headers["x-dynamo-meta-by"]) == ("a/b", "me")
+    assert bucket.upload_ids() == set()
+
+
+def test_a_completion_replaces_only_what_its_context_covers(store):
+    bucket = store.add_bucket("siblings")
+    bucket.put("a", b"seen")
+    context = bucket.get("a").headers["x-dynamo-context"]
+    upload = bucket.send_parts("a", b"parts")
+    bucket.put("a", b"before", x_dynamo_context=context)
+    file = decode(bucket.complete("a", *upload, x_dynamo_context=context))
+    bucket.put("a", b"after", x_dynamo_context=context)
+    siblings = decode(bucket.get("a"), 300)["versions"]
+    assert [bucket.get("a", each["id"]).body for each in siblings] == [
+        b"after",
+        b"parts",
+        b"before",
+    ]
+    assert decode(bucket.complete("a", *upload, x_dynamo_context=context)) == file
+
+
+def test_a_failed_condition_keeps_the_file_and_the_upload(store):
+    bucket = store.add_bucket()
+    etag = bucket.put("a", b"old").headers["etag"]
+    upload = bucket.send_parts("a", b"new")
+    assert bucket.complete("a", *upload, if_none_match="*").status == 412
+    assert bucket.get("a").body == b"old"
+    assert bucket.complete("a", *upload, if_match=etag).status == 200
+    assert bucket.get("a").body == b"new"
+
+
+@pytest.mark.parametrize("kind", ["siblings", "latest"])
+def test_a_retried_completion_does_not_replace_a_later_write(store, kind):
+    bucket = store.add_bucket(kind)
+    upload = bucket.send_parts("a", b"parts")
+    file = decode(bucket.complete("a", *upload, idempotency_key="k"))
+    assert decode(bucket.complete("a", *upload, idempotency_key="k")) == file
+    bucket.put("a", b"later")
+    assert problem(bucket.complete("a", *upload, idempotency_key="k")) == (409, "replaced")
+    assert problem(bucket.complete("a", *upload, idempotency_key="l")) == (404, "no_such_upload")
+    assert bucket.get("a").body == b"later"
+
+
+@pytest.mark.parametrize("api", [Rest, S3])
+def test_a_repeated_start_keeps_the_encryption_key_of_the_stored_parts(store, api):
+    bucket = api(store, store.add_bucket(encryption=True).name)
+    upload, etags = bucket.send_parts("a", b"secret", idempotency_key="k")
+    assert bucket.upload_id(bucket.begin("a", idempotency_key="k")) == upload
+    bucket.complete("a", upload, etags)
+    assert bucket.get("a").body == b"secret"
+    assert bucket.upload_id(bucket.begin("a", idempotency_key="k")) != upload
+
+
+def test_bad_requests_leave_the_upload_usable(store):
+    bucket = store.add_bucket()
+    upload, etags = bucket.send_parts("a", b"head", b"x", b"end")
+    first, second, third = decode(bucket.list_parts("a", upload))["parts"]
+    path = f"parts/a?upload={upload}"
+    for line, body, code in [
+        (f"POST {path}", {"parts": []}, "invalid_part"),
+        (f"POST {path}", {"parts": [first, third]}, "invalid_part"),
+        (f"POST {path}", {"parts": [first | {"etag": "é"}]}, "invalid_part"),
+        (f"POST {path}", {"parts": [first, second], "size": 8}, "invalid_part"),
+        (f"POST {path}", {"parts": [first, second, third]}, "part_too_small"),
+        (f"POST {path}", b"", "bad_body"),
+        (f"POST {path}/00001", {"parts": [first]}, "no_such_upload"),
+        (f"PUT {path}", b"x", "bad_parameter"),
+        (f"PUT {path}&part=10001", b"x", "bad_parameter"),
+        (f"PUT {path}&part=1&quorum=sloppy", b"x", "bad_parameter"),
+        (f"PUT {path}&part=1", LONG, "too_large"),
+        (f"PUT parts/b?upload={upload}&part=1", b"x", "no_such_upload"),
+        ("DELETE parts/a", b"", "bad_parameter"),
+        ("POST uploads/a", {"file": "content"}, "bad_body"),
+    ]:
+        assert problem(bucket.call(line, body))[1] == code, line
+    answer = bucket.call(f"PUT {path}&part=1", b"other", x_dynamo_sha256="0" * 64)
+    assert problem(answer) == (400, "digest_mismatch")
+    assert bucket.get("a").status == 404
+    bucket.complete("a", upload, etags[:2])
+    assert bucket.get("a").body == b"headx"
+
+
+def test_uploads_are_listed_in_pages_and_aborted_once(store):
+    bucket = store.add_bucket()
+    ids = [bucket.send_parts(key, b"x")[0] for key in ("d/a", "d/a", "d/b", "e")]
+    first = decode(bucket.call("GET uploads?prefix=d/&limit=1"))
+    second = decode(bucket.call(f"GET uploads?prefix=d/&start_after={first['next']}"))
+    assert [upload["upload"] for upload in first["uploads"] + second["uploads"]] == ids[:3]
+    statuses = [bucket.abort("e", ids[3], idempotency_key=key).status for key in "kkl"]
+    assert statuses == [204, 204, 404]
+    assert bucket.upload_ids() == set(ids[:3])
+
+
+@pytest.mark.parametrize("size", [0, 9, REQUEST_BYTES])
+def test_a_stream_within_the_limit_is_a_put(store, size):
+    bucket = store.add_bucket("siblings")
+    assert decode(bucket.stream("a", LONG[:size]))["etag"] == blake3(LONG[:size]).hexdigest()
+    assert (bucket.get("a").body, bucket.upload_ids()) == (LONG[:size], set())
+
+
+@pytest.mark.parametrize("encryption", [False, True])
+def test_a_longer_stream_continues_in_parts(store, encryption):
+    bucket = store.add_bucket(encryption=encryption)
+    bucket.put("a", b"old")
+    assert problem(bucket.stream("a", LONG)) == (413, "too_large")
+    stream = decode(bucket.stream("a", LONG[: REQUEST_BYTES + 1]), 202)
+    store.cluster.pass_time(30)
+    assert (stream["part"]["size"], bucket.get("a").body) == (REQUEST_BYTES, b"old")
+    last_part = decode(bucket.put_part("a", stream["upload"], 2, LONG[REQUEST_BYTES:]))
+    bucket.complete("a", stream["upload"], [stream["part"]["etag"], last_part["etag"]])
+    answer = bucket.s3.call("GET a", x_amz_checksum_mode="ENABLED")
+    checksum = new_checksum("crc64nvme")
+    checksum.update(LONG)
+    assert answer.body == LONG
+    assert answer.headers["x-amz-checksum-crc64nvme"] == encode_digest(checksum.digest())
+    assert ("x-amz-server-side-encryption" in answer.headers) == encryption
