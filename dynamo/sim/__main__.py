@@ -39,6 +39,7 @@ PRESETS = {
     "--identity": _combined_preset("identity", "replaced, cloned and restored nodes"),
     "--rebuild": _combined_preset("rebuild", "evictions and returns"),
     "--undelete": _combined_preset("undelete", "deleted buckets"),
+    "--moves": _combined_preset("moves", "moves of files beside writers and crashes"),
     "--diagnosis": _combined_preset("diagnosis", "lasting faults, and check their diagnosis"),
     "--replication": Preset("concurrent clients, and check every commit", running.plan),
     "--retries": Preset("frequent client retries", running.plan_with_retries),

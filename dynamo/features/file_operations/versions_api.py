@@ -72,7 +72,7 @@ class VersionDeletionApi:
 
         def require_unlocked(version: Version) -> None:
             if reason := lock_reason(version, self.coordinator.wall_ms(), bypass=bypass):
-                raise VersionLocked(f"{reason} It was not deleted.")
+                raise VersionLocked(f"Nothing was deleted, because of object lock. {reason}")
 
         with request.record_deletion(*file, version_id):
             if bypass:

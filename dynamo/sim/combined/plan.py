@@ -60,6 +60,7 @@ PRESETS = {
     "identity": ("identities", "restores", "late_volumes"),
     "rebuild": ("eviction", "processes", "codes", "single_writes"),
     "undelete": ("undelete", "commands", "versioning", "encryption", "codes"),
+    "moves": ("processes", "network", "versioning", "encryption", "moves"),
     "diagnosis": ("diagnosis", "single_writes"),
 }
 

@@ -20,6 +20,7 @@ from dynamo.sim.combined.cluster import (
 from dynamo.sim.combined.durability import DurabilityChecker
 from dynamo.sim.combined.final_check import FinalCheck
 from dynamo.sim.combined.ledger import Ledger
+from dynamo.sim.combined.moves import MoveClient
 from dynamo.sim.combined.overlaps import OverlapRecorder
 from dynamo.sim.combined.plan import DAY_S, OPTIONS
 from dynamo.sim.combined.remedies import SimulatedOperator
@@ -83,6 +84,7 @@ class CombinedRun:
         self._cluster = cluster = OperatedCluster(world, plan.chunk_bytes)
         self._client = FileClient(cluster, ledger, plan)
         self._checks = DurabilityChecker(cluster, ledger, tally, plan)
+        self._mover = MoveClient(cluster, self._checks, plan)
         self._commands = commands.CommandRunner(cluster, ledger)
         self._faults = faults.FaultRunner(cluster)
         runners = {
@@ -133,6 +135,7 @@ class CombinedRun:
         access_check = AccessCheck(self._cluster, self._ledger, self._checks)
         access_check.check_buckets()
         final_check.run()
+        self._mover.check()
         access_check.check_keys()
         if self._rng.random() < 0.6:
             final_check.check_restored(self._operator.restore_set_aside())
@@ -178,6 +181,8 @@ class CombinedRun:
         previous_time = 0.0
         for step in self._plan.faults:
             self._wait(step.at - previous_time)
+            if "moves" in self._plan.features:
+                self._mover.start_burst()
             started_at = world.elapsed()
             description = f"{step.kind} {', '.join(step.targets)} for {step.seconds:g} s"
             world.trace.add("fault", description)
@@ -199,6 +204,8 @@ class CombinedRun:
             schedule = self._world.schedule
             schedule.callLater(self._rng.expovariate(OPERATIONS_PER_S), self._send_operations)
             schedule.spawn(self._client.run_random_operation())
+            if "moves" in self._plan.features:
+                schedule.spawn(self._mover.race())
 
     def _wait(self, seconds: float) -> None:
         world = self._world

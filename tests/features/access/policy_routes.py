@@ -88,6 +88,17 @@ TAG_SET = xml("Tagging/TagSet/Tag", "<Key>a</Key><Value>b</Value>")
 RETAIN = xml("Retention", f"<Mode>GOVERNANCE</Mode><RetainUntilDate>{UNTIL}</RetainUntilDate>")
 RETAIN_JSON = {"retention": {"mode": "GOVERNANCE", "until": UNTIL}}
 VERSION_BATCH = deletion("open", "<VersionId>VERSION</VersionId>")
+PARTS = f"{V1}/parts/new?upload=UPLOAD"
+COPY = f"POST {V1}/copy/new"
+SOURCE = {"bucket": "box", "key": "open"}
+ERASE = f"DELETE {V1}/versions/open?version=VERSION"
+
+
+def move(keys: set[str]) -> Route:
+    """Return a move that passes all permission checks, and then finds its target taken."""
+    return Route(f"POST {V1}/move/taken", keys, {**SOURCE, "overwrite": False})
+
+
 BYPASS = {"x-amz-bypass-governance-retention": "true"}
 
 ROUTES: dict[str, list[Route]] = {
@@ -111,6 +122,8 @@ ROUTES: dict[str, list[Route]] = {
         Route(f"PUT {V1}/objects/open", STORED, headers={"if-match": '"0"'}),
         Route("DELETE /box/open", STORED, headers={"if-match": '"0"'}),
         *copies("box/open", STORED),
+        Route(COPY, STORED, SOURCE),
+        move(STORED),
     ],
     "GetObjectVersion": [
         Route("GET /box/open?versionId=VERSION", STORED | VERSION | CUSTOMER),
@@ -119,6 +132,7 @@ ROUTES: dict[str, list[Route]] = {
         Route("POST /v1/links", STORED | VERSION, {"bucket": "box", **OLD}),
         Route(RESTORE, STORED | VERSION, {**OLD, "dry_run": True}),
         *copies("box/open?versionId=VERSION", STORED | VERSION),
+        Route(COPY, STORED | VERSION, SOURCE | OLD),
     ],
     "PutObject": [
         Route("PUT /box/new", NEW | KMS | WRITE),
@@ -137,6 +151,12 @@ ROUTES: dict[str, list[Route]] = {
         Route(PART, NEW | COPIED, headers={"x-amz-copy-source": "/box/open"}),
         Route("POST /box/new?uploadId=UPLOAD", NEW | WRITE),
         Route(f"PUT {V1}/objects/new", WRITE),
+        Route(f"PUT {V1}/uploads/new", WRITE),
+        Route(f"POST {V1}/uploads/new"),
+        Route(f"PUT {PARTS}&part=1", NEW),
+        Route(f"POST {PARTS}", NEW | WRITE),
+        Route(COPY, WRITE | COPIED | TAGS, SOURCE),
+        move(CREATES | COPIED | TAGS),
         *(
             Route(f"POST /{verb}/file/", CREATES, form(bucket="box", name="new", file="x"))
             for verb in ("create", "update")
@@ -149,15 +169,18 @@ ROUTES: dict[str, list[Route]] = {
         presigned("DELETE /box/gone", MATCH),
         Route("POST /box?delete", MATCH, deletion("gone")),
         Route(f"DELETE {V1}/objects/gone", MATCH),
+        move(set()),
         Route("POST /delete/file/", body=form(bucket="box", name="gone")),
     ],
     "DeleteObjectVersion": [
         Route("DELETE /box/open?versionId=VERSION", MATCH | VERSION),
         Route("POST /box?delete", MATCH | VERSION, VERSION_BATCH),
+        Route(ERASE, VERSION),
     ],
     "BypassGovernanceRetention": [
         Route("DELETE /box/open?versionId=VERSION", MATCH | VERSION, headers=BYPASS),
         Route("POST /box?delete", MATCH | VERSION, VERSION_BATCH, BYPASS),
+        Route(f"{ERASE}&bypass_governance=true", VERSION),
         Route("PUT /box/open?retention", RETAINED, RETAIN, BYPASS),
         Route(f"PUT {V1}/retention/open", RETAINED, RETAIN_JSON | {"bypass_governance": True}),
     ],
@@ -175,12 +198,19 @@ ROUTES: dict[str, list[Route]] = {
     "ListBucketVersions": [
         Route(f"GET /box?versions&{LISTED}&max-keys=7", PAGE),
         Route(f"GET {V1}/versions/open?limit=7", PAGE - {"s3:delimiter"}),
+        Route(f"GET {V1}/versions?prefix=open&limit=7", PAGE - {"s3:delimiter"}),
         Route(f"GET {V1}/deleted?prefix=open", PAGE - {"s3:max-keys"}),
         Route(RESTORE, PREFIX, {"prefix": "open"}),
     ],
-    "ListBucketMultipartUploads": [Route(f"GET /box?uploads&{LISTED}&max-uploads=7", PAGE)],
-    "ListMultipartUploadParts": [Route("GET /box/new?uploadId=UPLOAD")],
-    "AbortMultipartUpload": [Route("DELETE /box/gone?uploadId=UPLOAD")],
+    "ListBucketMultipartUploads": [
+        Route(f"GET /box?uploads&{LISTED}&max-uploads=7", PAGE),
+        Route(f"GET {V1}/uploads?prefix=open&limit=7", PAGE - {"s3:delimiter"}),
+    ],
+    "ListMultipartUploadParts": [Route("GET /box/new?uploadId=UPLOAD"), Route(f"GET {PARTS}")],
+    "AbortMultipartUpload": [
+        Route("DELETE /box/gone?uploadId=UPLOAD"),
+        Route(f"DELETE {V1}/parts/gone?upload=UPLOAD"),
+    ],
     "GetObject*Attributes": of_object("GET", "attributes", CUSTOMER),
     "GetObject*Acl": of_object("GET", "acl", set()),
     "GetObjectRetention": of_lock("GET", "retention", set()),
@@ -189,6 +219,7 @@ ROUTES: dict[str, list[Route]] = {
         *of_object("GET", "tagging", set()),
         Route(f"GET {V1}/tags/open", STORED),
         copies("box/open", STORED)[0],
+        Route(COPY, STORED, SOURCE),
         copies("box/open?versionId=VERSION", STORED | VERSION)[0],
         Route(RESTORE, STORED | VERSION, {**OLD, "dry_run": True}),
     ],
