@@ -15,5 +15,5 @@
 
 Each API declares `routes` with a `route_description`. `connections`, `fair_queue` and `spool`
 prevent one client from exhausting shared resources. `ignored_options` counts and logs the parts of
-requests that have no effect.
+requests that have no effect. `keepalive_responses` keeps a connection busy during slow operations.
 """

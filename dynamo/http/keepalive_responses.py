@@ -16,16 +16,13 @@ from dynamo.http.errors import HttpResponse
 from dynamo.http.request import Request
 from dynamo.runtime.repeater import Repeater
 
-KEEPALIVE_S = 15.0
-"""Keepalive interval. It exceeds `request_timeout`, so that a missed quorum still returns 503.
-MinIO's Python client treats every 200 as success."""
-
 
 async def respond_with_keepalive(
     request: Request,
     pending_response: Awaitable[HttpResponse | None],
     render_error: Callable[[Exception], HttpResponse],
     early_response: HttpResponse,
+    interval_s: float,
 ) -> HttpResponse | None:
     """Await a response while sending keepalives. Return it, or None if already streamed.
 
@@ -34,9 +31,9 @@ async def respond_with_keepalive(
     """
     if request.head.http10:
         return await pending_response  # HTTP/1.0 has no chunked encoding.
-    keepalive = _Keepalive(request, early_response)
+    keepalive = _Keepalive(request, early_response, interval_s)
     timer = Repeater(request.site.reactor, keepalive.send)
-    timer.wake(KEEPALIVE_S)
+    timer.wake(interval_s)
     try:
         response = await pending_response
     except Exception as error:
@@ -62,6 +59,7 @@ class _Keepalive:
 
     request: Request
     early_response: HttpResponse
+    interval_s: float
     headers_sent: bool = False
     """True once a keepalive has sent the response headers."""
 
@@ -78,7 +76,7 @@ class _Keepalive:
             self.headers_sent = True
         piece = b" " if self.prologue_sent else self.early_response.body or b" "
         self.prologue_sent |= self.request.try_send(_encode_chunk(piece))
-        return KEEPALIVE_S
+        return self.interval_s
 
 
 def _encode_chunk(data: bytes) -> bytes:

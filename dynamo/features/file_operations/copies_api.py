@@ -74,7 +74,7 @@ class _MovedFile(StoredFileJson):
     """False if the source stays, because it was written during the move."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class CopiesApi:
     coordinator: Coordinator
     encryption: Encryption

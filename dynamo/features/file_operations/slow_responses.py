@@ -12,6 +12,9 @@ from dynamo.http.route_description import ParameterTypes, ResponseSpec, document
 from dynamo.log import make_logger
 from dynamo.rest.parameters import read_flag
 
+KEEPALIVE_S = 2.0
+"""Shorter than the timeouts by which clients detect a frozen node."""
+
 KEEPALIVE: ParameterTypes = {
     "keepalive": documented(bool, "Send status 202 and whitespace if the result takes long.")
 }
@@ -36,4 +39,4 @@ async def respond_patiently(
             log.failure("Unexpected error in a request for {path!r}.", path=request.path)
         return error_response(error, request.path)
 
-    return await respond_with_keepalive(request, run(), render_error, _EARLY_RESPONSE)
+    return await respond_with_keepalive(request, run(), render_error, _EARLY_RESPONSE, KEEPALIVE_S)

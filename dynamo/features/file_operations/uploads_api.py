@@ -182,7 +182,7 @@ class _UploadPage(msgspec.Struct):
     """The `start_after` for the next page, None on the last one."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class UploadsApi:
     coordinator: Coordinator
     encryption: Encryption

@@ -40,7 +40,7 @@ class VersionLocked(CallersFault):
     http_status = 403
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class VersionDeletionApi:
     coordinator: Coordinator
 

@@ -20,7 +20,7 @@ class BucketLocked(CallersFault):
     def __init__(self, bucket: str) -> None:
         super().__init__(
             f"The bucket {bucket!r} has object lock, so it must be empty to be deleted. First "
-            "delete all its versions through S3, once their locks allow it."
+            "delete all its versions, once their locks allow it."
         )
         self.bucket = bucket
 

@@ -56,6 +56,10 @@ OPERATIONS = (
 )
 """The core S3 operations. Other features add their own."""
 
+KEEPALIVE_S = 15.0
+"""Keepalive interval. It exceeds `request_timeout`, so that a missed quorum still returns 503.
+MinIO's Python client treats every 200 as success."""
+
 EARLY_RESPONSE = HttpResponse(200, [XML_CONTENT_TYPE], XML_DECLARATION)
 """What a slow operation sends before its result is known."""
 
@@ -140,7 +144,7 @@ class S3Api:
             is_copy = call.method == "PUT" and b"x-amz-copy-source" in call.fields
             if is_copy or handler is completion.complete_upload:
                 return await respond_with_keepalive(
-                    request, pending_response, render_error, EARLY_RESPONSE
+                    request, pending_response, render_error, EARLY_RESPONSE, KEEPALIVE_S
                 )
             return await pending_response
         except Exception as error:

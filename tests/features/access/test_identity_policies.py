@@ -141,7 +141,7 @@ def s3_requests() -> list[str]:
 
 
 UNPROTECTED = re.compile(
-    r"(GET|HEAD) /(|console.*|openapi.json|v1|v1/access|healthz|readyz)|\w+ /v1/sign-in.*"
+    r"(GET|HEAD) /(|console.*|openapi.json|v1|v1/(access|limits)|healthz|readyz)|\w+ /v1/sign-in.*"
 )
 BODIES = {
     "POST /v1/links": {"bucket": "box", "key": "open"},

@@ -159,7 +159,7 @@ def list_other_routes():
     served = list_served_routes()
     known = {name for line in served for name in line.partition("?")[2].split("&")}
     for route in itertools.chain(*ROUTES.values()):
-        path, _, query = re.sub("/(new|gone)", "/open", route.line).partition("?")
+        path, _, query = re.sub("/(new|gone|taken)", "/open", route.line).partition("?")
         names = sorted(known.intersection(dict(parse_qsl(query, keep_blank_values=True))))
         served.pop(f"{path}?{'&'.join(names)}".rstrip("?"), None)
     return served
@@ -176,15 +176,10 @@ class Matrix(StsStore):
         self.session_headers = {}
         self.call(ROOT, "DELETE /v1/buckets/box")
         self.call(ROOT, "PUT /box", x_amz_bucket_object_lock_enabled="true")
-        stored = self.call(
-            ROOT,
-            "PUT /box/open",
-            b"x",
-            0,
-            x_amz_tagging="a=b",
-            x_amz_object_lock_legal_hold="ON",
-            **RETENTION,
-        )
+        self.call(ROOT, "PUT /box/taken")
+        headers = {"x_amz_tagging": "a=b", "x_amz_object_lock_legal_hold": "ON", **RETENTION}
+        # VERSION is an old one, because `/v1` serves the current one with `s3:GetObject` too.
+        stored, _ = (self.call(ROOT, "PUT /box/open", b"x", 0, **headers) for _ in range(2))
         self.ids = {"VERSION": stored.headers["x-amz-version-id"]}
         self.numbers = itertools.count()
         self.bucket_policy = None
@@ -251,7 +246,7 @@ class Matrix(StsStore):
 
     def undo(self, line, status):
         if status == 204 and line.startswith("DELETE /box/open?tagging"):
-            self.call(ROOT, "PUT /box/open?tagging", TAG_SET)
+            self.call(ROOT, self.fill(line.replace("DELETE", "PUT")), TAG_SET)
         if status == 204 and line == "DELETE /box?policy" and self.bucket_policy:
             self.call(ROOT, "PUT /box?policy", self.bucket_policy)
 

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from dynamo.errors import NotReady
 from dynamo.features.file_operations import moves
 from dynamo.features.file_operations.moves import Move
-from dynamo.http.keepalive_responses import KEEPALIVE_S
+from dynamo.features.file_operations.slow_responses import KEEPALIVE_S
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from tests.features.access.test_identity_policies import ROOT, request
 from tests.features.file_operations.store import (

@@ -11,11 +11,11 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 
 from dynamo.errors import QuorumNotMet
-from dynamo.features.s3.api import EARLY_RESPONSE
+from dynamo.features.s3.api import EARLY_RESPONSE, KEEPALIVE_S
 from dynamo.features.s3.error_responses import xml_error_response
 from dynamo.features.s3.xml import xml_response
 from dynamo.http.errors import HttpResponse
-from dynamo.http.keepalive_responses import KEEPALIVE_S, respond_with_keepalive
+from dynamo.http.keepalive_responses import respond_with_keepalive
 from dynamo.http.request import Request
 from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import site
@@ -41,7 +41,11 @@ class Slow:
     @app.route("/")
     async def serve(self, request: Request) -> HttpResponse | None:
         return await respond_with_keepalive(
-            request, self.outcome, lambda e: xml_error_response(e, "/", "id"), EARLY_RESPONSE
+            request,
+            self.outcome,
+            lambda e: xml_error_response(e, "/", "id"),
+            EARLY_RESPONSE,
+            KEEPALIVE_S,
         )
 
 
