@@ -97,6 +97,20 @@ def use_files(client: GeneratedClient) -> None:
     client.call("create_link", body={"bucket": BUCKET, "key": NAME})
 
 
+def transfer_files(client: GeneratedClient) -> None:
+    file = BUCKET, "large"
+    client.call("delete_upload", *file, upload=client.call("create_upload", *file).upload)
+    upload = client.call("create_upload", *file).upload
+    client.call("put_part", *file, upload=upload, part=1, body=b"part")
+    parts = client.call("list_parts", *file, upload=upload).to_dict()
+    client.call("complete_upload", *file, upload=upload, body=parts)
+    client.call("copy_file", BUCKET, "copy", body={"bucket": BUCKET, "key": "large"})
+    client.call("move_file", BUCKET, "moved", body={"bucket": BUCKET, "key": "copy"})
+    version = client.call("put_stream", BUCKET, "moved", body=b"stream").id
+    client.call("delete_version", BUCKET, "moved", version=version)
+    assert client.call("get_object", BUCKET, "moved").payload.read() == b"part"
+
+
 def add_integrations(client: GeneratedClient, url: str) -> str:
     """Add a webhook and a mirror that send to `url`, and return the mirror's id."""
     for kind in ("webhook", "remote"):
@@ -161,6 +175,7 @@ def test_every_operation_succeeds(tmp_path_factory: pytest.TempPathFactory) -> N
     scripted_operations.lock_file(client.send, site)
     use_forms(client)
     use_files(client)
+    transfer_files(client)
     mirror_id = add_integrations(client, Site(site, 2).url)
     manage_keys(client)
     operate(client)

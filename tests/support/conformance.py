@@ -155,6 +155,22 @@ class Subject:
         }
         if isinstance(case.body, dict):
             case.body = {name: known.get(name, value) for name, value in case.body.items()}
+        if "/parts/" in path:
+            self._aim_at_upload(case)
+        if "/move/" in path:
+            self.call("accessKey", "PUT", f"/v1/buckets/{known['bucket']}/objects/file", "content")
+            case.path_parameters["key"] = "moved"
+        if "/versions/" in path and case.method == "DELETE" and isinstance(case.query, dict):
+            case.query = {**case.query, "version": "null"}
+
+    def _aim_at_upload(self, case: Any) -> None:
+        bucket = f"/v1/buckets/{self.known['bucket']}"
+        upload = self.call("accessKey", "POST", f"{bucket}/uploads/file")["upload"]
+        part = self.call("accessKey", "PUT", f"{bucket}/parts/file?upload={upload}&part=1", "part")
+        if isinstance(case.query, dict):
+            case.query = {**case.query, "upload": upload}
+        if case.body == {"parts": []}:
+            case.body = {"parts": [part]}
 
     def confine(self, case: Any) -> None:
         """Let a request name no address but the mock's, and let it end."""
