@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import hashlib
 from base64 import b64encode
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from functools import partial
 from queue import SimpleQueue
 from threading import Lock, Thread
 from typing import Any, NamedTuple
 
-from dynamo.client.failure import Failure
+from dynamo.client.failure import EXIT_TEMPFAIL, Failure
 from dynamo.client.newer_routes import post_with_keepalive
 from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.paths import StoredPath
@@ -50,9 +50,22 @@ class UploadTarget(NamedTuple):
 
 def create_upload(client: NodeClient, target: UploadTarget, idempotency_key: str) -> str:
     """Return the id of the unfinished upload with this key, or of a new one."""
-    url = target.path.route_url("uploads", **{**target.query, "w": None})
+    url = target.path.route_url("uploads", keep_attributes=target.query.get("keep_attributes"))
     headers = target.select_headers(for_completion=False) | {"Idempotency-Key": idempotency_key}
-    return str(client.request("POST", url, headers=headers).json()["upload"])
+    with _translate_replaced_error():
+        return str(client.request("POST", url, headers=headers).json()["upload"])
+
+
+@contextmanager
+def _translate_replaced_error() -> Iterator[None]:
+    """Callers take `replaced` for a stored file, which only a completion can produce."""
+    try:
+        yield
+    except Failure as failure:
+        if failure.code != "replaced":
+            raise
+        message = "Another client has changed or removed this upload. Try again."
+        raise Failure(message, EXIT_TEMPFAIL, "contended") from None
 
 
 class MultipartUpload:
@@ -140,7 +153,8 @@ class MultipartUpload:
     def _run_part(self, number: int, blocks: list[bytes]) -> None:
         outcome: dict[str, Any] | BaseException
         try:
-            outcome = self._store_part(number, blocks)
+            with _translate_replaced_error():
+                outcome = self._store_part(number, blocks)
         except BaseException as error:
             outcome = error
         blocks.clear()  # The traceback of a failed attempt may refer to the list for long.

@@ -11,7 +11,6 @@ import json
 import secrets
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from functools import cached_property
 from threading import Lock
 from typing import Any
 
@@ -72,6 +71,8 @@ class Uploader:
         self._observer = observer or UploadObserver()
         self._resumes = resumes
         self._small_bytes = min(BUFFER_BYTES, part_bytes or BUFFER_BYTES)
+        self._known_limits: UploadLimits | None = None
+        self._limits_lock = Lock()
         self._parts_lock = Lock()
         """Only one file at a time has parts in memory."""
 
@@ -167,12 +168,14 @@ class Uploader:
                     self._find_earlier_parts(upload, target)
                 return self._send_parts(upload, source, size)
 
-    @cached_property
+    @property
     def _limits(self) -> UploadLimits:
-        limits = fetch_limits(self.client)
-        if self._part_bytes and not limits.can_use_parts:
-            self._observer.parts_unavailable()
-        return limits
+        with self._limits_lock:
+            if self._known_limits is None:
+                self._known_limits = fetch_limits(self.client)
+                if self._part_bytes and not self._known_limits.can_use_parts:
+                    self._observer.parts_unavailable()
+            return self._known_limits
 
     def _put(self, url: str, blocks: BodyFactory, headers: dict[str, str]) -> NodeAnswer:
         try:
@@ -259,11 +262,13 @@ class Uploader:
         preferred_bytes = self._part_bytes or PART_BYTES
         while source.peek(1):
             limits.check_size(upload.size + 1)
-            if size is None:
-                number = upload.part_count + 1
+            number = upload.part_count + 1
+            # Under a low request limit, even the first part would grow beyond the user's choice.
+            is_size_fixed = self._part_bytes and number <= limits.max_parts // 10
+            if size is None and not is_size_fixed:
                 part_bytes = limits.fit_stream_part_size(preferred_bytes, number, upload.size)
             else:
-                part_bytes = limits.fit_part_size(preferred_bytes, size)
+                part_bytes = limits.fit_part_size(preferred_bytes, size or 0)
             upload.start_part(source, part_bytes)
         return upload.complete()
 

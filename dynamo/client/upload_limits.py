@@ -35,11 +35,14 @@ class UploadLimits(NamedTuple):
 
     def check_size(self, size: int) -> None:
         """Raise `Failure` if no kind of upload takes so many bytes."""
-        limit = self.max_file_bytes if self.can_use_parts else self.max_request_bytes
+        limit = self.max_request_bytes
+        if self.can_use_parts:
+            limit = min(self.max_file_bytes, self.max_parts * self.fit_part_size(limit))
         if size > limit:
+            needs_upgrade = not self.multipart and size <= self.max_file_bytes
             raise Failure(
                 f"The file is larger than the {render_size(limit)} that this cluster accepts. "
-                + (UPGRADE_ADVICE if size <= self.max_file_bytes else "Split it."),
+                + (UPGRADE_ADVICE if needs_upgrade else "Split it."),
                 code="too_large",
             )
 
