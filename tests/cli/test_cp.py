@@ -170,12 +170,11 @@ def test_the_standard_input_is_stored(store: ScriptedNode, size: int) -> None:
 
 
 def test_a_long_input_cannot_be_sent_twice(store: ScriptedNode) -> None:
-    for route in ("objects", "uploads"):
-        store.prepare(f"PUT /v1/buckets/photos/{route}/x", Reply(200, b"....", breaks_after=1))
+    store.prepare("PUT /v1/buckets/photos/uploads/x", Reply(200, b"....", breaks_after=1))
     data = bytes(BUFFER_BYTES + 1)
     result = run_command("cp", "-", "photos/x", url=store.url, input=data)
     assert result.exit_code == 1
-    assert "cannot be read a second time" in result.stderr
+    assert "cannot be read a second time. With --part-size" in result.stderr
 
 
 def test_a_file_goes_to_the_standard_output(store: ScriptedNode) -> None:

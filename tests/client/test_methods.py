@@ -1,4 +1,4 @@
-"""Ranges, metadata, listings and quorums of the Python client, against a node in memory."""
+"""Ranges, metadata, listings, versions and copies of the Python client, on a node in memory."""
 
 from __future__ import annotations
 
@@ -7,8 +7,18 @@ import hashlib
 
 import pytest
 
-from dynamo.client import Client, CommonPrefix, Conflict, Failure, FileInfo, NotFound
+from dynamo.client import (
+    Client,
+    CommonPrefix,
+    ConditionFailed,
+    Conflict,
+    Failure,
+    FileInfo,
+    NotFound,
+)
 from tests.cli.conftest import _own_environment, store
+from tests.cli.test_cp import NO_ROUTE
+from tests.cli.test_mv_and_du import make_versioned_bucket
 from tests.client.test_library import FILE, client, write_siblings
 from tests.support.scripted_node import Reply, problem
 
@@ -146,3 +156,65 @@ def test_an_update_works_on_an_older_node_with_one_idempotency_key(client, store
     first, second = store.requests("PUT")
     assert first.headers["idempotency-key"] == second.headers["idempotency-key"]
     assert (second.query, second.body) == ({}, b"x")
+
+
+def test_a_version_keeps_the_id_of_its_put(client, store) -> None:
+    make_versioned_bucket(store)
+    first = client.put("docs", "f", b"signed").version
+    assert client.stat("docs", "f").version == first
+    second = client.put("docs", "f", b"edited").version
+    client.delete("docs", "f")
+    marker, *older = client.versions("docs", "f")
+    assert (marker.is_latest, marker.is_delete_marker, marker.size) == (True, True, None)
+    assert [entry.version for entry in older] == [second, first]
+    assert list(client.list_versions("docs")) == [marker, *older]
+    assert b"".join(client.stream("docs", "f", version=first)) == b"signed"
+    client.copy("docs", "f", "photos", "g", version=first)
+    assert store.files() == {"g": b"signed"}
+    for version in (second, marker.version):
+        client.delete_version("docs", "f", version)
+    assert client.get("docs", "f").data == b"signed"
+
+
+def test_a_copy_has_the_metadata_and_tags_of_its_source(client) -> None:
+    stored = client.put("photos", "f", b"abc", metadata={"by": "Åsa"})
+    client.set_tags("photos", "f", {"état": "a b"})
+    assert client.copy("photos", "f", "photos", "g").etag == stored.etag
+    assert client.get("photos", "g").metadata == {"by": "Åsa"}
+    assert client.tags("photos", "g") == {"état": "a b"}
+    client.copy("photos", "f", "photos", "g", tags=False)
+    assert client.tags("photos", "g") == {}
+
+
+def test_the_errors_of_a_copy_have_their_classes(client, store) -> None:
+    make_versioned_bucket(store)
+    client.put("docs", "f", b"1")
+    write_siblings(client, "both", b"a", b"b")
+    with pytest.raises(NotFound):
+        client.copy("photos", "absent", "docs", "g")
+    with pytest.raises(Conflict):
+        client.copy("photos", "both", "docs", "g")
+    client.copy("docs", "f", "docs", "g", if_absent=True)
+    with pytest.raises(ConditionFailed):
+        client.copy("docs", "f", "docs", "g", if_absent=True)
+
+
+def test_a_copy_on_an_older_node_does_not_drop_tags(client, store) -> None:
+    store.prepare("POST /v1/buckets/photos/copy/g", NO_ROUTE)
+    client.put("photos", "f", b"abc")
+    client.copy("photos", "f", "photos", "g")
+    assert client.get("photos", "g").data == b"abc"
+    client.set_tags("photos", "f", {"a": "b"})
+    with pytest.raises(Failure, match="tags=False"):
+        client.copy("photos", "f", "photos", "g")
+
+
+def test_an_error_after_keepalive_spaces_counts_as_one(client, store) -> None:
+    errors = problem(503, "overloaded", "Later."), problem(412, "precondition_failed", "No.")
+    store.prepare(
+        "POST /v1/buckets/photos/copy/g", *(Reply(202, b"  " + error.data()) for error in errors)
+    )
+    with pytest.raises(ConditionFailed):
+        client.copy("photos", "f", "photos", "g")
+    first, second = store.requests("POST")
+    assert first.headers["idempotency-key"] == second.headers["idempotency-key"]

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import runpy
+import signal
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from random import Random
 from threading import Semaphore
 
 import pytest
@@ -12,6 +15,7 @@ import pytest_twisted
 from twisted.internet.threads import deferToThread
 
 from dynamo.client import Client, partition_aware, transport
+from dynamo.client.balanced_nodes import BalancedNodeList
 from tests.support.balancers import BalancedCluster, cluster_behind
 from tests.support.processes import ROOT, Cluster, until
 
@@ -107,5 +111,33 @@ async def test_a_partition_aware_client_reaches_a_node_over_tls(tmp_path, monkey
             await deferToThread(client.put, "carts", "alice", b"milk")
             cluster.balancer.stop()
             assert (await deferToThread(client.get, "carts", "alice")).data == b"milk"
+    finally:
+        await cluster.close()
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_stream_in_parts_survives_its_coordinator(tmp_path: Path) -> None:
+    cluster = cluster_behind("direct", tmp_path)
+    nodes = {node.url: node for node in cluster.nodes.values()}
+    path = "/v1/buckets/dumps/parts/db"
+    coordinator = nodes[BalancedNodeList(list(nodes), lambda: 0.0).rank(path)[0]]
+    part_bytes = 5 * 1024 * 1024
+    data = Random(0).randbytes(3 * part_bytes)
+
+    def read_dump() -> Iterator[bytes]:
+        yield data[: 2 * part_bytes]
+        coordinator.send(signal.SIGKILL)
+        yield data[2 * part_bytes :]
+
+    try:
+        await cluster.start()
+        await cluster.steady()
+        with Client(list(nodes)) as client:
+            await deferToThread(client.create_bucket, "dumps")
+            stored = await deferToThread(
+                client.put, "dumps", "db", read_dump(), part_size=part_bytes
+            )
+            assert stored.etag.endswith("-3")
+            assert (await deferToThread(client.get, "dumps", "db")).data == data
     finally:
         await cluster.close()
