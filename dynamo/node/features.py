@@ -238,11 +238,7 @@ class FeatureServices:
         config = self._preparation.config
         coordinator = self._kernel.coordinator
         view = self._kernel.cluster.view
-        yield VersionsApi(coordinator).app
-        yield VersionDeletionApi(coordinator).app
-        yield UploadsApi(coordinator, self.encryption).app
-        yield CopiesApi(coordinator, self.encryption).app
-        yield FileLocksApi(coordinator).app
+        yield from self._file_routes()
         yield ChangesApi(self.changes).app
         yield DeliveriesApi(coordinator, self.deliveries).app
         yield WebhooksApi(self.webhooks, coordinator).app
@@ -286,6 +282,14 @@ class FeatureServices:
         yield from self.identity.routes()
         yield SecretApi(self.secret, config.cluster.name, config.cluster.tls.cert is not None).app
         yield ConsoleApi(host_of(view.name), config.cluster.name, view).app
+
+    def _file_routes(self) -> Iterator[ApiRoutes]:
+        coordinator = self._kernel.coordinator
+        yield VersionsApi(coordinator).app
+        yield VersionDeletionApi(coordinator).app
+        yield UploadsApi(coordinator, self.encryption).app
+        yield CopiesApi(coordinator, self.encryption).app
+        yield FileLocksApi(coordinator).app
 
     def build_s3_app(self, self_check: SelfCheck) -> ApiRoutes:
         """Return the web application of the S3 port."""
