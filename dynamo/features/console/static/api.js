@@ -5,7 +5,7 @@ export const LOGGED_OUT = new Set(["no_credentials", "unknown_key", "key_expired
   "session_expired", "session_revoked", "bad_session"]);
 
 /** Routes that need an access key rather than the admin token. */
-const OF_FILES = /^v1\/(links|ring\/[^/]+\/|buckets\/[^/]+\/(objects|versions|deleted|restore|tags|retention|legal-hold|zip|fragments))/;
+const OF_FILES = /^v1\/(links|limits|ring\/[^/]+\/|buckets\/[^/]+\/(objects|versions|deleted|restore|tags|retention|legal-hold|zip|fragments|uploads|parts|copy|move))/;
 
 let credentials = {};
 let refused = () => {};
@@ -38,10 +38,10 @@ export class ApiError extends Error {
   }
 }
 
-/** Return the relative API path of a bucket or file. */
-export function pathOf(bucket, key) {
+/** Return the relative API path of a bucket, or of a file under `route`. */
+export function pathOf(bucket, key, route = "objects") {
   const path = `v1/buckets/${segment(bucket)}`;
-  return key === undefined ? path : `${path}/objects/${encodeKey(key)}`;
+  return key === undefined ? path : `${path}/${route}/${encodeKey(key)}`;
 }
 
 /** Percent-encode a key. Slashes are kept unless the browser would normalize the path. */
@@ -81,8 +81,10 @@ export async function send(method, path, options) {
 
 /** Build the `ApiError` for an error response with the JSON body `told`. */
 export function errorOf(status, told, retryAfter) {
+  const isUnknownRoute = ["no_such_route", "method_not_allowed"].includes(told?.code);
+  const advice = isUnknownRoute ? " If some nodes run an older release, upgrade them first." : "";
   const text = told?.detail ?? `The node responded with status ${status}.`;
-  const error = new ApiError(status, told?.code ?? told?.error ?? "", text, Number(retryAfter) || null);
+  const error = new ApiError(status, told?.code ?? told?.error ?? "", text + advice, Number(retryAfter) || null);
   if (LOGGED_OUT.has(error.code)) refused(error);
   return error;
 }

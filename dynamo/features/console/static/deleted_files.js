@@ -3,7 +3,7 @@ import {html, nothing} from "./vendor/lit-html.js";
 import {byAuthor} from "./authors.js";
 import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";
-import {listing, load} from "./file_listing.js";
+import {isVersioned, listing, load} from "./file_listing.js";
 import {linkTo, oneLine, shortName} from "./file_names.js";
 import {count, day, names} from "./format.js";
 import {askToRestore, restoreFile} from "./restore.js";
@@ -34,8 +34,8 @@ function restore({name, isFolder}) {
 
 /** Return the button that restores the open folder, if the bucket keeps old versions. */
 export function restoreButton() {
-  const {bucket, folder, versioning, deleted} = listing;
-  if (!["on", "paused"].includes(versioning) || !may("write", bucket, folder)) return nothing;
+  const {bucket, folder, deleted} = listing;
+  if (!isVersioned() || !may("write", bucket, folder)) return nothing;
   return html`<button @click=${() => restoreFolder(folder, deleted.length ? "deleted" : "moment")}>Restore ${folder ? "this folder" : "files"}…</button>`;
 }
 

@@ -5,6 +5,7 @@ import {byAuthor} from "./authors.js";
 import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";
 import {opennessOf} from "./bucket_list.js";
+import {copyAndRenameButtons} from "./file_copies.js";
 import {copies, followReplicas} from "./file_replicas.js";
 import {currentAuthor, currentLock, fileHistory, readHistory, wasDeleted} from "./file_history.js";
 import {listing, load} from "./file_listing.js";
@@ -135,6 +136,7 @@ function one(file) {
   return html`<div class="links">
       <a class="button main" href=${file.link} download=${nameOnDisk(key)}>Download</a>
       <button @click=${share}>Share…</button>
+      ${copyAndRenameButtons(bucket, {name: key}, close)}
       ${may("write", bucket, key) ? html`<button @click=${remove}>Delete…</button>` : nothing}
     </div>
     ${preview(file)}

@@ -1,11 +1,11 @@
-// The version history of the open file, with preview and restore.
+// The version history of the open file, with preview, restore and delete.
 import {html, nothing} from "./vendor/lit-html.js";
-import {encodeKey, get, pathOf} from "./api.js";
+import {get, pathOf, send} from "./api.js";
 import {byAuthor} from "./authors.js";
-import {keepFocus} from "./dialog.js";
+import {keepFocus, openDialog} from "./dialog.js";
 import {redraw} from "./drawing.js";
 import {fileLock, readLock} from "./file_lock.js";
-import {nameOnDisk} from "./file_names.js";
+import {nameOnDisk, readable} from "./file_names.js";
 import {preview, readText} from "./file_preview.js";
 import {size, time} from "./format.js";
 import {restoreFile} from "./restore.js";
@@ -38,7 +38,7 @@ export async function readHistory(bucket, key, after = "") {
   if (bucket !== past.bucket || key !== past.key) Object.assign(past, {bucket, key, versions: [], next: null, author: null, lock: null, shown: null, news: null});
   if (key === null || session.client === "nobody") return;
   // The user may lack permission to list versions, and older releases have no such route.
-  const told = await get(`${pathOf(bucket)}/versions/${encodeKey(key)}?limit=${PAGE}&start_after=${after}`).catch(() => null);
+  const told = await get(`${pathOf(bucket, key, "versions")}?limit=${PAGE}&start_after=${after}`).catch(() => null);
   if (!after && (!told || told.versioning === "on")) readCurrentLock(bucket, key);
   if (!told || bucket !== past.bucket || key !== past.key) return;
   if (!after) past.author = told.versions[0]?.author;
@@ -46,10 +46,10 @@ export async function readHistory(bucket, key, after = "") {
   redraw();
 }
 
-/** Return the list of versions. `read(version)` describes one, and `changed()` is called after a restore. */
+/** Return the list of versions. `read(version)` describes one, and `changed()` is called after a restore or a delete. */
 export function fileHistory(read, changed) {
   const {bucket, key, versions, next, news} = past;
-  if (!versions.length) return nothing;
+  if (!versions.length && !news) return nothing;
   return html`<h3 id="history" tabindex="-1">Versions</h3>
     <p class="notice ${news?.isBad ? "bad" : "well"}" role="status" ?hidden=${!news}>${news?.text}</p>
     <ol class="history" aria-labelledby="history">${versions.map(version => historyRow(version, read, changed))}</ol>
@@ -72,6 +72,11 @@ function historyRow(version, read, changed) {
         @click=${() => restore(version, changed)}>Restore</button>` : nothing}
     </div>
     ${version.author ? html`<span class="dim wrap author">${byAuthor(version.author)}</span>` : nothing}
+    <div class="row version-id">
+      <code class="dim wrap" title="Version id">${version.id}</code>
+      ${may("write", bucket, key) ? html`<button class="quiet" aria-label="Delete the version of ${when}" ?disabled=${isBusy}
+        @click=${() => askToDeleteVersion(version, changed)}>Delete…</button>` : nothing}
+    </div>
     ${isShown ? opened(shown, key) : nothing}
   </li>`;
 }
@@ -104,9 +109,46 @@ async function restore(version, changed) {
     remarks => ({text: `Restored the version of ${time(version.modified)}. ${remarks}`.trim()}),
     error => ({text: error.message, isBad: true}));
   past.isBusy = false;
+  report(bucket, key, news, changed);
+}
+
+function askToDeleteVersion(version, changed) {
+  const {bucket, key} = past;
+  const what = `${version.deleted ? "delete marker" : "version"} of ${time(version.modified)}`;
+  const effect = describeDeletion(version);
+  const dialog = openDialog({
+    title: `Delete the ${what} for good?`,
+    button: "Delete for good",
+    isDangerous: true,
+    content: () => html`<p class="wrap"><bdi>${readable(key)}</bdi><br><code class="dim">${version.id}</code></p>
+      <p>${effect} <b>This cannot be undone.</b></p>`,
+    act: async () => {
+      try {
+        await send("DELETE", `${pathOf(bucket, key, "versions")}?${new URLSearchParams({version: version.id})}`);
+      } catch (error) {
+        if (error.code !== "version_locked") throw error;
+        throw new Error("This version is locked, and was not deleted. Its retention must end, and any legal hold be removed. "
+          + (version.latest ? "The file's panel shows both." : "Open the version to see both."));
+      }
+      past.versions = past.versions.filter(each => each !== version);
+      dialog.close();
+      report(bucket, key, {text: `Deleted the ${what}.`}, changed);
+    },
+  });
+}
+
+/** Return what happens to the open file if this version is deleted. */
+function describeDeletion(version) {
+  if (!version.latest) return "The other versions stay as they are.";
+  const previous = past.versions[1];
+  if (!previous) return "The file has no other version, so nothing of it remains.";
+  return previous.deleted ? "The file then counts as deleted, as it did before." : `The version of ${time(previous.modified)} becomes the current one.`;
+}
+
+function report(bucket, key, news, changed) {
   if (bucket !== past.bucket || key !== past.key) return;
   Object.assign(past, {news, shown: null});
-  // The rows shift down, so the focused button would refer to another version.
+  // The rows shift, so the focused button would refer to another version.
   document.querySelector("#history")?.focus();
   changed();
   keepFocus();

@@ -8,7 +8,7 @@ import {session} from "./session.js";
 /** Rows of a page. More would make the page slow, and nobody reads them. */
 const PAGE_ROWS = 200;
 /** The node's maximum page size. */
-const ASKED_MAX = 1000;
+export const ASKED_MAX = 1000;
 const REFRESH_MS = 2000;
 /** The maximum number of requests for deleted files. Each scans 1,000 versions. */
 const LOOKS_MAX = 5;
@@ -49,6 +49,9 @@ let request = null;
 let refreshAt = 0;
 /** The folders whose deleted files the user may not list, and the key with the permissions that it had then. */
 const refused = {key: "", folders: new Set()};
+
+/** Return true if the open bucket may have old versions. */
+export const isVersioned = () => ["on", "paused"].includes(listing.versioning);
 
 /** List a folder from its beginning, unless it is open already. */
 export function openFolder(bucket, folder) {

@@ -1,6 +1,6 @@
 // The retention and the legal hold of a version, and the dialogs that change them.
 import {html, nothing} from "./vendor/lit-html.js";
-import {encodeKey, get, pathOf, post} from "./api.js";
+import {get, pathOf, post} from "./api.js";
 import {confirmWarnings} from "./change_warnings.js";
 import {now} from "./cluster_state.js";
 import {choice, openDialog} from "./dialog.js";
@@ -12,7 +12,7 @@ import {may} from "./session.js";
 
 const DAY_S = 86400;
 
-const pathTo = ({bucket, key, version}, part) => `${pathOf(bucket)}/${part}/${encodeKey(key)}${version ? `?${new URLSearchParams({version})}` : ""}`;
+const pathTo = ({bucket, key, version}, part) => `${pathOf(bucket, key, part)}${version ? `?${new URLSearchParams({version})}` : ""}`;
 
 /**
  * Return the locks of a version, by default the current one, or null if it can have none.

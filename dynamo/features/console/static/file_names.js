@@ -21,6 +21,12 @@ export function withSigns(name) {
   return name.replace(HIDDEN, hidden => SIGNS[hidden] ?? `[U+${code(hidden)}]`);
 }
 
+/** Undo `withSigns(original)` in a text that the user has edited. A field would drop line breaks. */
+export function withoutSigns(text, original) {
+  if (text === withSigns(original)) return original;
+  return (original.match(HIDDEN) ?? []).reduce((name, hidden) => name.replaceAll(withSigns(hidden), hidden), text);
+}
+
 /** The number of trailing characters that are never elided. Names often differ only there. */
 const END_LETTERS = 16;
 const letters = new Intl.Segmenter();

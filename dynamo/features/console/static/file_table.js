@@ -3,14 +3,18 @@ import {html, nothing, svg} from "./vendor/lit-html.js";
 import {deletedFiles, restoreButton} from "./deleted_files.js";
 import {redraw} from "./drawing.js";
 import {openDialog} from "./dialog.js";
+import {copyAndRenameButtons} from "./file_copies.js";
 import {find, listing, load, nextPage, previousPage, select, selectAll, sortBy} from "./file_listing.js";
 import {linkTo, oneLine, readable, shortName} from "./file_names.js";
 import {isByName, nextOrder} from "./file_order.js";
 import {kindOf} from "./file_preview.js";
 import {deleteAll, deletes, deleteRows} from "./file_tasks.js";
 import {downloadZip} from "./file_zip.js";
+import {showFolderSize} from "./folder_size.js";
 import {count, day, size} from "./format.js";
-import {may} from "./session.js";
+import {menu} from "./menu.js";
+import {may, session} from "./session.js";
+import {showUnfinishedUploads} from "./unfinished_uploads.js";
 
 const FIND_MS = 250;
 /** The number of names listed in the delete confirmation. */
@@ -33,7 +37,7 @@ const isMine = row => may("write", listing.bucket, row.name);
 export function fileTable(open) {
   const {rows, error, selected} = listing;
   return html`
-    <div class="row tools">${selected.size ? selectionTools() : [finder(), restoreButton(), zipButton()]}</div>
+    <div class="row tools">${selected.size ? selectionTools() : [finder(), restoreButton(), zipButton(), folderMenu()]}</div>
     ${deletedFiles()}
     ${error ? html`<p class="notice bad" role="alert">${error.message}
       <button @click=${load}>Try again</button></p>` : nothing}
@@ -60,6 +64,12 @@ function zipButton() {
   return html`<button @click=${() => downloadZip()}>Download ${begin ? "these" : folder ? "folder" : "all"} as zip</button>`;
 }
 
+function folderMenu() {
+  const {bucket, folder} = listing;
+  return menu("More", html`<button @click=${() => showFolderSize(bucket, folder)}>Folder size</button>
+    ${session.client === "nobody" ? nothing : html`<button @click=${() => showUnfinishedUploads(bucket, folder)}>Unfinished uploads</button>`}`);
+}
+
 /** Render a notice if the sort order does not cover the whole folder. */
 function reachOfOrder() {
   const {order, read, rows, loading, folder} = listing;
@@ -75,10 +85,13 @@ function selectionTools() {
   const {rows, selected, bucket, folder, begin, next, starts} = listing;
   // A key may be pressed before the page shows the last selection.
   const chosen = () => rows.filter(row => selected.has(row.name));
+  const only = selected.size === 1 ? chosen()[0] : null;
   const hasMore = selected.size === rows.length && (next !== null || starts.length > 1);
   return html`<b>${count(selected.size)} selected</b>
     <button @click=${() => downloadZip(chosen())}>Download as zip</button>
     ${hasMore ? html`<button @click=${() => downloadZip()}>Download all pages</button>` : nothing}
+    ${only?.isFolder ? html`<button @click=${() => showFolderSize(bucket, only.name)}>Folder size</button>` : nothing}
+    ${only ? copyAndRenameButtons(bucket, only, () => selectAll([])) : nothing}
     ${chosen().every(isMine) ? html`<button @click=${() => askToDelete(bucket, chosen())}>Delete…</button>` : nothing}
     ${hasMore && may("write", bucket, folder + begin)
       ? html`<button @click=${() => askToDeleteAll(bucket, folder, begin)}>Delete everything ${begin ? "with this prefix" : "in this folder"}…</button>`

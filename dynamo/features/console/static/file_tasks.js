@@ -1,38 +1,35 @@
-// Bulk uploads, bulk deletes and sibling resolution. They continue while other pages are open.
-import {ApiError, ask, authorized, errorOf, get, pathOf, send} from "./api.js";
-import {refreshSoon} from "./file_listing.js";
+// The task queues, with uploads, deletes and sibling resolution. They continue while other pages are open.
+import {ApiError, ask, errorOf, get, pathOf, send} from "./api.js";
+import {ASKED_MAX, refreshSoon} from "./file_listing.js";
+import {ignoreReplaced, newIdempotencyKey, put, within} from "./long_requests.js";
+import {choosePartBytes, MultipartUpload} from "./multipart_upload.js";
 import {keepWork} from "./session.js";
 import {TaskQueue} from "./task_queue.js";
 import {drawTasks, showQueue} from "./task_panel.js";
 
 /** The largest sibling that the browser rewrites to resolve a conflict. */
 export const KEPT_BYTES_MAX = 1e9;
-/** The listing page size when deleting a folder. */
-const NAMES = 1000;
-
-// `crypto.randomUUID` is missing on pages without TLS.
-const PAGE_KEY = Array.from(crypto.getRandomValues(new Uint32Array(4)), part => part.toString(36)).join("-");
-let retryKeys = 0;
-
-/** The inactivity timeout of a request. */
-const SILENCE_MS = 60000;
 const PROBE_MS = 3000;
 
-const within = signal => AbortSignal.any([signal, AbortSignal.timeout(SILENCE_MS)]);
 const isAnswering = () => send("GET", "healthz", {signal: AbortSignal.timeout(PROBE_MS)}).then(() => true, () => false);
-const shared = {isAnswering, changed: drawTasks};
-export const uploads = new TaskQueue(shared);
-export const deletes = new TaskQueue(shared);
-showQueue(uploads, "Uploading", "Uploaded");
-showQueue(deletes, "Deleting", "Deleted");
+const queues = [];
 
-keepWork(() => !uploads.isQuiet || !deletes.isQuiet, () => {
-  uploads.resume();
-  deletes.resume();
-});
+function newQueue(doing, did) {
+  const queue = new TaskQueue({isAnswering, changed: drawTasks});
+  queues.push(queue);
+  showQueue(queue, doing, did);
+  return queue;
+}
+
+export const uploads = newQueue("Uploading", "Uploaded");
+export const deletes = newQueue("Deleting", "Deleted");
+export const copies = newQueue("Copying", "Copied");
+export const renames = newQueue("Renaming", "Renamed");
+
+keepWork(() => queues.some(queue => !queue.isQuiet), () => queues.forEach(queue => queue.resume()));
 
 addEventListener("beforeunload", event => {
-  if (uploads.isBusy || deletes.isBusy) event.preventDefault();
+  if (queues.some(queue => queue.isBusy)) event.preventDefault();
 });
 
 /** Upload files to a folder. Each has a `path` below the folder, and the `file` itself. */
@@ -41,8 +38,13 @@ export function upload(bucket, folder, files) {
 }
 
 function uploadTask(bucket, key, file) {
-  const task = {bucket, name: key, size: file?.size ?? 0, retryKey: newIdempotencyKey()};
+  const task = {bucket, name: key, size: file?.size ?? 0, keptBytes: 0, retryKey: newIdempotencyKey()};
+  task.discard = () => task.multipart?.discard();
   task.run = async (signal, progress) => {
+    if (!task.multipart) {
+      const partBytes = await choosePartBytes(task.size, within(signal));
+      if (partBytes) task.multipart = new MultipartUpload(bucket, key, file, partBytes);
+    }
     // The causal context limits what the upload replaces, so a concurrent write becomes a sibling.
     // A retry must reuse the context of the first attempt.
     task.context ??= await look(task, signal);
@@ -51,11 +53,22 @@ function uploadTask(bucket, key, file) {
     const headers = {"Idempotency-Key": task.retryKey};
     if (task.context) headers["X-Dynamo-Context"] = task.context;
     if (file.type) headers["Content-Type"] = file.type;
-    await put(pathOf(bucket, key), file, headers, signal, progress);
+    const sending = task.multipart ? sendInParts(task, headers, signal, progress) : put(pathOf(bucket, key), file, headers, signal, progress);
+    await sending.catch(ignoreReplaced);
     refreshSoon(bucket);
     return true;
   };
   return task;
+}
+
+async function sendInParts(task, headers, signal, progress) {
+  try {
+    await task.multipart.send(headers, signal, progress);
+  } finally {
+    // An upload of hours may meet many failures. Only those without progress add up.
+    if (task.multipart.storedBytes > task.keptBytes) task.tries = 0;
+    task.keptBytes = task.multipart.storedBytes;
+  }
 }
 
 /**
@@ -87,40 +100,6 @@ async function readableFile(file) {
   }
 }
 
-/** Send a file with PUT. `fetch` cannot tell how much was sent, so this is an XMLHttpRequest. */
-export function put(path, body, headers, signal, progress) {
-  return new Promise((done, fail) => {
-    const request = new XMLHttpRequest();
-    request.open("PUT", path);
-    request.responseType = "json";
-    for (const [name, value] of Object.entries(authorized(path, headers))) request.setRequestHeader(name, value);
-    const silent = () => {
-      request.abort();
-      fail(new ApiError(0, "no_answer", "The node is not responding."));
-    };
-    let timer = setTimeout(silent, SILENCE_MS);
-    request.upload.onprogress = event => {
-      clearTimeout(timer);
-      timer = setTimeout(silent, SILENCE_MS);
-      progress(event.loaded);
-    };
-    request.onloadend = () => clearTimeout(timer);
-    request.onload = () => {
-      if (request.status < 300) return done(request.response);
-      const told = request.response;
-      // An earlier attempt succeeded and has since been overwritten.
-      if (told?.code === "replaced") return done(told);
-      fail(errorOf(request.status, told, request.getResponseHeader("Retry-After")));
-    };
-    request.onerror = () => fail(new ApiError(0, "no_answer", "The node is not responding."));
-    signal.addEventListener("abort", () => {
-      request.abort();
-      fail(signal.reason);
-    });
-    request.send(body);
-  });
-}
-
 /**
  * Resolve a conflict by rewriting one sibling with a context that covers all siblings. Then call
  * `done`.
@@ -132,7 +111,7 @@ export function keepSibling(bucket, key, version, context, done) {
     body ??= await (await send("GET", version.path, {signal})).blob();
     const headers = {"Idempotency-Key": retryKey, "X-Dynamo-Context": context};
     for (const [name, value] of storedHeaders(version.headers)) headers[name] = value;
-    await put(pathOf(bucket, key), body, headers, signal, progress);
+    await put(pathOf(bucket, key), body, headers, signal, progress).catch(ignoreReplaced);
     refreshSoon(bucket);
     done();
   };
@@ -145,15 +124,18 @@ export function deleteRows(bucket, rows) {
   deletes.add(rows.map(task));
 }
 
-/** Return a task that deletes the next files after `after` whose names begin with `prefix`. */
-export function deleteAll(bucket, prefix, after = "") {
+/** Return a task that deletes all files whose names begin with `prefix`. */
+export const deleteAll = (bucket, prefix) => folderTask(deletes, bucket, prefix, key => deleteTask(bucket, key));
+
+/** Return a task that adds `taskFor(key)` to `queue` for each file after `after` whose name begins with `prefix`. */
+export function folderTask(queue, bucket, prefix, taskFor, after = "") {
   const run = async signal => {
-    const asked = new URLSearchParams({prefix, start_after: after, limit: NAMES});
+    const asked = new URLSearchParams({prefix, start_after: after, limit: ASKED_MAX});
     const told = await get(`${pathOf(bucket)}/objects?${asked}`, {signal: within(signal)});
-    const tasks = told.objects.map(({key}) => deleteTask(bucket, key));
-    // The rest is listed when these are deleted, so any number of files fits into memory.
-    if (told.next !== null) tasks.push(deleteAll(bucket, prefix, told.next));
-    deletes.add(tasks);
+    const tasks = told.objects.map(({key}) => taskFor(key));
+    // The rest is listed when these are done, so any number of files fits into memory.
+    if (told.next !== null) tasks.push(folderTask(queue, bucket, prefix, taskFor, told.next));
+    queue.add(tasks);
   };
   return {bucket, name: prefix, size: 0, files: 0, run};
 }
@@ -171,10 +153,4 @@ function deleteTask(bucket, key) {
 export function storedHeaders(headers) {
   const stored = /^(content-(type|encoding|language|disposition)|cache-control|expires|x-dynamo-meta-.*)$/;
   return [...headers].filter(([name]) => stored.test(name));
-}
-
-/** Return a new idempotency key. */
-function newIdempotencyKey() {
-  retryKeys += 1;
-  return `${PAGE_KEY}-${retryKeys}`;
 }

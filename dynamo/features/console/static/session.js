@@ -158,12 +158,12 @@ export function homeFolder() {
 
 /**
  * Return false if the user certainly lacks the "read" or "write" permission on a file. A policy may
- * grant more, so only the node knows for sure.
+ * grant more, so only the node knows for sure. A `name` of null means any file.
  */
 export function may(right, bucket, name = "") {
   if (session.client !== "key") return session.client === "everybody" || (right === "read" && session.client === "nobody");
   const rights = rightsIn(bucket);
-  return !rights.length || Boolean(session.key.policy) || rights.some(found => [right, "owner"].includes(found.right) && name.startsWith(found.prefix ?? ""));
+  return !rights.length || Boolean(session.key.policy) || rights.some(found => [right, "owner"].includes(found.right) && (name === null || name.startsWith(found.prefix ?? "")));
 }
 
 /** Return true if the user may change a bucket's properties and permissions. */

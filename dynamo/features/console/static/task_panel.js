@@ -1,4 +1,4 @@
-// The panel with uploads and deletes in progress, shown on every page. It renders separately,
+// The panel with the tasks in progress, shown on every page. It renders separately,
 // because its numbers change many times a second.
 import {html, nothing, render} from "./vendor/lit-html.js";
 import {count, duration, files, size} from "./format.js";
@@ -33,7 +33,7 @@ function draw() {
   if (!panel) {
     panel = document.createElement("aside");
     panel.className = "tasks";
-    panel.setAttribute("aria-label", "Uploads and deletes");
+    panel.setAttribute("aria-label", "Work on files");
     document.body.append(panel);
   }
   const shown = kinds.filter(({queue}) => isShown(queue));
@@ -111,6 +111,9 @@ function pause(queue) {
     <button @click=${() => queue.resume()}>Try now</button></p>`;
 }
 
+/** Return the name that a task writes to. */
+const targetOf = task => task.target ?? task.name;
+
 /** Ask whether to replace files that exist, or whose existence the user's key cannot check. */
 function question(queue) {
   const {aside} = queue;
@@ -121,11 +124,11 @@ function question(queue) {
   };
   const one = aside.length === 1;
   return html`<div class="notice">
-    <p>${isKnown ? html`${one ? html`<bdi>${readable(aside[0].name)}</bdi> exists` : `${files(aside.length)} exist`} already.`
+    <p>${isKnown ? html`${one ? html`<bdi>${readable(targetOf(aside[0]))}</bdi> exists` : `${files(aside.length)} exist`} already.`
       : html`Your key may not see if ${one ? html`<bdi>${readable(aside[0].name)}</bdi> exists` : "these files exist"} already. An upload replaces what is there.`}
-      Nothing was changed yet.</p>
+      Nothing was changed there yet.</p>
     ${one ? nothing : html`<details><summary>Show them</summary>${list(aside, task => html`
-      <button @click=${() => replace([task])}>Replace</button>`)}</details>`}
+      <button @click=${() => replace([task])}>Replace</button>`, targetOf)}</details>`}
     <button @click=${() => replace(aside)}>${isKnown ? "Replace" : "Upload"} ${one ? "it" : "them"}</button>
     <button @click=${() => queue.drop(aside)}>${isKnown ? `Keep the stored ${one ? "one" : "ones"}` : "Do not upload"}</button>
   </div>`;
@@ -141,9 +144,9 @@ function failures(queue) {
   </div>`;
 }
 
-function list(tasks, more) {
+function list(tasks, more, nameOf = task => task.name) {
   const rest = tasks.length - NAMES_SHOWN;
   return html`<ul>${tasks.slice(0, NAMES_SHOWN).map(task => html`
-    <li>${oneLine(readable(task.name))} ${more(task)}</li>`)}
+    <li>${oneLine(readable(nameOf(task)))} ${more(task)}</li>`)}
     ${rest > 0 ? html`<li class="dim">and ${count(rest)} more</li>` : nothing}</ul>`;
 }

@@ -1,4 +1,4 @@
-// A task queue with limited concurrency, used for uploads and deletes. It pauses and resumes
+// A task queue with limited concurrency, used for work on many files. It pauses and resumes
 // automatically when the node is overloaded or unresponsive.
 import {LOGGED_OUT} from "./api.js";
 
@@ -13,10 +13,13 @@ const TEMPORARY = new Set([0, 408, 429, 502, 503, 504]);
 /** Errors that would also fail every other task. */
 const FOR_ALL = new Set(["no_such_bucket", "storage_full", ...LOGGED_OUT]);
 
+export const isTemporary = error => TEMPORARY.has(error.status);
+
 /**
  * A task has `name`, `size` in bytes, and `run(signal, progress)`. `run` calls `progress(bytes)`, and
  * returns false if a person must decide first. Such a task waits in `aside`. `files` is 0 for a task
- * that only prepares others.
+ * that only prepares others. An optional `discard()` cleans up after a task that the user has given up.
+ * `keptBytes` is what another attempt need not send again.
  */
 export class TaskQueue {
   waiting = [];
@@ -79,7 +82,7 @@ export class TaskQueue {
   async #run(task) {
     const stop = new AbortController();
     task.cancel = () => stop.abort();
-    task.loaded = 0;
+    task.loaded = task.keptBytes ?? 0;
     this.running.add(task);
     const progress = bytes => {
       task.loaded = Math.min(bytes, task.size);
@@ -90,7 +93,7 @@ export class TaskQueue {
       if (isDone === false) this.#setAside(task, this.aside);
       else this.#end(task);
     } catch (error) {
-      if (stop.signal.aborted) this.#setAside(task, []);
+      if (stop.signal.aborted) this.#giveUp(task);
       else this.#failed(task, error);
     }
     this.running.delete(task);
@@ -109,6 +112,11 @@ export class TaskQueue {
     list.push(task);
   }
 
+  #giveUp(task) {
+    this.#setAside(task, []);
+    task.discard?.();
+  }
+
   #failed(task, error) {
     task.tries += 1;
     if (FOR_ALL.has(error.code)) {
@@ -116,7 +124,7 @@ export class TaskQueue {
       this.paused = error.message;
       this.stopped = true;
       this.#pauses += 1; // An earlier timed pause must not resume the queue.
-    } else if (TEMPORARY.has(error.status) && task.tries < TRIES_MAX) {
+    } else if (isTemporary(error) && task.tries < TRIES_MAX) {
       this.waiting.unshift(task);
       this.#pause(error, 2 ** (task.tries - 1));
     } else {
@@ -151,12 +159,17 @@ export class TaskQueue {
   /** Run tasks again that failed, or that waited for a decision. */
   again(tasks) {
     const chosen = [...tasks];
-    this.drop(chosen);
+    this.#forget(chosen);
     this.add(chosen);
   }
 
-  /** Forget tasks that failed, or that waited for a decision. */
+  /** Give up tasks that failed, or that waited for a decision. */
   drop(tasks) {
+    for (const task of tasks) task.discard?.();
+    this.#forget(tasks);
+  }
+
+  #forget(tasks) {
     const chosen = new Set(tasks);
     this.failed = this.failed.filter(task => !chosen.has(task));
     this.aside = this.aside.filter(task => !chosen.has(task));
@@ -165,7 +178,7 @@ export class TaskQueue {
 
   /** Abort running tasks and drop queued ones. Completed tasks are not undone. */
   cancel() {
-    for (const task of this.waiting.splice(0)) this.#setAside(task, []);
+    for (const task of this.waiting.splice(0)) this.#giveUp(task);
     for (const task of this.running) task.cancel();
     this.resume();
   }
@@ -174,6 +187,8 @@ export class TaskQueue {
   progress(now = performance.now()) {
     let bytes = this.ended;
     for (const task of this.running) bytes += task.loaded;
+    // Interrupted tasks wait at the front.
+    for (const task of this.waiting.slice(0, AT_ONCE)) bytes += task.keptBytes ?? 0;
     this.#samples.push({now, bytes, done: this.done});
     while (now - this.#samples[0].now > SPEED_OVER_MS) this.#samples.shift();
     const [first] = this.#samples;
