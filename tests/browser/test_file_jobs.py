@@ -221,6 +221,8 @@ async def test_a_folder_is_renamed_but_never_into_itself(bucket):
     page = bucket.open("a/")
     press(page, "[data-name='a/b/'] input")
     page.click_button("Rename", ".tools")
+    page.write("typed")
+    page.wait_for_text("/a/typed/")
     for name, reason in (("a/b", "its present name"), ("a/b/c", "cannot go into itself")):
         fill(page, name=name)
         assert reason in page.text("dialog")
@@ -242,6 +244,7 @@ async def test_a_successful_status_does_not_hide_an_unfinished_rename(bucket):
     ):
         getter = f"{{get: () => ({json.dumps(result)})}}"
         page.js(f"void Object.defineProperty(XMLHttpRequest.prototype, 'response', {getter})")
+        page.wait("document.querySelector('.tools .menu')")  # Nothing is selected.
         press(page, f"[data-name={key}] input")
         submit_name(page, "Rename", ".tools", name=f"new-{key}")
         expect(page, text)

@@ -12,6 +12,15 @@ import {may} from "./session.js";
 const COPY = {verb: "Copy", route: "copy", queue: copies};
 const RENAME = {verb: "Rename", route: "move", queue: renames};
 
+/** Selects the last segment of the name, so that typing keeps the folder. */
+const SELECT_OWN_NAME = {
+  once: true,
+  handleEvent({target: field}) {
+    const name = field.value.replace(/\/$/, "");
+    field.setSelectionRange(folderOf(name).length, name.length);
+  },
+};
+
 /** Render the buttons for a file or folder. `renamed()` is called when its renaming has begun. */
 export function copyAndRenameButtons(bucket, row, renamed) {
   const targets = [...new Set([bucket, ...(buckets.list ?? []).map(({name}) => name)])].filter(name => may("write", name, null));
@@ -34,7 +43,8 @@ function askForTarget(action, bucket, {name, isFolder}, targetBuckets, started =
     content: ({fields}) => html`
       ${action === COPY ? html`<label>To the bucket <select name="bucket">
         ${targetBuckets.map((each, index) => html`<option value=${index}>${readable(each)}</option>`)}</select></label>` : nothing}
-      <label>New name, with its folder <input name="name" autofocus autocomplete="off" spellcheck="false" value=${withSigns(name)}></label>
+      <label>New name, with its folder <input name="name" autofocus autocomplete="off" spellcheck="false" value=${withSigns(name)}
+        @focus=${SELECT_OWN_NAME}></label>
       <p class="effect" role="status">${outlook(targetOf(fields))}</p>
       ${action === RENAME ? html`<p><b>Renaming is not atomic.</b> ${isFolder ? "Each" : "The"} file is copied and then deleted, so others may
         see both names for a while. If it is interrupted, rename again to finish.</p>` : nothing}

@@ -130,7 +130,7 @@ function askToDeleteVersion(version, changed) {
         throw new Error("This version is locked, and was not deleted. Its retention must end, and any legal hold be removed. "
           + (version.latest ? "The file's panel shows both." : "Open the version to see both."));
       }
-      past.versions = past.versions.filter(each => each !== version);
+      if (bucket === past.bucket && key === past.key) past.versions = past.versions.filter(({id}) => id !== version.id);
       dialog.close();
       report(bucket, key, {text: `Deleted the ${what}.`}, changed);
     },
