@@ -1,5 +1,5 @@
 // Uploads a file that is too large for one request. The browser reads each part from disk as it sends it.
-import {ApiError, get, pathOf, send} from "./api.js";
+import {ApiError, get, LOGGED_OUT, pathOf, send} from "./api.js";
 import {count, size} from "./format.js";
 import {postAndWait, put, SILENCE_MS} from "./long_requests.js";
 import {isTemporary} from "./task_queue.js";
@@ -17,7 +17,7 @@ export async function choosePartBytes(fileBytes, signal) {
   // Only a large file is worth the request for current limits.
   if (!limits || fileBytes > limits.max_request_bytes) {
     limits = await get("v1/limits", {signal}).catch(error => {
-      if (!(error instanceof ApiError) || isTemporary(error)) throw error;
+      if (!(error instanceof ApiError) || isTemporary(error) || LOGGED_OUT.has(error.code)) throw error;
       return null; // An older node has no such route, and checks the size when it gets the PUT.
     });
   }
