@@ -258,6 +258,7 @@ async def test_a_version_is_deleted_unless_it_is_locked(bucket):
     await bucket.ask("PUT", "legal-hold", NAME, {"legal_hold": True})
     new_id = (await bucket.ask("PUT", "objects", NAME, b"second draft")).json()["id"]
     page = bucket.open(NAME)
+    page.wait_for_text("second draft")
     expect(page, old_id)
     assert page.text(".history .current code") == new_id
     page.click_button("Delete", ".history")

@@ -67,6 +67,7 @@ export async function readFile() {
     } else {
       throw errorOf(response.status);
     }
+    signal.throwIfAborted(); // A later read may have found the file deleted.
     Object.assign(opened, {file, versions, context, error: null});
     redraw();
     for (const each of versions ?? [file]) {

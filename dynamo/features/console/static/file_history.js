@@ -16,6 +16,9 @@ const PAGE = 20;
 /** `shown` has the id of the version that is open, and its `file` or an `error` when they are read. */
 const past = {bucket: "", key: null, versions: [], next: null, author: null, lock: null, shown: null, news: null, isBusy: false};
 
+/** Counts the reads of the history, so that a late response cannot bring back a deleted version. */
+let reads = 0;
+
 /** Return true if the newest version of the open file is a delete marker. */
 export const wasDeleted = () => past.versions[0]?.deleted ?? false;
 
@@ -36,11 +39,12 @@ async function readCurrentLock(bucket, key) {
 /** Read the newest versions of a file, or those after the version `after`. */
 export async function readHistory(bucket, key, after = "") {
   if (bucket !== past.bucket || key !== past.key) Object.assign(past, {bucket, key, versions: [], next: null, author: null, lock: null, shown: null, news: null});
+  const mine = (reads += 1);
   if (key === null || session.client === "nobody") return;
   // The user may lack permission to list versions, and older releases have no such route.
   const told = await get(`${pathOf(bucket, key, "versions")}?limit=${PAGE}&start_after=${after}`).catch(() => null);
   if (!after && (!told || told.versioning === "on")) readCurrentLock(bucket, key);
-  if (!told || bucket !== past.bucket || key !== past.key) return;
+  if (!told || mine !== reads) return;
   if (!after) past.author = told.versions[0]?.author;
   if (told.versioning !== "off") Object.assign(past, {versions: [...(after ? past.versions : []), ...told.versions], next: told.next});
   redraw();
