@@ -5,6 +5,11 @@ from __future__ import annotations
 from tests.mutants.patch import Edit, Mutant
 
 HANDOFF = "dynamo.kernel.repair.hinted_handoff:HintedHandoff._deliver_batch"
+ANY_OWNERS_SUFFICE = Edit(
+    "dynamo.kernel.handover.gate:HandoverGate.release_records",
+    " and self._has_reached_owners(copy, hint_for)",
+    "",
+)
 
 MUTANTS = (
     Mutant(
@@ -73,6 +78,7 @@ MUTANTS = (
                 "        (m.name for m in self.view.ring.members\n"
                 "         if m.name not in (target, self.view.name)), default=target))",
             ),
+            ANY_OWNERS_SUFFICE,
         ),
     ),
     Mutant(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.mutants.of_antientropy import MISSED_PURGES_UNNOTICED
+from tests.mutants.of_hints import ANY_OWNERS_SUFFICE
 from tests.mutants.patch import Edit, Mutant
 
 LAYOUTS = "dynamo.kernel.membership.layout.service:LayoutService"
@@ -42,7 +43,7 @@ FORGOTTEN = Edit(
 SPEAKING = (
     Edit(
         "dynamo.kernel.repair.hinted_handoff:HintedHandoff.step",
-        "if self._is_removed(self.view.name) and",
+        "if has_left(self.view, self.view.name) and",
         "if False and",
     ),
     Edit(
@@ -71,6 +72,7 @@ MUTANTS = (
                 "await verifier.read_back(merge, owners)",
                 "verifier._confirm(merge)",
             ),
+            ANY_OWNERS_SUFFICE,
         ),
     ),
     Mutant(
@@ -193,6 +195,7 @@ MUTANTS = (
                 "await verifier.deliver_to_owners(merge, None)",
                 "verifier._confirm(merge)",
             ),
+            ANY_OWNERS_SUFFICE,
         ),
     ),
     Mutant(

@@ -14,6 +14,13 @@ import attrs
 from dynamo.errors import NotReady
 from dynamo.kernel.background.snapshot_hold import HOLD_REASON, SnapshotHold
 from dynamo.kernel.coordinator.extension_points import ErasureCodedReader
+from dynamo.kernel.handover.owners import (
+    has_left,
+    list_all_owners,
+    list_cleanup_owners,
+    list_future_owners,
+    needs_owner,
+)
 from dynamo.kernel.handover.verification import CopyVerifier, VerifiedCopy, require_layout
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.receipts import (
@@ -23,7 +30,7 @@ from dynamo.kernel.model.receipts import (
     Receipt,
     TransferReceipt,
 )
-from dynamo.kernel.model.record import Version
+from dynamo.kernel.model.record import RecordId, Version
 from dynamo.kernel.replica.read_dependencies import may_be_up
 from dynamo.kernel.replica.transfer import FetchChunk, TransferThrottle
 from dynamo.kernel.ring.layout.layout import Layout
@@ -81,16 +88,18 @@ class HandoverGate:
         view = self._view
         return CopyVerifier(view, self._records, self._coded, view.layout, pace, is_departure)
 
-    def release_records(self, copies: Iterable[VerifiedCopy]) -> Receipt:
-        """Allow dropping exactly these states of records.
+    def release_records(self, copies: Iterable[VerifiedCopy], *, hint_for: str = "") -> Receipt:
+        """Allow dropping exactly those states of records that have reached all required owners.
 
+        They are unowned records, or the fallback replicas for the member `hint_for`.
         An owner that has gone down while the rest of a batch was verified may have lost its copy.
         """
         self._require_no_hold()
         records = {}
         for copy in copies:
             require_layout(self._view, copy.layout)
-            if all(may_be_up(self._view, owner) for owner in copy.owners):
+            are_owners_up = all(may_be_up(self._view, owner) for owner in copy.owners)
+            if are_owners_up and self._has_reached_owners(copy, hint_for):
                 records[copy.record_id] = copy.record
         return Receipt(records)
 
@@ -149,6 +158,22 @@ class HandoverGate:
         for reason in filter(None, reasons):
             raise NotReady(reason)
         return TransferReceipt(layout.version)
+
+    def _has_reached_owners(self, copy: VerifiedCopy, hint_for: str) -> bool:
+        if not needs_owner(self._records, copy.record_id, copy.record):
+            return True
+        if hint_for:
+            recipients = self._list_hint_recipients(copy.record_id, hint_for)
+            return {*copy.owners, *copy.other_owners}.issuperset(recipients)
+        partition = self._view.ring.partition(*copy.record_id)
+        copies = self._records.merkle_index.copies_of(copy.record_id[0])
+        owners = list_cleanup_owners(self._view, partition, copies)
+        return bool(owners) and set(copy.owners).issuperset(owners)
+
+    def _list_hint_recipients(self, record_id: RecordId, target: str) -> tuple[str, ...]:
+        if has_left(self._view, target):
+            return list_all_owners(self._view, self._records, record_id)
+        return target, *list_future_owners(self._view, self._records, record_id)
 
     def _require_no_hold(self) -> None:
         if reason := self.wait_reason():

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from dynamo.errors import Corrupt, MissingChunks, NotReady, StorageFault
 from dynamo.kernel.coordinator.extension_points import ErasureCodedReader
+from dynamo.kernel.handover.owners import list_all_owners, list_future_owners, needs_owner
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.record import Context, Record, RecordId, Version
 from dynamo.kernel.replica.chunk_verification import VERIFY_BATCH, find_unverified
@@ -44,6 +45,9 @@ class VerifiedCopy:
     record: Record
     layout: Layout
     owners: Sequence[str]
+
+    other_owners: Sequence[str] = ()
+    """Those that need not stay up: future owners that have it too, or owners with a hint here."""
 
 
 @attrs.frozen
@@ -102,16 +106,32 @@ class CopyVerifier:
     async def deliver_to_owners(self, merge: Merge, source: FetchChunk | None) -> VerifiedCopy:
         """Deliver a record to its owners in both rings. Those that are down get a hint."""
         view = self.view
-        copies = self._records.buckets.copies_of(merge.bucket_id, view.ring.copies)
-        owners: dict[str, None] = {}
-        for ring in filter(None, (view.ring, view.second_ring)):
-            owners |= dict.fromkeys(ring.owners(ring.partition(merge.bucket_id, merge.key), copies))
+        owners = list_all_owners(view, self._records, (merge.bucket_id, merge.key))
         live_owners = [owner for owner in owners if owner == view.name or view.is_healthy(owner)]
         copy = await self.deliver(merge, *live_owners, source=source)
+        if not merge.record.has_history():
+            return copy
+        down_owners = tuple(owner for owner in owners if owner not in live_owners)
+        for owner in down_owners:
+            await self._commit(replace(merge, hint_for=owner), view.name, source)
+        return attrs.evolve(copy, other_owners=down_owners)
+
+    async def deliver_to_future_owners(self, merge: Merge, copy: VerifiedCopy) -> VerifiedCopy:
+        """Extend the copy of a hint's target to the key's owners after a ring change.
+
+        One of them may have pulled the partition before the target had the record.
+        """
+        view = self.view
+        owners = list_future_owners(view, self._records, copy.record_id)
+        down_owners = []
         for owner in owners:
-            if owner not in live_owners and merge.record.has_history():
-                await self._commit(replace(merge, hint_for=owner), view.name, source)
-        return copy
+            if owner == view.name or view.is_healthy(owner):
+                await self.deliver(merge, owner)
+            else:
+                down_owners.append(owner)
+        if down_owners:
+            raise NotReady(f"{', '.join(down_owners)} must be up, as a future owner of the key.")
+        return attrs.evolve(copy, other_owners=owners)
 
     async def deliver_hint(
         self, merge: Merge, owner: str, progress: PartialCopy | None
@@ -137,7 +157,7 @@ class CopyVerifier:
 
     def confirm_unneeded(self, record_id: RecordId, record: Record) -> VerifiedCopy:
         """Confirm that a record needs no owner, because it is empty or its bucket is gone."""
-        if record.has_history() and record_id[0] in self._records.buckets.by_id:
+        if needs_owner(self._records, record_id, record):
             raise NotReady("Its bucket exists again.")
         return VerifiedCopy(record_id, record, self.layout, ())
 

@@ -34,6 +34,7 @@ from dynamo.errors import (
 )
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.handover.gate import HandoverGate
+from dynamo.kernel.handover.owners import list_cleanup_owners
 from dynamo.kernel.handover.verification import CopyVerifier, VerifiedCopy
 from dynamo.kernel.merkle import LEAVES_MAX, fingerprint
 from dynamo.kernel.model.record import Record
@@ -160,7 +161,8 @@ class Cleanup(Task):
         index = self.context.records.merkle_index
         by_copies: dict[int, list[int]] = {}
         for copies, partition in sorted(index.trees()):
-            if self._required_owners(partition, copies) and any(index.leaves(copies, partition)):
+            owners = list_cleanup_owners(self.context.view, partition, copies)
+            if owners and any(index.leaves(copies, partition)):
                 by_copies.setdefault(copies, []).append(partition)
         return {copies: tuple(partitions) for copies, partitions in by_copies.items()}
 
@@ -232,19 +234,6 @@ class Cleanup(Task):
         is_allowed = layout.stage != "going" and (layout.has_member(view.name) or is_waiting)
         return is_allowed and self.context.records.merkle_index.is_complete
 
-    def _required_owners(self, partition: int, copies: int) -> tuple[str, ...]:
-        """Return the members that must have a record before it is deleted here, or () if this node
-        has to keep the partition. If an owner leaves the ring, the pending owners need it too."""
-        view = self.context.view
-        owners = view.ring.owners(partition, copies)
-        pending_ring = view.second_ring or view.ring
-        future_owners = pending_ring.owners(partition, copies)
-        live_owners = [name for name in owners if name not in view.layout.removed]
-        if not live_owners or view.name in (*owners, *future_owners):
-            return ()
-        is_stable = all(map(pending_ring.has_member, owners))
-        return owners if is_stable else tuple(dict.fromkeys([*live_owners, *future_owners]))
-
     def _find_unowned(self) -> bool:
         """Look for partitions to clean up, if anything was written since the last search."""
         records = self.context.records
@@ -253,7 +242,7 @@ class Cleanup(Task):
             return False
         self._commits = commits
         for copies, partition in sorted(records.merkle_index.trees() - self._owned_partitions):
-            if not self._required_owners(partition, copies):
+            if not list_cleanup_owners(self.context.view, partition, copies):
                 self._owned_partitions.add((copies, partition))
             else:
                 leaves = records.merkle_index.leaves(copies, partition)
@@ -284,7 +273,7 @@ class Cleanup(Task):
         entries, horizon = self.context.trees.list_entries(
             unowned.copies, unowned.partition, leaves, unowned.after
         )
-        owners = self._required_owners(unowned.partition, unowned.copies)
+        owners = list_cleanup_owners(self.context.view, unowned.partition, unowned.copies)
         if not owners:
             raise NotReady("The ring has changed.")
         if entries:

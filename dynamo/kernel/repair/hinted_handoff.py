@@ -22,6 +22,7 @@ from dynamo.errors import Corrupt, DynamoError, MissingChunks, NotReady, PeerRef
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.events import Notify, hints_delivered
 from dynamo.kernel.handover.gate import HandoverGate
+from dynamo.kernel.handover.owners import has_left
 from dynamo.kernel.handover.verification import CopyVerifier, PartialCopy, VerifiedCopy
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.receipts import (
@@ -149,7 +150,7 @@ class HintedHandoff(Task):
         """Deliver one batch to each member that is up. Return True if any hint was delivered."""
         # A removed node must not deliver: its records could resurrect files with purged tombstones.
         # An evicted one may, since it either takes part in a purge or becomes outdated by it.
-        if self._is_removed(self.view.name) and not self.view.layout.is_evicted(self.view.name):
+        if has_left(self.view, self.view.name) and not self.view.layout.is_evicted(self.view.name):
             return False
         if self._retained_rows and not self.gate.wait_reason():
             self._retained_rows.clear()
@@ -173,7 +174,7 @@ class HintedHandoff(Task):
         if not batch:
             return False
         await records.preload([(h.bucket_id, h.key) for _, h in batch], bytes_max=BATCH_BYTES)
-        is_removed = self._is_removed(target)
+        is_removed = has_left(self.view, target)
         started_at = self.clock.seconds()
         stuck_rows = self._stuck_rows.setdefault(target, {})
         verifier = self.gate.begin(self)
@@ -219,7 +220,7 @@ class HintedHandoff(Task):
         """Return how many hints are done. Without a receipt, those with a fallback replica stay."""
         receipt = NO_RECEIPT
         with suppress(NotReady):
-            receipt = self.gate.release_records(copies)
+            receipt = self.gate.release_records(copies, hint_for=target)
         kept_hints = await self.records.drop_hints(target, self.node_state.actor, hints, receipt)
         for hint in kept_hints:
             retained_rows = self._retained_rows.setdefault(target, {})
@@ -296,10 +297,10 @@ class HintedHandoff(Task):
         deleted file to the bucket's successor.
         """
         if merge.bucket_id in self.records.buckets.purged:
-            if merge.record.is_tombstone() and not self._is_removed(target):
+            if merge.record.is_tombstone() and not has_left(self.view, target):
                 await self.view.replica(target).call(merge)
             copy = verifier.confirm_unneeded((merge.bucket_id, merge.key), merge.record)
-        elif self._is_removed(target):
+        elif has_left(self.view, target):
             copy = await verifier.deliver_to_owners(merge, None)
         else:
             copy = await self._send_to_target(verifier, self.view.replica(target), merge, row)
@@ -333,44 +334,23 @@ class HintedHandoff(Task):
     ) -> VerifiedCopy:
         """Send a hinted record to its target and, during a ring change, to the pending owners.
 
-        A pending owner may have pulled the partition before the target had the record. Raises
-        `NotReady`, which keeps the hint, if such an owner is down or the ring has changed.
+        Raises `NotReady`, which keeps the hint, if such an owner is down or the ring has changed.
         """
-        view = self.view
         layout = self.view.layout
-        pending_ring = view.second_ring if layout.stage == "coming" else view.ring
         if (progress := self._confirmed_chunks.pop(row, None)) is None:
             await self._send_next_chunks(replica, row, merge.record)
         copy = await verifier.deliver_hint(merge, replica.name, progress)
         if isinstance(copy, PartialCopy):
             self._confirmed_chunks[row] = copy
             raise _PartialDelivery
-        if view.layout != layout:
+        if self.view.layout != layout:
             raise NotReady("The ring has changed.")
-        if layout.stage == "steady" or pending_ring is None:
-            return copy
-        copies = self.records.buckets.copies_of(merge.bucket_id, pending_ring.copies)
-        down_owners = []
-        for owner in pending_ring.owners(
-            pending_ring.partition(merge.bucket_id, merge.key), copies
-        ):
-            if owner == view.name or view.is_healthy(owner):
-                await verifier.deliver(merge, owner)
-            else:
-                down_owners.append(owner)
-        if down_owners:
-            raise NotReady(f"{', '.join(down_owners)} must be up, as a future owner of the key.")
-        return copy
+        return await verifier.deliver_to_future_owners(merge, copy)
 
     def _can_deliver_to(self, target: str) -> bool:
         """Return True if the target is up, or was removed so that its hints go to other owners."""
         is_up = self.view.is_healthy(target) and target != self.view.name
-        return is_up or self._is_removed(target)
-
-    def _is_removed(self, target: str) -> bool:
-        """Return True if `target` is no longer in the layout."""
-        layout = self.view.layout
-        return layout.version > 0 and not layout.has_member(target)
+        return is_up or has_left(self.view, target)
 
     def _make_merge(self, hint: Hint, record: Record) -> peer_messages.Merge:
         bucket = self.records.buckets.by_id.get(hint.bucket_id)

@@ -22,9 +22,11 @@ FILE = EMPTY.put(draft("file", b"body"), actor="n1", stamp=10)
 class Member:
     def __init__(self, coded=None):
         self.view = StubView("n1", "n2", "n3")
+        self.view.second_ring = None
+        self.records = Disk().records
         self.is_held = False
         hold = Mock(is_active=lambda: self.is_held)
-        self.gate = HandoverGate(self.view, Disk().records, hold, coded)
+        self.gate = HandoverGate(self.view, self.records, hold, coded)
 
     def change_ring(self, *names):
         self.view.layout = self.view.layout.change(list(map(RingMember, names)))
@@ -42,14 +44,14 @@ def drain(reason):
 
 def test_records_are_released_only_without_a_hold_and_under_their_layout(member):
     copies = [VerifiedCopy(KEY, FILE, member.gate.begin(None).layout, ["n2"])]
-    assert member.gate.release_records(copies) == Receipt({KEY: FILE})
+    assert member.gate.release_records(copies, hint_for="n2") == Receipt({KEY: FILE})
     member.is_held = True
     with pytest.raises(HeldForSnapshots, match="hold for snapshots"):
-        member.gate.release_records(copies)
+        member.gate.release_records(copies, hint_for="n2")
     member.is_held = False
     member.change_ring("n1", "n2")
     with pytest.raises(NotReady, match="ring has changed"):
-        member.gate.release_records(copies)
+        member.gate.release_records(copies, hint_for="n2")
 
 
 @pytest.mark.parametrize(
@@ -152,5 +154,6 @@ def test_a_copy_stays_if_an_owner_has_gone_down_since_its_verification(member):
     layout = member.view.layout
     other_copy = VerifiedCopy((BUCKET_ID, b"other"), FILE, layout, ["n2", "n3"])
     member.view.mark_down("n3")
-    receipt = member.gate.release_records([other_copy, VerifiedCopy(KEY, FILE, layout, ["n2"])])
+    copies = [other_copy, VerifiedCopy(KEY, FILE, layout, ["n2"])]
+    receipt = member.gate.release_records(copies, hint_for="n2")
     assert receipt == Receipt({KEY: FILE})

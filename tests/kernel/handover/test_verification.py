@@ -346,6 +346,29 @@ def test_a_moved_file_is_read_from_its_source_for_an_owner_or_its_hint(sender, o
     assert sender.pause_count >= len(DIGESTS)
 
 
+def test_a_copy_names_the_owners_that_got_a_hint(sender):
+    sender.view.mark_down("n2")
+    copy = sender.deliver_to_owners()
+    assert (copy.owners, copy.other_owners) == (("n3", "n1"), ("n2",))
+
+
+def test_a_hinted_record_must_reach_all_future_owners(sender):
+    def deliver():
+        return sender.run(sender.verifier.deliver_to_future_owners(MERGE, sender.copy_of(FILE)))
+
+    assert deliver() == sender.copy_of(FILE)
+    view = sender.view
+    view.layout = view.layout.change(list(map(RingMember, ("n1", "n3", "n4"))))
+    view.second_ring = Ring(view.layout.second_members, PARTITIONS, 3)
+    sender.verifier = sender.gate.begin(None)
+    assert sorted(deliver().other_owners) == ["n1", "n3", "n4"]
+    assert sender.replicas["n4"].list_verified() == DIGESTS
+    view.mark_down("n3")
+    view.mark_down("n4")
+    with pytest.raises(NotReady, match=r"^n[34], n[34] must be up"):
+        deliver()
+
+
 def test_an_empty_record_needs_no_hint(sender):
     sender.view.mark_down("n2")
     assert sender.deliver_to_owners(wire.Merge(*KEY, EMPTY)) == sender.copy_of(
