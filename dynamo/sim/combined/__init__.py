@@ -15,6 +15,7 @@ mistakes     deletes too much, renews disks, and relies on a restore
 overwrites   checks the order and the date of new versions (I34)
 moves        moves files beside a writer
 truth        reads from the drives which files can be recovered
+journal_gaps notes which deletes a purge journal has given up
 durability   notices each loss when it happens, and decides if a fault has caused it (I26, I27)
 remedies     follows the cluster's advice (I28)
 final_check  compares what the API serves and the drives store with the ledger

@@ -99,6 +99,8 @@ class OperatedCluster:
         """The hosts that the operator has told to leave."""
         self.configured_secrets = world.hosts["n1"].config.cluster.secrets
         """The operator adds each new secret, and keeps the earlier ones for snapshots."""
+        self.clock_error_s = 0.0
+        """The sum of the jumps and drifts that faults have given the clocks so far."""
         self.requires_keys = world.hosts["n1"].config.access == "keys"
         self.observer: DamageObserver | None = None
         self.reactor = Reactor(world.client_machine("operator", 1))

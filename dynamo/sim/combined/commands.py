@@ -44,6 +44,8 @@ TRANSIENT_RULE = (
 ).encode()
 
 GRACE_POLL_S = 0.25
+CLOCK_SPREAD_S = 1.0
+"""More than one poll and the difference between two healthy clocks together."""
 
 
 class CommandRunner(StepRunner):
@@ -203,24 +205,30 @@ class CommandRunner(StepRunner):
         machine = self.cluster.world.hosts[host]
         if machine.node is not None:
             now = machine.node.kernel.cluster.agreed_clock()
-            self._watch_grace(now + machine.config.limits.deleted_bucket_grace)
+            grace_s = machine.config.limits.deleted_bucket_grace
+            self._watch_grace(now + grace_s, self.cluster.world.elapsed() + grace_s)
         return self._change(
             {existence_of("deletable"): None}, host, "DELETE", "/v1/buckets/deletable"
         )
 
-    def _watch_grace(self, ends_at: float) -> None:
-        """Allow a purge once a node's agreed clock, which may be wrong, ends the grace period."""
+    def _watch_grace(self, ends_at: float, really_ends_at: float) -> None:
+        """Allow a purge once a node's agreed clock ends the grace period.
+
+        That may be early only by as much as faults have moved the clocks.
+        """
         world = self.cluster.world
         kernels = [world.node(name).kernel for name in world.running()]
-        if any(
+        latest_time = world.elapsed() + self.cluster.clock_error_s + CLOCK_SPREAD_S
+        is_over = any(
             max(ends_at, retained.until_ms / 1000) <= kernel.cluster.agreed_clock() + GRACE_POLL_S
             for kernel in kernels
             for retained in kernel.storage.buckets.retained.values()
             if retained.bucket.name == "deletable"
-        ):
+        )
+        if is_over and really_ends_at <= latest_time:
             self._ledger.purges.append(SettingChange(None, 0))
         else:
-            world.schedule.callLater(GRACE_POLL_S, self._watch_grace, ends_at)
+            world.schedule.callLater(GRACE_POLL_S, self._watch_grace, ends_at, really_ends_at)
 
     def _undelete(self, host: str, step: PlannedFault) -> bool:
         path = "/v1/deleted-buckets/deletable/undelete"

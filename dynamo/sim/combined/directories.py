@@ -141,7 +141,7 @@ class DirectoryRunner(StepRunner):
         held_since = starts.pop()
         if starts or held_since is None or set(hosts) != set(hosts_of(self.cluster.members())):
             return -inf
-        is_intact = self._checks.last_damage_at == -inf and not self._checks.has_wrong_clocks
+        is_intact = self._checks.last_damage_at == -inf and not self.cluster.clock_error_s
         return held_since if is_intact else -inf
 
     def _is_restorable(self, host: str, targets: Sequence[str]) -> bool:

@@ -14,8 +14,8 @@ import attrs
 
 from dynamo.kernel.hosts import host_of
 from dynamo.sim.combined.cluster import Cause, OperatedCluster
+from dynamo.sim.combined.journal_gaps import JournalGaps
 from dynamo.sim.combined.ledger import Excuse, Ledger, Write
-from dynamo.sim.combined.sizes import JOURNAL
 from dynamo.sim.combined.truth import (
     DriveContents,
     DriveInspector,
@@ -46,7 +46,6 @@ class DurabilityChecker:
     def __init__(
         self, cluster: OperatedCluster, ledger: Ledger, tally: InvariantTally, plan: Plan
     ) -> None:
-        self._plan = plan
         self._cluster = cluster
         self._world = cluster.world
         self._ledger = ledger
@@ -56,9 +55,7 @@ class DurabilityChecker:
         self.covered: Counter[str] = Counter()
         """How many checks each excuse has covered. `excused` counts those that needed it."""
         self.has_wrong_clocks = any(step.kind.startswith("clock") for step in plan.faults)
-        self._has_journal_gaps = JOURNAL in plan.sizes or any(  # A full disk stores no rounds.
-            step.kind in ("fill", "disk_full", "disk_filled") for step in plan.faults
-        )
+        self.journal_gaps = JournalGaps(cluster.world.elapsed)
         self.damaged_hosts: set[str] = set()
         """The hosts that a fault has rolled back or emptied."""
         self.last_damage_at = -inf
@@ -68,6 +65,9 @@ class DurabilityChecker:
         self.revived_writes: dict[Write, None] = {}
         """Those of them that restored nodes have served. They may be set aside, but not erased."""
         self._lost_removals: dict[Write, Excuse] = {}
+        self._expired_writes: set[Write] = set()
+        self._keys_before_loss: set[str] = set()
+        """The files that were written before a drive last lost records."""
         self.first_creations: set[int] = set()
         self._first_writes: set[Write] = set()
         self._first_layout = cluster.layout
@@ -95,9 +95,22 @@ class DurabilityChecker:
             self.record_check(invariant, "")
 
     def count_excuse(self, excuse: Excuse, *, is_needed: bool) -> None:
-        label = excuse.name.lower().replace("_", " ")
+        self._count_label(excuse.name.lower().replace("_", " "), is_needed=is_needed)
+
+    def _count_label(self, label: str, *, is_needed: bool) -> None:
         self.covered[label] += 1
         self.excused[label] += is_needed
+
+    def check_orphans(self, host: str) -> list[str]:
+        """Check that a loss or a restore explains each reported orphan. Return their ids."""
+        orphans = self._cluster.get_json(host, "/v1/orphans").get("files", ())
+        for orphan in orphans:
+            if orphan["key"] in self._keys_before_loss:
+                self._count_label("orphan after loss", is_needed=True)
+            else:
+                message = f"{orphan['bucket']}/{orphan['key']} has orphaned fragments"
+                self.record_check("I31", f"{message}, but no drive has lost data since its upload.")
+        return [orphan["id"] for orphan in orphans]
 
     def record_first_writes(self) -> None:
         """Note the writes that have reached all owners before the first step."""
@@ -117,8 +130,8 @@ class DurabilityChecker:
     def record_recovery(self, host: str) -> None:
         """Expect a host that has recovered to know of the removals that all others know of."""
         drives = [drive for drive in self.read_drives() if host_of(drive.member) != host]
-        for write in self._ledger.writes("removed") if JOURNAL not in self._plan.sizes else ():
-            if all(
+        for write in self._ledger.writes("removed"):
+            if not self.journal_gaps.has_dropped(write) and all(
                 drive.member in write.informed_hosts
                 or self.inspector.has_removal(write.number, [drive])
                 for drive in drives
@@ -139,8 +152,9 @@ class DurabilityChecker:
     def check_recoverable(self, event: str) -> None:
         """Check that every write can be recovered, and that a corrupt one keeps its record."""
         drives = self.read_drives()
-        self._end_trials(drives)
-        for write in self._ledger.writes("stored"):
+        self._note_expiries(drives)
+        trial_writes = [w for w in self._ledger.trial_writes if w not in self._expired_writes]
+        for write in (*self._ledger.writes("stored"), *trial_writes):
             if write.loss_excuse or _survives(write, drives):
                 self.record_check("I26", "")
             elif self._world.elapsed() - write.damaged_at < CONFIRMATION_S or (
@@ -151,8 +165,11 @@ class DurabilityChecker:
                 copies = self.inspector.describe_copies(write.number, drives)
                 self.record_check("I26", f"{event} the last copy of {write}. {copies}")
                 write.state = "uncertain"
+                if write in trial_writes:
+                    self._ledger.trial_writes.remove(write)
             if write.damaged_at == inf:
                 write.damaged_at = self._world.elapsed()
+        self._end_trials(drives)
         for write in list(self.revived_writes):
             if not (_survives(write, drives) or self._is_being_purged(write)):
                 self.judge("I26", True, None, write, "was restored and served, and then erased")
@@ -166,15 +183,24 @@ class DurabilityChecker:
                 self._assess_removal(write, drives)
             write.return_excuse = write.return_excuse or self._find_return_excuse(write, drives)
 
+    def _note_expiries(self, drives: Sequence[DriveContents]) -> None:
+        """Exempt a write to a trial machine once a tombstone shows that it has expired."""
+        for write in self._ledger.trial_writes:
+            if write not in self._expired_writes and (
+                self.inspector.has_removal(write.number, drives)
+                or self.journal_gaps.has_dropped(write)
+            ):
+                self._expired_writes.add(write)
+                self._count_label("expired on trial", is_needed=True)
+
     def _end_trials(self, drives: Sequence[DriveContents]) -> None:
-        """Protect the writes that a trial machine had not expired when it merged."""
+        """Let no more writes expire once their trial machines have merged."""
         for write in list(self._ledger.trial_writes):
             hosts = write.file.trial_hosts
             if all(self._cluster.directory_of(host).is_established for host in hosts):
                 hosts.clear()
                 self._ledger.trial_writes.remove(write)
-                is_expired = self.inspector.has_removal(write.number, drives)
-                if _survives(write, drives) and not is_expired:
+                if _survives(write, drives) and write not in self._expired_writes:
                     write.state = "stored"
 
     @contextmanager
@@ -188,6 +214,8 @@ class DurabilityChecker:
             self.last_damage_at = self._world.elapsed()
         if cause == "fault":
             self.damaged_hosts |= hosts
+        if cause in ("fault", "removal"):
+            self._keys_before_loss.update(file.key for file in self._ledger.files)
         if cause != "corruption":
             for change in self._ledger.changes():
                 change.damaged_hosts |= hosts if since < change.acknowledged_at else set()
@@ -249,12 +277,14 @@ class DurabilityChecker:
         """Excuse a removed write only while a drive has it, and the ring cannot know better."""
         if not any(write.number in drive.writes for drive in drives):
             return None
-        if write in self._lost_removals or not self._has_journal_gaps:
+        if write in self._lost_removals or not self.journal_gaps.has_dropped(write):
             return self._lost_removals.get(write)
+        bucket = write.file.bucket
+        n_changes = self._ledger.settings.get((f"/v1/buckets/{bucket.name}", "n"), ())
         has_same_owners = self._cluster.layout.order == self._first_layout.order and all(
-            step.kind != "set_n" for step in self._plan.faults
+            change.value == bucket.n for change in n_changes
         )
-        owner_count = min(write.file.bucket.n, len(self._first_layout.hosts))
+        owner_count = min(bucket.n, len(self._first_layout.hosts))
         has_witness = len(self.damaged_hosts) < 2 <= owner_count and (
             write in self._first_writes or not self.damaged_hosts
         )

@@ -80,6 +80,10 @@ class FaultRunner(StepRunner):
         fault_id = next(self._fault_ids)
         skip_reason = injector.begin(fault_id, fault)
         self._end_later(step, lambda: injector.end(fault_id))
+        if step.kind == "clock_jump":
+            self.cluster.clock_error_s += abs(step.amount)
+        elif step.kind == "clock_drift":
+            self.cluster.clock_error_s += abs(step.amount) * step.seconds
         return not skip_reason
 
     def heal_links(self) -> None:

@@ -16,6 +16,7 @@ from dynamo.sim.combined.directories import FOREIGN_BUCKET
 from dynamo.sim.combined.durability import DurabilityChecker
 from dynamo.sim.combined.ledger import ClientFile, Excuse, Ledger, Setting, Write, existence_of
 from dynamo.sim.combined.remedies import SimulatedOperator
+from dynamo.sim.world.monitored_disk import MonitoredDrive
 from dynamo.sim.world.plan import PlannedBucket
 
 LISTING_PAGE_SIZE = 7
@@ -159,6 +160,7 @@ class FinalCheck:
         for write in self.gone_writes:
             excuse = None if write in leaks else excuses.get(write)
             self.checks.judge("I31", write in excuses, excuse, write, "still takes space")
+        self.checks.check_orphans(cluster.pick_active_host())
 
     def _list_leaks(self) -> list[Write]:
         return [write for write, excuse in self._find_leftovers() if excuse is None]
@@ -176,8 +178,12 @@ class FinalCheck:
                 elif chunks and all(map(pins.has_reader, chunks)):
                     yield write, Excuse.OPEN_DOWNLOAD
                 elif chunks:
-                    has_flips = drives[drive.member].counts["record_flipped"]
-                    yield write, Excuse.CORRUPT_ROW if has_flips else None
+                    yield write, self._find_row_excuse(drives[drive.member], chunks)
+
+    def _find_row_excuse(self, drive: MonitoredDrive, chunks: set[bytes]) -> Excuse | None:
+        """A corrupt row may need any chunk. After its repair, its own stay until a restart."""
+        own_chunks = self.checks.inspector.list_referenced_chunks(drive.damaged_rows)
+        return Excuse.CORRUPT_ROW if chunks <= own_chunks or drive.list_corrupt_rows() else None
 
     def _has_record(self, write: Write) -> bool:
         return any(write.number in d.writes.keys() - d.set_aside for d in self.checks.read_drives())

@@ -158,7 +158,7 @@ class SimulatedOperator:
 
     def _discard_orphans(self) -> bool:
         host = self.cluster.pick_active_host()
-        if ids := [f["id"] for f in self.cluster.get_json(host, "/v1/orphans").get("files", ())]:
+        if ids := self.checks.check_orphans(host):
             self.cluster.request(host, "POST", "/v1/orphans/discard", {"ids": ids})
         return bool(ids)
 

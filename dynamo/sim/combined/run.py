@@ -107,6 +107,10 @@ class CombinedRun:
         self._has_workload = True
 
     def outcome(self) -> Outcome:
+        with self._checks.journal_gaps.watching():
+            return self._run()
+
+    def _run(self) -> Outcome:
         self._cluster.start()
         self._checks.start()
         if is_ready := self._prepare():

@@ -43,7 +43,14 @@ class ToleranceCheck:
         weakness = self._rng.choice(WEAKNESSES)
         domains = self._add_weakness(weakness, victims)
         tolerance = self._read_tolerance(coordinator)
-        if tolerance < 1 or not self._store_probes(coordinator, bucket):
+        if tolerance < 1:
+            return
+        status = self._cluster.request(coordinator, "GET", f"/v1/buckets/{bucket}").status
+        if status == 404:
+            return  # The bucket was deleted.
+        claim = f"{coordinator} tolerates {tolerance} failures (weakness: {weakness})"
+        if status != 200 or not self._store_probes(coordinator, bucket):
+            self._checks.record_check("I33", f"{claim}, but {bucket!r} already takes no files.")
             return
         failed_hosts = [host for domain in domains[:tolerance] for host in domain]
         self._fail_hosts(failed_hosts)
@@ -53,10 +60,7 @@ class ToleranceCheck:
             "writes": self._probes.can_write(coordinator, bucket, self._draw_body()),
         }
         failures = " and ".join(kind for kind, is_success in successes.items() if not is_success)
-        violation = (
-            f"{coordinator} tolerates {tolerance} failures (weakness: {weakness}), but {failures} "
-            f"fail in {bucket!r} without {failed_hosts}."
-        )
+        violation = f"{claim}, but {failures} fail in {bucket!r} without {failed_hosts}."
         self._checks.record_check("I33", violation if failures else "")
 
     def _read_tolerance(self, host: str) -> int:
@@ -64,9 +68,6 @@ class ToleranceCheck:
         return int(tolerance["availability"]) if tolerance else -1
 
     def _store_probes(self, host: str, bucket: str) -> bool:
-        """Return False if the bucket is deleted, or takes no files even without a failure."""
-        if not self._cluster.get_json(host, f"/v1/buckets/{bucket}"):
-            return False
         files = {key: self._draw_body() for key in self._probes.draw_keys(host, bucket)}
         is_stored = self._probes.store(host, bucket, files)
         self._world.run_for(REPLICATION_S)

@@ -9,9 +9,10 @@ import attrs
 
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.formats.fragments import Fragment
-from dynamo.kernel.model.purge_evidence import JournalEntry, unpack_entries
+from dynamo.kernel.model.purge_evidence import JournalRound, unpack_entries
 from dynamo.kernel.model.record import Record, Version
 from dynamo.kernel.storage.disk.chunks import digest_of
+from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.records import fragment_rows, purge_journal, record_rows, set_aside
 from dynamo.kernel.storage.records.record_rows import StoredRecord
 from dynamo.kernel.storage.records.row_keys import BASE_BYTES
@@ -61,6 +62,7 @@ class DriveInspector:
     _dots: dict[int, set[tuple[bytes, str, int]]] = attrs.field(factory=dict)
     """The record keys and dots under which each write has been seen."""
 
+    _record_chunks: dict[bytes, set[bytes]] = attrs.field(factory=dict)
     _fragment_chunks: dict[bytes, Chunks] = attrs.field(factory=dict)
     _cache: dict[MonitoredDrive, tuple[object, DriveContents]] = attrs.field(factory=dict)
 
@@ -98,6 +100,13 @@ class DriveInspector:
         """Return the drives that have the record or a fragment of a write."""
         content = self.contents_by_write.get(number)
         return [drive for drive in drives if number in drive.writes or content in drive.fragments]
+
+    def list_referenced_chunks(self, rows: Set[bytes]) -> set[bytes]:
+        """Return the chunks that these rows of records and fragments had while they were intact."""
+        chunks: set[bytes] = set()
+        for row in rows:
+            chunks.update(self._record_chunks.get(row, ()), self._fragment_chunks.get(row, ()))
+        return chunks
 
     def count_parts(self, number: int, drives: Sequence[DriveContents]) -> int:
         """Count the records and chunks of a write on all drives."""
@@ -141,7 +150,9 @@ class DriveInspector:
         contents = DriveContents(drive.name, {}, {}, set(files), flipped_chunks)
         versions = [(file.key, file.version) for _, file in set_aside.walk_files(view)]
         contents.set_aside.update(_number_of(version) for _, version in versions)
-        for key, stored in _walk_records(view):
+        for row, stored in _walk_records(view):
+            key = row[BASE_BYTES:]
+            self._record_chunks.setdefault(row, set()).update(stored.record.chunk_digests())
             contents.records.setdefault(key, []).append(stored.record)
             versions += [(key, version) for version in stored.record.versions]
             contents.set_aside.difference_update(map(_number_of, stored.record.versions))
@@ -159,23 +170,24 @@ class DriveInspector:
             else:  # Only its row says which chunks a fragment consists of.
                 replicated = (version.chunks for _, version in versions if not version.coded)
                 flipped_chunks |= set(self._fragment_chunks.get(row, ())).difference(*replicated)
-        for _, key, record in _walk_journal(view):
-            contents.journal.setdefault(key, []).append(record)
+        for journal_round in walk_rounds(view):
+            for _, key, record in unpack_entries(journal_round.entries):
+                contents.journal.setdefault(key, []).append(record)
         return contents
 
 
 def _walk_records(view: StoreView) -> Iterator[tuple[bytes, StoredRecord]]:
     for table in record_rows.TABLES:
         for row, data in view.scan(table, b""):
-            yield row[BASE_BYTES:], record_rows.decode_stored(table, row, data)
+            yield row, record_rows.decode_stored(table, row, data)
 
 
-def _walk_journal(view: StoreView) -> Iterator[JournalEntry]:
+def walk_rounds(view: View) -> Iterator[JournalRound]:
+    """Yield the rounds in a drive's purge journal."""
     position: bytes | None = b""
     while position is not None:
         _, rounds, position = purge_journal.read_page(view, position)
-        for journal_round in rounds:
-            yield from unpack_entries(journal_round.entries)
+        yield from rounds
 
 
 def _number_of(version: Version) -> int:

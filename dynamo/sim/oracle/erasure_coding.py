@@ -81,7 +81,9 @@ class ErasureCodingChecker(FinalCheckerBase):
 
     def _is_orphan(self, content: RowContent) -> bool:
         """Return True if it is reported, and a lost disk or member may have had the evidence."""
-        return bool(self.live_checks.data_lost_at or self.live_checks.departed_at) and any(
+        checks = self.live_checks
+        has_lost_rows = bool(checks.wiped_at or checks.damaged_starts or checks.removed_at)
+        return has_lost_rows and any(
             content == (row_keys.row_key(bucket_id, key), digest)
             for node in self.world.running()
             for bucket_id, key, digest in self.world.node(node).erasure_coding.freeing.orphans

@@ -10,6 +10,9 @@ from twisted.internet.defer import Deferred, succeed
 from dynamo.errors import StorageFault, StorageFull
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.kernel.storage.disk.health import DiskHealthTracker
+from dynamo.kernel.storage.records import record_rows
+from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
+from dynamo.kernel.storage.row_codec import FRAGMENT
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.sim.world.disk import SimDisk, SimulatedDrive
 from dynamo.sim.world.disk_chunks import BlockingCall, SimChunkStore
@@ -39,6 +42,8 @@ class MonitoredDrive(SimulatedDrive):
         """The chunks that are intact, but whose reads fail."""
         self.failed_reads: set[bytes] = set()
         """The unreadable chunks that the current process has tried to read."""
+        self.damaged_rows: set[bytes] = set()
+        """The rows that have been corrupt at some time since the current process started."""
 
     @property
     def bytes_used(self) -> int:
@@ -64,12 +69,29 @@ class MonitoredDrive(SimulatedDrive):
         free_bytes = RESERVE_BYTES + self.bytes_free
         return DiskSpace(free_bytes + self.bytes_used, free_bytes, self.device)
 
+    def flip_record_bit(self, *arguments: Any, **options: Any) -> str | None:
+        description = super().flip_record_bit(*arguments, **options)
+        self.damaged_rows |= self.list_corrupt_rows()
+        return description
+
+    def list_corrupt_rows(self) -> set[bytes]:
+        """Return the rows of records and fragments that await their repair."""
+        view = self.view()
+        fragments = view.scan(FRAGMENTS, b"")
+        rows = {row for row, data in fragments if not FRAGMENT.decode_intact(row, data)}
+        for table in record_rows.TABLES:
+            for row, data in view.scan(table, b""):
+                if record_rows.decode_stored(table, row, data).is_corrupt:
+                    rows.add(row)
+        return rows
+
     def end_read_errors(self) -> None:
         self.unreadable.clear()
         self.failed_reads.clear()
 
     def _make_disk(self, process: DiskThreadScheduler, engine: SimEngine) -> SimDisk:
         self.failed_reads.clear()
+        self.damaged_rows = self.list_corrupt_rows()
         return _MonitoredDisk(self, process, engine)
 
 

@@ -1,0 +1,202 @@
+"""An excuse needs its cause to have happened. The same symptom without it is a violation."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from random import Random
+from unittest.mock import Mock
+
+import attrs
+import pytest
+
+from dynamo.features.erasure_coding import evidence
+from dynamo.kernel.membership.cluster_clock import AgreedClock
+from dynamo.kernel.storage.records import row_keys
+from dynamo.sim.combined import sizes, tolerance_check
+from dynamo.sim.combined.ledger import Excuse, Write
+from dynamo.sim.combined.plan import DAY_S
+from dynamo.sim.combined.run import CombinedRun, make_settings
+from dynamo.sim.oracle.erasure_coding import ErasureCodingChecker
+from dynamo.sim.run import run
+from dynamo.sim.world.plan import PlannedBucket, PlannedFault
+from dynamo.sim.world.tally import InvariantTally
+from dynamo.sim.world.world import World
+from tests.mutants.first_violation import Found, stopping_at_the_first
+from tests.mutants.of_mistakes import CODED, SCRIPTS
+from tests.mutants.operator_scripts import PLAIN, make_script
+from tests.mutants.patch import applied
+
+pytestmark = pytest.mark.long
+
+
+class ManualRun(CombinedRun):
+    """A combined run without a workload, whose steps the test takes."""
+
+    def __init__(self, hosts: int, bucket: PlannedBucket = PLAIN, *features: str) -> None:
+        plan = attrs.evolve(make_script(hosts, bucket, (0, "kill", "")), features=features)
+        self.world = World(
+            plan.seed, hosts, settings=make_settings(plan), chunk_bytes=plan.chunk_bytes
+        )
+        super().__init__(plan, self.world, InvariantTally())
+        self.cluster = self._cluster
+        self.checks = self._checks
+        self.ledger = self._ledger
+        self.drive = self.cluster.drives["n1"]
+        self.cluster.start()
+        self.checks.start()
+        assert self._prepare()
+        self.world.run_for(2)
+
+    def take_step(self, kind: str, seconds: float = 0, amount: float = 0) -> None:
+        assert self._runners[kind].run_step(PlannedFault(0, kind, ("n1",), seconds, amount))
+
+    def delete(self, write: Write) -> None:
+        self.world.schedule.wait(self._client.delete(write))
+        assert write.state == "removed"
+        self.world.run_for(10)
+
+    def upload_on_trial(self) -> Write:
+        """Write through n1, as if the file had also been sent to a machine that never merges."""
+        self.cluster.drives["trial"] = self.cluster.make_drive(self.world.hosts["n1"])
+        file = self.ledger.add_file(PLAIN, "trial/")
+        file.trial_hosts.add("trial")
+        self.world.schedule.wait(self._client.upload("n1", file))
+        return file.writes[0]
+
+    def list_large_writes(self) -> Iterator[Write]:
+        contents = self.checks.inspector.contents_by_write
+        return (write for write in self.ledger.writes("stored") if contents[write.number])
+
+    def leak_chunk(self, write: Write) -> Excuse | None:
+        """Put a chunk of a deleted write back on the drive, and return its excuse."""
+        digest = self.checks.inspector.contents_by_write[write.number][0]
+        chunks = self.world.node("n1").kernel.storage.records.chunks
+        self.world.schedule.wait(chunks.write(digest, write.body[: self._plan.chunk_bytes]))
+        self._final_check.gone_writes = [write]
+        return dict(self._final_check._find_leftovers())[write]
+
+    def check_space(self, write: Write) -> None:
+        self._final_check.gone_writes = [write]
+        self._final_check.check_space(self._operator)
+
+    def list_violations(self) -> list[str]:
+        return [violation.invariant for violation in self._tally.violations]
+
+
+def test_limits_that_are_never_reached_excuse_no_resurrection():
+    mutant = next(each for each in SCRIPTS if each.name == "new-disks-forget-deletes")
+    steps = (*SCRIPTS[mutant].faults, PlannedFault(20, "fill", ("n1",), amount=1000))
+    with applied(mutant), suppress(Found), stopping_at_the_first() as violations:
+        run(attrs.evolve(SCRIPTS[mutant], faults=steps, sizes={sizes.JOURNAL: 10**6}))
+    assert {invariant for invariant, _ in violations} == {"I3"}
+
+
+@pytest.mark.parametrize("is_full", [False, True], ids=["expired", "refused"])
+def test_a_gap_in_the_journal_excuses_no_later_delete(is_full):
+    manual = ManualRun(1)
+    gaps = manual.checks.journal_gaps
+    first, second, *_ = manual.ledger.writes("stored")
+    with gaps.watching():
+        manual.drive.full = is_full
+        with sizes.using_sizes({} if is_full else {sizes.JOURNAL: 1}):
+            manual.delete(first)
+        manual.drive.full = False
+        manual.delete(second)
+    assert (gaps.has_dropped(first), gaps.has_dropped(second)) == (True, False)
+
+
+@pytest.mark.parametrize(("cause", "is_excused"), [("departure", False), ("fault", True)])
+def test_only_a_loss_excuses_an_orphan(monkeypatch, cause, is_excused):
+    monkeypatch.setattr(evidence.superseded_contents, "add_evidence", lambda *_: None)
+    manual = ManualRun(3, CODED)
+    write = next(manual.list_large_writes())
+    with manual.cluster.destroying(["n1"], cause):
+        manual.world.run_for(3)
+    manual.delete(write)
+    manual.check_space(write)
+    assert manual.list_violations() == ([] if is_excused else ["I31"])
+    assert manual.checks.excused["orphan after loss"] == is_excused
+
+
+def test_a_write_on_trial_may_expire():
+    manual = ManualRun(1, PLAIN, "trial_machine")
+    rules = {"expiry": [{"prefix": "trial/", "days": 1}]}
+    manual.cluster.request("n1", "PUT", "/v1/buckets/plain/settings", rules)
+    manual.upload_on_trial()
+    assert manual.world.run_until(lambda: manual.checks.excused["expired on trial"], 1, 4 * DAY_S)
+    assert manual.list_violations() == []
+
+
+def test_a_write_on_trial_may_not_vanish():
+    manual = ManualRun(1)
+    snapshot = manual.drive.snapshot_live()
+    assert manual.upload_on_trial().state == "uncertain"
+    manual.cluster.kill("n1")
+    manual.drive.roll_back(snapshot)  # The oracle knows of no fault.
+    manual.checks.check_recoverable("A node has erased")
+    assert manual.list_violations() == ["I26"]
+
+
+def test_a_repaired_row_excuses_only_its_own_chunks_and_only_until_a_restart():
+    manual = ManualRun(3)
+    damaged, other, *_ = manual.list_large_writes()
+    manual.delete(other)
+    key = damaged.file.key.encode()
+    assert manual.drive.flip_record_bit(Random(1), lambda table, row, value: row.endswith(key))
+    assert manual.leak_chunk(other) is Excuse.CORRUPT_ROW
+    manual.delete(damaged)
+    assert manual.leak_chunk(other) is None
+    assert manual.leak_chunk(damaged) is Excuse.CORRUPT_ROW
+    manual.cluster.kill("n1")
+    manual.world.run_for(2)
+    assert manual.leak_chunk(damaged) is None
+
+
+@pytest.mark.parametrize(
+    ("event", "is_excused"),
+    [
+        ("departed_at", False),
+        ("data_lost_at", False),  # A corrupt chunk sets nothing else.
+        ("removed_at", True),
+        ("wiped_at", True),
+        ("damaged_starts", True),
+    ],
+)
+def test_only_lost_rows_excuse_an_orphan_of_a_replication_run(event, is_excused):
+    checker = Mock(live_checks=Mock(removed_at={}, wiped_at={}, damaged_starts={}))
+    setattr(checker.live_checks, event, {"n2": 1})
+    bucket_id = bytes(8)
+    checker.world.running.return_value = ["n1"]
+    checker.world.node().erasure_coding.freeing.orphans = [(bucket_id, b"key", b"content")]
+    content = (row_keys.row_key(bucket_id, b"key"), b"content")
+    assert ErasureCodingChecker._is_orphan(checker, content) is is_excused
+
+
+def test_a_tolerant_status_needs_working_writes_unless_the_bucket_is_deleted(monkeypatch):
+    monkeypatch.setattr(tolerance_check, "WEAKNESSES", ("none",))
+    monkeypatch.setattr(tolerance_check.ToleranceCheck, "_read_tolerance", lambda *_: 1)
+    manual = ManualRun(3)
+    check = tolerance_check.ToleranceCheck(manual.cluster, manual.ledger, manual.checks)
+    for drive in manual.cluster.drives.values():
+        drive.full = True
+    manual.ledger.buckets = (attrs.evolve(PLAIN, name="deleted"),)
+    check.run()
+    assert manual.list_violations() == []
+    manual.ledger.buckets = (PLAIN,)
+    check.run()
+    assert manual.list_violations() == ["I33"]
+
+
+@pytest.mark.parametrize("has_fault", [False, True])
+def test_only_a_fault_of_the_clocks_excuses_an_early_purge(monkeypatch, has_fault):
+    manual = ManualRun(1, attrs.evolve(PLAIN, name="deletable"))
+    manual.take_step("delete_bucket")
+    error_s = 2 * manual.world.hosts["n1"].config.limits.deleted_bucket_grace
+    if has_fault:
+        manual.take_step("clock_jump", 30, error_s)
+    else:
+        monkeypatch.setattr(AgreedClock, "__call__", lambda clock: clock.wall_clock() + error_s)
+    manual.world.run_for(20)
+    assert not manual.checks.read_drives()[0].writes
+    assert set(manual.list_violations()) == (set() if has_fault else {"I26"})
