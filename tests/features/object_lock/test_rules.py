@@ -102,3 +102,9 @@ def test_a_default_in_days_keeps_its_mode_and_unit() -> None:
     config = encode_lock_config(DefaultRetention("GOVERNANCE", "Days", 30))
     default = default_retention(BucketProperties().with_documents(1, {LOCK: config}))
     assert default.retention_from(5) == Retention("GOVERNANCE", 5 + 30 * 86_400_000)
+    assert default.unit == "Days"
+
+
+def test_the_end_of_a_retention_is_shown_up_to_the_year_9999() -> None:
+    assert GOVERNED.until == "1970-01-01T00:00:00.100Z"
+    assert Retention("GOVERNANCE", 10**15).until == "9999-12-31T23:59:59.999Z"

@@ -10,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from OpenSSL import SSL
 from twisted.internet.testing import AccumulatingProtocol, StringTransport
+from twisted.python.failure import Failure
 
 from dynamo.http.tls import TlsTransport
 from dynamo.kernel.peers.authenticator import PeerAuthenticator, SecretNotProven
@@ -46,9 +47,11 @@ class OlderClient(PeerAuthenticator):
 class Link:
     """A connection on which both ends write before the handshake."""
 
-    def __init__(self, client: PeerAuthenticator, server: PeerAuthenticator) -> None:
+    def __init__(
+        self, client: PeerAuthenticator, server: PeerAuthenticator, name: str = ""
+    ) -> None:
         self.protocols: list[Any] = [AccumulatingProtocol(), AccumulatingProtocol()]
-        self.ends = [client.dial("", self.protocols[0]), server.accept(self.protocols[1])]
+        self.ends = [client.dial(name, self.protocols[0]), server.accept(self.protocols[1])]
         for end, text in zip(self.ends, reversed(EVERYTHING), strict=True):
             end.makeConnection(StringTransport())
             end.write(text)
@@ -72,6 +75,7 @@ def test_a_proof_needs_a_common_secret_and_the_same_connection(ours, theirs):
     proof = make_proof(theirs, b"this connection")
     assert is_valid_proof(proof, ours, b"this connection") == bool({*ours} & {*theirs})
     assert not is_valid_proof(proof, ours, b"another connection")
+    assert not is_valid_proof(b"x" + proof, ours, b"this connection")
 
 
 @pytest.mark.parametrize(
@@ -131,3 +135,49 @@ def test_retiring_a_secret_ends_only_the_connections_that_rely_on_it(certificate
         for end in link.ends:
             end.write(b"later")
         assert [b"later" in data for data in link.deliver()] == [link in good_links] * 2
+
+
+@pytest.mark.parametrize("side", [0, 1], ids=["client", "server"])
+def test_an_echoed_proof_is_refused(certificate, side):
+    members = [make_member(certificate, NEW)]
+    members.insert(side, make_member(certificate, OLD))
+    link = Link(*members)
+    link.ends[side]._exchange_proofs = lambda tls: tls.send(tls.recv(1 << 14))
+    link.ends[side]._is_proven = lambda: True
+    assert link.deliver() == NOTHING
+
+
+@pytest.mark.parametrize(("name", "expected"), [("n1", EVERYTHING), ("n2", NOTHING)])
+def test_the_dialed_member_must_certify_its_name(certificate, name, expected):
+    member = make_member(certificate, OLD)
+    assert Link(member, member, name).deliver() == expected
+
+
+def test_only_a_member_with_the_operators_certificate_begins_to_require_proofs(certificate):
+    member = make_member(certificate, OLD)
+    assert member.requires_proof is False
+    assert [member.require_proof(), member.require_proof()] == [True, False]
+    assert not PeerAuthenticator(certificate, ClusterConfig(secret=(NEW,))).requires_proof
+
+
+@pytest.mark.parametrize("secrets", [("rotated",), (OLD, NEW), (OLD,)])
+def test_a_connection_without_a_proof_stays_until_an_exclusion_retires_a_secret(
+    certificate, secrets
+):
+    member = make_member(certificate, OLD)
+    link = Link(member, make_member(certificate, OLD))
+    link.deliver()
+    member.use_secrets(secrets)
+    member.require_proof()
+    member.use_secrets(secrets)
+    assert not link.ends[0].transport.disconnecting
+    member.use_secrets((NEW,))
+    assert link.ends[0].transport.disconnecting
+
+
+def test_a_lost_connection_passes_its_reason_on(certificate):
+    member = make_member(certificate, NEW)
+    link = Link(member, member)
+    link.deliver()
+    link.ends[0].connectionLost(Failure(ConnectionResetError()))
+    assert link.protocols[0].closedReason.check(ConnectionResetError)

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import ast
 import difflib
 import gc
 import importlib
@@ -31,9 +32,12 @@ class Mutant(NamedTuple):
     def apply(self) -> None:
         """Change the function in place, so that all references to it see the bug."""
         defined = {}
-        exec(self.source, self.function.__globals__, defined)
+        holder = ast.parse("class Holder: pass")  # `super()` compiles correctly only in a class.
+        holder.body[0].body = ast.parse(self.source).body
+        exec(compile(holder, "<mutant>", "exec"), self.function.__globals__, defined)
+        mutated = vars(defined["Holder"])[self.function.__name__]
         for name in ("__code__", "__defaults__", "__kwdefaults__"):
-            setattr(self.function, name, getattr(defined[self.function.__name__], name))
+            setattr(self.function, name, getattr(mutated, name))
 
 
 def generate_mutants(module_name: str) -> Iterator[Mutant]:
