@@ -199,3 +199,14 @@ def test_a_slow_move_does_not_erase_what_a_second_one_has_moved(
     keeps_both = is_after_check and kind in ("siblings", "sloppy versioned")
     assert problem(answers[0]) == ((200, None) if keeps_both else (409, "target_changed"))
     assert bucket.get("b", moved_id).body == b"new"
+
+
+@each_kind
+def test_the_feed_reports_both_names_of_a_moved_file(store, kind):
+    bucket = store.add_bucket(kind)
+    bucket.put("a", b"x")
+    position = decode(bucket.call("GET changes"))["next"]
+    bucket.move("a", "b")
+    store.cluster.pass_time(1)
+    changes = decode(bucket.call(f"GET changes?after={position}"))["changes"]
+    assert {change["key"]: change["event"] for change in changes} == {"a": "deleted", "b": "stored"}
