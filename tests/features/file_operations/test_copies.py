@@ -21,6 +21,7 @@ from tests.features.file_operations.store import (
 )
 from tests.support.cluster import API_PORT
 from tests.support.s3 import customer_key
+from tests.support.sites import Site
 
 CONTENT = Random(1).randbytes(70_000)
 each_kind = pytest.mark.parametrize("kind", KINDS)
@@ -210,3 +211,21 @@ def test_the_feed_reports_both_names_of_a_moved_file(store, kind):
     store.cluster.pass_time(1)
     changes = decode(bucket.call(f"GET changes?after={position}"))["changes"]
     assert {change["key"]: change["event"] for change in changes} == {"a": "deleted", "b": "stored"}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_versioned", [False, True])
+def test_a_mirror_follows_a_move_and_its_return(is_versioned):
+    site = Site()
+    mirror = Site(site, 2)
+    for each in (site, mirror):
+        each.ask("PUT", "/box")
+        if is_versioned:
+            each.keep_versions()
+    site.mirror_to(mirror, deletes=True)
+    site.put("a", CONTENT)
+    site.cluster.until(mirror.contents, "the file is mirrored")
+    for source, target in ("ab", "ba"):
+        site.call("POST", f"/v1/buckets/box/move/{target}", {"bucket": "box", "key": source})
+        site.cluster.pass_time(20)
+        assert mirror.contents() == {target: CONTENT}
