@@ -111,6 +111,13 @@ class NoSuchVersion(CallersFault):
     http_status = 404
 
 
+class LockChanged(CallersFault):
+    """The version was not deleted, because its lock changed at the same time."""
+
+    code = "lock_changed"
+    http_status = 409
+
+
 class BucketExists(CallersFault):
     code = "bucket_exists"
     http_status = 409

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import attrs
 
-from dynamo.errors import BadRequest, CallersFault
+from dynamo.errors import BadRequest, CallersFault, LockChanged
 from dynamo.features.access.permissions import access_of
 from dynamo.features.object_lock.rules import lock_reason
-from dynamo.features.versioning.version_deletion import LockChanged, VersionDeletion
+from dynamo.features.versioning.version_deletion import VersionDeletion
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request import Request
 from dynamo.http.route_description import (

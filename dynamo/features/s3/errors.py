@@ -10,6 +10,7 @@ from dynamo.errors import (
     BucketExists,
     CallersFault,
     DynamoError,
+    LockChanged,
     NoSuchBucket,
     NoSuchFile,
     PreconditionFailed,
@@ -22,7 +23,6 @@ from dynamo.errors import (
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.access.rules.post_policy import BadFormPolicy
 from dynamo.features.s3.multipart.errors import InvalidPart, NoSuchUpload, PartTooSmall
-from dynamo.features.versioning.version_deletion import LockChanged
 from dynamo.http.errors import MethodNotAllowed, error_status
 from dynamo.rest.ranges import RangeNotSatisfiable
 

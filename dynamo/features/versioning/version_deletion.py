@@ -9,7 +9,7 @@ import attrs
 from msgspec.structs import replace
 
 from dynamo.errors import (
-    CallersFault,
+    LockChanged,
     PreconditionFailed,
     QuorumNotMet,
     ResultReplaced,
@@ -27,13 +27,6 @@ from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, support
 from dynamo.kernel.model.record import Version
 from dynamo.rest.parameters import read_idempotent_attempt
 from dynamo.rest.permissions import permissions_of
-
-
-class LockChanged(CallersFault):
-    """The version was not deleted, because its lock changed at the same time."""
-
-    code = "lock_changed"
-    http_status = 409
 
 
 @attrs.frozen
