@@ -8,6 +8,7 @@ from functools import cache
 from inspect import signature
 from pathlib import Path
 from runpy import run_path
+from tempfile import TemporaryDirectory
 
 import pytest
 import pytest_twisted
@@ -90,12 +91,18 @@ def test_the_command_keeps_its_subcommands_and_flags(release: Release) -> None:
     assert set(old) - set(new) == set()
 
 
-@each_release(since=SECOND.protocol)
-def test_the_embedded_node_still_runs(release: Release, tmp_path: Path) -> None:
-    source = (release.code / "examples" / "embedded_node.py").read_text()
+@cache
+def run_embedded_node(source: str) -> str:
+    """Return the output of an example. Most releases have the same one."""
     for usual, free in zip((8001, 7001), free_ports(2), strict=True):
         source = source.replace(f"127.0.0.1:{usual}", f"127.0.0.1:{free}")
-    printed = run_python(ROOT, "-c", source, str(tmp_path))
+    with TemporaryDirectory() as folder:
+        return run_python(ROOT, "-c", source, folder)
+
+
+@each_release(since=SECOND.protocol)
+def test_the_embedded_node_still_runs(release: Release) -> None:
+    printed = run_embedded_node((release.code / "examples" / "embedded_node.py").read_text())
     assert printed.endswith("stored by a program that is its own server")
 
 

@@ -19,7 +19,7 @@ from tests.live.test_cli import dynamo
 from tests.support.balancer_load import Load
 from tests.support.balancers import KEY_ID, KEY_SECRET, PROGRAMS, SECRET, BalancedCluster
 from tests.support.cluster import body_of
-from tests.support.processes import ASK_S, Client, Cluster, form, free_ports, until
+from tests.support.processes import ASK_S, SMALL_RING, Client, Cluster, form, free_ports, until
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -180,7 +180,7 @@ async def test_the_output_of_dynamo_connect_serves_both_ports(cluster, s3):
 @pytest_twisted.ensureDeferred
 async def test_no_request_fails_while_the_nodes_restart_in_turn(tmp_path, program):
     """The next node gets its signal as soon as `/readyz` of the previous one is 200."""
-    cluster = BalancedCluster(program, tmp_path, settings=PATIENT)
+    cluster = BalancedCluster(program, tmp_path, settings=PATIENT | SMALL_RING)
     load = Load(cluster, clients=4, body_bytes_max=200_000, has_downloads=False)
     try:
         await cluster.start()

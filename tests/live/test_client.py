@@ -17,7 +17,7 @@ from twisted.internet.threads import deferToThread
 from dynamo.client import Client, partition_aware, transport
 from dynamo.client.balanced_nodes import BalancedNodeList
 from tests.support.balancers import BalancedCluster, cluster_behind
-from tests.support.processes import ROOT, Cluster, until
+from tests.support.processes import ROOT, SMALL_RING, Cluster, until
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -32,7 +32,7 @@ def merge(siblings: list[bytes]) -> bytes:
 async def test_eight_writers_add_400_items_while_nodes_are_killed(
     balancer: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cluster = cluster_behind(balancer, tmp_path)
+    cluster = cluster_behind(balancer, tmp_path, settings=SMALL_RING)
     finished = Semaphore(0)
     for variable, value in cluster.client_variables().items():
         monkeypatch.setenv(variable, value)

@@ -15,7 +15,7 @@ import pytest_twisted
 from tests.live.test_disks import disk, has_disks
 from tests.live.test_hosts import running
 from tests.support.cluster import body_of
-from tests.support.processes import TWISTD, Cluster, until
+from tests.support.processes import SMALL_RING, TWISTD, Cluster, until
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -24,7 +24,8 @@ BODY, FILE = body_of(200_000), "/v1/buckets/big/objects/film"
 
 @pytest_twisted.ensureDeferred
 async def test_a_removal_waits_for_an_unreadable_file_and_a_salvage_repairs_it(tmp_path: Path):
-    cluster, (a, b, copy) = Cluster(tmp_path, ["n1"]), (tmp_path / n for n in ("a", "b", "copy"))
+    cluster = Cluster(tmp_path, ["n1"], SMALL_RING)
+    a, b, copy = (tmp_path / n for n in ("a", "b", "copy"))
     node = cluster["n1"]
     node.command = TWISTD
     a.mkdir(), b.mkdir()
@@ -69,7 +70,7 @@ async def test_a_removal_waits_for_an_unreadable_file_and_a_salvage_repairs_it(t
 @pytest.mark.needs("linux")
 @pytest_twisted.ensureDeferred
 async def test_a_copied_disk_works_and_a_salvage_names_the_files_lost_with_it(tmp_path: Path):
-    cluster = Cluster(tmp_path, ["n1"])
+    cluster = Cluster(tmp_path, ["n1"], SMALL_RING)
     a, old, new = (tmp_path / name for name in ("a", "old", "new"))
     node = cluster["n1"]
     node.command = TWISTD

@@ -12,18 +12,19 @@ from urllib.parse import quote
 
 import pytest
 import pytest_twisted
-from twisted.internet.defer import Deferred, gatherResults
 
 from tests.support.processes import (
     NO_TIMEOUT,
-    POLL_S,
+    SMALL_RING,
     Cluster,
     NoAnswer,
     Process,
     gather,
+    merge_settings,
     reactor,
     until,
 )
+from tests.support.running_clients import RunningClients
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -45,7 +46,8 @@ def alone(cluster: Cluster, *seeds: str) -> None:
 @pytest_twisted.async_yield_fixture(scope="module")
 async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Cluster]:
     """Five nodes whose only seed is n1. Each test leaves them running and complete."""
-    made = Cluster(tmp_path_factory.mktemp("gossip"), NAMES, SETTINGS | NO_TIMEOUT | SLOW_PROBES)
+    settings = merge_settings(SETTINGS, SMALL_RING, NO_TIMEOUT, SLOW_PROBES)
+    made = Cluster(tmp_path_factory.mktemp("gossip"), NAMES, settings)
     alone(made, "n1")
     try:
         await made.start()
@@ -87,7 +89,7 @@ async def metric(cluster: Cluster, name: str, metric: str, *labels: str) -> floa
     )
 
 
-class Load:
+class Load(RunningClients):
     """Clients that write and read with n=3, r=2, w=2 until they are stopped, each through one node.
 
     `written` holds the acknowledged bodies. `faults` holds requests that failed or returned wrong
@@ -95,28 +97,9 @@ class Load:
     """
 
     def __init__(self, cluster: Cluster, nodes: Sequence[str]) -> None:
+        super().__init__(CLIENTS, background_pause_s=0.5)
         self._cluster, self._nodes = cluster, nodes
-        self._stopping = False
         self.written: dict[str, bytes] = {}
-        self.faults: list[str] = []
-        self.requests = 0
-        self._running = gatherResults(
-            [Deferred.fromCoroutine(self._client(i)) for i in range(CLIENTS)]
-        )
-
-    async def more(self, requests: int) -> None:
-        """Wait until so many more requests were answered."""
-        goal = self.requests + requests
-
-        async def look() -> bool:
-            return self.requests >= goal or bool(self.faults)
-
-        await until(look, f"{requests} more requests answered", pause=POLL_S)
-
-    async def stop(self) -> None:
-        """Let the requests that have begun end, and begin no more."""
-        self._stopping = True
-        await self._running
 
     async def _client(self, number: int) -> None:
         rng = random.Random(number)
@@ -130,6 +113,7 @@ class Load:
             key = f"c{number}/{rng.randint(1, turn):05}"
             if await self._ask(node, "GET", key) != self.written[key]:
                 self.faults.append(f"{key} is not what was written")
+            await self._pause()
 
     async def _ask(self, node: str, method: str, key: str, body: bytes | None = None) -> bytes:
         counts = "n=3&w=2" if method == "PUT" else "n=3&r=2"
@@ -193,6 +177,7 @@ async def test_clients_of_other_nodes_do_not_notice_two_nodes_killed_in_turn(
     await cluster.ask("n1", "PUT", "/v1/buckets/load")
     began = now()
     load = Load(cluster, ("n1", "n2", "n3"))
+    load.start()
     await load.more(300)
     for victim in ("n4", "n5"):
         cluster[victim].kill()

@@ -185,12 +185,16 @@ class BalancedCluster(Cluster):
 
 
 def cluster_behind(
-    balancer: str, folder: Path, names: Iterable[str] = ("n1", "n2", "n3"), has_keys: bool = False
+    balancer: str,
+    folder: Path,
+    names: Iterable[str] = ("n1", "n2", "n3"),
+    has_keys: bool = False,
+    settings: Mapping[str, Any] = {},
 ) -> Cluster:
     """Return a cluster for the fixture `balancer`. With `has_keys`, even "direct" requires keys."""
     if balancer != "direct":
-        return BalancedCluster(balancer, folder, names)
+        return BalancedCluster(balancer, folder, names, settings)
     if has_keys:
-        settings = {"access": "keys", "cluster": {"admin_token": TOKEN}}
+        settings = merge_settings(settings, {"access": "keys", "cluster": {"admin_token": TOKEN}})
         return Cluster(folder, names, settings, token=TOKEN)
-    return Cluster(folder, names)
+    return Cluster(folder, names, settings)

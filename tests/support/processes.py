@@ -45,6 +45,8 @@ ASK_S = 60.0
 """Both deadlines only detect a hang. They are far above what a busy machine needs."""
 NO_TIMEOUT = {"limits": {"request_timeout": 2 * ASK_S}}
 """Settings with which a request that waits for its timeout fails the test as a hang."""
+SMALL_RING = {"cluster": {"partitions": 32}}
+"""Settings for tests with many restarts or ring changes, each of which visits every partition."""
 PROCESSES_MAX = 4
 """Cluster ports that are reserved for a node with several processes or disks."""
 POLL_S = 0.05
