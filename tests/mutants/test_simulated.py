@@ -17,6 +17,8 @@ from tests.support.random_seeds import find_seed
 
 pytestmark = pytest.mark.long
 
+LIKELY_SEEDS = {"unreadable-counts-as-absent": 4}
+
 
 def run_seed(mutant: str, seed: int, preset: str | None) -> Kill:
     (kill,) = hunt_all([Hunt(mutant, (seed,), preset)], jobs=1, cpu_per_seed=120)
@@ -31,7 +33,8 @@ def test_a_random_run_finds_a_mutant(name: str) -> None:
     """`make mutants` tries all mutants."""
     preset = PRESETS.get(name)
     seed = find_seed(
-        lambda seed: run_seed(name, seed, preset).invariant in MUTANTS[name].invariants
+        lambda seed: run_seed(name, seed, preset).invariant in MUTANTS[name].invariants,
+        likely=LIKELY_SEEDS.get(name, 1),
     )
     if preset is not None or seed not in SAMPLE:  # `test_seeds` runs those without a mutant.
         sound = run_seed(SOUND, seed, preset)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from dynamo.sim import run as running
 from dynamo.sim.shell import Cluster, RequestFailed
 
 KEYS = [f"k{number}" for number in range(20)]
@@ -42,15 +41,3 @@ def test_single_host_keeps_one_replica_and_never_reports_files_missing() -> None
         except RequestFailed as error:
             outcomes.append("answered 503" in str(error))
     assert all(outcomes)
-
-
-@pytest.mark.long
-def test_a_seed_whose_hosts_change_their_processes_violates_no_invariant() -> None:
-    def has_changed_processes(seed: int) -> bool:
-        if all(fault.kind != "recount" for fault in running.plan(seed).faults):
-            return False
-        outcome = running.run_seed(seed)
-        assert [violation.message for violation in outcome.tally.violations] == []
-        return outcome.faults["recount"] > 0 and outcome.tally.exercised["I20"] > 0
-
-    assert any(map(has_changed_processes, range(17, 77)))  # Timing decides if a change is safe.

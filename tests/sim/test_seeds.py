@@ -39,6 +39,19 @@ def test_a_seed_violates_no_invariant(seed: int) -> None:
     assert outcome.operations["put 200"] > 0
 
 
+@pytest.mark.long
+def test_a_seed_whose_hosts_change_their_processes_violates_no_invariant() -> None:
+    def has_changed_processes(seed: int) -> bool:
+        if all(fault.kind != "recount" for fault in running.plan(seed).faults):
+            return False
+        outcome = run_seed_once(seed)
+        assert [violation.message for violation in outcome.tally.violations] == []
+        return outcome.faults["recount"] > 0 and outcome.tally.exercised["I20"] > 0
+
+    # Timing decides if a change is safe.
+    assert any(map(has_changed_processes, (*SAMPLE, *range(17, 77))))
+
+
 def test_the_few_seeds_are_of_different_kinds() -> None:
     """The ring changes in one of them. Hints, reads or anti-entropy repair the copies."""
     kinds = [

@@ -19,9 +19,13 @@ def draw_new_seed() -> None:
     os.environ.setdefault(NEW_SEED, str(random.randrange(10**6, 10**9)))
 
 
-def find_seed(has_symptom: Callable[[int], object], count: int = 60) -> int:
-    """Return the first seed that shows a planted fault. Any change of timing may alter which."""
-    seed = next(filter(has_symptom, range(1, count + 1)), None)
+def find_seed(has_symptom: Callable[[int], object], count: int = 60, *, likely: int = 1) -> int:
+    """Return a seed that shows a planted fault. Any change of timing may alter which.
+
+    The search begins with `likely`, which only saves time.
+    """
+    seeds = dict.fromkeys([likely, *range(1, count + 1)])
+    seed = next(filter(has_symptom, seeds), None)
     assert seed is not None, f"None of {count} seeds shows the fault."
     print(f"Seed {seed} shows the fault.")
     return seed
