@@ -53,7 +53,7 @@ async def respond_with_keepalive(
     return None
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class _Keepalive:
     """The keepalive state of one response."""
 

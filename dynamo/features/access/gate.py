@@ -31,7 +31,7 @@ _BODY_ACTIONS = ("PutObjectTagging", "PutObjectRetention", "PutObjectLegalHold")
 """Actions whose arguments are in the body. Their routes decide once they have read it."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class AccessGate:
     """Implements `dynamo.http.gate.Gate` for `access: keys`. The S3 port calls `identify`."""
 

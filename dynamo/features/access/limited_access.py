@@ -88,7 +88,7 @@ _ACTION_PHRASES: dict[str, str] = {
 _BRIEF_READ = RequestOptions(brief=True)
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class AuthorizationSources:
     """The keys, buckets and files on which a node bases its decisions."""
 

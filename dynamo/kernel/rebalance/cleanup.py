@@ -73,7 +73,7 @@ REJOIN_S = 10.0
 log = make_logger()
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class UnownedPartition:
     """The cleanup progress of one partition that this node no longer owns."""
 
@@ -88,7 +88,7 @@ class UnownedPartition:
     """The index key at which the cleanup continues."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class Cleanup(Task):
     name = "clearing"
     idle_s = 5.0

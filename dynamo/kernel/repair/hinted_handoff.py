@@ -71,7 +71,7 @@ class _PartialDelivery(Exception):
     """Raised when a large file needs another round to be delivered."""
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, repr=False)
 class HintedHandoff(Task):
     name = "handoff"
     idle_s = 1.0
