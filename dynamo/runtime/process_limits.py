@@ -5,7 +5,6 @@ from __future__ import annotations
 import ctypes
 import re
 import resource
-import threading
 from contextlib import suppress
 from pathlib import Path
 
@@ -27,9 +26,6 @@ TRIM_THRESHOLD_BYTES = 16 * 1024 * 1024
 """malloc's trim threshold: free bytes retained at the top of the heap."""
 
 HUGE_PAGE_BYTES = 2 * 1024 * 1024
-
-HUGE_PAGES_AFTER_S = 10.0
-"""Copying the heap takes a tenth of a second, which should not delay the start of a cluster."""
 
 _M_TRIM_THRESHOLD = -1
 _M_MMAP_THRESHOLD = -3
@@ -91,23 +87,17 @@ def tune_malloc() -> None:
 
 
 def use_huge_pages() -> None:
-    """Let a thread collapse the current heap into transparent huge pages (Linux 6.1 or later).
+    """Collapse the current heap into transparent huge pages (Linux 6.1 or later).
 
     A request touches hundreds of small pages, and TLB misses are expensive in virtual machines.
     """
     with suppress(OSError):
         if "[never]" not in _HUGE_PAGES.read_text():
-            pages = find_huge_page_candidates(Path("/proc/self/smaps").read_text(errors="replace"))
-            timer = threading.Timer(HUGE_PAGES_AFTER_S, _collapse_pages, [pages])
-            timer.daemon = True
-            timer.start()
-
-
-def _collapse_pages(addresses: list[int]) -> None:
-    """This changes no content, so it is harmless if an address has been freed or reused."""
-    madvise = ctypes.CDLL(None).madvise
-    for address in addresses:
-        madvise(ctypes.c_void_p(address), ctypes.c_size_t(HUGE_PAGE_BYTES), _MADV_COLLAPSE)
+            madvise = ctypes.CDLL(None).madvise
+            for start in find_huge_page_candidates(
+                Path("/proc/self/smaps").read_text(errors="replace")
+            ):
+                madvise(ctypes.c_void_p(start), ctypes.c_size_t(HUGE_PAGE_BYTES), _MADV_COLLAPSE)
 
 
 def find_huge_page_candidates(smaps: str) -> list[int]:
