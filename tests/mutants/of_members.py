@@ -61,13 +61,13 @@ MUTANTS = (
         ("I16", "I1"),
         (
             Edit(
-                "dynamo.kernel.membership.membership:Membership.member_changed",
-                "    self.layouts.check_soon()\n",
-                "    self.layouts.check_soon()\n"
-                "    is_there = self.layouts.progress.is_running\n"
-                "    there = [m for m in self.ring.members if is_there(m.name)]\n"
-                "    self.ring = Ring(there, self.ring.partitions, self.ring.copies)\n"
-                "    self.revision += 1\n",
+                "dynamo.kernel.membership.gossip_host:NodeGossipHost.member_changed",
+                "    view.layouts.check_soon()\n",
+                "    view.layouts.check_soon()\n"
+                "    is_there = view.layouts.progress.is_running\n"
+                "    there = [m for m in view.ring.members if is_there(m.name)]\n"
+                "    view.ring = type(view.ring)(there, view.ring.partitions, view.ring.copies)\n"
+                "    view.revision += 1\n",
             ),
         ),
     ),

@@ -429,7 +429,7 @@ class TestNode(InspectableNode):
 
     def stop(self) -> Deferred[None]:
         """Stop the process as SIGTERM does. It stays in the ring."""
-        return self.view.announce_stop().addCallback(lambda _: self.kill())
+        return self.view.gossip_host.announce_stop().addCallback(lambda _: self.kill())
 
     # The other members, as this node sees them.
 
@@ -443,7 +443,7 @@ class TestNode(InspectableNode):
 
     def happened(self, event: str) -> list[str]:
         """Return the members for which this node has recorded such an event."""
-        return [e.member for e in self.view.events if e.event == event]
+        return [e.member for e in self.view.gossip_host.events if e.event == event]
 
     def ring(self) -> set[str]:
         return {member.name for member in self.view.ring.members}

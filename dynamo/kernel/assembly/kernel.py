@@ -115,7 +115,7 @@ class Kernel:
         """
         storage = self.storage
         cluster = self.cluster
-        announcement = cluster.view.announce_stop()
+        announcement = cluster.view.gossip_host.announce_stop()
         if last_requests is not None:
             await last_requests
         await wait_at_most(announcement, ANNOUNCE_STOP_S, self.env.reactor)

@@ -22,7 +22,7 @@ ADDRESSES_MAX = 256
 
 
 class SeedListener(Protocol):
-    """The node that uses the seeds. `Membership` implements it."""
+    """The node that uses the seeds. `NodeGossipHost` implements it."""
 
     @property
     def needs_seeds(self) -> bool:

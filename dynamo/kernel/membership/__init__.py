@@ -1,6 +1,7 @@
 """Cluster membership: who the members are, which are usable, and the ring they agreed on.
 
 - `membership`: the node's `ClusterView`, which connects the modules below.
+- `gossip_host`: starts and stops gossip, and applies what it reports.
 - `peer_table`, `peer_health`: the state of each other member.
 - `handshake`: metadata sync with a member that has appeared or failed a request.
 - `readiness`: when this node serves requests.

@@ -7,7 +7,6 @@ Gossip determines which members receive requests. Ownership depends only on the 
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any, Protocol
@@ -16,20 +15,9 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
-from dynamo.bounds import BoundedMap
 from dynamo.errors import NotReady
 from dynamo.kernel.gossip.congestion import compute_silence_grace_s
 from dynamo.kernel.gossip.datagram_codec import BadDatagram, GossipCodec, decode_state, encode_state
-from dynamo.kernel.gossip.seeds import SeedResolver
-from dynamo.kernel.gossip.swim.effects import (
-    GossipStopped,
-    MemberChanged,
-    OperatorNotice,
-    PersistMembers,
-    ProbeByStream,
-    ReminderReceived,
-    StartPushPull,
-)
 from dynamo.kernel.gossip.swim.machine import SwimMachine
 from dynamo.kernel.gossip.swim.member import (
     Liveness,
@@ -38,15 +26,13 @@ from dynamo.kernel.gossip.swim.member import (
     with_disks_digest,
     with_invited_count,
 )
-from dynamo.kernel.gossip.swim.messages import State
-from dynamo.kernel.gossip.swim.probing import ProbeOutcome
 from dynamo.kernel.gossip.udp import GossipProtocol
-from dynamo.kernel.hosts import host_of, is_first
+from dynamo.kernel.hosts import is_first
 from dynamo.kernel.interfaces import Liveness as LivenessWord
 from dynamo.kernel.interfaces import MemberStatus, Peer, Replica
 from dynamo.kernel.membership.admission import NO_TESTIMONY, PeerAdmission
 from dynamo.kernel.membership.cluster_merge import ClusterMerger
-from dynamo.kernel.membership.duplicate_node import check_for_clone
+from dynamo.kernel.membership.gossip_host import NodeGossipHost
 from dynamo.kernel.membership.handshake import MIN_DELAY_S, Handshakes
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.layout.departure import DepartureCheck
@@ -54,7 +40,6 @@ from dynamo.kernel.membership.layout.host_processes import HostMembers
 from dynamo.kernel.membership.layout.progress import DISK_BLOCKER, FOLLOW_S
 from dynamo.kernel.membership.layout.service import LayoutService
 from dynamo.kernel.membership.local_health import REFRESH_S, LocalHealth
-from dynamo.kernel.membership.member_notices import HostEventReporter, MemberEvent, log_notice
 from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.membership.peer_table import PeerState, PeerTable, member_status
 from dynamo.kernel.membership.readiness import ReadinessTracker
@@ -66,7 +51,6 @@ from dynamo.kernel.ring.layout.data_requirements import TransferReport
 from dynamo.kernel.ring.layout.host_disks import digest_disks
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
-from dynamo.kernel.storage.directory.identity import describe_replacement
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.protocol import BUCKET_RANGES, REMINDERS, UNKNOWN
@@ -77,16 +61,11 @@ from dynamo.runtime.pause_detector import PauseDetector
 from dynamo.runtime.worker_threads import Executor
 from dynamo.text.phrases import format_names
 
-EVENTS_MAX = 100
-"""Number of recent membership events retained."""
-APPEARED = frozenset(("joined", "returned", "replaced"))
-"""Gossip events after which a member needs a new handshake."""
 CATCH_UP_S = 5.0
 """Seconds after a process pause during which missed writes may still arrive."""
 METADATA_S = 5.0
 """Seconds after which a request that waits for newer metadata is refused."""
 METADATA_POLL_S = 0.05
-FOREIGN_NODES_MAX = 16
 NOWHERE = "unknown.invalid:1"
 """An unroutable placeholder address for members not yet known to gossip."""
 
@@ -101,7 +80,7 @@ class DataMover(Protocol):
 
 
 class Membership:
-    """The `ClusterView` of a running node. It also hosts gossip and the layout service.
+    """The `ClusterView` of a running node. It also hosts the layout service.
 
     `timeout` applies to each handshake request. `in_thread` runs long computations off the reactor.
     """
@@ -120,9 +99,6 @@ class Membership:
 
     _is_reached = False
     """True once a peer has reached this node's TCP port."""
-
-    _stop_announced: Deferred[None] | None = None
-    """Fires when this process has announced its stop. None until it begins to."""
 
     def __init__(
         self,
@@ -145,7 +121,6 @@ class Membership:
         self._pauses = pauses
         self._client = client
         self._swim = swim
-        self._node_state = identity.node_state
         self._buckets = identity.buckets
         self.transfers = transfers
         self._watchers: list[Callable[[str, LivenessWord], None]] = []
@@ -158,15 +133,9 @@ class Membership:
         self.layouts = LayoutService(
             ring_member, empty_ring, identity.layout_store, in_flight, rng, clock, self, in_thread
         )
-        self.events: deque[MemberEvent] = deque(maxlen=EVENTS_MAX)
-        self.notices = HostEventReporter(identity.journal.publish, local_info.name)
-        self.gossip = GossipProtocol(swim, codec, clock, self)
-        config = identity.config
-        other_seeds = [seed for seed in config.cluster.seeds if str(seed) != swim.me.address]
-        self._seeds = SeedResolver(other_seeds, clock, self, config.listen.cluster)
+        self.gossip_host = NodeGossipHost(self, swim)
+        self.gossip = GossipProtocol(swim, codec, clock, self.gossip_host)
         self.admission = PeerAdmission(identity, swim.lineages)
-        self.foreign_nodes: BoundedMap[str, tuple[str, float]] = BoundedMap(FOREIGN_NODES_MAX)
-        """The name and last contact of nodes of other clusters with this name, by address."""
         self.tcp_fallback = TcpFallback(
             self, timeout, local_info.cluster_name, self.admission, self.gossip.dropped
         )
@@ -188,7 +157,7 @@ class Membership:
             local_info, peers, protocol, self._buckets, clock, timeout, self
         )
         self.merger = ClusterMerger(identity, peers, rng)
-        self.relocation = RelocationGuard(identity, self._seeds, self)
+        self.relocation = RelocationGuard(identity, self.gossip_host.seeds, self, self.gossip_host)
         self.local_health = LocalHealth(local_info.name, peers, self.handshakes, clock, timeout)
         self.processes = HostMembers(
             ring_member, identity.config.node.processes, identity.disks, peers, protocol, clock
@@ -220,30 +189,11 @@ class Membership:
         self._local = local
         self._mover = mover
         self.relocation.start()
-        self._seeds.start()
-
-    def begin_gossip(self) -> None:
-        for member in self._swim.remembered.possibly_restarted:
-            self.handshakes.update_member(member, appeared=False)
-            self.peers.assume_up_temporarily(member.name)
-        for member in self._swim.remembered.presumed_up:
-            self.handshakes.update_member(member.with_liveness(Liveness.ALIVE), appeared=True)
-        self.gossip.join(self._seeds.addresses, is_complete=not self._seeds.unresolved)
-        self.readiness.start()
-
-    def announce_stop(self) -> Deferred[None]:
-        """Announce by gossip that this process stops. The result fires when that is done."""
-        if self._stop_announced is None:
-            self._stop_announced = Deferred()
-            self.relocation.stop()
-            self.gossip.announce_stop()
-            if self._swim.wake_at == float("inf") and not self._stop_announced.called:
-                self._stop_announced.callback(None)
-        return self._stop_announced
+        self.gossip_host.seeds.start()
 
     def stop(self) -> None:
         self._stopped = True
-        self._seeds.stop()
+        self.gossip_host.stop()
         self.relocation.stop()
         self.readiness.stop()
         self.handshakes.stop()
@@ -269,7 +219,7 @@ class Membership:
 
     def not_joined_reason(self) -> str:
         reason = self.relocation.hold_reason or self.readiness.not_joined_reason()
-        if reason and self.needs_seeds and (names := self._seeds.unresolved):
+        if reason and not self._swim.joined and (names := self.gossip_host.seeds.unresolved):
             reason += f" DNS has returned no address for {', '.join(names)}."
         return reason
 
@@ -383,7 +333,7 @@ class Membership:
         changes."""
         self._ring_watchers.append(watcher)
 
-    def _notify_ring_watchers(self) -> None:
+    def notify_ring_watchers(self) -> None:
         for watcher in self._ring_watchers:
             watcher()
 
@@ -480,114 +430,6 @@ class Membership:
         sender = remote.sender
         return encode_state(self.gossip.state(None if sender is None else sender.address))
 
-    # The methods of `SeedListener`.
-
-    @property
-    def needs_seeds(self) -> bool:
-        return not self._swim.joined
-
-    def seeds_resolved(self) -> None:
-        self.gossip.update_seeds(self._seeds.addresses, is_complete=not self._seeds.unresolved)
-        self._start_if_alone()
-
-    def _start_if_alone(self) -> None:
-        """Continue the startup if every seed has turned out to be this node itself."""
-        if self._swim.joined and not (self._stopped or self.peers.by_name):
-            self.readiness.update()
-
-    # The methods of `GossipHost`, which the gossip protocol calls.
-
-    def save_incarnation(self, incarnation: int) -> Deferred[None]:
-        return self._node_state.save_incarnation(self._swim.me.identity, incarnation)
-
-    def save_members(self, effect: PersistMembers) -> None:
-        saving = self._node_state.save_members(effect.members, effect.addresses)
-        log_format = "The list of members could not be stored for the next start: {f}"
-        saving.addErrback(lambda f: log.error(log_format, f=f.value))
-
-    def probe(self, effect: ProbeByStream) -> Deferred[ProbeOutcome]:
-        return Deferred.fromCoroutine(self.tcp_fallback.probe(effect.member))
-
-    def exchange_state(self, effect: StartPushPull, state: State) -> Deferred[State]:
-        exchange = Deferred.fromCoroutine(self.tcp_fallback.exchange(effect, state))
-        return exchange.addCallback(self._after_exchange)
-
-    def member_changed(self, effect: MemberChanged) -> None:
-        member = effect.member
-        event = MemberEvent(self.identity.wall_clock(), member.name, effect.event, effect.cause)
-        self.events.append(event)
-        if not self.notices.report_change(effect, self._clock.seconds()):
-            processes = self.layout.members_of(host_of(member.name))
-            event.write_to_log(self.name, is_one_of_several=len(processes) > 1)
-        if effect.event == "reaped":
-            if member.has_left:
-                self.peers.forget(member.name)
-            return
-        peer = self.peers.by_name.get(member.name)
-        old_liveness = peer.member.liveness if peer is not None else None
-        self.handshakes.update_member(member, appeared=effect.event in APPEARED)
-        self.layouts.fetch_if_newer(member.name, member.layout)
-        self.layouts.check_soon()
-        self._notify_ring_watchers()
-        if old_liveness is not member.liveness:
-            self.notify_watchers(member.name)
-
-    def log_notice(self, effect: OperatorNotice) -> None:
-        if effect.code == "elsewhere":
-            clone_check = Deferred.fromCoroutine(self._yield_if_duplicate(effect.detail))
-            log_format = "The search for another process under this node's name failed"
-            clone_check.addErrback(lambda f: log.failure(log_format, failure=f))
-            return
-        if effect.code == "other_lineage":
-            is_known = effect.detail in self.foreign_nodes
-            self.foreign_nodes[effect.detail] = (effect.name, self._clock.seconds())
-            if is_known:
-                return
-        log_notice(effect)
-        if effect.code == "refuted":
-            # While others suspected this node, they may have stored hints for it.
-            self.handshakes.expect_hints_from_all()
-        if effect.code == "name_contended":
-            self.readiness.name_conflict = (
-                f"Another live node at {effect.detail} is named {effect.name!r} too. Give each "
-                "node its own node.name."
-            )
-
-    async def _yield_if_duplicate(self, address: str) -> None:
-        """Stop serving if an older clone of this node is running at `address`."""
-        if await check_for_clone(self.identity, self.dial("", address), address):
-            winner = replace(self.identity.member(), address=address)
-            self.gossip_stopped(GossipStopped("name_taken", winner))
-            self.gossip.stop()
-
-    def handle_reminder(self, effect: ReminderReceived) -> None:
-        self.local_health.handle_reminder(effect)
-
-    def gossip_stopped(self, effect: GossipStopped) -> None:
-        self.admission.is_displaced = effect.cause != "left"
-        if effect.cause == "replaced":
-            assert effect.winner is not None, "a directory is replaced by another"
-            self._fence_directory(effect.winner.address)
-        elif effect.cause == "name_taken":
-            location = f" at {effect.winner.address}" if effect.winner is not None else ""
-            self.readiness.stop_reason = (
-                f"The name {self.name!r} belongs to another node{location}. This node serves no "
-                "more requests. Stop it. It can join again under another node.name, with "
-                "node.data_dir set to a new directory. Keep the old directory."
-            )
-            log.critical("{why}", why=self.readiness.stop_reason)
-        elif self._stop_announced is not None and not self._stop_announced.called:
-            self._stop_announced.callback(None)
-
-    def _fence_directory(self, successor: str) -> None:
-        """Stop serving for good, because the node at the address `successor` has the name."""
-        self.readiness.stop_reason = describe_replacement(self.identity.config, successor)
-        log.critical("{why} This node serves no more requests.", why=self.readiness.stop_reason)
-        self.handshakes.stop()
-        saving = self.identity.standing.save_successor(successor)
-        log_format = "This node could not store that it was replaced: {f}"
-        saving.addErrback(lambda f: log.error(log_format, f=f.value))
-
     # The methods of `Dialer` and `HandshakeListener`.
 
     def dial(self, name: str, address: str) -> Peer:
@@ -611,15 +453,6 @@ class Membership:
         """Notify a member that its TCP port is unreachable, unless the fault is probably local."""
         if not self.local_health.is_outbound_blocked or len(self.peers.by_name) == 1:
             self.gossip.report_unreachable(name)
-
-    def _after_exchange(self, remote: State) -> State:
-        """Follow a gossip push-pull with a handshake, as anti-entropy for bucket metadata."""
-        peer = self.peers.by_name.get(remote.origin.name)
-        if peer is not None and peer.health.has_handshake:
-            self.handshakes.ensure_handshake(peer)
-        elif remote.origin.name == self.name:
-            self._clock.callLater(0, self._start_if_alone)  # Gossip handles the state first.
-        return remote
 
     def notify_watchers(self, name: str) -> None:
         """Notify all watchers of a member's current liveness."""
@@ -682,12 +515,11 @@ class Membership:
             self._logged_shortfall = reason
 
     def update_description(self, **changes: Any) -> None:
-        if not self._stopped and self._stop_announced is None:
-            self.gossip.update_description(**changes)
+        self.gossip_host.update_description(**changes)
 
     def layout_changed(self, out: bool, has_handed_over: bool) -> None:
         self._use_layout()
-        self._notify_ring_watchers()
+        self.notify_ring_watchers()
         if out and not self.left_ring.called:
             self.has_handed_over = has_handed_over
             self.readiness.stop_reason = self.departure.describe(has_handed_over=has_handed_over)

@@ -16,8 +16,8 @@ from twisted.internet.defer import Deferred, gatherResults
 from dynamo.errors import DynamoError
 from dynamo.kernel.gossip.seeds import SeedResolver
 from dynamo.kernel.hosts import host_of, is_first
-from dynamo.kernel.interfaces import Peer
 from dynamo.kernel.membership.identity import NodeIdentity
+from dynamo.kernel.membership.peer_table import Dialer
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.wire.node_info import NodeInfo
@@ -36,10 +36,7 @@ log = make_logger()
 
 
 class RelocationHost(Protocol):
-    """The node that may be held. `Membership` implements it."""
-
-    def dial(self, name: str, address: str) -> Peer:
-        """Return a client for the node at an address."""
+    """The node that may be held. `NodeGossipHost` implements it."""
 
     def begin_gossip(self) -> None:
         """Contact the seeds and the remembered members."""
@@ -51,6 +48,7 @@ class RelocationGuard:
 
     _identity: NodeIdentity
     _seeds: SeedResolver
+    _dialer: Dialer
     _host: RelocationHost
 
     hold_reason: str = attrs.field(default="", init=False)
@@ -137,7 +135,7 @@ class RelocationGuard:
 
     async def _greet(self, address: str) -> NodeInfo | None:
         try:
-            return await self._host.dial("", address).hello(TIMEOUT_S)
+            return await self._dialer.dial("", address).hello(TIMEOUT_S)
         except (DynamoError, ValueError):
             return None
 

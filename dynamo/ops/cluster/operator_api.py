@@ -185,7 +185,7 @@ class OperatorApi:
 
     def _find_down_time(self, host: str) -> str:
         env = self.kernel.env
-        downtime_s = env.reactor.seconds() - self.view.notices.down_since.get(
+        downtime_s = env.reactor.seconds() - self.view.gossip_host.notices.down_since.get(
             host, self._started_at
         )
         return timestamp(int((env.wall_clock() - downtime_s) * 1000))
@@ -213,7 +213,7 @@ class OperatorApi:
                 MemberEventJson(
                     timestamp(int(event.at * 1000)), event.member, event.event, event.cause
                 )
-                for event in view.events
+                for event in view.gossip_host.events
             ],
         )
 

@@ -238,7 +238,7 @@ class HealthSnapshotter:
         hints_by_holder[self._view.name] = self._records.hints.counts
         udp_blocked = self._view.members_without_udp()
         resolver = self._view.gossip.resolver
-        deaths = self._view.notices.died_at
+        deaths = self._view.gossip_host.notices.died_at
         rejecting_hosts = list_rejecting_hosts(self._view)
         for name, peer in sorted(self._view.peers.by_name.items()):
             may_be_down = layout.has_member(name) and host_of(name) not in rejecting_hosts

@@ -31,7 +31,7 @@ class IdentityProblemSource:
         if view.readiness.history.merged_at_ms:
             yield _merge_problem(host_of(view.name))
         now = view.identity.clock.seconds()
-        for address, (name, contacted_at) in sorted(view.foreign_nodes.items()):
+        for address, (name, contacted_at) in sorted(view.gossip_host.foreign_nodes.items()):
             if now - contacted_at < CONTACT_S:
                 yield _contact_problem(name, address)
 

@@ -137,7 +137,7 @@ def test_a_node_gives_up_if_its_name_stays_taken() -> None:
     cluster.pass_time(90)
     assert "The name 'n2' belongs to another node" in twin.view.not_joined_reason()
     assert not twin.view.joined
-    left = twin.view.announce_stop()
+    left = twin.view.gossip_host.announce_stop()
     assert left.called
 
 

@@ -10,8 +10,8 @@ from twisted.python.failure import Failure
 from dynamo.errors import NotReady
 from dynamo.kernel.gossip.swim import reminders
 from dynamo.kernel.gossip.swim.effects import MemberChanged, OperatorNotice
+from dynamo.kernel.membership.gossip_host import EVENTS_MAX
 from dynamo.kernel.membership.handshake import SUSPECT_S
-from dynamo.kernel.membership.membership import EVENTS_MAX
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.ring.layout.layout import Layout, without_members
 from dynamo.runtime.pause_detector import LONG_PAUSE_S
@@ -113,7 +113,7 @@ def test_a_node_that_was_declared_dead_asks_for_hints() -> None:
     n1, n2, _ = cluster.form("n1", "n2", "n3")
     cluster.pass_time(5)
     n2.records.hints.counts["n1"] = 2
-    n1.view.log_notice(OperatorNotice("refuted", "dead", "rumour from n2"))
+    n1.view.gossip_host.log_notice(OperatorNotice("refuted", "dead", "rumour from n2"))
     assert n1.view.hint_holders() == ("n2", "n3")
     cluster.pass_time(1)
     assert n1.view.hint_holders() == ("n2",)
@@ -390,11 +390,11 @@ def test_only_the_last_hundred_events_are_kept() -> None:
     cluster = GossipCluster()
     n1, _ = cluster.form("n1", "n2")
     for incarnation in range(200):
-        n1.view.member_changed(
+        n1.view.gossip_host.member_changed(
             MemberChanged("suspected", record("x", incarnation), None, "told by n2")
         )
-    assert len(n1.view.events) == EVENTS_MAX
-    assert n1.view.events[-1].member == "x"
+    assert len(n1.view.gossip_host.events) == EVENTS_MAX
+    assert n1.view.gossip_host.events[-1].member == "x"
 
 
 @pytest.mark.long
@@ -402,8 +402,10 @@ def test_a_jump_of_the_wall_clock_changes_nothing() -> None:
     cluster = GossipCluster()
     cluster.form("n1", "n2", "n3")
     cluster.pass_time(30)
-    before = [(len(s.view.events), s.view.revision, s.liveness()) for s in cluster.up]
+    before = [(len(s.view.gossip_host.events), s.view.revision, s.liveness()) for s in cluster.up]
     for jump in (3600, -7200, 3600):
         cluster.wall.jump(jump)
         cluster.pass_time(60)
-    assert [(len(s.view.events), s.view.revision, s.liveness()) for s in cluster.up] == before
+    assert [
+        (len(s.view.gossip_host.events), s.view.revision, s.liveness()) for s in cluster.up
+    ] == before
