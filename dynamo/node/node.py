@@ -80,7 +80,7 @@ class Node(Service):
         """Build the kernel and the features. Nothing runs yet."""
         self.kernel = Kernel(self.config, self._env, self._extensions, make_cluster)
         self.features = FeatureServices(self.kernel, self._preparation)
-        self.kernel.cluster.view.left_ring.addCallback(lambda _: self.on_left())
+        self.kernel.cluster.view.layout_host.left_ring.addCallback(lambda _: self.on_left())
 
     def _build_servers(self) -> None:
         kernel = self.kernel

@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 from random import Random
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import attrs
@@ -213,7 +214,7 @@ class ScriptedView:
         self.protocol = ScriptedVersions()
         self.revision = 0
         self.joined = True
-        self.left_ring: Deferred[None] = Deferred()
+        self.layout_host = SimpleNamespace(left_ring=Deferred(), process_shortfall_reason=str)
         self.believed: dict[str, Liveness] = {}
         self.knows_hints = True
         self.reminded: list[str] = []
@@ -223,9 +224,6 @@ class ScriptedView:
 
     def not_joined_reason(self) -> str:
         return "" if self.joined else "Waiting for the seeds."
-
-    def process_shortfall_reason(self) -> str:
-        return ""
 
     def is_healthy(self, name: str) -> bool:
         return self.believed.get(name, "alive") == "alive"

@@ -253,7 +253,9 @@ class SupervisedMember:
         storage = self._node.kernel.storage
         view = self._node.kernel.cluster.view
         layout = storage.layout_store.layout
-        self._report_ring_departure(layout, storage.records, has_handed_over=view.has_handed_over)
+        self._report_ring_departure(
+            layout, storage.records, has_handed_over=view.layout_host.has_handed_over
+        )
         self._retire()
 
     def _retire(self) -> None:

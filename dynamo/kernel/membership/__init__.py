@@ -13,6 +13,7 @@
 - `relocation`: holds a copied data directory whose seeds point away from its cluster.
 - `identity`: what this node reports about itself.
 - `protocol_versions`: version negotiation during rolling upgrades.
+- `layout_host`: applies the layouts that this node adopts.
 - `layout`: consensus on the ring, and the stages of a ring change.
 
 Failure detection is in `dynamo.kernel.gossip`.

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from random import Random
-from typing import Any, Protocol
+from typing import Protocol
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
@@ -22,12 +22,8 @@ from dynamo.kernel.gossip.swim.machine import SwimMachine
 from dynamo.kernel.gossip.swim.member import (
     Liveness,
     MemberRecord,
-    Role,
-    with_disks_digest,
-    with_invited_count,
 )
 from dynamo.kernel.gossip.udp import GossipProtocol
-from dynamo.kernel.hosts import is_first
 from dynamo.kernel.interfaces import Liveness as LivenessWord
 from dynamo.kernel.interfaces import MemberStatus, Peer, Replica
 from dynamo.kernel.membership.admission import NO_TESTIMONY, PeerAdmission
@@ -35,10 +31,10 @@ from dynamo.kernel.membership.cluster_merge import ClusterMerger
 from dynamo.kernel.membership.gossip_host import NodeGossipHost
 from dynamo.kernel.membership.handshake import MIN_DELAY_S, Handshakes
 from dynamo.kernel.membership.identity import NodeIdentity
-from dynamo.kernel.membership.layout.departure import DepartureCheck
 from dynamo.kernel.membership.layout.host_processes import HostMembers
 from dynamo.kernel.membership.layout.progress import DISK_BLOCKER, FOLLOW_S
 from dynamo.kernel.membership.layout.service import LayoutService
+from dynamo.kernel.membership.layout_host import NodeLayoutHost
 from dynamo.kernel.membership.local_health import REFRESH_S, LocalHealth
 from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.membership.peer_table import PeerState, PeerTable, member_status
@@ -48,13 +44,11 @@ from dynamo.kernel.membership.tcp_fallback import TcpFallback
 from dynamo.kernel.peers.remote import RemoteReplica
 from dynamo.kernel.peers.treq_client import PeerClient
 from dynamo.kernel.ring.layout.data_requirements import TransferReport
-from dynamo.kernel.ring.layout.host_disks import digest_disks
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.protocol import BUCKET_RANGES, REMINDERS, UNKNOWN
-from dynamo.log import make_logger
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.outcomes import gather_outcomes
 from dynamo.runtime.pause_detector import PauseDetector
@@ -69,8 +63,6 @@ METADATA_POLL_S = 0.05
 NOWHERE = "unknown.invalid:1"
 """An unroutable placeholder address for members not yet known to gossip."""
 
-log = make_logger()
-
 
 class DataMover(Protocol):
     """The tasks that copy data for a change of the ring. `BackgroundTasks` implements it."""
@@ -80,25 +72,18 @@ class DataMover(Protocol):
 
 
 class Membership:
-    """The `ClusterView` of a running node. It also hosts the layout service.
+    """The `ClusterView` of a running node.
 
     `timeout` applies to each handshake request. `in_thread` runs long computations off the reactor.
     """
 
-    has_handed_over = False
-    """True if this node has left the ring and its data is confirmed to be on other members."""
-
     is_disk_failing = False
     """True if this node's disk is full or fails. The self-check sets it."""
 
-    _logged_shortfall = ""
     _stopped = False
     _stale_at = float("-inf")
     _local: Replica | None = None
     _mover: DataMover | None = None
-
-    _is_reached = False
-    """True once a peer has reached this node's TCP port."""
 
     def __init__(
         self,
@@ -125,44 +110,41 @@ class Membership:
         self.transfers = transfers
         self._watchers: list[Callable[[str, LivenessWord], None]] = []
         self._ring_watchers: list[Callable[[], None]] = []
-        self.left_ring: Deferred[None] = Deferred()
-        """Fires when this node has permanently left the ring and can be stopped."""
-        ring_member = RingMember(local_info.name, local_info.zone, local_info.weight)
-        empty_ring = Ring((), local_info.partitions, local_info.copies)
-        in_flight = identity.records.in_flight
-        self.layouts = LayoutService(
-            ring_member, empty_ring, identity.layout_store, in_flight, rng, clock, self, in_thread
-        )
         self.gossip_host = NodeGossipHost(self, swim)
         self.gossip = GossipProtocol(swim, codec, clock, self.gossip_host)
         self.admission = PeerAdmission(identity, swim.lineages)
         self.tcp_fallback = TcpFallback(
             self, timeout, local_info.cluster_name, self.admission, self.gossip.dropped
         )
-        self._build_peer_tracking(local_info, ring_member, timeout, rng)
-        self._use_layout()
+        self._build_peer_tracking(local_info, timeout, rng, in_thread)
+        self.use_layout()
         pauses.watch(self._after_pause)
         self._buckets.damage_watchers.append(self.handshakes.repeat_all)
 
     def _build_peer_tracking(
-        self, local_info: NodeInfo, ring_member: RingMember, timeout: float, rng: Random
+        self, local_info: NodeInfo, timeout: float, rng: Random, in_thread: Executor
     ) -> None:
-        """Build the parts that track the health of the members, and this node's readiness."""
+        """Build the parts that track the members, the layout and this node's readiness."""
         identity = self.identity
         protocol = self.protocol
         clock = self._clock
         self.peers = peers = PeerTable(local_info.name, protocol, clock, self)
-        self.departure = DepartureCheck(self.name, identity.sightings)
         self.handshakes = Handshakes(
             local_info, peers, protocol, self._buckets, clock, timeout, self
         )
         self.merger = ClusterMerger(identity, peers, rng)
         self.relocation = RelocationGuard(identity, self.gossip_host.seeds, self, self.gossip_host)
         self.local_health = LocalHealth(local_info.name, peers, self.handshakes, clock, timeout)
+        ring_member = RingMember(local_info.name, local_info.zone, local_info.weight)
         self.processes = HostMembers(
             ring_member, identity.config.node.processes, identity.disks, peers, protocol, clock
         )
-        self.readiness = ReadinessTracker(
+        self.layout_host = NodeLayoutHost(self)
+        empty_ring = Ring((), local_info.partitions, local_info.copies)
+        self.layouts: LayoutService = LayoutService(
+            ring_member, empty_ring, identity, rng, self, self.layout_host, in_thread
+        )
+        self.readiness: ReadinessTracker = ReadinessTracker(
             identity, self.gossip, self.layouts, self.local_health, self.admission, rng
         )
 
@@ -178,7 +160,8 @@ class Membership:
         self._pauses.check_time_since_pause()
         return self._clock.seconds() - self._stale_at
 
-    def _use_layout(self) -> None:
+    def use_layout(self) -> None:
+        """Route requests by the layout that the layout service has adopted."""
         self.ring: Ring = self.layouts.ring
         self.second_ring: Ring | None = self.layouts.second_ring
         self.peers.use_layout(self.layout)
@@ -225,11 +208,6 @@ class Membership:
 
     def fence(self) -> MessageOrigin | None:
         return self.origin() if self.identity.has_own_incarnation else None
-
-    def process_shortfall_reason(self) -> str:
-        """Return why some of this host's processes are not in the ring, or "". Primary member
-        only."""
-        return self.processes.shortfall_reason(self.layout)
 
     def is_healthy(self, name: str) -> bool:
         peer = self.peers.by_name.get(name)
@@ -402,9 +380,7 @@ class Membership:
 
     def handle_hello(self, requester: str) -> NodeInfo:
         self.peers.assume_up_temporarily(requester)
-        if not self._is_reached:
-            self._is_reached = True
-            self.layouts.check_soon()
+        self.layout_host.record_tcp_contact()
         transfer_report = TransferReport() if self._mover is None else self._mover.transfer_report()
         transfer_report = replace(transfer_report, blocker=self.blocker(self.name))
         is_older = UNKNOWN < self.protocol.version_of(requester) < BUCKET_RANGES
@@ -464,7 +440,7 @@ class Membership:
     def update_readiness(self, peer: PeerState | None) -> None:
         self.readiness.update(peer)
 
-    # The methods of `LayoutHost`, which the layout service calls.
+    # The methods of `ProgressSource`.
 
     def record(self, name: str) -> MemberRecord | None:
         return self.peers.record(name)
@@ -484,46 +460,6 @@ class Membership:
         if self.peers.health(name) is PeerHealth.READY:
             self.handshakes.ensure_handshake(self.peers.by_name[name])
 
-    def was_reached_over_tcp(self) -> bool:
-        return self._is_reached
-
-    def may_propose(self) -> bool:
-        return self.readiness.may_propose()
-
     def copy_counts(self) -> frozenset[int]:
         has_states = not self._buckets.is_empty
         return self._buckets.copy_counts(self.ring.copies) if has_states else frozenset()
-
-    def restore_dropped_fields(self, layout: Layout) -> Layout:
-        # The first release does not list removed members: it skips any leaving member that is down.
-        if not self.protocol.has_first_release:
-            return layout
-        records = [self.record(name) for name in layout.names() if layout.is_decommissioning(name)]
-        return layout.with_removed(r.name for r in records if r and r.liveness != Liveness.ALIVE)
-
-    def invite_processes(self) -> None:
-        if is_first(self.name) and (self._swim.joined or self.layout.version):
-            me = self._swim.me
-            invited_count = self.processes.invited_count(self.layout)
-            disks_digest = digest_disks(self.identity.disks.entries)
-            if (invited_count, disks_digest) != (me.invited_process_count, me.disks_digest):
-                meta = with_disks_digest(with_invited_count(me.meta, invited_count), disks_digest)
-                self.update_description(meta=meta)
-            reason = self.process_shortfall_reason()
-            if reason and reason != self._logged_shortfall:
-                log.warn("{why}", why=reason)
-            self._logged_shortfall = reason
-
-    def update_description(self, **changes: Any) -> None:
-        self.gossip_host.update_description(**changes)
-
-    def layout_changed(self, out: bool, has_handed_over: bool) -> None:
-        self._use_layout()
-        self.notify_ring_watchers()
-        if out and not self.left_ring.called:
-            self.has_handed_over = has_handed_over
-            self.readiness.stop_reason = self.departure.describe(has_handed_over=has_handed_over)
-            emit = log.error if self.departure.damaged_owners else log.info
-            emit("{why}", why=self.readiness.stop_reason)
-            self.gossip.update_description(role=Role.LEAVING)
-            self.left_ring.callback(None)

@@ -112,7 +112,7 @@ class HealthSnapshotter:
             availability=availability,
             partitions=self._count_partitions(availability),
             process=config.node.process + 1 if config.node.processes > 1 else 0,
-            unused_processes=self._view.process_shortfall_reason(),
+            unused_processes=self._view.layout_host.process_shortfall_reason(),
             disks=self._listed_disks(),
             process_capacities=self._process_capacities(),
             api=str(self._config.advertise.api),
@@ -156,7 +156,7 @@ class HealthSnapshotter:
         is_missing = self._kernel.env.is_foreign_address(self._config.advertise.cluster.host)
         self._had_address |= not is_missing
         has_peers = any(host_of(name) != host_of(view.name) for name in view.peers.by_name)
-        is_unused = is_missing and has_peers and not view.was_reached_over_tcp()
+        is_unused = is_missing and has_peers and not view.layout_host.was_reached_over_tcp()
         is_never_reached = self._debounce("address", "unused" * is_unused, NEVER_REACHED_S)
         return bool(is_never_reached) or (is_missing and has_peers and self._had_address)
 

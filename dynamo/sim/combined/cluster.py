@@ -354,7 +354,7 @@ class OperatedCluster:
     def _retire(self, name: str) -> None:
         self.world.trace.add("sim", f"{name} is out of the ring, and its disk is erased")
         node = self.directory_of(name).last_node  # It may report a fault after its handover.
-        has_warned = node is not None and node.view.departure.damaged_owners
+        has_warned = node is not None and node.view.layout_host.departure.damaged_owners
         self._discard_member(name, "fault" if has_warned else "departure")
         self.world.absent[name] = None
         for names in (self._joined_members, self.lost_members, self.unmounted, self.powered_off):

@@ -85,12 +85,12 @@ def test_missing_process_delays_its_host_only_temporarily() -> None:
     first, _ = start(cluster, "n2", 3, running=2)
     settle(cluster, *names(n1=1, n2=2), seconds=GATHER_S + 10)
     cluster.pass_time(GATHER_S)
-    assert first.view.process_shortfall_reason() == (
+    assert first.view.layout_host.process_shortfall_reason() == (
         "n2 uses 2 of its 3 processes, because n2/3 is not ready. The log of n2 says why."
     )
     cluster.start("n2/3", "n2", node={"processes": 3})
     settle(cluster, *names(n1=1, n2=3))
-    assert first.view.process_shortfall_reason() == ""
+    assert first.view.layout_host.process_shortfall_reason() == ""
 
 
 @pytest.mark.long
@@ -98,7 +98,9 @@ def test_surplus_processes_leave_and_can_rejoin_with_empty_disks() -> None:
     cluster = formed(n1=3, n2=1)
     _, *surplus = start(cluster, "n1", 1, running=3)
     settle(cluster, "n1", "n2")
-    assert all(node.layout_store.has_left and node.view.has_handed_over for node in surplus)
+    assert all(
+        node.layout_store.has_left and node.view.layout_host.has_handed_over for node in surplus
+    )
     start(cluster, "n1", 3, running=1)
     for node in surplus:
         cluster.start(node.name, "n1", wipe=True, node={"processes": 3})
@@ -110,7 +112,7 @@ def test_surplus_process_outside_every_ring_exits() -> None:
     cluster = formed(n1=1)
     surplus = cluster.start("n1/2", "n1")
     cluster.pass_time(GATHER_S + 1)
-    assert surplus.view.has_handed_over
+    assert surplus.view.layout_host.has_handed_over
     assert cluster.nodes["n1"].view.layout.version == 1
 
 
@@ -191,7 +193,7 @@ def test_further_processes_stay_unseen_until_all_members_run_this_release() -> N
     cluster.pass_time(2 * GATHER_S)
     assert n2.view.joined
     assert set(n1.liveness()) == {"n2"}
-    assert n2.view.process_shortfall_reason() == (
+    assert n2.view.layout_host.process_shortfall_reason() == (
         "n2 uses 1 of its 2 processes until all members run this release. Upgrade n1."
     )
     cluster.start("n1", "n2")

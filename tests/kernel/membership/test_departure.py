@@ -41,7 +41,7 @@ def test_the_receipt_lapses_only_if_an_owner_loses_data_after_it(event, is_kept,
             fleet.kill(2)
             fleet.start(2)
         fleet.wait_until(lambda: fleet.is_serving(2), "n2 did not return")
-    fleet.wait_until(lambda: leaver.left_ring.called, "n4 did not leave")
-    assert leaver.has_handed_over is not is_kept
+    fleet.wait_until(lambda: leaver.layout_host.left_ring.called, "n4 did not leave")
+    assert leaver.layout_host.has_handed_over is not is_kept
     advice = "the data of n2 was lost or rolled back" if is_kept else "have all its data"
     assert advice in leaver.readiness.stop_reason

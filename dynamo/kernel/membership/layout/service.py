@@ -19,7 +19,7 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.task import deferLater
 
 from dynamo.errors import DynamoError, NotReady
@@ -27,6 +27,7 @@ from dynamo.kernel.gossip.swim.member import Role
 from dynamo.kernel.hosts import is_first
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.membership.cluster_merge import ClusterMerger
+from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.layout.departure import DepartureCheck
 from dynamo.kernel.membership.layout.host_processes import HostMembers
 from dynamo.kernel.membership.layout.progress import FOLLOW_S, LayoutProgress, ProgressSource
@@ -34,7 +35,6 @@ from dynamo.kernel.membership.layout.proposer import BACKOFF_S, Proposer
 from dynamo.kernel.membership.layout.ring_cache import RingCache
 from dynamo.kernel.membership.peer_table import PeerTable
 from dynamo.kernel.model.receipts import TransferReceipt
-from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.ring.layout.layout import (
     BIRTH_BITS,
     NONE,
@@ -45,7 +45,6 @@ from dynamo.kernel.ring.layout.layout import (
 )
 from dynamo.kernel.ring.layout.paxos import AcceptorState, layout_decided_by_one_vote
 from dynamo.kernel.ring.ring import Ring, RingMember
-from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.wire.control_messages import (
     LayoutAccept,
     LayoutLearn,
@@ -84,8 +83,12 @@ LayoutBuilder = Callable[[Layout], Layout | None]
 log = make_logger()
 
 
-class LayoutHost(ClusterView, ProgressSource, Protocol):
-    """The membership interface that the layout service needs."""
+class MemberView(ClusterView, ProgressSource, Protocol):
+    """What the layout service needs to know of the members. `Membership` implements it."""
+
+
+class LayoutHost(Protocol):
+    """What the layout service needs of its own node. `NodeLayoutHost` implements it."""
 
     peers: PeerTable
     processes: HostMembers
@@ -159,21 +162,21 @@ class LayoutService:
         self,
         me: RingMember,
         empty_ring: Ring,
-        layout_store: LayoutStore,
-        in_flight: WorkInFlight,
+        identity: NodeIdentity,
         rng: Random,
-        clock: IReactorTime,
+        view: MemberView,
         host: LayoutHost,
         in_thread: Executor,
     ) -> None:
         self.me = me
-        self._layout_store = layout_store
-        self._in_flight = in_flight
+        self._layout_store = layout_store = identity.layout_store
+        self._in_flight = identity.records.in_flight
         self._rng = rng
-        self._clock = clock
+        self._clock = clock = identity.clock
+        self._view = view
         self._host = host
-        self.progress = LayoutProgress(me.name, host, self)
-        self.proposer = Proposer(host, self.progress, clock)
+        self.progress = LayoutProgress(me.name, view, self)
+        self.proposer = Proposer(view, self.progress, clock)
         self.rings = RingCache(empty_ring, in_thread)
         self._bootstrap_birth = rng.getrandbits(BIRTH_BITS)
         """The lineage id to use if this node bootstraps a cluster."""
@@ -279,7 +282,7 @@ class LayoutService:
 
     async def _fetch_from(self, name: str) -> None:
         try:
-            await self.fetch(self._host.replica(name))
+            await self.fetch(self._view.replica(name))
         except Exception as error:
             log.debug("The layout of {n} could not be fetched: {f}", n=name, f=error)
         self._fetching = False
@@ -608,7 +611,7 @@ class LayoutService:
         for host_members in (own_members, *processes.joiners(base)):
             members = replace_host_members(members, *host_members)
         layout = base.change(members, lost=processes.lost_members())
-        if layout is None or self._host.protocol.all_support(WITHDRAWN_READMISSIONS):
+        if layout is None or self._view.protocol.all_support(WITHDRAWN_READMISSIONS):
             return layout
         return replace(layout, returning=())  # Older acceptors would store another value.
 
@@ -651,7 +654,7 @@ class LayoutService:
         it."""
         for name in sorted({*base.names(), *layout.names()} - {self.me.name}):
             if self.progress.is_running(name):
-                delivery = self._host.replica(name).call(LayoutLearn(layout))
+                delivery = self._view.replica(name).call(LayoutLearn(layout))
                 delivery.addErrback(lambda f: f.trap(DynamoError) and None)
 
     async def _try_change(self, change: Awaitable[object]) -> None:
