@@ -32,7 +32,6 @@ from dynamo.features.access.new_policy import require_policy_grammar
 from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.access.rules.entries import (
     ALL_BUCKETS,
-    FIRST_KEY_ENTRY,
     NAME_BYTES_MAX,
     KeyAuthor,
     KeyPolicy,
@@ -48,7 +47,7 @@ from dynamo.http.request import Request
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.requests import Attempt, never_disconnects
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.kernel.model.formats.entries import ADMIN, FORMER_ADMIN
+from dynamo.kernel.model.formats.entries import ADMIN, FIRST_KEY_ENTRY, FORMER_ADMIN
 from dynamo.kernel.wire.protocol import (
     GLOBAL_GRANTS,
     IDENTITY_POLICIES,

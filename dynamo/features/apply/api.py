@@ -13,7 +13,6 @@ from dynamo.features.access.keys import AccessKeyManager
 from dynamo.features.access.rules.bucket_rules import OWNERSHIP, rules_of
 from dynamo.features.apply.rehearsal import PlannedStep, Rehearsal
 from dynamo.features.apply.rules.survey import CHECK_BYTES_MAX, AccessSurvey
-from dynamo.features.bootstrap.rules import BOOTSTRAP_PREFIX
 from dynamo.features.erasure_coding.api import ErasureCodingApi
 from dynamo.features.feed.rules.subscriptions import NOTIFICATION, REPLICATION
 from dynamo.http.errors import HttpResponse, json_response
@@ -22,6 +21,7 @@ from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.entries import BOOTSTRAP_PREFIX
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 

@@ -15,11 +15,7 @@ import msgspec
 from msgspec.structs import fields, replace
 
 from dynamo.errors import BadRequest, BucketExists, NoSuchBucket, OperationRefused
-from dynamo.features.access.rules.entries import (
-    FIRST_KEY_ENTRY,
-    key_entry_name,
-    parse_grant_entry_name,
-)
+from dynamo.features.access.rules.entries import key_entry_name, parse_grant_entry_name
 from dynamo.features.backup.permissions.stored import RESTORED
 from dynamo.features.backup.permissions.table import PermissionChangeApplier, read_permissions
 from dynamo.features.backup.rules.manifest import (
@@ -42,7 +38,7 @@ from dynamo.features.backup.rules.protocol import (
 from dynamo.features.backup.rules.restoring import ACTIVE_DOCUMENTS, RESTORING
 from dynamo.features.backup.table_reader import read_table
 from dynamo.features.encryption.rules.sealing import SEALING_KEY_BYTES
-from dynamo.features.encryption.sealing_keys import SEALING, SealingKeyring
+from dynamo.features.encryption.sealing_keys import SealingKeyring
 from dynamo.features.feed.rules.changes import Feed
 from dynamo.features.feed.rules.subscriptions import LISTENED, NOTIFICATION, REPLICATION
 from dynamo.features.identity.rules.trust import IDENTITY_PREFIXES
@@ -54,7 +50,9 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import CLOSING, DELETION, ENTRY_PREFIX, Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import (
     ADMIN,
+    FIRST_KEY_ENTRY,
     REMOTE_PREFIX,
+    SEALING,
     SECRET_CHANGE,
     WEBHOOK_PREFIX,
     bucket_id_of_permission,

@@ -1,5 +1,4 @@
 """Creates the access key and buckets listed in the `bootstrap` configuration section.
 
-`service` creates them, and delays readiness until they exist. `rules` names the entries that track
-bootstrap keys.
+`service` creates them, and delays readiness until they exist.
 """

@@ -18,10 +18,10 @@ from dynamo.config.schema import BootstrapConfig
 from dynamo.errors import BadRequest, BucketExists, DynamoError, UnsupportedFeature
 from dynamo.features.access.keys import AccessKeyManager, KeyExists, NoSuchKey
 from dynamo.features.access.rules.entries import ALL_BUCKETS, Right, key_entry_name
-from dynamo.features.bootstrap.rules import BOOTSTRAP_PREFIX
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.formats.entries import BOOTSTRAP_PREFIX
 from dynamo.log import make_logger
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.runtime.repeater import Repeater

@@ -20,12 +20,9 @@ from dynamo.features.encryption.rules.sealing import (
     wrap,
 )
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
-from dynamo.kernel.model.bucket import ENTRY_PREFIX, Bucket, BucketProperties
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.formats.entries import SEALING
 from dynamo.log import make_logger
-
-SEALING = ENTRY_PREFIX + "sealing"
-"""Prefix of sealing key entries. The first key is also stored under exactly this name, which is the
-only one that earlier releases read."""
 
 ID_BYTES = 8
 

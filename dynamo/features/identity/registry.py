@@ -15,8 +15,6 @@ from dynamo.features.identity.logouts import LogoutRegistry
 from dynamo.features.identity.rules.qualifiers import QualifierIndex
 from dynamo.features.identity.rules.trust import (
     IDENTITY_PREFIXES,
-    ISSUER_PREFIX,
-    TRUST_PREFIX,
     Issuer,
     TrustRule,
     decode_issuer,
@@ -24,7 +22,7 @@ from dynamo.features.identity.rules.trust import (
 )
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
-from dynamo.kernel.model.formats.entries import ACCESS_KEY_PREFIX
+from dynamo.kernel.model.formats.entries import ACCESS_KEY_PREFIX, ISSUER_PREFIX, TRUST_PREFIX
 from dynamo.kernel.wire.protocol import ISSUER_OPTIONS, ISSUERS
 from dynamo.text.keys import is_key_id
 

@@ -26,9 +26,8 @@ from dynamo.features.identity.rules.session_token import (
     seal_token,
 )
 from dynamo.features.identity.rules.sts_requests import DURATION_S, DURATION_S_MAX, check_policy
-from dynamo.features.identity.rules.trust import ISSUER_PREFIX
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.formats.entries import ADMIN
+from dynamo.kernel.model.formats.entries import ADMIN, ISSUER_PREFIX
 from dynamo.kernel.wire.protocol import PACKED_CLAIMS, POLICY_GRAMMAR_0_7, TEMPORARY_CREDENTIALS
 from dynamo.text.keys import SESSION_ID_PREFIX
 from dynamo.text.timestamps import timestamp

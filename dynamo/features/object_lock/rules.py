@@ -13,7 +13,7 @@ import attrs
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD, RETENTION
-from dynamo.kernel.model.formats.versions import LOCK
+from dynamo.kernel.model.formats.versions import LOCK, LOCK_WITHOUT_DEFAULT
 from dynamo.kernel.model.record import Version
 from dynamo.text.timestamps import timestamp
 
@@ -21,7 +21,6 @@ Mode = Literal["GOVERNANCE", "COMPLIANCE"]
 MODES: tuple[Mode, ...] = get_args(Mode)
 
 
-_NO_DEFAULT = "on"
 _DAY_MS = 24 * 60 * 60 * 1000
 _END_OF_9999_MS = 253_402_300_799_999
 
@@ -60,7 +59,7 @@ class DefaultRetention:
 
 def encode_lock_config(default: DefaultRetention | None) -> str:
     """Encode a bucket's object lock configuration."""
-    return _NO_DEFAULT if default is None else default.encode()
+    return LOCK_WITHOUT_DEFAULT if default is None else default.encode()
 
 
 def default_retention(properties: BucketProperties) -> DefaultRetention | None:

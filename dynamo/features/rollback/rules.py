@@ -15,10 +15,10 @@ from dynamo.features.access.rules.identity_policy import validate_policy
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.access.rules.statements import Policy
 from dynamo.features.identity.rules.sts_requests import DURATION_S_MAX
-from dynamo.features.identity.rules.trust import ISSUER_PREFIX, LOGOUT_PREFIX, decode_issuer
+from dynamo.features.identity.rules.trust import LOGOUT_PREFIX, decode_issuer
 from dynamo.features.rollback.messages import RollbackObstacle
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.formats.entries import REMOTE_PREFIX, WEBHOOK_PREFIX
+from dynamo.kernel.model.formats.entries import ISSUER_PREFIX, REMOTE_PREFIX, WEBHOOK_PREFIX
 from dynamo.kernel.wire.protocol import CODED_FILES, CONDITIONAL_WRITES
 from dynamo.text.phrases import format_names
 

@@ -15,10 +15,9 @@ from twisted.logger import LogEvent, formatEvent
 from dynamo.config.first_start import Preparation
 from dynamo.config.secret_folder import SecretFolder
 from dynamo.features.access.keys import token_digest
-from dynamo.features.access.rules.entries import FIRST_KEY_ENTRY
 from dynamo.features.access.setup import RECHECK_S, AccessBootstrapTask
 from dynamo.features.access.token_delivery import deliver_token
-from dynamo.kernel.model.formats.entries import ADMIN
+from dynamo.kernel.model.formats.entries import ADMIN, FIRST_KEY_ENTRY
 from tests.support.cluster import API_PORT, GossipCluster, TestCluster
 from tests.support.logs import hearing
 from tests.support.s3 import S3Cluster

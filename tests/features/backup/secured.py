@@ -9,7 +9,7 @@ from unittest.mock import patch
 from msgspec.structs import replace
 
 from dynamo.features.backup.catalog import CatalogService
-from dynamo.features.bootstrap.rules import BOOTSTRAP_PREFIX
+from dynamo.kernel.model.formats.entries import BOOTSTRAP_PREFIX
 from tests.features.backup.conftest import Operator
 from tests.support.s3 import ADMIN, WITH_KEYS
 from tests.support.sites import Site

@@ -9,9 +9,10 @@ import pytest
 from dynamo.errors import NotReady
 from dynamo.features.access.keys import AccessKeyManager
 from dynamo.features.encryption.rules.sealing import unseal, unwrap
-from dynamo.features.encryption.sealing_keys import SEALING, SealingKeyring
+from dynamo.features.encryption.sealing_keys import SealingKeyring
 from dynamo.features.encryption.service import CLUSTER_KEY, Encryption
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
+from dynamo.kernel.model.formats.entries import SEALING
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.record import make_draft
 from tests.support.cluster import TestCluster

@@ -10,7 +10,6 @@ import msgspec
 
 from dynamo.features.access.rules.entries import (
     ALL_BUCKETS,
-    FIRST_KEY_ENTRY,
     Right,
     RightName,
     StoredKey,
@@ -19,6 +18,7 @@ from dynamo.features.access.rules.entries import (
     parse_grant_entry_name,
 )
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.entries import FIRST_KEY_ENTRY
 
 Action = Literal["see", "read", "list", "write", "configure"]
 """Coarse action classes. `see` only reveals that a bucket exists. `configure` covers its

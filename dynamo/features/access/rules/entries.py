@@ -17,16 +17,13 @@ from typing import Literal, get_args
 
 import msgspec
 
-from dynamo.kernel.model.bucket import ENTRY_PREFIX
-from dynamo.kernel.model.formats.entries import ACCESS_KEY_PREFIX, PERMISSION_PREFIX
+from dynamo.kernel.model.formats.entries import ACCESS_KEY_PREFIX, PERMISSION_PREFIX, RESTRICTED_KEY
 
 RightName = Literal["read", "write", "owner"]
 """`read` allows getting and listing files; `write` allows storing and deleting them. `owner`
 includes both, plus configuring and deleting the bucket."""
 
 RIGHTS: tuple[RightName, ...] = get_args(RightName)
-
-FIRST_KEY_ENTRY = ENTRY_PREFIX + "first"
 
 ALL_BUCKETS = b""
 """The bucket ID of a grant that applies to all current and future buckets."""
@@ -36,13 +33,6 @@ NAME_BYTES_MAX = 511
 
 PREFIX_BYTES_MAX = 400
 """A grant's prefix is part of its database key, which is limited to 511 bytes."""
-
-
-_RESTRICTED = b"\xc1"
-"""Prefix byte of a stored access key that has a policy or is disabled.
-
-It is invalid MessagePack, so releases before 0.5.0 reject the key rather than ignore its limits.
-"""
 
 
 class KeyPolicy(msgspec.Struct, frozen=True, array_like=True):
@@ -150,9 +140,9 @@ def parse_grant_entry_name(name: str) -> Right | None:
 
 def encode_key(key: StoredKey) -> bytes:
     is_restricted = key.policy is not None or key.is_disabled
-    return (_RESTRICTED if is_restricted else b"") + msgspec.msgpack.encode(key)
+    return (RESTRICTED_KEY if is_restricted else b"") + msgspec.msgpack.encode(key)
 
 
 def decode_key(data: bytes) -> StoredKey:
     """Decode a stored access key. Raise `msgspec.MsgspecError` if it is malformed."""
-    return _key_decoder.decode(data.removeprefix(_RESTRICTED))
+    return _key_decoder.decode(data.removeprefix(RESTRICTED_KEY))

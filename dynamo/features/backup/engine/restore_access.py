@@ -38,8 +38,8 @@ from dynamo.features.backup.permissions.stored import (
 from dynamo.features.backup.permissions.trust import TrustRestorePlan, TrustRestorePlanner
 from dynamo.features.backup.rules.manifest import Catalog, SavedBucket, SavedEntry
 from dynamo.features.backup.rules.protocol import ENTRIES_MAX, EntriesToRestore, OfBucket, Outcome
-from dynamo.features.bootstrap.rules import BOOTSTRAP_PREFIX
-from dynamo.features.identity.rules.trust import IDENTITY_PREFIXES, LOGOUTS_MAX, TRUST_PREFIX
+from dynamo.features.identity.rules.trust import IDENTITY_PREFIXES, LOGOUTS_MAX
+from dynamo.kernel.model.formats.entries import BOOTSTRAP_PREFIX, TRUST_PREFIX
 from dynamo.text.phrases import escape_control_chars, render_names
 
 _GRANT_OUTCOMES = {

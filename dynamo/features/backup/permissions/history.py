@@ -13,10 +13,10 @@ from dynamo.features.backup.permissions.keys import KeyHistory, decrypt_secret, 
 from dynamo.features.backup.permissions.settings import settings_of
 from dynamo.features.backup.permissions.stored import BucketAccess, EntryState, Permissions
 from dynamo.features.backup.rules.manifest import Catalog
-from dynamo.features.bootstrap.rules import BOOTSTRAP_PREFIX
 from dynamo.features.identity.rules.trust import IDENTITY_PREFIXES
 from dynamo.kernel.model.formats.entries import (
     ACCESS_KEY_PREFIX,
+    BOOTSTRAP_PREFIX,
     PERMISSION_PREFIX,
     REMOTE_PREFIX,
     WEBHOOK_PREFIX,

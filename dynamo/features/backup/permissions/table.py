@@ -35,7 +35,6 @@ from dynamo.features.backup.permissions.stored import (
 from dynamo.features.backup.rules.manifest import with_fields
 from dynamo.features.identity.rules.trust import (
     IDENTITY_PREFIXES,
-    ISSUER_PREFIX,
     LOGOUT_PREFIX,
     decode_issuer,
     decode_rule,
@@ -46,7 +45,12 @@ from dynamo.kernel.coordinator.buckets.bucket_changes import (
 )
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.bucket_limits import check_configuration_size
-from dynamo.kernel.model.formats.entries import ADMIN, FORMER_ADMIN, bucket_id_of_permission
+from dynamo.kernel.model.formats.entries import (
+    ADMIN,
+    FORMER_ADMIN,
+    ISSUER_PREFIX,
+    bucket_id_of_permission,
+)
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.protocol import IDENTITY_POLICIES, ISSUERS
 

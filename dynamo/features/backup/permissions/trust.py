@@ -13,13 +13,8 @@ from dynamo.features.backup.permissions.grants import tombstone
 from dynamo.features.backup.permissions.history import PermissionHistory, PermissionIndex
 from dynamo.features.backup.permissions.keys import KeyRestorePlan
 from dynamo.features.backup.permissions.stored import EntryChange, EntryState
-from dynamo.features.identity.rules.trust import (
-    IDENTITY_PREFIXES,
-    ISSUER_PREFIX,
-    TRUST_PREFIX,
-    decode_issuer,
-    decode_rule,
-)
+from dynamo.features.identity.rules.trust import IDENTITY_PREFIXES, decode_issuer, decode_rule
+from dynamo.kernel.model.formats.entries import ISSUER_PREFIX, TRUST_PREFIX
 
 
 class TrustRestorePlan(NamedTuple):

@@ -16,11 +16,8 @@ from typing import Any
 
 import msgspec
 
-from dynamo.kernel.model.bucket import ENTRY_PREFIX
-from dynamo.kernel.model.formats.entries import ADMIN
+from dynamo.kernel.model.formats.entries import ADMIN, ISSUER_PREFIX, TRUST_PREFIX
 
-ISSUER_PREFIX = ENTRY_PREFIX + "issuer/"
-TRUST_PREFIX = ENTRY_PREFIX + "trust/"
 IDENTITY_PREFIXES = (ISSUER_PREFIX, TRUST_PREFIX)
 LOGOUT_PREFIX = ADMIN + "/logout/"
 """Release 0.6.0 neither saves nor restores entries with this prefix."""

@@ -18,6 +18,28 @@ SECRET_CHANGE = ENTRY_PREFIX + "secret"
 
 ACCESS_KEY_PREFIX = ENTRY_PREFIX + "key/"
 
+RESTRICTED_KEY = b"\xc1"
+"""The first byte of a stored access key that has a policy or is disabled.
+
+It is invalid MessagePack, so releases before 0.5.0 reject the key rather than ignore its limits.
+"""
+
+FIRST_KEY_ENTRY = ENTRY_PREFIX + "first"
+"""The entry with the id of the first key, which owns the buckets that have no owner."""
+
+BOOTSTRAP_PREFIX = ENTRY_PREFIX + "bootstrap/"
+"""Entry name prefix, followed by a key ID. The entry holds the key's last valid configured secret,
+encrypted. It identifies former bootstrap keys, and lets a restore detect an outdated
+configuration."""
+
+SEALING = ENTRY_PREFIX + "sealing"
+"""Prefix of sealing key entries. The first key is also stored under exactly this name, which is the
+only one that earlier releases read."""
+
+ISSUER_PREFIX = ENTRY_PREFIX + "issuer/"
+
+TRUST_PREFIX = ENTRY_PREFIX + "trust/"
+
 WEBHOOK_PREFIX = ENTRY_PREFIX + "webhook/"
 
 REMOTE_PREFIX = ENTRY_PREFIX + "remote/"

@@ -17,6 +17,9 @@ VERSIONING = "versioning"
 LOCK = "object-lock"
 """The bucket configuration entry that exists if object lock is enabled."""
 
+LOCK_WITHOUT_DEFAULT = "on"
+"""Its value if new versions get no default retention."""
+
 NULL = "null"
 """Id of the object version that is stored under the file's own key."""
 
