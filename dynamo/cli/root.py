@@ -21,7 +21,7 @@ SECTIONS = {
     "Backup and replication": ("backup", "snapshot", "mirror", "remote", "aside"),
     "Events": ("webhook",),
     "Access": ("key", "issuer", "token", "secret"),
-    "Nodes": ("start", "invite", "expand", "unit"),
+    "Nodes": ("start", "invite", "expand", "merge", "unit"),
     "Maintenance": ("ring", "disk", "rebuild", "scrub", "orphans", "wait"),
     "Shell": ("completion",),
 }
@@ -40,6 +40,7 @@ MODULES = {
     "key": "dynamo.features.access.commands.key",
     "legal-hold": "dynamo.features.object_lock.commands.legal_hold",
     "link": "dynamo.features.access.commands.link",
+    "merge": "dynamo.features.merge_conflicts.merge_command",
     "mirror": "dynamo.features.mirrors.commands.mirror",
     "orphans": "dynamo.features.erasure_coding.command",
     "rebuild": "dynamo.features.rebuild.command",

@@ -40,6 +40,7 @@ SUMMARIES = {
     "start": "Start the node that is configured on this machine.",
     "invite": "Print the command that joins another machine to the cluster.",
     "expand": "Open the store to other machines, with a secret, TLS and keys.",
+    "merge": "Merge two stores that collide.",
     "unit": "Print a systemd unit that runs a node with this installation.",
     "demo": "Run a small cluster on this machine, to try it out.",
     "ring": "Plan rebalancing, and decommission, remove or replace nodes.",

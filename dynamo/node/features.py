@@ -59,6 +59,7 @@ from dynamo.features.first_release.service import FirstRelease
 from dynamo.features.identity.service import IdentityService
 from dynamo.features.lifecycle.task import LifecycleTask
 from dynamo.features.merge_conflicts.api import MergeConflictsApi
+from dynamo.features.merge_conflicts.consent import MergeConsentService
 from dynamo.features.merge_conflicts.service import MergeConflictService
 from dynamo.features.mirrors.api import MirrorsApi
 from dynamo.features.mirrors.remotes_api import RemotesApi
@@ -274,7 +275,8 @@ class FeatureServices:
         yield AsideApi(self._kernel).app
         yield RebuildApi(coordinator).app
         yield SnapshotHoldApi(SnapshotHoldService(self._kernel)).app
-        yield MergeConflictsApi(self.merge_conflicts, coordinator).app
+        consent = MergeConsentService(self._kernel.cluster.view)
+        yield MergeConflictsApi(self.merge_conflicts, consent, coordinator).app
         yield RollbackApi(self._kernel).app
         yield SharedSettingsApi(self.settings.exchange).app
         yield DisksApi(self.disks, self.salvage).app

@@ -210,7 +210,7 @@ class ScriptedView:
         self.second_ring: Ring | None = None
         self.layout = Layout()
         self.layouts = ScriptedLayouts(cluster, name)
-        self.gossip = self.peers = self.merger = NoGossip()
+        self.gossip = self.peers = self.merger = self.meetings = NoGossip()
         self.protocol = ScriptedVersions()
         self.revision = 0
         self.joined = True

@@ -6,10 +6,8 @@ from shlex import quote
 from typing import Literal
 
 from dynamo.features.access.rules.bucket_rules import POLICY
-from dynamo.features.erasure_coding.rules.scheme import CODE, OFF
 from dynamo.features.feed.rules.subscriptions import NOTIFICATION, REPLICATION
 from dynamo.features.mirrors.rules.configuration import mirrors_of, replace_mirrors
-from dynamo.features.object_lock.rules import encode_lock_config
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.versions import LOCK, VERSIONING
 from dynamo.kernel.model.merge_conflicts import (
@@ -19,16 +17,13 @@ from dynamo.kernel.model.merge_conflicts import (
     list_open_differences,
     read_conflict,
 )
-from dynamo.kernel.model.merged_settings import CONFLICT, Settings, Value
+from dynamo.kernel.model.merged_settings import CONFLICT, LEAST_VALUES, Settings, Value
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.text.timestamps import timestamp
 
 Choice = Literal["older", "younger", "current"]
 
-_LEAST_VALUES = {VERSIONING: "Suspended", LOCK: encode_lock_config(None), CODE: OFF}
-"""What replaces the settings that cannot be removed, because stored files depend on them."""
-
-_LABELS = {REPLICATION: "mirrors", NOTIFICATION: "webhooks", "code": "erasure code"}
+LABELS = {REPLICATION: "mirrors", NOTIFICATION: "webhooks", "code": "erasure code"}
 
 _QUOTED = ("n", "r", "w", "conflicts", "quorum", "public", "max_bytes", VERSIONING, LOCK)
 """The settings whose values are short, and name no key or file."""
@@ -47,7 +42,7 @@ def choose_settings(properties: BucketProperties, choice: Choice, now_ms: int) -
             mirrors = mirrors_of(BucketProperties().with_documents(0, {name: value}))
             changes |= replace_mirrors(properties, mirrors, now_ms)
         elif name != GRANTS:
-            changes[name] = value or (difference.current and _LEAST_VALUES.get(name))
+            changes[name] = value or (difference.current and LEAST_VALUES.get(name))
     return changes
 
 
@@ -81,7 +76,7 @@ def describe_conflict(bucket: Bucket) -> Problem | None:
 
 def _is_minor(difference: SettingDifference) -> bool:
     """Return True if the merge has dropped nothing, and has added no Deny or retention."""
-    if difference.setting in (POLICY, LOCK) and difference.current != _LEAST_VALUES[LOCK]:
+    if difference.setting in (POLICY, LOCK) and difference.current != LEAST_VALUES[LOCK]:
         return False
     return difference.younger is None and difference.current == difference.older
 
@@ -96,7 +91,7 @@ def _describe_difference(difference: SettingDifference) -> str:
         labels[difference.older] = "set"
     labels[None] = "siblings" if name == "conflicts" else "unset"
     older, younger, current = (labels.get(value, value) for value in values)
-    return f"{_LABELS.get(name, name)} (older: {older}, younger: {younger}, now: {current})"
+    return f"{LABELS.get(name, name)} (older: {older}, younger: {younger}, now: {current})"
 
 
 def _format_command(bucket: str, *options: str) -> str:

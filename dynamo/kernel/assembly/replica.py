@@ -71,3 +71,4 @@ class ReplicaParts:
         for responder in (self.tombstone_responder, view.layouts, self.tree_responder, leases):
             self.local.handlers.update(responder.handlers())
         self.local.handlers.update(view.merger.handlers())
+        self.local.handlers.update(view.meetings.handlers())

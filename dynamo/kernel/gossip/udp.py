@@ -24,6 +24,7 @@ from twisted.python.failure import Failure
 from dynamo.kernel.gossip.datagram_codec import NUMBER_MAX, BadDatagram, GossipCodec
 from dynamo.kernel.gossip.resolver import Resolver
 from dynamo.kernel.gossip.swim.effects import (
+    ClusterMet,
     Effect,
     GossipStopped,
     MemberChanged,
@@ -83,6 +84,9 @@ class GossipHost(Protocol):
 
     def member_changed(self, effect: MemberChanged) -> None:
         """Handle a change in a member's state."""
+
+    def cluster_met(self, effect: ClusterMet) -> None:
+        """Decide whether this node merges with another cluster."""
 
     def log_notice(self, effect: OperatorNotice) -> None:
         """Log an event that an operator should see."""
@@ -159,6 +163,12 @@ class GossipProtocol(DatagramProtocol):
         """Replace the addresses of the seeds (`SwimMachine.update_seeds`)."""
         now = self._clock.seconds()
         self._execute(self.swim.update_seeds(now, seeds, is_complete=is_complete))
+
+    def contact_merge_seeds(self) -> None:
+        self._execute(self.swim.contact_merge_seeds(self._clock.seconds()))
+
+    def admit_cluster(self, lineage: int, address: str) -> None:
+        self._execute(self.swim.admit_cluster(self._clock.seconds(), lineage, address))
 
     def announce_stop(self) -> None:
         """Announce a graceful shutdown, then call `GossipHost.gossip_stopped`."""
@@ -318,6 +328,8 @@ class GossipProtocol(DatagramProtocol):
                 exchange.addErrback(_log_failure)
             case MemberChanged():
                 self._host.member_changed(effect)
+            case ClusterMet():
+                self._host.cluster_met(effect)
             case OperatorNotice():
                 self._host.log_notice(effect)
             case ReminderEnded() if effect.number in self._reminders:

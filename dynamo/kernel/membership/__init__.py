@@ -6,6 +6,7 @@
 - `handshake`: metadata sync with a member that has appeared or failed a request.
 - `readiness`: when this node serves requests.
 - `admission`: whether a peer is of this cluster, and whether either data directory is outdated.
+- `meetings`, `encounter`: whether another store that gossip has met may merge with this one.
 - `bucket_usage`: finds the empty buckets of a cluster that is about to merge.
 - `cluster_merge`: reconciles the bucket tables when two clusters merge.
 - `directory_history`: what has happened to the data directory.

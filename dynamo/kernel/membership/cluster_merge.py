@@ -8,6 +8,7 @@ merge also applies the deletes that the merged cluster has purged without it.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from math import inf
 from random import Random
 
@@ -27,14 +28,19 @@ from dynamo.kernel.membership.journal_replay import (
 from dynamo.kernel.membership.peer_table import PeerTable
 from dynamo.kernel.model.actors import random_epoch
 from dynamo.kernel.model.bucket import PAGE_BUCKETS_MAX, Bucket
+from dynamo.kernel.model.merge_conflicts import list_open_differences
+from dynamo.kernel.model.merged_settings import Terms
+from dynamo.kernel.model.store_contents import describe_collisions
+from dynamo.kernel.model.store_meeting import Refusal, Store, judge_meeting
 from dynamo.kernel.model.table_merge import (
     MERGE_PREFIX,
     ClusterTable,
+    Merge,
     MergeRules,
     keep_missed_changes,
     plan_table_merge,
 )
-from dynamo.kernel.replica.bucket_sync import BucketSync, handle_bucket_list
+from dynamo.kernel.replica.bucket_sync import handle_bucket_list, merge_states
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.control_messages import BucketUsageRead, ForeignBucketList, JournalRead
 from dynamo.kernel.wire.message import AnyRequest
@@ -44,8 +50,14 @@ from dynamo.kernel.wire.protocol import RETAINED_BUCKETS
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Lock
 from dynamo.runtime.steps import yield_to_reactor
+from dynamo.text.phrases import format_names
 
-NAMES_LOGGED_MAX = 20
+_REASONS = {
+    Terms.UNION: "they were bootstrapped separately",
+    Terms.REPLACEMENT: "{other} was bootstrapped separately in place of the other",
+    Terms.BLANK: "{other} was bootstrapped separately, and has no files or configuration",
+    Terms.CONSENT: "an operator has consented",
+}
 
 log = make_logger()
 
@@ -119,9 +131,17 @@ class ClusterMerger:
         if self._lineage not in (0, lineage) and not self._lineages.get(lineage, True):
             raise NotReady("The buckets and keys of the two clusters have not merged yet.")
 
-    def record_adoption(self, lineage: int) -> None:
+    def has_merged_with(self, lineage: int) -> bool:
+        """Return True if the local table has the record of a merge with a lineage."""
+        records = _select_records(handle_bucket_list(self._identity.buckets, MERGE_PREFIX))
+        table = ClusterTable(self._lineage, {record.name: record for record in records})
+        return table.has_merged_with(lineage)
+
+    def record_adoption(self, lineage: int, *, is_founder: bool) -> None:
         """Note that this node is about to store a layout, which may be of another cluster."""
         self._first_lineage = self._first_lineage or lineage
+        if is_founder:
+            self._identity.update_seed_history(founded_at_ms=self._now_ms(), is_proven=True)
         if self._identity.layout_store.layout.lineage not in (0, lineage):
             saving = self._identity.standing.record_merge(self._now_ms())
             saving.addErrback(lambda f: log.debug("The merge was not stored: {f}", f=f.value))
@@ -143,22 +163,78 @@ class ClusterMerger:
         """Reconcile a peer's table if that is pending, and return True. Raises `DynamoError`."""
         if hello.standing is None or not self.check_pending(hello):
             return False
-        self._require_own_table()
         lineage = hello.standing.lineage
+        local, remote = await self.read_tables(peer, hello)
+        if self.check_pending(hello):
+            verdict = judge_meeting(Store(local), Store(remote))
+            if isinstance(verdict, Refusal):
+                collisions = describe_collisions(verdict.collisions)
+                raise NotReady(f"{hello.name} belongs to a store that collides. {collisions}")
+            if self._can_renumber():
+                await self.store_merge(verdict, hello)
+        async with self._lock:
+            if self._is_late_for_merge(hello, remote):
+                await self._replay_journal(peer, lineage, history)
+        self._reconciled_peers[hello.name] = lineage
+        self._lineages[lineage] = True
+        return True
+
+    async def read_tables(
+        self, peer: Replica, hello: NodeInfo
+    ) -> tuple[ClusterTable, ClusterTable]:
+        """Return the local table, and that of a node of another lineage. Raises `DynamoError`."""
+        assert hello.standing is not None, "the caller has compared the lineages"
+        self._require_own_table()
         # If the merge of other members spoils a survey, the later listings have its result.
         local_ids = await self.usage.query_members()
         remote_ids = await self.usage.query_peer(peer, hello)
         is_current_release = hello.versions[1] >= ForeignBucketList.since
         states = await _list_peer(peer, ForeignBucketList if is_current_release else BucketList)
-        table = ClusterTable(lineage, states, remote_ids)
+        local = ClusterTable(self._lineage, await self._list_local(), local_ids)
+        return local, ClusterTable(hello.standing.lineage, states, remote_ids)
+
+    async def store_merge(self, merge: Merge, hello: NodeInfo) -> None:
+        """Merge the table of the node that has sent `hello` into the local one."""
+        assert hello.standing is not None, "the caller has compared the lineages"
+        identity = self._identity
+        is_remote_interim = merge.interim.lineage == hello.standing.lineage
+        remote = merge.interim if is_remote_interim else merge.established
+        local = merge.established if is_remote_interim else merge.interim
         async with self._lock:
-            if self.check_pending(hello) and self._can_renumber():
-                await self._merge_table(peer, hello, table, local_ids)
-            if self._is_late_for_merge(hello, table):
-                await self._replay_journal(peer, lineage, history)
-        self._reconciled_peers[hello.name] = lineage
-        self._lineages[lineage] = True
-        return True
+            # Another handshake may have merged meanwhile.
+            local = local._replace(states=await self._list_local())
+            tables = (local, remote) if is_remote_interim else (remote, local)
+            default_n = identity.buckets.default_copies
+            plan = plan_table_merge(Merge(*tables, merge.terms), self._now_ms(), default_n)
+            self._rules = plan.rules
+            store = partial(merge_states, identity.buckets, identity.clock)
+            # A node that is still joining may not have received the table of its cluster yet.
+            if (local.states or identity.node_state.actor) and (remote.states or hello.actor):
+                await store([*plan.entries, *plan.reconciled])
+            states = list(remote.states.values())
+            for start in range(0, len(states), PAGE_BUCKETS_MAX):
+                await store(states[start : start + PAGE_BUCKETS_MAX])
+        if not local.has_merged_with(remote.lineage):
+            self._log_merge(hello.name, local, remote)
+
+    def _log_merge(self, peer: str, local: ClusterTable, remote: ClusterTable) -> None:
+        """Say whose settings and credentials stay, if both stores have some."""
+        names = [n for n, state in local.states.items() if remote.states.get(n, state) != state]
+        if not names:
+            return
+        kept = "this node's store"
+        other = f"the store of {peer}"
+        if any(self._rules.is_interim(local.states[name]) for name in names):
+            kept, other = other, kept
+        reason = _REASONS[self._rules.facts.terms].format(other=other)
+        text = f"Two stores merge, because {reason}. The credentials of {kept} stay."
+        buckets = [b for b in map(self._identity.buckets.get, names) if not b.is_system_entry]
+        settled = [repr(b.name) for b in buckets if not list_open_differences(b.properties)]
+        if settled:
+            text += f" Its settings now apply to the files of both in {format_names(settled)}."
+        if len(settled) < len(buckets):
+            text += " `dynamo status` reports the buckets whose settings need a choice."
+        log.warn("{text}", text=text)
 
     def handlers(self) -> dict[type[AnyRequest], Callable[..., object]]:
         return {BucketUsageRead: self.usage.handle_read, ForeignBucketList: self._handle_list}
@@ -213,35 +289,6 @@ class ClusterMerger:
     def _can_renumber(self) -> bool:
         """Return False if a member would free a bucket that keeps its id in a new generation."""
         return not self._identity.protocol.has_member_before(RETAINED_BUCKETS)
-
-    async def _merge_table(
-        self,
-        peer: Replica,
-        hello: NodeInfo,
-        remote: ClusterTable,
-        local_ids: frozenset[bytes] | None,
-    ) -> None:
-        identity = self._identity
-        local = ClusterTable(self._lineage, await self._list_local(), local_ids)
-        plan = plan_table_merge(local, remote, self._now_ms(), identity.buckets.default_copies)
-        if plan.rules.stamp != self._rules.stamp or plan.rules.interim_used_ids is not None:
-            self._rules = plan.rules
-        sync = BucketSync(identity.buckets, peer, identity.clock, False)
-        # A node that is still joining may not have received the table of its cluster yet.
-        if (local.states or identity.node_state.actor) and (remote.states or hello.actor):
-            await sync.merge([*plan.entries, *plan.reconciled])
-        states = list(remote.states.values())
-        for start in range(0, len(states), PAGE_BUCKETS_MAX):
-            await sync.merge(states[start : start + PAGE_BUCKETS_MAX])
-        if plan.reconciled:
-            names = [state.name for state in plan.reconciled if not state.is_system_entry]
-            log.warn(
-                "{peer} comes from a cluster that was bootstrapped separately, and the two merge. "
-                "Keys, remotes and webhooks that exist in both keep the settings of the older one. "
-                "`dynamo status` reports buckets whose settings differ. Buckets in both: {names}.",
-                peer=hello.name,
-                names=", ".join(names[:NAMES_LOGGED_MAX]) or "none",
-            )
 
     async def _list_local(self) -> dict[str, Bucket]:
         table = self._identity.buckets

@@ -48,6 +48,11 @@ class DirectoryHistory:
     """
 
     @property
+    def is_merge_unverified(self) -> bool:
+        """True while the owners may lack files that it has brought from another cluster."""
+        return bool(self.merged_at_ms)
+
+    @property
     def was_absent(self) -> bool:
         """True if the members have run without this directory, not with a later state of it."""
         return self.rollback is Rollback.REPLACED or self.was_evicted
@@ -69,7 +74,7 @@ class DirectoryHistory:
 
     def predates_merge(self, record: Record) -> bool:
         """Return True if a record may come from another cluster, so that no owner ever had it."""
-        return bool(self.merged_at_ms) and any(
+        return self.is_merge_unverified and any(
             wall_ms_of(version.stamp) <= self.merged_at_ms + CLOCK_SKEW_MS
             for version in record.versions
         )

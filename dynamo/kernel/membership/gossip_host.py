@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred
 from dynamo.bounds import BoundedMap
 from dynamo.kernel.gossip.seeds import SeedResolver
 from dynamo.kernel.gossip.swim.effects import (
+    ClusterMet,
     GossipStopped,
     MemberChanged,
     OperatorNotice,
@@ -70,6 +71,7 @@ class NodeGossipHost:
         for member in self._swim.remembered.presumed_up:
             view.handshakes.update_member(member.with_liveness(Liveness.ALIVE), appeared=True)
         view.gossip.join(self.seeds.addresses, is_complete=not self.seeds.unresolved)
+        view.meetings.start()
         view.readiness.start()
 
     def update_description(self, **changes: Any) -> None:
@@ -148,14 +150,21 @@ class NodeGossipHost:
             if member.has_left:
                 view.peers.forget(member.name)
             return
+        if member.is_running:
+            self.foreign_nodes.pop(member.address, None)
         peer = view.peers.by_name.get(member.name)
         old_liveness = peer.member.liveness if peer is not None else None
         view.handshakes.update_member(member, appeared=effect.event in APPEARED)
+        if member.name == host_of(view.name):
+            view.meetings.follow_primary(member)
         view.layouts.fetch_if_newer(member.name, member.layout)
         view.layouts.check_soon()
         view.notify_ring_watchers()
         if old_liveness is not member.liveness:
             view.notify_watchers(member.name)
+
+    def cluster_met(self, effect: ClusterMet) -> None:
+        self._view.meetings.handle_contact(effect)
 
     def log_notice(self, effect: OperatorNotice) -> None:
         if effect.code == "elsewhere":
@@ -164,6 +173,8 @@ class NodeGossipHost:
             clone_check.addErrback(lambda f: log.failure(log_format, failure=f))
             return
         if effect.code == "other_lineage":
+            if effect.detail in self._view.meetings.by_address:
+                return
             is_known = effect.detail in self.foreign_nodes
             self.foreign_nodes[effect.detail] = (effect.name, self._clock.seconds())
             if is_known:

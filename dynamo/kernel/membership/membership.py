@@ -36,6 +36,7 @@ from dynamo.kernel.membership.layout.progress import DISK_BLOCKER, FOLLOW_S
 from dynamo.kernel.membership.layout.service import LayoutService
 from dynamo.kernel.membership.layout_host import NodeLayoutHost
 from dynamo.kernel.membership.local_health import REFRESH_S, LocalHealth
+from dynamo.kernel.membership.meetings import StoreMeetings
 from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.membership.peer_table import PeerState, PeerTable, member_status
 from dynamo.kernel.membership.readiness import ReadinessTracker
@@ -48,7 +49,13 @@ from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.kernel.wire.protocol import BUCKET_RANGES, REMINDERS, UNKNOWN
+from dynamo.kernel.wire.protocol import (
+    BUCKET_RANGES,
+    JUDGED_MEETINGS,
+    REMINDERS,
+    UNKNOWN,
+    decode_version,
+)
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.outcomes import gather_outcomes
 from dynamo.runtime.pause_detector import PauseDetector
@@ -133,6 +140,7 @@ class Membership:
             local_info, peers, protocol, self._buckets, clock, timeout, self
         )
         self.merger = ClusterMerger(identity, peers, rng)
+        self.meetings = StoreMeetings(self)
         self.relocation = RelocationGuard(identity, self.gossip_host.seeds, self, self.gossip_host)
         self.local_health = LocalHealth(local_info.name, peers, self.handshakes, clock, timeout)
         ring_member = RingMember(local_info.name, local_info.zone, local_info.weight)
@@ -145,7 +153,13 @@ class Membership:
             ring_member, empty_ring, identity, rng, self, self.layout_host, in_thread
         )
         self.readiness: ReadinessTracker = ReadinessTracker(
-            identity, self.gossip, self.layouts, self.local_health, self.admission, rng
+            identity,
+            self.gossip,
+            self.layouts,
+            self.local_health,
+            self.admission,
+            self.meetings,
+            rng,
         )
 
     def _after_pause(self, is_long: bool) -> None:
@@ -178,6 +192,7 @@ class Membership:
         self._stopped = True
         self.gossip_host.stop()
         self.relocation.stop()
+        self.meetings.stop()
         self.readiness.stop()
         self.handshakes.stop()
         self.gossip.stop()
@@ -392,6 +407,7 @@ class Membership:
             flooded=self.gossip.is_flooded,
             testimony=self.admission.testimonies.get(requester, NO_TESTIMONY),
             outdated=self.readiness.outdated_reason(),
+            refused=self.meetings.list_refused(),
         )
 
     def handle_exchange(self, body: bytes) -> bytes:
@@ -404,12 +420,23 @@ class Membership:
             raise
         self.gossip.receive_state(remote, None)
         sender = remote.sender
+        if (
+            remote.is_to_seed
+            and sender is not None
+            and decode_version(sender.meta) < JUDGED_MEETINGS
+            and not self._swim.lineages.is_admitted(sender.lineage)
+        ):
+            raise BadDatagram("unjudged")  # That release would take the response for an admission.
         return encode_state(self.gossip.state(None if sender is None else sender.address))
 
     # The methods of `Dialer` and `HandshakeListener`.
 
     def dial(self, name: str, address: str) -> Peer:
         return RemoteReplica(self._client, self, name, address)
+
+    def dial_anonymously(self, address: str) -> Peer:
+        """Return a client for a node of a cluster that this one has not admitted."""
+        return RemoteReplica(self._client, self, "", address, is_anonymous=True)
 
     def admit(self, hello: NodeInfo) -> bool:
         has_seen_later_state = self.readiness.rollback.has_seen_later_state(hello)

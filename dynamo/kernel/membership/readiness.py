@@ -5,12 +5,14 @@
 - It has caught up with any metadata change that it knows it missed
   (`dynamo.kernel.membership.local_health`).
 - Its data directory is not outdated (`dynamo.kernel.membership.admission`).
+- It was not started to join a store that collides (`dynamo.kernel.membership.meetings`).
 """
 
 from __future__ import annotations
 
 import math
 from random import Random
+from typing import Protocol
 
 from twisted.internet.defer import Deferred
 
@@ -37,6 +39,15 @@ UNDATED_MS = 2**63 - 1
 log = make_logger()
 
 
+class MeetingStatus(Protocol):
+    """The contacts with other stores. `StoreMeetings` implements and documents it."""
+
+    hold_reason: str
+
+    @property
+    def is_undecided(self) -> bool: ...
+
+
 class ReadinessTracker:
     """Drives a process through startup and decides whether it may serve requests."""
 
@@ -51,6 +62,7 @@ class ReadinessTracker:
 
     _has_started = _stopped = _is_alone = _has_checked_deletes = False
     _is_service_dated = False
+    _has_recorded_seeds = False
 
     def __init__(
         self,
@@ -59,6 +71,7 @@ class ReadinessTracker:
         layouts: LayoutService,
         local_health: LocalHealth,
         admission: PeerAdmission,
+        meetings: MeetingStatus,
         rng: Random,
     ) -> None:
         self._identity = identity
@@ -69,6 +82,7 @@ class ReadinessTracker:
         self._peers = local_health.peers
         self._name = local_health.name
         self._admission = admission
+        self._meetings = meetings
         self._initial_history = read_history(identity, is_reset=False, was_evicted=False)
         self._was_unnumbered = (
             identity.node_state.has_unnumbered_purges
@@ -99,7 +113,8 @@ class ReadinessTracker:
             self._layouts.layout
         ):
             return False
-        is_ready = self._has_started and not self.stop_reason and self._layouts.is_current
+        is_held = self.stop_reason or self._meetings.hold_reason
+        is_ready = self._has_started and not is_held and self._layouts.is_current
         return is_ready and self._layouts.layout.version > 0 and not self._admission.is_outdated
 
     @property
@@ -128,14 +143,16 @@ class ReadinessTracker:
 
     def not_joined_reason(self) -> str:
         """Return a human-readable reason why this node is not ready, or ""."""
-        if self.stop_reason:
-            return self.stop_reason
+        if reason := self.stop_reason or self._meetings.hold_reason:
+            return reason
         if self.joined:
             return ""
         if reason := self.outdated_reason() or self._local_health.stale_reason(
             self._layouts.layout
         ):
             return reason
+        if self._meetings.is_undecided:
+            return "A seed belongs to another store. This node checks whether the two may merge."
         if self.name_conflict and not self._swim.joined:
             return self.name_conflict
         if not (is_first(self._name) or self._swim.joined or self._layouts.layout.version):
@@ -187,7 +204,7 @@ class ReadinessTracker:
             is_ready = had_started or (
                 has_cluster
                 and self._peers.all_running(lambda peer: peer.handshake_attempted)
-                and not self._peers.incompatibility_reason()
+                and not (self._peers.incompatibility_reason() or self._meetings.is_undecided)
             )
             all_responded = not self._is_alone and self._peers.all_running(
                 lambda peer: not peer.is_silent
@@ -206,6 +223,7 @@ class ReadinessTracker:
             if is_ready:
                 self._has_started = True
                 self._record_service()
+                self._record_seeds()
                 if not had_started or not self._layouts.layout.version:
                     self._layouts.check_soon()
         elif self._swim.joined and not self.stop_reason and self._peers.can_allocate_actor():
@@ -234,6 +252,14 @@ class ReadinessTracker:
             now_ms = round(self._identity.wall_clock() * 1000)
             saving = store.record_service(now_ms if self._is_service_dated else UNDATED_MS)
             saving.addErrback(lambda f: log.debug("The start was not stored: {f}", f=f.value))
+
+    def _record_seeds(self) -> None:
+        """Record that the seeds are those of this cluster, if it has other hosts."""
+        if not (self._has_recorded_seeds or self._meetings.hold_reason):
+            self._has_recorded_seeds = True
+            other_hosts = set(self._layouts.layout.hosts) - {host_of(self._name)}
+            is_proven = self._identity.seed_history.is_proven or bool(other_hosts)
+            self._identity.update_seed_history(is_proven=is_proven)
 
     def _has_met_all_members(self) -> bool:
         """Return False while a member, an evicted one or the volume of an empty one may turn up."""

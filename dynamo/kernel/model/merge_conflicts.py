@@ -1,7 +1,8 @@
 """Combines the settings of a bucket that two clusters have, and records their differences.
 
-Age cannot tell a trial node from the cluster that it joins. So the older cluster's settings stay as
-a whole only if the younger cluster's bucket is known to be empty.
+*Older* stands for the established cluster, and *younger* for the interim one. The older settings
+stay as a whole if an operator has chosen them, if nobody has configured the bucket of a stand-in,
+or if the younger bucket is known to be empty. Otherwise each that differs gets a safe value.
 """
 
 from __future__ import annotations
@@ -20,9 +21,12 @@ from dynamo.kernel.model.merged_settings import (
     HARMLESS,
     PROPERTY_DEFAULTS,
     Settings,
+    Terms,
     Value,
     choose_safe_value,
+    is_configured,
     list_differing,
+    list_lasting_settings,
     read_settings,
     stamp_of_setting,
     write_settings,
@@ -75,6 +79,13 @@ class MergeFacts:
     default_n: int
     by_creation: Mapping[tuple[str, int], BucketFacts] = attrs.Factory(dict)
     """The keys are `Bucket.name` and `Bucket.made`."""
+
+    terms: Terms = Terms.UNION
+
+    def is_overruled(self, younger: Bucket) -> bool:
+        """Return True if the terms give this bucket the older settings, whatever its files."""
+        is_plain = not (is_configured(younger) or self.of(younger).grants)
+        return self.terms is Terms.CONSENT or (self.terms is not Terms.UNION and is_plain)
 
     def of(self, bucket: Bucket) -> BucketFacts:
         return self.by_creation.get((bucket.name, bucket.made), BucketFacts())
@@ -141,6 +152,10 @@ def combine_buckets(older: Bucket, younger: Bucket, stamp: int, facts: MergeFact
     earlier = [*list_open_differences(younger.properties), *list_open_differences(older.properties)]
     if names <= HARMLESS and first.facts.grants == second.facts.grants and not earlier:
         return older
+    if facts.is_overruled(younger):
+        values = list_lasting_settings(first.settings, second.settings)
+        differences = list_open_differences(older.properties)
+        return _write_conflict(older, first, second, values, differences, stamp + 1)
     return _combine_sides(older, first, second, earlier, stamp, facts.default_n)
 
 
@@ -243,6 +258,18 @@ def _combine_sides(
         differences += _compare_sides(older, younger, current)
     # Several members merge at once. The one that knows least is the most careful, and wins.
     stamp = after + (1 if keeps_older else 2 if older.facts.is_empty else 3)
+    return _write_conflict(state, older, younger, values, differences, stamp)
+
+
+def _write_conflict(
+    state: Bucket,
+    older: _Side,
+    younger: _Side,
+    values: dict[str, Value],
+    differences: list[SettingDifference],
+    stamp: int,
+) -> Bucket:
+    """Store the merged settings. Even without differences, late members need the comparison."""
     conflict = MergeConflict(
         stamp,
         (older.created_ms, younger.created_ms),

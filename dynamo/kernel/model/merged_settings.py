@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
+from enum import Enum
 from functools import partial
 from typing import Any
 
@@ -16,7 +17,7 @@ from msgspec.structs import asdict, replace
 
 from dynamo.kernel.model.bucket import CLOSING, DELETION, Bucket, BucketProperties
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
-from dynamo.kernel.model.formats.versions import LOCK, VERSIONING
+from dynamo.kernel.model.formats.versions import LOCK, LOCK_WITHOUT_DEFAULT, VERSIONING
 
 Value = str | int | None
 """The value of a setting. None stands for its default."""
@@ -34,11 +35,38 @@ HARMLESS = frozenset(("tags", "transition size"))
 
 _BOOKKEEPING = (CLOSING, DELETION, IMPORTS, CONFLICT, "listened", "restored", "restoring")
 
+LEAST_VALUES = {VERSIONING: "Suspended", LOCK: LOCK_WITHOUT_DEFAULT, "code": "off"}
+"""What replaces the settings that cannot be removed, because stored files depend on them."""
+
+_OF_CREATION = frozenset(("conflicts", "quorum", "owner"))
+"""The settings that depend only on the API and the key with which a bucket was created."""
+
 PROPERTY_DEFAULTS = {
     name: default
     for name, default in asdict(BucketProperties()).items()
     if name not in ("entry", "documents")
 }
+
+
+class Terms(Enum):
+    """Why two clusters merge. A value is stored in the record of the merge, and has 8 bytes."""
+
+    UNION = b""
+    """They have nothing in common, or an earlier release has merged them."""
+
+    REPLACEMENT = b"replaces"
+    """The interim cluster has formed in place of the established one."""
+
+    BLANK = b"is blank"
+    """The interim cluster has only automatic state, which may stem from another configuration."""
+
+    CONSENT = b"consents"
+    """An operator has chosen the established cluster's settings and credentials."""
+
+
+def is_configured(bucket: Bucket) -> bool:
+    """Return True if a bucket has a setting that a plain creation does not give it."""
+    return not read_settings(bucket.properties).keys() <= _OF_CREATION
 
 
 def read_settings(properties: BucketProperties) -> dict[str, Value]:
@@ -85,6 +113,14 @@ def choose_safe_value(name: str, older: Value, younger: Value, default_n: int) -
     return _RULES[name](older, younger) if name in _RULES else None
 
 
+def list_lasting_settings(kept: Settings, replaced: Settings) -> dict[str, Value]:
+    """Return the changes to `kept` that the files of a bucket with other settings need."""
+    values: dict[str, Value] = {
+        name: LEAST_VALUES[name] for name in (LEAST_VALUES.keys() & replaced) - kept.keys()
+    }
+    return values | {VERSIONING: "Enabled"} if LOCK in values else values
+
+
 def _keep_older(older: Value, younger: Value) -> Value:
     return older
 
@@ -101,15 +137,9 @@ def _keep_stricter_quorum(older: Value, younger: Value) -> Value:
     return max(older, younger, key=("sloppy", None, "strict").index)
 
 
-def _keep_longer_lock(older: str | None, younger: str | None) -> Value:
-    return max(filter(None, (older, younger)), key=_rank_lock)
-
-
-def _rank_lock(text: str) -> tuple[bool, int]:
-    match text.split():
-        case [mode, unit, count]:
-            return mode == "COMPLIANCE", int(count) * (365 if unit == "Years" else 1)
-    return False, 0
+def _keep_lock_enabled(older: Value, younger: Value) -> Value:
+    """Keep existing locks. The younger default retention would lock the older cluster's files."""
+    return older or LOCK_WITHOUT_DEFAULT
 
 
 def _join_blocks(older: str | None, younger: str | None) -> Value:
@@ -151,7 +181,7 @@ _RULES: Mapping[str, Callable[[Any, Any], Value]] = {
     **dict.fromkeys((ENCRYPTION, "blocked encryption", "mfa delete", "code"), _keep_either),
     "quorum": _keep_stricter_quorum,
     VERSIONING: partial(_prefer, "Enabled"),
-    LOCK: _keep_longer_lock,
+    LOCK: _keep_lock_enabled,
     "ownership": partial(_prefer, "BucketOwnerEnforced"),
     "public-access": _join_blocks,
     "policy": _intersect_policies,

@@ -16,6 +16,7 @@ from dynamo.kernel.model.formats.entries import ACCESS_KEY_PREFIX, PERMISSION_PR
 from dynamo.kernel.model.merge_conflicts import NO_FACTS, MergeFacts, combine_buckets
 from dynamo.kernel.model.merged_settings import (
     IMPORTS,
+    Terms,
     choose_safe_value,
     read_settings,
     write_settings,
@@ -57,7 +58,7 @@ def reconcile(
     """
     stamp = max(after, established.last_ballot, interim.last_ballot) + 1
     if established.is_system_entry:
-        state = _reconcile_entries(established, interim, stamp)
+        state = _reconcile_entries(established, interim, stamp, facts.terms)
     else:
         state = _combine_settings(established, interim, stamp, facts)
         if not (established.exists and interim.exists and _have_same_storage(state, interim)):
@@ -67,10 +68,11 @@ def reconcile(
     return replace(state, made=stamp).merge(established).merge(interim)
 
 
-def _reconcile_entries(established: Bucket, interim: Bucket, stamp: int) -> Bucket:
+def _reconcile_entries(established: Bucket, interim: Bucket, stamp: int, terms: Terms) -> Bucket:
     generation = max(established.generation, interim.generation)
     if established.exists and interim.deleted:
-        if established.name.startswith((ACCESS_KEY_PREFIX, PERMISSION_PREFIX)):
+        is_revocation = established.name.startswith((ACCESS_KEY_PREFIX, PERMISSION_PREFIX))
+        if is_revocation and terms is not Terms.CONSENT:
             return replace(established.delete(stamp), generation=generation)
         generation = max(generation, interim.generation + 1)
     return replace(established, generation=generation)

@@ -1,13 +1,14 @@
 """Plans the merge of the bucket tables of two separately bootstrapped clusters.
 
-The table with the oldest state is *established*, and the other is *interim*. The first two members
-that meet store which states were interim, because members that come later find the tables mixed.
+`dynamo.kernel.model.store_meeting` decides which table is *established*, and which is *interim*.
+The first member that merges them stores a record of the terms and of the interim states, because
+members that come later find the tables mixed.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from hashlib import blake2b
 from typing import NamedTuple
 
@@ -17,7 +18,9 @@ from msgspec.structs import replace
 
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import (
+    ACCESS_KEY_PREFIX,
     ADMIN,
+    FIRST_KEY_ENTRY,
     FORMER_ADMIN,
     bucket_id_of_permission,
     holder_of_permission,
@@ -31,7 +34,9 @@ from dynamo.kernel.model.merge_conflicts import (
     admit_late_state,
     has_absorbed,
 )
+from dynamo.kernel.model.merged_settings import Terms
 from dynamo.kernel.model.reconciliation import import_cutoff_ms, reconcile
+from dynamo.kernel.model.store_contents import has_policy
 
 MERGE_PREFIX = ADMIN + "/merge/"
 """Name prefix of the entries that record merges, followed by both lineages."""
@@ -52,6 +57,38 @@ class ClusterTable(NamedTuple):
     def has_merged_with(self, lineage: int) -> bool:
         return any(_find_records(self, lineage))
 
+    @property
+    def seniority(self) -> tuple[float, int]:
+        """The sort key that puts the table with the oldest timestamp first."""
+        # `created_ms` does not count, because the restore of a backup backdates it.
+        stamps = (
+            stamp
+            for state in self.states.values()
+            for stamp in (state.made, state.since, state.stamp)
+            if stamp
+        )
+        return min(stamps, default=float("inf")), self.lineage
+
+
+class Merge(NamedTuple):
+    """The decision that two tables merge."""
+
+    established: ClusterTable
+    interim: ClusterTable
+    terms: Terms = Terms.UNION
+
+
+def have_merged(first: ClusterTable, second: ClusterTable) -> bool:
+    """Return True if other members have begun the merge. Releases before 0.8.0 left no record."""
+    return (
+        first.has_merged_with(second.lineage)
+        or second.has_merged_with(first.lineage)
+        or any(
+            _fingerprint(first.states[name]) == _fingerprint(second.states[name])
+            for name in first.states.keys() & second.states.keys()
+        )
+    )
+
 
 @attrs.frozen
 class MergeRules:
@@ -62,8 +99,6 @@ class MergeRules:
 
     interim_fingerprints: frozenset[bytes] = frozenset()
     facts: MergeFacts = attrs.field(default=NO_FACTS, eq=False)
-    interim_used_ids: frozenset[bytes] | None = None
-    """`ClusterTable.used_ids` of the interim cluster, for creations that were in flight."""
 
     def is_interim(self, state: Bucket) -> bool:
         return _fingerprint(state) in self.interim_fingerprints
@@ -77,25 +112,28 @@ class MergeRules:
         return result
 
     def _reconcile(self, established: Bucket, interim: Bucket, now_ms: int) -> Bucket:
-        facts = self.facts
-        creation = (interim.name, interim.made)
-        if self.interim_used_ids is not None and creation not in facts.by_creation:
-            is_empty = interim.bucket_id not in self.interim_used_ids
-            facts = MergeFacts(facts.default_n, {creation: BucketFacts(is_empty)})
-        return reconcile(established, interim, after=self.stamp, now_ms=now_ms, facts=facts)
+        return reconcile(established, interim, after=self.stamp, now_ms=now_ms, facts=self.facts)
+
+    def _join_recorded(self, first: Bucket, second: Bucket, now_ms: int) -> Bucket | None:
+        """Return None unless the record of the merge lists exactly one of the states."""
+        if self.is_interim(first) == self.is_interim(second):
+            return None
+        state, interim = (second, first) if self.is_interim(first) else (first, second)
+        merged_state = first.merge(second)
+        if state.made > self.stamp and merged_state.made == state.made:
+            return merged_state  # It was reconciled, or has been recreated since.
+        return self._reconcile(state, interim, now_ms)
 
     def _join(self, first: Bucket, second: Bucket, now_ms: int) -> Bucket:
+        if result := self._join_recorded(first, second, now_ms):
+            return result
         merged_state = first.merge(second)
-        for state, rival in ((first, second), (second, first)):
-            if self.is_interim(rival) and not self.is_interim(state):
-                if state.made > self.stamp and merged_state.made == state.made:
-                    return merged_state  # It was reconciled, or has been recreated since.
-                return self._reconcile(state, rival, now_ms)
         older, newer = sorted((first, second), key=lambda state: state.made)
         if older.made <= self.stamp < newer.made and older.generation <= newer.generation:
             # `newer` may derive from a member that lagged behind the one that has `older`.
             if older.since > newer.since:
-                return self._reconcile(older, newer, now_ms)
+                facts = attrs.evolve(self.facts, terms=Terms.UNION)  # Either side may have lagged.
+                return reconcile(older, newer, after=self.stamp, now_ms=now_ms, facts=facts)
             if (older.created_ms, older.since) == (newer.created_ms, newer.since):
                 return merged_state.merge(_rebase_changes(older, newer))
         return merged_state.merge(self.guard(first, second, now_ms))
@@ -113,7 +151,9 @@ class MergeRules:
             and (rival.made > state.made or state.merge(rival).created_ms == rival.created_ms)
         )
         if is_duplicate and not has_absorbed(rival, state):
-            return self._reconcile(state, rival, now_ms)
+            return self._join_recorded(state, rival, now_ms) or self._reconcile(
+                state, rival, now_ms
+            )
         return incoming
 
 
@@ -126,30 +166,22 @@ class TableMergePlan(NamedTuple):
     """The new system entries, which must be committed with them."""
 
 
-def plan_table_merge(
-    local: ClusterTable, remote: ClusterTable, now_ms: int, default_n: int = NO_FACTS.default_n
-) -> TableMergePlan:
-    """Return the updates after which the tables can merge state by state.
-
-    The order of the tables does not matter.
-    """
-    established, interim = sorted((local, remote), key=_seniority)
-    names = sorted(local.states.keys() & remote.states.keys())
-    pairs = [(local.states[name], remote.states[name]) for name in names]
-    records = [*_find_records(local, remote.lineage), *_find_records(remote, local.lineage)]
-    states = (*local.states.values(), *remote.states.values())
+def plan_table_merge(merge: Merge, now_ms: int, default_n: int) -> TableMergePlan:
+    """Return the updates after which the tables can merge state by state."""
+    established, interim, terms = merge
+    names = sorted(established.states.keys() & interim.states.keys())
+    pairs = [(established.states[name], interim.states[name]) for name in names]
+    states = (*established.states.values(), *interim.states.values())
     stamp = max((state.last_ballot for state in states), default=0)
-    is_first_contact = False
-    if records:
-        rules = _decode_rules(max(records, key=lambda record: (record.stamp, record.name)))
-    elif any(_fingerprint(first) == _fingerprint(second) for first, second in pairs):
-        rules = MergeRules(stamp)  # An earlier release has merged these clusters.
-    else:
-        rules = MergeRules(stamp, frozenset(map(_fingerprint, interim.states.values())))
-        is_first_contact = True
-    facts = MergeFacts(default_n, _collect_facts(established) | _collect_facts(interim))
-    used_ids = None if interim.has_merged_with(established.lineage) else interim.used_ids
-    rules = attrs.evolve(rules, facts=facts, interim_used_ids=used_ids)
+    is_first_contact = not have_merged(established, interim)
+    fingerprints = frozenset(map(_fingerprint, interim.states.values() if is_first_contact else ()))
+    if records := [
+        *_find_records(established, interim.lineage),
+        *_find_records(interim, established.lineage),
+    ]:
+        stamp, terms, fingerprints = _decode_records(records)
+    facts = MergeFacts(default_n, _collect_facts(established) | _collect_facts(interim), terms)
+    rules = MergeRules(stamp, fingerprints, facts)
     reconciled = [
         state
         for first, second in pairs
@@ -159,9 +191,10 @@ def plan_table_merge(
     if not is_first_contact:
         return TableMergePlan(rules, reconciled, [])
     entries = [
-        _make_record(established, interim, stamp),
-        *_retire_admin_token(established, interim, stamp + 1),
-        *_adjust_permissions(established, interim, reconciled, stamp + 1, facts),
+        *_make_records(merge, stamp),
+        *_retire_admin_token(merge, stamp + 1),
+        *_adjust_permissions(merge, reconciled, stamp + 1, facts),
+        *_revoke_wide_credentials(merge, stamp + 1),
     ]
     return TableMergePlan(rules, reconciled, entries)
 
@@ -216,17 +249,6 @@ def _collect_facts(table: ClusterTable) -> dict[tuple[str, int], BucketFacts]:
     }
 
 
-def _seniority(table: ClusterTable) -> tuple[float, int]:
-    # `created_ms` does not count, because the restore of a backup backdates it.
-    stamps = (
-        stamp
-        for state in table.states.values()
-        for stamp in (state.made, state.since, state.stamp)
-        if stamp
-    )
-    return min(stamps, default=float("inf")), table.lineage
-
-
 def _fingerprint(state: Bucket) -> bytes:
     """Return a hash that identifies a creation, also after changes and the deletion."""
     creation = msgspec.msgpack.encode((state.name, state.generation, state.made))
@@ -244,10 +266,19 @@ def _make_entry(name: str, stamp: int, content: bytes = b"") -> Bucket:
     return Bucket(name).create(stamp, wall_ms_of(stamp), BucketProperties(entry=content))
 
 
-def _make_record(established: ClusterTable, interim: ClusterTable, stamp: int) -> Bucket:
+def _make_records(merge: Merge, stamp: int) -> Iterator[Bucket]:
+    """List the interim states, those of shared names first. Only these get further pages."""
+    established, interim, terms = merge
     names = sorted(interim.states, key=lambda name: (name not in established.states, name))
-    content = b"".join(_fingerprint(interim.states[name]) for name in names[:FINGERPRINTS_MAX])
-    return _make_entry(f"{MERGE_PREFIX}{established.lineage}/{interim.lineage}", stamp, content)
+    shared_count = len(interim.states.keys() & established.states.keys())
+    record_name = f"{MERGE_PREFIX}{established.lineage}/{interim.lineage}"
+    for start in range(0, max(shared_count, 1), FINGERPRINTS_MAX):
+        page = names[start : start + FINGERPRINTS_MAX]
+        content = terms.value + b"".join(_fingerprint(interim.states[name]) for name in page)
+        if start:  # Earlier releases read only the newest record.
+            yield _make_entry(f"{record_name}/+{start}", stamp - 1, content)
+        else:
+            yield _make_entry(record_name, stamp, content)
 
 
 def _find_records(table: ClusterTable, lineage: int) -> Iterator[Bucket]:
@@ -256,26 +287,48 @@ def _find_records(table: ClusterTable, lineage: int) -> Iterator[Bucket]:
             yield state
 
 
-def _decode_rules(record: Bucket) -> MergeRules:
-    content = record.properties.entry
+def _decode_records(records: Sequence[Bucket]) -> tuple[int, Terms, frozenset[bytes]]:
+    """Return the timestamp, the terms and the interim states of the newest merge."""
+    newest = max(records, key=lambda record: (record.stamp, record.name))
+    pages = (record for record in records if record.name.startswith(newest.name + "/"))
+    content = b"".join(record.properties.entry for record in (newest, *pages))
     starts = range(0, len(content), FINGERPRINT_BYTES)
     fingerprints = frozenset(content[start : start + FINGERPRINT_BYTES] for start in starts)
-    return MergeRules(record.stamp, fingerprints)
+    terms = next((terms for terms in Terms if terms.value in fingerprints), Terms.UNION)
+    return newest.stamp, terms, fingerprints - {terms.value}
 
 
-def _retire_admin_token(
-    established: ClusterTable, interim: ClusterTable, stamp: int
-) -> Iterator[Bucket]:
+def _distrusts_interim(merge: Merge) -> bool:
+    """Return True if no credential that only the interim cluster has may reach all buckets."""
+    return merge.terms in (Terms.BLANK, Terms.CONSENT) and any(
+        name == ADMIN or name.startswith(ACCESS_KEY_PREFIX) for name in merge.established.states
+    )
+
+
+def _retire_admin_token(merge: Merge, stamp: int) -> Iterator[Bucket]:
     """Retire the interim token, or the node that has it in a file would install it again."""
-    if ADMIN in established.states and ADMIN in interim.states:
-        digest = interim.states[ADMIN].properties.entry
-        if digest != established.states[ADMIN].properties.entry:
-            yield _make_entry(FORMER_ADMIN + digest.hex(), stamp)
+    token = merge.interim.states.get(ADMIN)
+    established_token = merge.established.states.get(ADMIN)
+    if token is None or not (established_token or _distrusts_interim(merge)):
+        return
+    if established_token is None:
+        yield replace(token, properties=BucketProperties()).delete(stamp)
+    if established_token is None or established_token.properties.entry != token.properties.entry:
+        yield _make_entry(FORMER_ADMIN + token.properties.entry.hex(), stamp)
+
+
+def _revoke_wide_credentials(merge: Merge, stamp: int) -> Iterator[Bucket]:
+    for name, state in merge.interim.states.items() if _distrusts_interim(merge) else ():
+        if name in merge.established.states:
+            continue
+        if name == FIRST_KEY_ENTRY:
+            yield state.change(stamp, BucketProperties())
+        elif has_policy(state):
+            yield state.delete(stamp)
 
 
 def _adjust_permissions(
-    established: ClusterTable,
-    interim: ClusterTable,
+    merge: Merge,
     reconciled: Iterable[Bucket],
     stamp: int,
     facts: MergeFacts,
@@ -284,6 +337,8 @@ def _adjust_permissions(
 
     Those of an interim bucket that gets a new id follow it.
     """
+    established, interim, terms = merge
+    distrusts_interim = _distrusts_interim(merge)
     established_ids: set[bytes] = set()
     new_ids = {}
     for state in reconciled:
@@ -291,9 +346,8 @@ def _adjust_permissions(
             older = established.states[state.name]
             younger = interim.states[state.name]
             established_ids |= older.stored_buckets().keys()
-            if younger.exists and (
-                older.deleted or facts.of(older).admits_grants_of(facts.of(younger))
-            ):
+            admits_grants = facts.of(older).admits_grants_of(facts.of(younger))
+            if younger.exists and (older.deleted or (admits_grants and terms is not Terms.CONSENT)):
                 established_ids.discard(state.bucket_id)
                 if younger.bucket_id != state.bucket_id:
                     new_ids[younger.bucket_id] = state.bucket_id
@@ -303,6 +357,8 @@ def _adjust_permissions(
             continue
         if bucket_id in new_ids:
             yield _make_entry(name.replace(bucket_id.hex(), new_ids[bucket_id].hex(), 1), stamp)
-        widens_key = not bucket_id and holder_of_permission(name) in established.states
+        widens_key = not bucket_id and (
+            distrusts_interim or holder_of_permission(name) in established.states
+        )
         if name not in established.states and (widens_key or bucket_id in established_ids):
             yield permission.delete(stamp)

@@ -65,13 +65,23 @@ class _Refusal(msgspec.Struct):
 
 
 class RemoteReplica:
-    """The client for peer `name` at "host:port". It connects on first use."""
+    """The client for peer `name` at "host:port". It connects on first use.
+
+    With `is_anonymous`, requests have no sender header, and that of a reply is ignored.
+    """
 
     def __init__(
-        self, client: PeerClient, local_member: LocalMember, name: str, address: str
+        self,
+        client: PeerClient,
+        local_member: LocalMember,
+        name: str,
+        address: str,
+        *,
+        is_anonymous: bool = False,
     ) -> None:
         self._client = client
         self._local_member = local_member
+        self._is_anonymous = is_anonymous
         self.name = name
         self.address = address
         self._link = PeerLink(client, local_member, name, address)
@@ -167,7 +177,7 @@ class RemoteReplica:
         """
         if self._protocol.is_refused(self.name):
             raise PeerUnreachable(self.name, "runs a release that is too old", sent=False)
-        body = encode_batch(ops, self._local_member.origin())
+        body = encode_batch(ops, None if self._is_anonymous else self._local_member.origin())
         send = self._request_with_retry if ops[0].is_idempotent else self._link.request
         code, data = await send("POST", "/peer/ops", body, cost=cost)
         if code in REJECTION_STATUSES and len(ops) > 1:
@@ -180,7 +190,7 @@ class RemoteReplica:
         if code != 200:
             raise PeerProtocolError(self.name, f"returned HTTP {code} for a batch")
         origin, replies = self._client.messages.replies.decode(data)
-        if origin is not None:
+        if origin is not None and not self._is_anonymous:
             self._local_member.record_origin(origin)
         return replies
 

@@ -181,36 +181,46 @@ class BucketSync:
         return blake2b(f"{self._peer.name}/{prefix}".encode(), digest_size=8).digest()
 
     async def merge(self, states: Sequence[Bucket]) -> None:
-        """Let states take effect together, in memory if the disk fails."""
-        updates = self._select_updates(states)
-        unstored_states = self._table.uncommitted
-        if any(unstored_states.get(state.name) != state for state in updates):
-            self._on_update()
-        if len(updates) <= BULK_STATES:
-            await self._store(updates, STORE_TIMEOUT_S)
-            return
-        is_contended = self._table.bulk_merges.locked
-        async with self._table.bulk_merges:
-            updates = self._select_updates(updates) if is_contended else updates
-            await self._store(updates, BULK_STORE_TIMEOUT_S)
+        await merge_states(self._table, self._clock, states, self._on_update)
 
-    def _select_updates(self, states: Sequence[Bucket]) -> list[Bucket]:
-        pairs = ((state, self._table.get_committed(state.name)) for state in states)
-        return [
-            state
-            for state, local_state in pairs
-            if state != local_state
-            and (
-                state.generation > local_state.generation or local_state.merge(state) != local_state
-            )
-        ]
 
-    async def _store(self, updates: Sequence[Bucket], timeout_s: float) -> None:
-        try:
-            if updates:
-                await self._table.merge(updates).addTimeout(timeout_s, self._clock)
-        except (StorageFault, Overloaded, TimeoutError):
-            self._table.apply_uncommitted(updates)
+async def merge_states(
+    table: BucketTable,
+    clock: IReactorTime,
+    states: Sequence[Bucket],
+    on_update: Callable[[], object] = lambda: None,
+) -> None:
+    """Let states take effect together, in memory if the disk fails."""
+    updates = _select_updates(table, states)
+    if any(table.uncommitted.get(state.name) != state for state in updates):
+        on_update()
+    if len(updates) <= BULK_STATES:
+        await _store(table, clock, updates, STORE_TIMEOUT_S)
+        return
+    is_contended = table.bulk_merges.locked
+    async with table.bulk_merges:
+        updates = _select_updates(table, updates) if is_contended else updates
+        await _store(table, clock, updates, BULK_STORE_TIMEOUT_S)
+
+
+def _select_updates(table: BucketTable, states: Sequence[Bucket]) -> list[Bucket]:
+    pairs = ((state, table.get_committed(state.name)) for state in states)
+    return [
+        state
+        for state, local_state in pairs
+        if state != local_state
+        and (state.generation > local_state.generation or local_state.merge(state) != local_state)
+    ]
+
+
+async def _store(
+    table: BucketTable, clock: IReactorTime, updates: Sequence[Bucket], timeout_s: float
+) -> None:
+    try:
+        if updates:
+            await table.merge(updates).addTimeout(timeout_s, clock)
+    except (StorageFault, Overloaded, TimeoutError):
+        table.apply_uncommitted(updates)
 
 
 def _is_child(prefix: str, child: str) -> bool:

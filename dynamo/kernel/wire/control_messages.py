@@ -8,6 +8,7 @@ import msgspec
 
 from dynamo.kernel.model.purge_evidence import JournalCoverage, JournalRound
 from dynamo.kernel.model.record import Record
+from dynamo.kernel.model.store_precedence import Stance
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.layout.paxos import AcceptorState, Ballot
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
@@ -15,6 +16,7 @@ from dynamo.kernel.wire.message import VOTES, PeerReply, PeerRequest, RequestLan
 from dynamo.kernel.wire.peer_messages import BucketsReply
 from dynamo.kernel.wire.protocol import (
     BUCKET_USAGE,
+    JUDGED_MEETINGS,
     PURGE_JOURNALS,
     RECONCILED_MERGES,
     TOMBSTONE_CANDIDATES,
@@ -202,6 +204,21 @@ class BucketUsageRead(PeerRequest[BucketUsageReply], frozen=True, tag=251):
     asks_members: bool = False
 
 
+class StanceReply(PeerReply, frozen=True, tag=252):
+    stance: Stance
+    founded_s: float | None = None
+    """See `Store.founded_s`."""
+
+
+class StanceRead(PeerRequest[StanceReply], frozen=True, tag=252):
+    """Ask a node of another store for its position toward the store with this lineage."""
+
+    lane = RequestLane(1)
+    since = JUDGED_MEETINGS
+
+    lineage: int
+
+
 class JournalReply(PeerReply, frozen=True, tag=240):
     coverage: JournalCoverage
     rounds: list[JournalRound] = msgspec.field(default_factory=list)
@@ -224,6 +241,8 @@ MESSAGES = (
     BucketUsageRead,
     BucketUsageReply,
     ForeignBucketList,
+    StanceRead,
+    StanceReply,
     LayoutRead,
     LayoutPrepare,
     LayoutAccept,

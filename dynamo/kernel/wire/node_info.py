@@ -147,6 +147,9 @@ class NodeInfo(msgspec.Struct, frozen=True):
     is_merge_unverified: bool = False
     """True while the owners may lack files that the node has brought from another cluster."""
 
+    refused: tuple[str, ...] = ()
+    """The addresses of the nodes that it has met, and whose stores collide with its own."""
+
     def has_foreign_files(self, lineage: int) -> bool:
         """Return True if the node may have files that have never reached this cluster's owners."""
         is_foreign = self.standing is not None and self.standing.lineage not in (0, lineage)

@@ -28,6 +28,7 @@ from dynamo.ops.capacity.rules import DAY_S, seconds_until_full
 from dynamo.ops.capacity.store import UsageHistoryStore, usable_bytes
 from dynamo.ops.change_progress import change_progress
 from dynamo.ops.cluster.roster import list_locking_hosts, list_rejecting_hosts, list_unproven_hosts
+from dynamo.ops.problems.collision_problems import list_collision_problems
 from dynamo.ops.problems.rules.cluster_rules import serving_problems
 from dynamo.ops.problems.rules.snapshot import (
     CertificateUse,
@@ -382,6 +383,10 @@ def membership_snapshot(view: Membership, defaults: Defaults) -> HealthSnapshot:
         if view.admission.is_outdated:
             return HealthSnapshot(
                 name=host_name, joined=False, not_joined_reason=reason, directory_fault="outdated"
+            )
+        if collisions := tuple(p for p in list_collision_problems(view) if p.stops):
+            return HealthSnapshot(
+                name=host_name, joined=False, not_joined_reason=reason, collisions=collisions
             )
         has_mismatch = any(peer.problem for peer in view.peers.by_name.values())
         if view.tcp_fallback.refusal:

@@ -8,6 +8,7 @@ import attrs
 
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.membership import Membership
+from dynamo.ops.problems.collision_problems import list_collision_problems
 from dynamo.ops.problems.rules.cluster_rules import data_directory_problem
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 
@@ -28,8 +29,9 @@ class IdentityProblemSource:
                 yield data_directory_problem(
                     "outdated", host_of(name), peer.outdated_reason, stops=False
                 )
-        if view.readiness.history.merged_at_ms:
+        if view.readiness.history.is_merge_unverified:
             yield _merge_problem(host_of(view.name))
+        yield from (problem for problem in list_collision_problems(view) if not problem.stops)
         now = view.identity.clock.seconds()
         for address, (name, contacted_at) in sorted(view.gossip_host.foreign_nodes.items()):
             if now - contacted_at < CONTACT_S:

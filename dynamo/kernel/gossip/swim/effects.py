@@ -56,6 +56,19 @@ class StartPushPull:
 
 
 @attrs.frozen
+class ClusterMet:
+    """A contact with another lineage that may merge. Call `admit_cluster` if it does."""
+
+    node: MemberRecord
+    is_seed: bool
+    """True if this node has contacted that one as a seed."""
+    is_sought: bool
+    """True if that node has contacted this one as a seed."""
+    has_admitted: bool
+    """True if that node has admitted this cluster, or runs a release that would."""
+
+
+@attrs.frozen
 class MemberChanged:
     """A change in this node's view of a member."""
 
@@ -142,6 +155,7 @@ Effect = (
     SendDatagram
     | ProbeByStream
     | StartPushPull
+    | ClusterMet
     | MemberChanged
     | PersistIncarnation
     | PersistMembers

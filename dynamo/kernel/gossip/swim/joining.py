@@ -45,6 +45,10 @@ SEEDS_AT_ONCE = 3
 """Number of seed or member addresses contacted per join attempt."""
 
 
+MERGE_SEEDS_MAX = 16
+"""Number of seeds contacted at once to learn whether they belong to another cluster."""
+
+
 def exchange_interval_scale(member_count: int) -> int:
     """Return the factor by which the exchange interval grows with the cluster.
 
@@ -76,6 +80,8 @@ class Joiner:
     """Last reconnect attempt, by name of a down member or by address of an unresponsive seed."""
     _unknown_sender_at: float = float("-inf")
     """When this node last started a push-pull with an unknown sender, for rate limiting."""
+    _admitted_at: str = ""
+    """The address of the node through which this one has last admitted another cluster."""
     _is_new: bool = False
     """True if this node has started with an empty disk."""
     joined: bool = False
@@ -100,6 +106,8 @@ class Joiner:
         self._bootstrap_if_alone()
         if not self.joined:
             self._attempt_join()
+        if self._table.remembered:  # They would end the search before a new seed was tried.
+            self.contact_merge_seeds()
         # Nodes that start together should not exchange their states in step.
         jitter = local.rng.uniform(0.5, 1)
         local.timers.set(
@@ -117,6 +125,25 @@ class Joiner:
         for address in local.rng.sample(new_seeds, min(SEEDS_AT_ONCE, len(new_seeds))):
             local.effects.append(StartPushPull(address))
         self._bootstrap_if_alone()
+
+    def contact_merge_seeds(self) -> None:
+        """Contact the seeds that may belong to another cluster."""
+        local = self._local
+        exchanges = [StartPushPull(seed) for seed in self._seeds if self.is_merge_seed(seed)]
+        for exchange in exchanges[:MERGE_SEEDS_MAX] if local.me.lineage else ():
+            if exchange not in local.effects:
+                local.effects.append(exchange)
+
+    def admit_cluster(self, lineage: int, address: str) -> None:
+        """Accept the members of a lineage, and exchange members with its node at `address`."""
+        self._lineages.admit(lineage)
+        self._admitted_at = address
+        self._local.effects.append(StartPushPull(address))
+
+    def asks_to_join(self, address: str | None) -> bool:
+        """Return `State.is_to_seed` for the node at an address."""
+        is_empty = not self._local.me.lineage
+        return address == self._admitted_at or (is_empty and self.is_merge_seed(address))
 
     def stop(self) -> None:
         for callback in (self._attempt_join, self._start_exchange, self._reconnect):
@@ -187,12 +214,12 @@ class Joiner:
         return address in self._seeds and address not in self._local.addresses
 
     def _admit_peer(self, remote: State, peer_address: str | None) -> bool:
-        """Return True if the peer belongs to this cluster or may merge with it. Else report it."""
+        """Return True if the peer belongs to this cluster, or to one that merges with it."""
         local = self._local
         sender = remote.sender
         if not self._lineages.admit_state(remote, is_seed=self.is_merge_seed(peer_address)):
-            if sender is not None and sender.lineage:
-                local.effects.append(OperatorNotice("other_lineage", sender.name, sender.address))
+            if sender is not None:
+                self._verifier.drop_if_foreign(sender)
             return False
         self._lineages.is_seeking = False
         if (

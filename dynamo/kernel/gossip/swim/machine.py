@@ -166,9 +166,14 @@ class SwimMachine:
 
     def state(self, address: str | None = None) -> State:
         """Return all member records, for a full state exchange with the node at `address`."""
-        hosts = self.lineages.host_checksums()
-        is_to_seed = self._joiner.is_merge_seed(address)
-        return State(self._local.cluster, self._local.origin, self.members(), hosts, is_to_seed)
+        return State(
+            self._local.cluster,
+            self._local.origin,
+            self.members(),
+            self.lineages.host_checksums(),
+            self._joiner.asks_to_join(address),
+            self._joiner.is_merge_seed(address),
+        )
 
     # Events that callers pass in.
 
@@ -189,6 +194,18 @@ class SwimMachine:
         """Replace the seeds that were given to `join`, and contact some of the new ones."""
         if self._enter_call(now) and not self._local.is_stopping:
             self._joiner.update_seeds(seeds, is_complete)
+        return self._leave_call()
+
+    def contact_merge_seeds(self, now: float) -> list[Effect]:
+        """Contact the seeds that may belong to another cluster."""
+        if self._enter_call(now) and not self._local.is_stopping:
+            self._joiner.contact_merge_seeds()
+        return self._leave_call()
+
+    def admit_cluster(self, now: float, lineage: int, address: str) -> list[Effect]:
+        """Merge with the cluster of a `ClusterMet`, through its node at `address`."""
+        if self._enter_call(now) and not self._local.is_stopping:
+            self._joiner.admit_cluster(lineage, address)
         return self._leave_call()
 
     def receive(self, now: float, sender: str, message: Message) -> list[Effect]:

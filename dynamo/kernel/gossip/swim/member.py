@@ -38,6 +38,9 @@ _INVITED = re.compile(rb"p(\d{1,4});")
 _DISKS = re.compile(rb"d(\d{1,10});")
 """Encoding of `MemberRecord.disks_digest` in `meta`."""
 
+_REFUSED = b"r;"
+"""Encoding of `MemberRecord.is_refused` in `meta`."""
+
 FIXED_BYTES = 90
 """Upper bound on the encoded size of a member record's numeric fields and framing."""
 
@@ -122,6 +125,11 @@ class MemberRecord(msgspec.Struct, frozen=True, array_like=True):
         return int(match[1]) if match else 0
 
     @property
+    def is_refused(self) -> bool:
+        """True while the member does not serve, because it has met a store that may collide."""
+        return _REFUSED in self.meta
+
+    @property
     def is_running(self) -> bool:
         """True if the member is believed to be up. Only such members are probed and counted."""
         return self.liveness <= Liveness.SUSPECT
@@ -172,6 +180,10 @@ def with_invited_count(meta: bytes, count: int) -> bytes:
 def with_disks_digest(meta: bytes, digest: int) -> bytes:
     """Return `meta` with the disk digest replaced."""
     return _DISKS.sub(b"", meta) + (b"d%d;" % digest if digest else b"")
+
+
+def with_refused_flag(meta: bytes, is_refused: bool) -> bytes:
+    return meta.replace(_REFUSED, b"") + (_REFUSED if is_refused else b"")
 
 
 def is_valid_name(name: str) -> bool:

@@ -97,7 +97,10 @@ class State(msgspec.Struct, frozen=True, array_like=True):
     hosts: tuple[int, ...] = ()
     """A checksum of each known host's name and address (`dynamo.kernel.gossip.swim.lineages`)."""
     is_to_seed: bool = False
-    """True if the receiver is a configured seed, which the sender asks to join or merge."""
+    """True if the sender asks to join the receiver, or has admitted its cluster. Releases before
+    0.10.0 then merge unconditionally."""
+    is_seeking: bool = False
+    """True if the receiver is a seed whose address has never belonged to the sender's cluster."""
 
     @property
     def sender(self) -> MemberRecord | None:

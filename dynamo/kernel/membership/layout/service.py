@@ -313,14 +313,11 @@ class LayoutService:
         if layout.order <= old_layout.order or self._stopped:
             return
         self._host.merger.require_reconciled(layout.lineage)
-        self._host.merger.record_adoption(layout.lineage)
+        is_founder = not old_layout.version and layout.birth in self._offered_lineages
+        self._host.merger.record_adoption(layout.lineage, is_founder=is_founder)
         is_same_lineage = layout.descends_from(old_layout)
         # A node that has met no peer, or only empty ones, may be found by its old cluster.
-        was_discovered = (
-            self.started_without_ring
-            and not old_layout.version
-            and layout.birth not in self._offered_lineages
-        )
+        was_discovered = self.started_without_ring and not (old_layout.version or is_founder)
         has_history = was_discovered or old_layout.version > 0
         gains_data = has_history and layout.in_ring(me) and not self._has_all_data_for(layout)
         is_same_change = (

@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 from twisted.internet.defer import Deferred, succeed
 
+from dynamo.kernel.model.store_precedence import SeedHistory
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
@@ -24,6 +25,9 @@ for a delete, and free the fragments that a late volume needs."""
 
 MERGED_ROW = b"merged"
 """The `meta` key for `PurgeStandingStore.merged_at_ms`."""
+
+SEEDS_ROW = b"seed history"
+"""The `meta` key for `PurgeStandingStore.seeds`."""
 
 SERVED_ROW = b"served"
 """The `meta` key for `PurgeStandingStore.served_at_ms`."""
@@ -49,7 +53,9 @@ class PurgeStandingStore:
         view = layout_store.engine.view()
         self._standing = read_standing(view)
         self.merged_at_ms = int.from_bytes(read_optional_fact(view, MERGED_ROW))
-        """See `DirectoryHistory`, also for `served_at_ms`."""
+        """See `DirectoryHistory`, also for `seeds` and `served_at_ms`."""
+        seeds = read_optional_fact(view, SEEDS_ROW)
+        self.seeds = msgspec.msgpack.decode(seeds, type=SeedHistory) if seeds else SeedHistory()
         self.served_at_ms: float = int.from_bytes(read_optional_fact(view, SERVED_ROW))
         self.successor = read_optional_fact(view, SUCCESSOR_ROW).decode()
         """The address of the node that has replaced this directory, or ""."""
@@ -84,6 +90,10 @@ class PurgeStandingStore:
     def record_merge(self, now_ms: int) -> Deferred[None]:
         self.merged_at_ms = now_ms
         return self._write(MERGED_ROW, now_ms.to_bytes(8))
+
+    def record_seeds(self, seeds: SeedHistory) -> Deferred[None]:
+        self.seeds = seeds
+        return self._write(SEEDS_ROW, msgspec.msgpack.encode(seeds))
 
     def end_merge(self) -> Deferred[None]:
         """Record that the owners have all files that this directory has brought."""

@@ -159,6 +159,8 @@ def serving_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
         yield data_directory_problem(
             snapshot.directory_fault, snapshot.name, snapshot.not_joined_reason, stops=True
         )
+    elif snapshot.collisions:
+        yield from snapshot.collisions
     elif not snapshot.joined:
         yield _not_joined_problem(snapshot)
     elif snapshot.role != "active":

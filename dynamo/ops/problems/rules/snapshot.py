@@ -239,6 +239,8 @@ class HealthSnapshot:
 
     directory_fault: Literal["", "outdated", "replaced"] = ""
     """What is wrong with this node's data directory. `not_joined_reason` then has the remedy."""
+    collisions: tuple[Problem, ...] = ()
+    """The collisions with other stores that keep this node from serving."""
 
     role: str = "active"
 

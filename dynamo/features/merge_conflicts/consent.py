@@ -1,0 +1,160 @@
+"""Merges a store that collides with this one, on an operator's word. It needs no majority."""
+
+from __future__ import annotations
+
+from itertools import islice
+
+import attrs
+import msgspec
+
+from dynamo.errors import CallersFault, DynamoError, NotReady, OperationRefused
+from dynamo.features.merge_conflicts.effects import list_effects
+from dynamo.kernel.membership.encounter import Encounter, Party
+from dynamo.kernel.membership.membership import Membership
+from dynamo.kernel.model.store_contents import describe_collisions, list_collisions
+from dynamo.kernel.model.store_meeting import judge_meeting
+from dynamo.kernel.model.table_merge import Merge, have_merged, plan_table_merge
+from dynamo.kernel.wire.protocol import JUDGED_MEETINGS
+from dynamo.text.phrases import format_names
+
+EFFECTS_MAX = 1000
+
+
+class NoCollision(CallersFault):
+    """No running store collides with this one."""
+
+    code = "no_collision"
+    http_status = 404
+
+
+class MergePreview(msgspec.Struct):
+    """Two stores that collide, and what their merge changes."""
+
+    address: str
+    """The cluster address of a node of the other store."""
+
+    hosts: list[str]
+    other_hosts: list[str]
+    collisions: str
+
+    kept_hosts: list[str] = []
+    """The store whose settings and credentials stay. Empty without `keep`."""
+
+    effects: list[str] = []
+    """A sentence for each change, up to 1,000."""
+
+    omitted_effects: int = 0
+
+
+@attrs.frozen
+class MergeConsentService:
+    """`keep` names a node of the store to keep, and `address` one of the other store."""
+
+    _view: Membership
+
+    async def preview(self, keep: str, address: str) -> MergePreview:
+        encounter = await self._read_stores(address)
+        return self._describe(encounter, _decide(encounter, keep) if keep else None)
+
+    async def consent(self, keep: str, address: str) -> MergePreview:
+        encounter = await self._read_stores(address)
+        merge = _decide(encounter, keep)
+        preview = self._describe(encounter, merge)
+        await self._view.meetings.merge(encounter, merge)
+        return preview
+
+    async def _read_stores(self, address: str) -> Encounter:
+        """Read the one store that a member has refused. No other address is contacted."""
+        view = self._view
+        await view.refresh()
+        hellos = (peer.info for peer in view.peers.by_name.values() if peer.is_running)
+        refused = {*view.meetings.list_refused()}.union(*(h.refused for h in hellos if h))
+        encounters: dict[int, Encounter] = {}
+        failure = ""
+        for candidate in sorted(refused & {address} if address else refused):
+            try:
+                encounter = await view.meetings.read_stores(candidate)
+            except DynamoError as error:
+                failure = f"The store at {candidate} cannot be read: {error}"
+                continue
+            tables = (encounter.local.store.table, encounter.remote.store.table)
+            if not have_merged(*tables):
+                encounters.setdefault(tables[1].lineage, encounter)
+        if len(encounters) > 1:
+            addresses = format_names(met.remote.hello.cluster for met in encounters.values())
+            detail = (
+                f"Several stores collide with this one. Choose one by its address: {addresses}."
+            )
+            raise OperationRefused("several_stores", detail)
+        if not encounters and failure:
+            raise NotReady(failure)
+        if not encounters:
+            place = f" at {address}" if address else ""
+            raise NoCollision(
+                f"No running store{place} collides with this one. To merge two stores, start a "
+                "node of one with a node of the other in cluster.seeds."
+            )
+        return encounters.popitem()[1]
+
+    def _describe(self, encounter: Encounter, merge: Merge | None) -> MergePreview:
+        local = encounter.local
+        remote = encounter.remote
+        collisions = list_collisions(local.store.table.states, remote.store.table.states)
+        preview = MergePreview(
+            remote.hello.cluster,
+            list(local.host_names),
+            list(remote.host_names),
+            describe_collisions(collisions),
+        )
+        if merge is None:
+            return preview
+        is_local_kept = merge.established.lineage == local.store.table.lineage
+        kept, other = (local, remote) if is_local_kept else (remote, local)
+        identity = self._view.identity
+        now_ms = round(identity.wall_clock() * 1000)
+        plan = plan_table_merge(merge, now_ms, identity.buckets.default_copies)
+        effects = list_effects(merge, plan, _name_store(kept, other), _name_store(other, kept))
+        preview.kept_hosts = list(kept.host_names)
+        preview.effects = list(islice(effects, EFFECTS_MAX))
+        preview.omitted_effects = sum(1 for _ in effects)
+        return preview
+
+
+def _name_store(party: Party, other: Party) -> str:
+    return min(set(party.host_names) - set(other.host_names), default=party.hello.name)
+
+
+def _decide(encounter: Encounter, keep: str) -> Merge:
+    """Return the merge that keeps the store of a node. Raises `OperationRefused`."""
+    local = encounter.local
+    remote = encounter.remote
+    _require_mergeable(encounter)
+    parties = [party for party in (local, remote) if keep in party.host_names]
+    if len(parties) > 1:  # One store has run on the machines of the other.
+        parties = [party for party in parties if keep == party.hello.name]
+    if len(parties) != 1:
+        raise OperationRefused(
+            "ambiguous_store",
+            f"{keep!r} does not name one of the two stores. Keep either "
+            f"{_name_store(local, remote)} or {_name_store(remote, local)}.",
+        )
+    verdict = judge_meeting(local.store, remote.store, parties[0].store.table.lineage)
+    assert isinstance(verdict, Merge), "consent overrides a collision"
+    return verdict
+
+
+def _require_mergeable(encounter: Encounter) -> None:
+    local = encounter.local
+    remote = encounter.remote
+    shared_names = set(local.host_names) & set(remote.host_names)
+    older_names = [name for name, v in encounter.versions.items() if v < JUDGED_MEETINGS]
+    advice = "Copy the files of one store to the other instead."
+    if not encounter.is_compatible:
+        detail = f"The stores differ in cluster.partitions, or share no protocol version. {advice}"
+    elif len(shared_names) > len(local.store.hosts & remote.store.hosts):
+        detail = f"Both stores have a node named {format_names(shared_names)}. {advice}"
+    elif older_names:
+        detail = f"Upgrade {format_names(older_names)} to this release first."
+    else:
+        return
+    raise OperationRefused("cannot_merge", detail)

@@ -1,0 +1,91 @@
+"""Reads what a meeting needs to know of both stores. This changes neither of them.
+
+The requests have no sender header, so a node of any release answers them without having admitted
+this node's cluster.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+import attrs
+
+from dynamo.errors import NotReady
+from dynamo.kernel.gossip.datagram_codec import BadDatagram, decode_state, encode_state
+from dynamo.kernel.gossip.swim.lineages import list_host_checksums
+from dynamo.kernel.gossip.swim.messages import State
+from dynamo.kernel.interfaces import Peer
+from dynamo.kernel.membership.cluster_merge import ClusterMerger
+from dynamo.kernel.membership.identity import NodeIdentity
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.store_meeting import Store
+from dynamo.kernel.model.table_merge import ClusterTable
+from dynamo.kernel.ring.layout.layout import Layout
+from dynamo.kernel.wire.control_messages import LayoutRead
+from dynamo.kernel.wire.node_info import NodeInfo
+from dynamo.kernel.wire.protocol import decode_version
+
+TIMEOUT_S = 2.0
+
+
+@attrs.frozen
+class Party:
+    """One side of a meeting."""
+
+    store: Store
+    hello: NodeInfo
+    """That of its node in the meeting."""
+
+    host_names: tuple[str, ...]
+
+    versions: dict[str, int]
+    """The newest protocol version of each member, by name."""
+
+
+@attrs.frozen
+class Encounter:
+    local: Party
+    remote: Party
+
+    @property
+    def is_compatible(self) -> bool:
+        """False if the handshake is going to reject the peer, so that no table may change."""
+        local = self.local.hello
+        remote = self.remote.hello
+        oldest = max(local.versions[0], remote.versions[0])
+        newest = min(local.versions[1], remote.versions[1])
+        return local.partitions == remote.partitions and oldest <= newest
+
+    @property
+    def versions(self) -> dict[str, int]:
+        return self.local.versions | self.remote.versions
+
+
+async def read_encounter(
+    identity: NodeIdentity, merger: ClusterMerger, state: State, peer: Peer, hello: NodeInfo
+) -> Encounter:
+    """Read both stores. `state` is this node's member list. Raises `DynamoError`."""
+    layout = identity.layout_store.layout
+    if not (identity.node_state.actor and hello.actor and layout.version and hello.layout):
+        raise NotReady("One of the two nodes has not joined its own cluster yet.")
+    try:
+        body = await peer.exchange_state(encode_state(state), TIMEOUT_S)
+        remote_state = decode_state(body, state.cluster)
+    except BadDatagram as error:
+        raise NotReady(f"{hello.name} has sent an invalid member list: {error.reason}.") from None
+    remote_layout = (await peer.call(LayoutRead())).layout
+    local_table, remote_table = await merger.read_tables(peer, hello)
+    return Encounter(
+        _make_party(local_table, identity.info(), state, layout),
+        _make_party(remote_table, hello, remote_state, remote_layout),
+    )
+
+
+def _make_party(table: ClusterTable, hello: NodeInfo, state: State, layout: Layout) -> Party:
+    members = [member for member in state.members if layout.may_hold_data(member.name)]
+    outsiders = (member for member in state.members if not layout.may_hold_data(member.name))
+    hosts = frozenset(state.hosts).difference(list_host_checksums(outsiders))
+    oldest_stamp = table.seniority[0]
+    age_s = 0.0 if oldest_stamp == inf else hello.time - wall_ms_of(int(oldest_stamp)) / 1000
+    versions = {member.name: decode_version(member.meta) for member in members}
+    return Party(Store(table, hosts, age_s), hello, tuple(layout.hosts), versions)

@@ -1,0 +1,329 @@
+"""Judges each store that gossip has met, and admits it only after their tables have merged.
+
+Gossip reports a node of another lineage, but stores nothing of it. This node then reads both stores
+and calls `judge_meeting`. After a refusal it repeats that while the other process runs, because an
+operator may consent on either side. Meanwhile `must_wait` decides whether this node serves.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+import attrs
+from msgspec.structs import replace
+
+from dynamo.errors import DynamoError, NotReady, PeerUnreachable
+from dynamo.kernel.gossip.swim.effects import ClusterMet
+from dynamo.kernel.gossip.swim.member import MemberRecord, with_refused_flag
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.interfaces import Peer
+from dynamo.kernel.membership.encounter import TIMEOUT_S, Encounter, read_encounter
+from dynamo.kernel.model.store_contents import Collision, describe_collisions
+from dynamo.kernel.model.store_meeting import Refusal, Store, judge_meeting
+from dynamo.kernel.model.store_precedence import SeedHistory, Stance, is_joining, must_wait
+from dynamo.kernel.model.table_merge import Merge
+from dynamo.kernel.wire.control_messages import StanceRead, StanceReply
+from dynamo.kernel.wire.message import AnyRequest
+from dynamo.kernel.wire.node_info import NodeInfo
+from dynamo.kernel.wire.protocol import RETAINED_BUCKETS
+from dynamo.log import make_logger
+from dynamo.runtime.repeater import Repeater
+
+if TYPE_CHECKING:
+    from dynamo.kernel.membership.membership import Membership
+
+MEETINGS_MAX = 16
+
+RETRY_S = 0.5
+CONFIRMATION_S = 1.0
+"""The time between the two refusals that a report needs. A first start may still be under way."""
+
+RECHECK_S = 5.0
+STATES_PER_S = 100
+"""How many states a meeting lists per second in the long run, at most."""
+
+UNDECIDED_ATTEMPTS = 10
+"""For how many attempts without a verdict a meeting delays the start of this node."""
+
+log = make_logger()
+
+
+@attrs.define(eq=False, repr=False)
+class Meeting:
+    """The contact with one node of another store."""
+
+    address: str
+    name: str = ""
+    lineage: int = 0
+    """0 until the node has answered this process."""
+
+    boot: str = ""
+    is_seed: bool = False
+    """True if that node is a seed of this one."""
+
+    is_sought: bool = False
+    """True if this node is a seed of that one."""
+
+    attempts: int = 0
+    was_refused: bool = False
+    collisions: list[Collision] = attrs.field(factory=list)
+    """Empty until a refusal is confirmed."""
+
+    must_wait: bool = False
+    must_other_wait: bool = False
+    repeater: Repeater = attrs.field(init=False)
+
+
+class StoreMeetings:
+    """This node's meetings with other stores."""
+
+    hold_reason = ""
+    """Why a collision keeps this node from serving, or ""."""
+
+    _is_primary_refused = False
+    _stopped = False
+
+    def __init__(self, view: Membership) -> None:
+        self._view = view
+        self._identity = view.identity
+        self._started_at = view.identity.clock.seconds()
+        self._has_new_seeds = not self._seeds.is_proven
+        self.by_address: dict[str, Meeting] = {}
+
+    @property
+    def _seeds(self) -> SeedHistory:
+        return self._identity.seed_history
+
+    @property
+    def is_undecided(self) -> bool:
+        """True while a seed may turn out to belong to a store that this node must wait for."""
+        return any(
+            meeting.is_seed and not meeting.collisions and meeting.attempts < UNDECIDED_ATTEMPTS
+            for meeting in self.by_address.values()
+        )
+
+    def list_refused(self) -> tuple[str, ...]:
+        """Return the addresses of the nodes whose stores collide with this one."""
+        return tuple(address for address, met in self.by_address.items() if met.collisions)
+
+    def start(self) -> None:
+        """Resume the refusal of an earlier process. Gossip must have started."""
+        if address := self._seeds.refused_at:
+            meeting = self._add_meeting(address)
+            meeting.is_seed = True
+            meeting.must_wait = True
+            self._update_hold()
+
+    def stop(self) -> None:
+        self._stopped = True
+        for meeting in self.by_address.values():
+            meeting.repeater.stop()
+
+    def handle_contact(self, contact: ClusterMet) -> None:
+        node = contact.node
+        meeting = self.by_address.get(node.address)
+        if self._view.merger.has_merged_with(node.lineage):
+            self._admit(node.lineage, node.address)
+            return
+        if meeting is None:
+            if len(self.by_address) >= MEETINGS_MAX:
+                return
+            meeting = self._add_meeting(node.address)
+            if not contact.is_seed:  # Its own seeds may be evidence too.
+                self._view.gossip.contact_merge_seeds()
+        elif contact.has_admitted or (contact.is_seed and not meeting.is_seed):
+            meeting.repeater.wake()
+        meeting.name = node.name
+        meeting.lineage = meeting.lineage or node.lineage
+        meeting.is_seed |= contact.is_seed
+        meeting.is_sought |= contact.is_sought
+        self._update_hold()
+
+    def follow_primary(self, primary: MemberRecord) -> None:
+        """Let a secondary process wait as long as the primary of its host does."""
+        if primary.is_refused != self._is_primary_refused:
+            self._is_primary_refused = primary.is_refused
+            self._update_hold()
+
+    def handlers(self) -> dict[type[AnyRequest], Callable[..., object]]:
+        return {StanceRead: self._describe_stance}
+
+    def _describe_stance(self, request: StanceRead) -> StanceReply:
+        has_seed = any(m.is_seed and m.lineage == request.lineage for m in self.by_address.values())
+        stance = Stance(
+            has_seed,
+            self._has_new_seeds and not self._seeds.founded_at_ms,
+            bool(self._seeds.refused_at),
+            len(self._view.layout.hosts),
+            self._identity.clock.seconds() - self._started_at,
+            self._measure_store_uptime_s(),
+        )
+        founded_s = self._identity.wall_clock() - self._seeds.founded_at_ms / 1000
+        return StanceReply(stance, founded_s if has_seed and self._seeds.founded_at_ms else None)
+
+    async def read_stores(self, address: str) -> Encounter:
+        """Read this store, and that of the node at an address. Raises `DynamoError`."""
+        peer = self._view.dial_anonymously(address)
+        hello = await peer.hello(TIMEOUT_S)
+        if not self._view.admission.is_foreign(hello.standing):
+            raise NotReady(f"{hello.name} belongs to no other store any more.")
+        return await self._read_stores(peer, hello)
+
+    async def merge(self, encounter: Encounter, merge: Merge) -> None:
+        """Store a decided merge, and let the members of both stores join each other."""
+        hello = encounter.remote.hello
+        if encounter.is_compatible and min(encounter.versions.values()) >= RETAINED_BUCKETS:
+            await self._view.merger.store_merge(merge, hello)
+        self._admit(encounter.remote.store.table.lineage, hello.cluster)
+
+    async def _read_stores(self, peer: Peer, hello: NodeInfo) -> Encounter:
+        view = self._view
+        return await read_encounter(
+            self._identity, view.merger, view.gossip.state(hello.cluster), peer, hello
+        )
+
+    def _add_meeting(self, address: str) -> Meeting:
+        meeting = self.by_address[address] = Meeting(address)
+        meeting.repeater = Repeater(self._identity.clock, partial(self._examine, meeting))
+        meeting.repeater.wake()
+        return meeting
+
+    async def _examine(self, meeting: Meeting) -> float | None:
+        """Judge a meeting. Return the time until the next attempt."""
+        delay_s: float | None = RETRY_S if meeting.attempts < UNDECIDED_ATTEMPTS else RECHECK_S
+        peer = self._view.dial_anonymously(meeting.address)
+        try:
+            hello = await peer.hello(TIMEOUT_S)
+            if self._has_ended(meeting, hello):
+                self._end(meeting, is_resolved=self._is_resolved(meeting, hello))
+            else:
+                delay_s = await self._judge(meeting, peer, hello)
+        except DynamoError as error:
+            log.debug("The store at {to} was not read: {why}", to=meeting.address, why=error)
+            if isinstance(error, PeerUnreachable) and self._seeds.refused_at != meeting.address:
+                self._end(meeting, is_resolved=False)
+        meeting.attempts += 1
+        self._update_hold()
+        return delay_s
+
+    def _has_ended(self, meeting: Meeting, hello: NodeInfo) -> bool:
+        """Return True if the meeting is settled, or a new process may have other seeds."""
+        has_restarted = meeting.boot not in ("", hello.boot)
+        is_remembered = self._seeds.refused_at == meeting.address
+        return self._is_resolved(meeting, hello) or (has_restarted and not is_remembered)
+
+    def _is_resolved(self, meeting: Meeting, hello: NodeInfo) -> bool:
+        """Return True if the node at the address is a member now, or has been emptied."""
+        if hello.standing is None or not self._view.admission.is_foreign(hello.standing):
+            return True
+        return meeting.lineage not in (0, hello.standing.lineage)
+
+    async def _judge(self, meeting: Meeting, peer: Peer, hello: NodeInfo) -> float | None:
+        assert hello.standing is not None, "a node without one is not foreign"
+        meeting.name = hello.name
+        meeting.lineage = hello.standing.lineage
+        meeting.boot = hello.boot
+        encounter = await self._read_stores(peer, hello)
+        remote = await self._read_stance(meeting, peer, encounter)
+        local = self._describe_stance(StanceRead(meeting.lineage))
+        verdict = judge_meeting(
+            _add_evidence(encounter.local.store, local, remote.stance),
+            _add_evidence(encounter.remote.store, remote, local.stance),
+        )
+        if self._stopped or self.by_address.get(meeting.address) is not meeting:
+            return None
+        if not isinstance(verdict, Refusal):
+            await self.merge(encounter, verdict)
+            return None
+        if not meeting.was_refused:
+            meeting.was_refused = True
+            return CONFIRMATION_S
+        self._refuse(meeting, verdict, local.stance, remote.stance)
+        state_count = sum(len(p.store.table.states) for p in (encounter.local, encounter.remote))
+        return max(RECHECK_S, state_count / STATES_PER_S)
+
+    async def _read_stance(self, meeting: Meeting, peer: Peer, encounter: Encounter) -> StanceReply:
+        hello = encounter.remote.hello
+        if hello.versions[1] < StanceRead.since:
+            host_count = len(encounter.remote.host_names)
+            is_sought = meeting.is_sought
+            uptime_s = hello.uptime
+            return StanceReply(Stance(is_sought, is_sought, False, host_count, uptime_s, uptime_s))
+        reply = await peer.call(StanceRead(self._view.layout.lineage))
+        has_seed = reply.stance.has_seed or meeting.is_sought
+        return replace(reply, stance=replace(reply.stance, has_seed=has_seed))
+
+    def _refuse(self, meeting: Meeting, refusal: Refusal, local: Stance, remote: Stance) -> None:
+        if not meeting.collisions:
+            log.error(
+                "{name} at {address} belongs to another store, which collides with this one. "
+                "{collisions} The two stay apart. `dynamo status` shows the ways out.",
+                name=meeting.name,
+                address=meeting.address,
+                collisions=describe_collisions(refusal.collisions),
+            )
+        meeting.collisions = refusal.collisions
+        meeting.must_wait = must_wait(local, remote)
+        meeting.must_other_wait = must_wait(remote, local)
+        if meeting.must_wait and not (meeting.must_other_wait or self._seeds.refused_at):
+            self._identity.update_seed_history(refused_at=meeting.address)
+        elif local.has_seed and not meeting.must_wait:
+            self._has_new_seeds = False
+            self._identity.update_seed_history(is_proven=True)
+
+    def _admit(self, lineage: int, address: str) -> None:
+        self._view.gossip.admit_cluster(lineage, address)
+        for meeting in list(self.by_address.values()):
+            if meeting.lineage == lineage or meeting.address == address:
+                self._end(meeting, is_resolved=True)
+        self._update_hold()
+
+    def _end(self, meeting: Meeting, *, is_resolved: bool) -> None:
+        meeting.repeater.stop()
+        if self.by_address.get(meeting.address) is meeting:
+            del self.by_address[meeting.address]
+        if is_resolved and self._seeds.refused_at == meeting.address:
+            addresses = (address for address, met in self.by_address.items() if met.must_wait)
+            self._identity.update_seed_history(refused_at=next(addresses, ""))
+
+    def _update_hold(self) -> None:
+        """Apply the meetings to this node's readiness, and tell its other processes."""
+        if self._stopped:
+            return
+        view = self._view
+        addresses = [address for address, met in self.by_address.items() if met.must_wait]
+        self.hold_reason = ""
+        if addresses:
+            self.hold_reason = (
+                f"This node has tried to join the store at {addresses[0]}, which collides with its "
+                "own. `dynamo status` shows the ways out."
+            )
+        elif self._is_primary_refused:
+            self.hold_reason = f"This process waits until {host_of(view.name)} may serve."
+        is_refused = bool(addresses) or (self.is_undecided and not view.readiness.has_started)
+        me = view.gossip.swim.me
+        if is_refused != me.is_refused:
+            view.gossip_host.update_description(meta=with_refused_flag(me.meta, is_refused))
+        view.readiness.update()
+
+    def _measure_store_uptime_s(self) -> float:
+        view = self._view
+        now = self._identity.clock.seconds()
+        uptimes_s = [
+            peer.info.uptime + now - peer.hello_times[1]
+            for name, peer in view.peers.by_name.items()
+            if peer.info is not None and view.is_healthy(name) and view.layout.has_member(name)
+            if host_of(name) != host_of(view.name) and not peer.member.is_refused
+        ]
+        return max([*uptimes_s, now - self._started_at if view.joined else 0.0])
+
+
+def _add_evidence(store: Store, reply: StanceReply, other: Stance) -> Store:
+    return attrs.evolve(
+        store,
+        founded_s=reply.founded_s,
+        has_seed=reply.stance.has_seed,
+        is_joining=is_joining(reply.stance, other),
+    )

@@ -1,0 +1,157 @@
+"""What a store's bucket table reveals: whether anybody has configured it, and what collides."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Literal, NamedTuple
+
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.deliveries import CHECKPOINT_PREFIX
+from dynamo.kernel.model.formats.entries import (
+    ACCESS_KEY_PREFIX,
+    ADMIN,
+    BOOTSTRAP_PREFIX,
+    FIRST_KEY_ENTRY,
+    ISSUER_PREFIX,
+    REMOTE_PREFIX,
+    RESTRICTED_KEY,
+    SEALING,
+    TRUST_PREFIX,
+    WEBHOOK_PREFIX,
+    holder_of_permission,
+    permissions_prefix,
+)
+from dynamo.kernel.model.merged_settings import is_configured
+from dynamo.text.phrases import format_names
+
+States = Mapping[str, Bucket]
+"""A bucket table by name, without the states of generation 0."""
+
+CollisionKind = Literal["bucket", "access key", "remote", "webhook", "issuer", "credential"]
+
+ALL_BUCKETS_PREFIX = permissions_prefix(b"")
+
+_KINDS: Mapping[str, CollisionKind] = {
+    ACCESS_KEY_PREFIX: "access key",
+    REMOTE_PREFIX: "remote",
+    WEBHOOK_PREFIX: "webhook",
+    ISSUER_PREFIX: "issuer",
+}
+
+_AUTOMATIC_PREFIXES = (ADMIN, BOOTSTRAP_PREFIX, CHECKPOINT_PREFIX, FIRST_KEY_ENTRY, SEALING)
+"""The entries that nodes write by themselves. Any entry of an unknown kind is configuration."""
+
+
+class Collision(NamedTuple):
+    """A name that both stores have used, or a credential that would reach the files of both."""
+
+    kind: CollisionKind
+    name: str
+
+
+def has_configuration(states: States, other_states: States) -> bool:
+    """Return True if a store has more than plain buckets, and the credentials of a first start."""
+    automatic_names = _list_automatic_credentials(states)
+    for name, state in states.items():
+        if not state.is_system_entry:
+            is_automatic = state.exists and state.generation == 1 and not is_configured(state)
+        elif name.startswith(ACCESS_KEY_PREFIX) and state.deleted:
+            is_automatic = (
+                name not in other_states
+            )  # Nodes that race for the first key leave these.
+        else:
+            is_automatic = name.startswith(_AUTOMATIC_PREFIXES) or (
+                state.exists and name in automatic_names
+            )
+        if not is_automatic:
+            return True
+    return False
+
+
+def list_collisions(first: States, second: States) -> list[Collision]:
+    """Return what a merge would mix up. Deleted buckets and revoked keys count."""
+    collisions = set()
+    for name in first.keys() & second.keys():
+        if not first[name].is_system_entry:
+            collisions.add(Collision("bucket", name))
+        for prefix, kind in _KINDS.items():
+            if name.startswith(prefix):
+                collisions.add(Collision(kind, name.removeprefix(prefix)))
+    for states, other_states in ((first, second), (second, first)):
+        credentials = _list_gaining_credentials(states, other_states)
+        collisions.update(Collision("credential", credential) for credential in credentials)
+    return sorted(collisions)
+
+
+def describe_collisions(collisions: Sequence[Collision]) -> str:
+    """Return one or two sentences that name the collisions."""
+    names: dict[str, list[str]] = {}
+    for kind, name in collisions:
+        names.setdefault(kind, []).append(name if kind == "credential" else repr(name))
+    credentials = names.pop("credential", [])
+    groups = [
+        f"the {kind}{'s' * (len(names[kind]) > 1)} {format_names(names[kind])}" for kind in names
+    ]
+    sentences = [f"Both have used {', and '.join(groups)}."] if groups else []
+    if credentials:
+        sentences.append(f"A merge would let {format_names(credentials)} reach the other's files.")
+    return " ".join(sentences)
+
+
+def has_policy(state: Bucket) -> bool:
+    """Return True for a valid key or trust rule whose policy may name any bucket."""
+    is_key = state.name.startswith(ACCESS_KEY_PREFIX)
+    has_key_policy = is_key and state.properties.entry.startswith(RESTRICTED_KEY)
+    return state.exists and (has_key_policy or state.name.startswith(TRUST_PREFIX))
+
+
+def _list_automatic_credentials(states: States) -> set[str]:
+    names = {ACCESS_KEY_PREFIX + _read_first_key(states)}
+    for name in states:
+        if name.startswith(BOOTSTRAP_PREFIX):
+            key_id = name.removeprefix(BOOTSTRAP_PREFIX)
+            names.add(ACCESS_KEY_PREFIX + key_id)
+            names.add(f"{ALL_BUCKETS_PREFIX}{key_id.replace('/', ',')}/owner/")
+    return names
+
+
+def _list_gaining_credentials(states: States, other_states: States) -> Iterator[str]:
+    """Describe the credentials in `states` that would reach the other store's files."""
+    buckets = [
+        bucket
+        for state in other_states.values()
+        if not state.is_system_entry
+        for bucket in state.stored_buckets().values()
+    ]
+    token = _read_entry(states, ADMIN)
+    other_token = _read_entry(other_states, ADMIN)
+    if token and token != other_token and (buckets or other_token):
+        yield "the admin token"
+    if not buckets:
+        return
+    key_names = {
+        holder_of_permission(name)
+        for name, state in states.items()
+        if state.exists and name.startswith(ALL_BUCKETS_PREFIX)
+    }
+    if not all(bucket.properties.owner for bucket in buckets):
+        key_names.add(ACCESS_KEY_PREFIX + _read_first_key(states))
+    # Policies and ACLs are JSON, in which a key id ends a string.
+    rules = "".join(b.properties.document(name) for b in buckets for name in ("policy", "acl"))
+    for name, state in states.items():
+        if name.startswith(TRUST_PREFIX) and state.exists:
+            yield "the users of single sign-on"
+        elif name.startswith(ACCESS_KEY_PREFIX) and state.exists and name not in other_states:
+            key_id = name.removeprefix(ACCESS_KEY_PREFIX)
+            is_named = f'"{key_id}"' in rules or f'/{key_id}"' in rules
+            if name in key_names or has_policy(state) or is_named or "AuthenticatedUsers" in rules:
+                yield f"the access key {key_id!r}"
+
+
+def _read_first_key(states: States) -> str:
+    return _read_entry(states, FIRST_KEY_ENTRY).decode("ascii", "replace")
+
+
+def _read_entry(states: States, name: str) -> bytes:
+    state = states.get(name)
+    return state.properties.entry if state is not None and state.exists else b""
