@@ -169,6 +169,11 @@ def test_every_operation_succeeds(tmp_path_factory: pytest.TempPathFactory) -> N
     scripted_operations.administer(administrator.send, site, tmp_path_factory.mktemp("disk"))
 
     site = scripted_operations.make_site(tmp_path_factory.mktemp("data"))
+    merging_client = GeneratedClient(site)
+    scripted_operations.merge_store(merging_client.send, site)
+    administrator.called |= merging_client.called
+
+    site = scripted_operations.make_site(tmp_path_factory.mktemp("data"))
     client = GeneratedClient(site)
     scripted_operations.export_set_aside(client.send, site)
     scripted_operations.settle_merge_conflict(client.send, site)
@@ -180,7 +185,7 @@ def test_every_operation_succeeds(tmp_path_factory: pytest.TempPathFactory) -> N
     manage_keys(client)
     operate(client)
     for name, operation in client.operations.items():
-        if operation.method in ("GET", "HEAD") and name not in client.called:
+        if operation.method in ("GET", "HEAD") and name not in {*client.called, "preview_merge"}:
             client.call(name, *(BUCKET, NAME)[: operation.path.count("{")])
     clean_up(client, mirror_id)
     assert client.called | administrator.called == set(client.operations), "Call it in this test."

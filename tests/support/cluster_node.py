@@ -22,6 +22,7 @@ from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.gossip.swim.machine import SwimMachine
 from dynamo.kernel.interfaces import Liveness, MemberStatus, Replica
+from dynamo.kernel.membership.directory_history import DirectoryHistory, read_history
 from dynamo.kernel.metrics import CORRUPTION_KINDS
 from dynamo.kernel.model.receipts import TransferReceipt
 from dynamo.kernel.model.record import Record
@@ -211,6 +212,7 @@ class ScriptedView:
         self.layout = Layout()
         self.layouts = ScriptedLayouts(cluster, name)
         self.gossip = self.peers = self.merger = self.meetings = NoGossip()
+        self.readiness = self
         self.protocol = ScriptedVersions()
         self.revision = 0
         self.joined = True
@@ -221,6 +223,11 @@ class ScriptedView:
         self.has_slept = self.is_asked_early = False
         self.watchers: list[Callable[[str, Liveness], None]] = []
         self._far: dict[str, Replica] = {}
+
+    @property
+    def history(self) -> DirectoryHistory:
+        identity = self._cluster.nodes[self.name].identity
+        return read_history(identity, is_reset=False, was_evicted=False)
 
     def not_joined_reason(self) -> str:
         return "" if self.joined else "Waiting for the seeds."
@@ -339,6 +346,7 @@ class LinkedCluster(ClusterParts):
             return ScriptedView(node.cluster, node.name, self.memory.transfers)
         view: Any = super()._build_view()
         view.dial = partial(FarPeer, node)
+        view.dial_anonymously = partial(FarPeer, node, "")
         return view
 
 

@@ -256,6 +256,8 @@ def check_scripted(schema: Any, data_dir: Path, disk: Path) -> None:
     scripted_operations.lock_file(send, site)
     scripted_operations.sign_in(send, site)
     scripted_operations.administer(send, site, disk)
+    site = scripted_operations.make_site(data_dir)
+    scripted_operations.merge_store(send, site)
 
 
 def main() -> int:

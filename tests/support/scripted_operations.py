@@ -15,6 +15,7 @@ import msgspec
 from dynamo.features.backup.rules import protocol
 from dynamo.features.backup.rules.manifest import Catalog, SavedBucket
 from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
+from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.merge_conflicts import NO_FACTS, combine_buckets
 from dynamo.kernel.model.merged_settings import write_settings
 from dynamo.kernel.wire.node_info import DiskSpace
@@ -105,6 +106,19 @@ def settle_merge_conflict(send: Send, site: Site) -> None:
         site.cluster.wait(node.buckets.merge([merged]))
     send("GET", "/v1/merge-conflicts/{bucket}", b"", bucket="saved")
     send("POST", "/v1/merge-conflicts/{bucket}", b'{"keep": "older"}', bucket="saved")
+
+
+def merge_store(send: Send, site: Site) -> None:
+    """Add a node that has run alone with a bucket of the same name, and consent."""
+    cluster = site.cluster
+    newcomer = cluster.start("n19", **site.settings)
+    cluster.until(lambda: newcomer.view.joined, "the newcomer serves")
+    cluster.wait(newcomer.coordinator.create_bucket("saved", BucketProperties(public="read")))
+    cluster.start("n19", site.names[0], **site.settings)
+    cluster.until(cluster.up[0].view.meetings.list_refused, "the newcomer is refused")
+    send("GET", "/v1/cluster/merge", b"")
+    send("POST", "/v1/cluster/merge", json.dumps({"keep": site.names[0]}).encode())
+    cluster.until(cluster.whole, "the stores have merged")
 
 
 def lock_file(send: Send, site: Site) -> None:

@@ -20,6 +20,7 @@ from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord
 from dynamo.kernel.membership.directory_history import DirectoryHistory, read_history
 from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.membership.peer_table import PeerState
+from dynamo.kernel.model.store_precedence import SeedHistory
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import Ring, RingMember
@@ -104,9 +105,10 @@ class StubView:
         self.layouts = SimpleNamespace(was_evicted=False)
         self.readiness = StubReadiness(self)
         standing = SimpleNamespace(
-            current=Standing(BIRTH, PREPARED), merged_at_ms=0, served_at_ms=0
+            current=Standing(BIRTH, PREPARED), merged_at_ms=0, seeds=SeedHistory(), served_at_ms=0
         )
         self.identity = SimpleNamespace(boot="boot", lost=None, standing=standing)
+        self.identity.config = SimpleNamespace(cluster=SimpleNamespace(seeds=()))
         self.identity.node_state = SimpleNamespace(is_refilling=False)
         self.responders: dict[str, Callable[[Any], Any]] = {}
         """For each member, the function that returns its reply to a request."""

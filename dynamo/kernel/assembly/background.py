@@ -133,8 +133,7 @@ class BackgroundTasks:
             self.gate,
         )
         replica.local.handlers[PullAgain] = self.transfer.handle_pull_again
-        has_merged = bool(standing.merged_at_ms)
-        self.cleanup = Cleanup(context, node_state, clock, self.gate, has_merged)
+        self.cleanup = Cleanup(context, node_state, clock, self.gate, view.readiness)
 
     def add(
         self,

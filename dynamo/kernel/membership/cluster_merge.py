@@ -19,7 +19,7 @@ from dynamo.errors import NotReady, PeerProtocolError
 from dynamo.kernel.gossip.swim.liveness_rules import MEMBERS_MAX
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.membership.bucket_usage import BucketUsageSurvey
-from dynamo.kernel.membership.directory_history import DirectoryHistory
+from dynamo.kernel.membership.directory_history import DirectoryHistory, update_seed_history
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.journal_replay import (
     JournalReplay,
@@ -141,7 +141,7 @@ class ClusterMerger:
         """Note that this node is about to store a layout, which may be of another cluster."""
         self._first_lineage = self._first_lineage or lineage
         if is_founder:
-            self._identity.update_seed_history(founded_at_ms=self._now_ms(), is_proven=True)
+            update_seed_history(self._identity, founded_at_ms=self._now_ms(), is_proven=True)
         if self._identity.layout_store.layout.lineage not in (0, lineage):
             saving = self._identity.standing.record_merge(self._now_ms())
             saving.addErrback(lambda f: log.debug("The merge was not stored: {f}", f=f.value))

@@ -6,15 +6,21 @@ docs/internals/kernel/directory-history.md says what sets and what clears each f
 from __future__ import annotations
 
 from enum import Enum, auto
+from typing import Protocol
 
 import attrs
+from msgspec.structs import replace
 
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.isolated_writes import CLOCK_SKEW_MS
 from dynamo.kernel.model.purge_evidence import JournalRound
 from dynamo.kernel.model.record import Record
+from dynamo.kernel.model.store_precedence import SeedHistory
 from dynamo.kernel.wire.standing import Standing
+from dynamo.log import make_logger
+
+log = make_logger()
 
 
 class Rollback(Enum):
@@ -40,6 +46,9 @@ class DirectoryHistory:
 
     merged_at_ms: int = 0
     """When it took files into another cluster whose owners may still lack them, or 0."""
+
+    seeds: SeedHistory = attrs.Factory(SeedHistory)
+    """Whether it has founded its cluster, or was refused by another, with its present seeds."""
 
     served_at_ms: float = 0
     """When a process last began to serve from it.
@@ -80,6 +89,13 @@ class DirectoryHistory:
         )
 
 
+class HistorySource(Protocol):
+    """`ReadinessTracker` implements it."""
+
+    @property
+    def history(self) -> DirectoryHistory: ...
+
+
 def read_history(identity: NodeIdentity, *, is_reset: bool, was_evicted: bool) -> DirectoryHistory:
     """Combine the stored facts with what this process has learned from its peers."""
     rollback = Rollback.REPLACED if is_reset else Rollback.NONE
@@ -89,5 +105,20 @@ def read_history(identity: NodeIdentity, *, is_reset: bool, was_evicted: bool) -
         was_evicted=was_evicted,
         is_recovering=identity.node_state.is_refilling,
         merged_at_ms=identity.standing.merged_at_ms,
+        seeds=_read_seed_history(identity),
         served_at_ms=identity.standing.served_at_ms,
     )
+
+
+def update_seed_history(identity: NodeIdentity, **changes: object) -> None:
+    """Store changes of `DirectoryHistory.seeds`, and forget what happened with other seeds."""
+    history = replace(_read_seed_history(identity), **changes)
+    if history != identity.standing.seeds:
+        saving = identity.standing.record_seeds(history)
+        saving.addErrback(lambda f: log.debug("The seeds were not stored: {f}", f=f.value))
+
+
+def _read_seed_history(identity: NodeIdentity) -> SeedHistory:
+    seeds = tuple(sorted(map(str, identity.config.cluster.seeds)))
+    stored_history = identity.standing.seeds
+    return stored_history if stored_history.seeds == seeds else SeedHistory(seeds)

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import attrs
-from msgspec.structs import replace
 
 from dynamo import __version__
 from dynamo.kernel.gossip.swim.member import SPEAKS_TLS, MemberRecord, Role
@@ -17,7 +16,6 @@ from dynamo.kernel.hosts import is_first
 from dynamo.kernel.journal import EventJournal
 from dynamo.kernel.membership.protocol_versions import ProtocolVersionTracker
 from dynamo.kernel.metrics import Metrics
-from dynamo.kernel.model.store_precedence import SeedHistory
 from dynamo.kernel.ring.layout.host_disks import HostDiskList
 from dynamo.kernel.ring.recovery import PartitionPullTracker
 from dynamo.kernel.settings import Settings
@@ -32,10 +30,7 @@ from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.protocol import encode_version
 from dynamo.kernel.wire.speed import SpeedReport
 from dynamo.kernel.wire.traffic import TrafficReport
-from dynamo.log import make_logger
 from dynamo.runtime.node_reactor import INodeReactor
-
-log = make_logger()
 
 
 @attrs.define(eq=False, repr=False)
@@ -137,20 +132,6 @@ class NodeIdentity:
         the previous process's (`dynamo.kernel.replica.fences`)."""
         return self.node_state.incarnation > self._stored_incarnation
 
-    @property
-    def seed_history(self) -> SeedHistory:
-        """What the directory has experienced with the seeds that are configured now."""
-        seeds = tuple(sorted(map(str, self.config.cluster.seeds)))
-        return self.standing.seeds if self.standing.seeds.seeds == seeds else SeedHistory(seeds)
-
-    def update_seed_history(self, **changes: object) -> None:
-        """Store changes of `seed_history`, or only forget that of other seeds."""
-        history = replace(self.seed_history, **changes)
-        is_needed = history != SeedHistory(history.seeds) or self.standing.seeds.seeds
-        if is_needed and history != self.standing.seeds:
-            saving = self.standing.record_seeds(history)
-            saving.addErrback(lambda f: log.debug("The seeds were not stored: {f}", f=f.value))
-
     def traffic(self) -> TrafficReport:
         return self.metrics.traffic(self.clock.seconds())
 
@@ -207,7 +188,6 @@ class NodeIdentity:
             format=self.protocol.oldest,
             disks=self.disks.entries if is_first(config.node.name) else (),
             standing=self.standing.current,
-            is_merge_unverified=bool(self.standing.merged_at_ms),
             opened=self.opened,
             lost=self.lost,
         )

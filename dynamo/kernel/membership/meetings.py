@@ -19,6 +19,7 @@ from dynamo.kernel.gossip.swim.effects import ClusterMet
 from dynamo.kernel.gossip.swim.member import MemberRecord, with_refused_flag
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.interfaces import Peer
+from dynamo.kernel.membership.directory_history import update_seed_history
 from dynamo.kernel.membership.encounter import TIMEOUT_S, Encounter, read_encounter
 from dynamo.kernel.model.store_contents import Collision, describe_collisions
 from dynamo.kernel.model.store_meeting import Refusal, Store, judge_meeting
@@ -82,6 +83,7 @@ class StoreMeetings:
     hold_reason = ""
     """Why a collision keeps this node from serving, or ""."""
 
+    _has_new_seeds = False
     _is_primary_refused = False
     _stopped = False
 
@@ -89,12 +91,11 @@ class StoreMeetings:
         self._view = view
         self._identity = view.identity
         self._started_at = view.identity.clock.seconds()
-        self._has_new_seeds = not self._seeds.is_proven
         self.by_address: dict[str, Meeting] = {}
 
     @property
     def _seeds(self) -> SeedHistory:
-        return self._identity.seed_history
+        return self._view.readiness.history.seeds
 
     @property
     def is_undecided(self) -> bool:
@@ -110,6 +111,7 @@ class StoreMeetings:
 
     def start(self) -> None:
         """Resume the refusal of an earlier process. Gossip must have started."""
+        self._has_new_seeds = not self._seeds.is_proven
         if address := self._seeds.refused_at:
             meeting = self._add_meeting(address)
             meeting.is_seed = True
@@ -268,10 +270,10 @@ class StoreMeetings:
         meeting.must_wait = must_wait(local, remote)
         meeting.must_other_wait = must_wait(remote, local)
         if meeting.must_wait and not (meeting.must_other_wait or self._seeds.refused_at):
-            self._identity.update_seed_history(refused_at=meeting.address)
+            update_seed_history(self._identity, refused_at=meeting.address)
         elif local.has_seed and not meeting.must_wait:
             self._has_new_seeds = False
-            self._identity.update_seed_history(is_proven=True)
+            update_seed_history(self._identity, is_proven=True)
 
     def _admit(self, lineage: int, address: str) -> None:
         self._view.gossip.admit_cluster(lineage, address)
@@ -286,7 +288,7 @@ class StoreMeetings:
             del self.by_address[meeting.address]
         if is_resolved and self._seeds.refused_at == meeting.address:
             addresses = (address for address, met in self.by_address.items() if met.must_wait)
-            self._identity.update_seed_history(refused_at=next(addresses, ""))
+            update_seed_history(self._identity, refused_at=next(addresses, ""))
 
     def _update_hold(self) -> None:
         """Apply the meetings to this node's readiness, and tell its other processes."""

@@ -407,6 +407,7 @@ class Membership:
             flooded=self.gossip.is_flooded,
             testimony=self.admission.testimonies.get(requester, NO_TESTIMONY),
             outdated=self.readiness.outdated_reason(),
+            is_merge_unverified=self.readiness.history.is_merge_unverified,
             refused=self.meetings.list_refused(),
         )
 

@@ -20,7 +20,11 @@ from dynamo.kernel.gossip.udp import GossipProtocol
 from dynamo.kernel.hosts import host_of, is_first
 from dynamo.kernel.membership.actor_allocation import ActorAllocator
 from dynamo.kernel.membership.admission import OUTDATED, PeerAdmission
-from dynamo.kernel.membership.directory_history import DirectoryHistory, read_history
+from dynamo.kernel.membership.directory_history import (
+    DirectoryHistory,
+    read_history,
+    update_seed_history,
+)
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.layout.service import LayoutService
 from dynamo.kernel.membership.local_health import LocalHealth
@@ -258,8 +262,8 @@ class ReadinessTracker:
         if not (self._has_recorded_seeds or self._meetings.hold_reason):
             self._has_recorded_seeds = True
             other_hosts = set(self._layouts.layout.hosts) - {host_of(self._name)}
-            is_proven = self._identity.seed_history.is_proven or bool(other_hosts)
-            self._identity.update_seed_history(is_proven=is_proven)
+            is_proven = self.history.seeds.is_proven or bool(other_hosts)
+            update_seed_history(self._identity, is_proven=is_proven)
 
     def _has_met_all_members(self) -> bool:
         """Return False while a member, an evicted one or the volume of an empty one may turn up."""

@@ -93,7 +93,8 @@ class RedundancyService:
         layout = self.view.layout
         survey = await self._gather_survey()
         is_steady = layout.stage == "steady" and layout == self.view.layout
-        if self.standing.merged_at_ms and is_steady and survey.proves_handover(self.view.name):
+        is_unverified = self.view.readiness.history.is_merge_unverified
+        if is_unverified and is_steady and survey.proves_handover(self.view.name):
             self.standing.end_merge().addErrback(lambda failure: failure.trap(DynamoError))
         return survey
 

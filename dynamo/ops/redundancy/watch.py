@@ -89,7 +89,7 @@ class RedundancyMonitor:
             view.is_healthy(m.name) for m in view.ring.members
         )
         has_full_disks = any(report.rejects_writes for report in self._reports().values())
-        is_in_doubt = is_degraded or has_full_disks or self.redundancy.standing.merged_at_ms
+        is_in_doubt = is_degraded or has_full_disks or view.readiness.history.is_merge_unverified
         if self._problems or is_in_doubt or self.redundancy.inventory.last_scan.findings:
             self.refresh_soon()
         elif self._age_in_intervals() > 5 and self._survey is not None and self._survey.reports:

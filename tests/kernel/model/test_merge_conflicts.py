@@ -12,14 +12,21 @@ from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import permissions_prefix
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.merge_conflicts import encode_settled, list_open_differences, read_conflict
-from dynamo.kernel.model.merged_settings import CONFLICT, HARMLESS, read_settings, write_settings
+from dynamo.kernel.model.merged_settings import (
+    CONFLICT,
+    HARMLESS,
+    Terms,
+    read_settings,
+    write_settings,
+)
 from dynamo.kernel.model.table_merge import (
     ClusterTable,
+    Merge,
     MergeRules,
     keep_missed_changes,
     plan_table_merge,
 )
-from tests.kernel.model.test_table_merge import INTERIM_MS, NOW_MS, REAL_MS, play
+from tests.kernel.model.test_table_merge import INTERIM_MS, NOW_MS, REAL_MS, plan_by_age, play
 
 DEFAULT_N = 5
 HARMFUL = {"lifecycle": "ab", "future": "ab", "public": ("read", "list"), "conflicts": ("latest",)}
@@ -50,7 +57,7 @@ def plan(first, second, empty=()):
         )
         for index, states in enumerate((first, second))
     ]
-    return plan_table_merge(*tables, NOW_MS, DEFAULT_N)
+    return plan_by_age(*tables, DEFAULT_N)
 
 
 def merge(older, younger, empty=()):
@@ -263,15 +270,13 @@ def test_the_grants_that_only_one_cluster_has_are_recorded(monkeypatch, holders,
     assert describe(result) == ({"tags": "7"}, expected)
 
 
-@pytest.mark.parametrize("is_used", [False, True])
-@pytest.mark.parametrize("has_merged", [False, True])
-def test_a_creation_in_flight_yields_if_its_cluster_had_no_such_files(is_used, has_merged):
+@pytest.mark.parametrize("terms", [Terms.UNION, Terms.BLANK, Terms.REPLACEMENT])
+def test_a_plain_creation_in_flight_yields_if_its_cluster_is_a_stand_in(terms):
     older = create(REAL_MS, lifecycle="a", n=4)
-    records = {state.name: state for state in plan([older], []).entries if has_merged}
-    younger = ClusterTable(2, records, frozenset([older.bucket_id] * is_used))
-    rules = plan_table_merge(ClusterTable(1, {"b": older}), younger, NOW_MS, DEFAULT_N).rules
+    merge = Merge(ClusterTable(1, {"b": older}), ClusterTable(2, {}), terms)
+    rules = plan_table_merge(merge, NOW_MS, DEFAULT_N).rules
     settings, _ = describe(rules.guard(older, create(NOW_MS), NOW_MS))
-    assert settings == ({} if is_used or has_merged else read_settings(older.properties))
+    assert settings == ({} if terms is Terms.UNION else read_settings(older.properties))
 
 
 @pytest.mark.parametrize("history", ["", "cp"])

@@ -14,7 +14,7 @@ from dynamo.kernel.model.formats.entries import (
     permissions_prefix,
 )
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
-from dynamo.kernel.model.table_merge import ClusterTable, MergeRules, plan_table_merge
+from dynamo.kernel.model.table_merge import ClusterTable, Merge, MergeRules, plan_table_merge
 
 KEY = ACCESS_KEY_PREFIX + "root"
 REAL_MS = 1000
@@ -42,14 +42,20 @@ def play(name, history, start_ms, state=None, *, has_quota=False):
     return state
 
 
+def plan_by_age(first, second, default_n=3):
+    """Plan the merge in which the older table is the established one."""
+    merge = Merge(*sorted((first, second), key=lambda table: table.seniority))
+    return plan_table_merge(merge, NOW_MS, default_n)
+
+
 def merge_tables(first, second):
     """Return the merged states by name, for members of the lineages 1 and 2."""
     tables = [
         ClusterTable(lineage, {state.name: state for state in states})
         for lineage, states in enumerate((first, second), 1)
     ]
-    plan = plan_table_merge(*tables, NOW_MS)
-    assert plan == plan_table_merge(*reversed(tables), NOW_MS)
+    plan = plan_by_age(*tables)
+    assert plan == plan_by_age(*reversed(tables))
     merged = {}
     for state in (*plan.entries, *plan.reconciled, *first, *second):
         merged[state.name] = state.merge(merged.get(state.name, state))
@@ -100,7 +106,7 @@ def test_a_member_that_lags_undoes_no_change(interim_history, missed_steps, is_l
 
 def test_a_creation_that_was_in_flight_during_the_merge_does_not_win():
     real = play("b", "ce", REAL_MS)
-    rules = plan_table_merge(ClusterTable(1, {"b": real}), ClusterTable(2, {}), NOW_MS).rules
+    rules = plan_by_age(ClusterTable(1, {"b": real}), ClusterTable(2, {})).rules
     result = real.merge(rules.guard(real, play("b", "c", NOW_MS), NOW_MS))
     assert result.properties == real.properties
     for steps in ("e", "d", "dc", "du"):

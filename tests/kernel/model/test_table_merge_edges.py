@@ -8,8 +8,15 @@ from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import ADMIN, FORMER_ADMIN, permissions_prefix
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.reconciliation import RETENTION_MS, import_cutoff_ms
-from dynamo.kernel.model.table_merge import MERGE_PREFIX, ClusterTable, MergeRules, plan_table_merge
-from tests.kernel.model.test_table_merge import INTERIM_MS, NOW_MS, REAL_MS, merge_tables, play
+from dynamo.kernel.model.table_merge import MERGE_PREFIX, ClusterTable, MergeRules
+from tests.kernel.model.test_table_merge import (
+    INTERIM_MS,
+    NOW_MS,
+    REAL_MS,
+    merge_tables,
+    plan_by_age,
+    play,
+)
 
 INTERIM_STAMP = INTERIM_MS << LOGICAL_BITS
 
@@ -19,7 +26,7 @@ def plan_merge(first, second, lineages=(1, 2)):
         ClusterTable(lineage, {state.name: state for state in states})
         for lineage, states in zip(lineages, (first, second), strict=True)
     ]
-    return plan_table_merge(*tables, NOW_MS)
+    return plan_by_age(*tables)
 
 
 def grant(bucket, history="c", suffix="root/owner/"):

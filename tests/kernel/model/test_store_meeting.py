@@ -1,0 +1,295 @@
+"""The three outcomes of a meeting of two stores, and the terms on which they merge."""
+
+import attrs
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.kernel.model import table_merge
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.formats.entries import (
+    ACCESS_KEY_PREFIX,
+    ADMIN,
+    BOOTSTRAP_PREFIX,
+    FIRST_KEY_ENTRY,
+    FORMER_ADMIN,
+    REMOTE_PREFIX,
+    RESTRICTED_KEY,
+    SEALING,
+    TRUST_PREFIX,
+    permissions_prefix,
+)
+from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
+from dynamo.kernel.model.merged_settings import Terms
+from dynamo.kernel.model.store_contents import describe_collisions, list_collisions
+from dynamo.kernel.model.store_meeting import EARLY_S, REPLACEMENT_S, Refusal, Store, judge_meeting
+from dynamo.kernel.model.table_merge import ClusterTable, plan_table_merge
+from tests.kernel.model.test_merge_conflicts import SETTINGS, create, describe
+from tests.kernel.model.test_table_merge import INTERIM_MS, KEY, NOW_MS, REAL_MS, play
+
+REAL = 1
+OTHER = 2
+AGES = pytest.mark.parametrize("other_ms", [REAL_MS - 500, INTERIM_MS], ids=["older", "younger"])
+OWNER_GRANT = permissions_prefix(b"") + "root/owner/"
+
+
+def entry(name, time_ms, content=b""):
+    return Bucket(name).create(time_ms << LOGICAL_BITS, time_ms, BucketProperties(entry=content))
+
+
+def first_start(time_ms):
+    """Return what `bootstrap` and the first node create."""
+    names = (KEY, OWNER_GRANT, BOOTSTRAP_PREFIX + "root", ADMIN, SEALING)
+    bucket = create(time_ms, conflicts="latest", quorum="strict", owner="root")
+    return [bucket, *(entry(name, time_ms, b"%d" % time_ms) for name in names)]
+
+
+def make_store(lineage, states, has_files=True, **evidence):
+    ids = frozenset(state.bucket_id for state in states if has_files)
+    return Store(ClusterTable(lineage, {state.name: state for state in states}, ids), **evidence)
+
+
+def real_store(**evidence):
+    return make_store(REAL, [*first_start(REAL_MS), create(REAL_MS, public="read")], **evidence)
+
+
+def judge(first, second, kept=0):
+    """Return the established lineage and the terms, or None for a refusal."""
+    verdict = judge_meeting(first, second, kept)
+    assert verdict == judge_meeting(second, first, kept)
+    return None if isinstance(verdict, Refusal) else (verdict.established.lineage, verdict.terms)
+
+
+def store_merge(first, second, kept=0):
+    """Return the merged table, after a late member of each side has met it too."""
+    plan = plan_table_merge(judge_meeting(first, second, kept), NOW_MS, 3)
+    table = {}
+    for state in (*plan.entries, *plan.reconciled, *first.table.states.values()):
+        table[state.name] = state.merge(table.get(state.name, state))
+    for late in (second, first, second):
+        other_lineage = REAL + OTHER - late.table.lineage
+        verdict = judge_meeting(late, Store(ClusterTable(other_lineage, dict(table))))
+        plan = plan_table_merge(verdict, NOW_MS, 3)
+        for state in (*plan.reconciled, *late.table.states.values()):
+            local = table.get(state.name, state)
+            table[state.name] = local.merge(plan.rules.guard(local, state, NOW_MS))
+    return table
+
+
+@AGES
+def test_a_store_with_only_automatic_state_yields_whatever_its_age(other_ms):
+    blank = make_store(OTHER, first_start(other_ms), has_files=False, age_s=10**8)
+    assert judge(real_store(), blank) == (REAL, Terms.BLANK)
+    table = store_merge(real_store(), blank)
+    for name in ("b", KEY, ADMIN):
+        assert describe(table[name]) == describe(real_store().table.states[name])
+        assert table[name].properties.entry == real_store().table.states[name].properties.entry
+
+
+def test_of_two_blank_stores_the_one_that_joins_yields():
+    blank = make_store(REAL, first_start(INTERIM_MS), has_files=False)
+    newcomer = make_store(OTHER, first_start(REAL_MS), has_files=False)
+    assert judge(blank, newcomer) == (OTHER, Terms.BLANK)
+    assert judge(blank, attrs.evolve(newcomer, is_joining=True)) == (REAL, Terms.BLANK)
+
+
+@pytest.mark.parametrize("has_seed", [False, True])
+def test_a_newcomer_does_not_reconfigure_the_empty_bucket_that_it_joins(has_seed):
+    blank = make_store(OTHER, first_start(INTERIM_MS), has_files=False, has_seed=has_seed)
+    assert judge(real_store(is_joining=True), blank) == ((REAL, Terms.BLANK) if has_seed else None)
+
+
+@AGES
+@pytest.mark.parametrize(
+    ("name", "history"),
+    [
+        *(("b", history) for history in ("cd", "cp", "cpc", "ce")),
+        (KEY, "cp"),
+        (ACCESS_KEY_PREFIX + "demo", "c"),
+        (permissions_prefix(b"12345678") + "root/read/", "c"),
+        (OWNER_GRANT, "cp"),
+        ("\0unknown", "c"),
+    ],
+)
+def test_anything_that_an_operator_has_done_ends_the_yielding(other_ms, name, history):
+    states = [*first_start(other_ms), play(name, history, other_ms)]
+    assert judge(real_store(), make_store(OTHER, states, has_files=False, founded_s=1)) is None
+
+
+def test_the_keys_of_a_race_for_the_first_key_are_automatic():
+    states = [
+        entry(FIRST_KEY_ENTRY, INTERIM_MS, b"winner"),
+        entry(ACCESS_KEY_PREFIX + "winner", INTERIM_MS),
+        play(ACCESS_KEY_PREFIX + "loser", "cp", INTERIM_MS),
+    ]
+    assert judge(real_store(), make_store(OTHER, states)) == (REAL, Terms.BLANK)
+
+
+def test_a_store_whose_members_do_not_all_answer_may_have_files():
+    unknown = ClusterTable(OTHER, {state.name: state for state in first_start(INTERIM_MS)}, None)
+    assert judge(real_store(), Store(unknown)) is None
+
+
+@pytest.mark.parametrize(
+    ("other_ms", "founded_s", "yields"),
+    [
+        (INTERIM_MS, 0, True),
+        (INTERIM_MS, EARLY_S, True),
+        (INTERIM_MS, EARLY_S + 1, False),
+        (INTERIM_MS, -1, False),
+        (INTERIM_MS, None, False),
+        (REAL_MS - 500, 1, False),
+    ],
+)
+def test_silent_seeds_count_only_for_minutes(other_ms, founded_s, yields):
+    other = make_store(OTHER, first_start(other_ms), founded_s=founded_s)
+    assert judge(real_store(), other) == ((REAL, Terms.REPLACEMENT) if yields else None)
+
+
+def test_a_real_store_that_started_without_a_blank_machine_does_not_yield_to_it():
+    real = make_store(REAL, first_start(INTERIM_MS), founded_s=1)
+    blank = make_store(OTHER, first_start(REAL_MS), has_files=False)
+    assert judge(real, blank) == (REAL, Terms.BLANK)
+
+
+@pytest.mark.parametrize(
+    ("other_ms", "hosts", "age_s", "real_age_s", "yields"),
+    [
+        (INTERIM_MS, {1}, REPLACEMENT_S, REPLACEMENT_S, True),
+        (INTERIM_MS, {1, 2}, 0, 0, True),
+        (INTERIM_MS, {1}, 10**7, 2 * 10**7, True),
+        (INTERIM_MS, {1}, 10**7, 2 * 10**7 - 1, False),
+        (INTERIM_MS, {1, 3}, 0, 0, False),
+        (INTERIM_MS, {1, 2, 3}, 0, 0, False),
+        (INTERIM_MS, set(), 0, 0, False),
+        (REAL_MS - 500, {1}, 0, 0, False),
+    ],
+)
+def test_members_that_returned_empty_yield_even_if_configured(
+    other_ms, hosts, age_s, real_age_s, yields
+):
+    real = real_store(hosts=frozenset({1, 2}), age_s=real_age_s)
+    other = make_store(OTHER, [create(other_ms, n=5)], hosts=frozenset(hosts), age_s=age_s)
+    assert judge(real, other) == ((REAL, Terms.REPLACEMENT) if yields else None)
+
+
+def test_a_slow_clock_on_the_same_hosts_does_not_make_the_real_store_yield():
+    hosts = frozenset({1, 2})
+    interim = make_store(OTHER, first_start(1), hosts=hosts)
+    assert judge(real_store(hosts=hosts), interim) is None
+
+
+@pytest.mark.parametrize("age_s", [EARLY_S, EARLY_S + 1])
+def test_growth_while_the_only_volume_was_missing_counts_like_a_silent_seed(age_s):
+    other = make_store(OTHER, first_start(INTERIM_MS), hosts=frozenset({1, 2, 3}), age_s=age_s)
+    verdict = judge(real_store(hosts=frozenset({1})), other)
+    assert verdict == ((REAL, Terms.REPLACEMENT) if age_s == EARLY_S else None)
+
+
+@given(SETTINGS, st.sampled_from(["", "cp", "cd"]))
+def test_a_bucket_that_nobody_configured_takes_the_established_settings(settings, history):
+    real = make_store(REAL, [create(REAL_MS, history, **settings)])
+    stand_in = make_store(OTHER, first_start(INTERIM_MS), founded_s=1)
+    assert describe(store_merge(real, stand_in)["b"]) == (settings, [])
+
+
+def test_a_configured_bucket_of_a_stand_in_gets_safe_settings_and_a_conflict():
+    real = make_store(REAL, [create(REAL_MS, lifecycle="a")], hosts=frozenset({1, 2}))
+    settings = {"object-lock": "COMPLIANCE Years 7"}
+    stand_in = make_store(OTHER, [create(INTERIM_MS, **settings)], hosts=frozenset({1}))
+    settings, differences = describe(store_merge(real, stand_in)["b"])
+    assert (settings, len(differences)) == ({"object-lock": "on"}, 2)
+
+
+def own_bucket(time_ms, **settings):
+    bucket = play(f"bucket of {time_ms}", "c", time_ms)
+    return bucket.change(bucket.stamp, BucketProperties(**{"owner": "somebody", **settings}))
+
+
+POLICY = BucketProperties().with_documents(1, {"policy": '{"AWS": "app"}'}).documents
+APP = ACCESS_KEY_PREFIX + "app"
+
+
+@pytest.mark.parametrize(
+    ("entries", "settings", "credential"),
+    [
+        ({APP: b""}, {}, None),
+        ({APP: b"", FIRST_KEY_ENTRY: b"app"}, {}, None),
+        ({APP: b"", FIRST_KEY_ENTRY: b"app"}, {"owner": ""}, "the access key 'app'"),
+        ({APP: b"", permissions_prefix(b"") + "app/read/": b""}, {}, "the access key 'app'"),
+        ({APP: RESTRICTED_KEY}, {}, "the access key 'app'"),
+        ({APP: b""}, {"documents": POLICY}, "the access key 'app'"),
+        ({ADMIN: b"token"}, {}, "the admin token"),
+        ({TRUST_PREFIX + "1": b""}, {}, "the users of single sign-on"),
+    ],
+)
+def test_stores_without_a_shared_name_collide_only_through_a_credential(
+    entries, settings, credential
+):
+    real = make_store(REAL, [own_bucket(REAL_MS, **settings)])
+    states = [entry(name, INTERIM_MS, content) for name, content in entries.items()]
+    other = make_store(OTHER, [own_bucket(INTERIM_MS), *states])
+    if credential is None:
+        assert judge(real, other) == (REAL, Terms.UNION)
+    else:
+        assert judge_meeting(real, other) == Refusal([("credential", credential)])
+
+
+def test_deleted_buckets_and_revoked_keys_collide_and_are_named():
+    names = ("a", "b", KEY, REMOTE_PREFIX + "r", ADMIN)
+    first = {name: play(name, "c", REAL_MS) for name in names}
+    second = {name: play(name, "cp", INTERIM_MS) for name in names}
+    assert describe_collisions(list_collisions(first, second | {"c": create(1)})) == (
+        "Both have used the access key 'root', and the buckets 'a' and 'b', and the remote 'r'. "
+        "A merge would let the admin token reach the other's files."
+    )
+
+
+@AGES
+@given(SETTINGS, SETTINGS)
+def test_consent_keeps_the_chosen_settings_and_what_stored_files_need(other_ms, first, second):
+    real = make_store(REAL, [create(REAL_MS, **first)])
+    trial = make_store(OTHER, [create(other_ms, **second)])
+    assert judge(real, trial, REAL) == (REAL, Terms.CONSENT)
+    needed = {"versioning": "Suspended"} if "versioning" in second else {}
+    if "object-lock" in second.keys() - first.keys():
+        needed = {"versioning": "Enabled", "object-lock": "on"}
+    assert describe(store_merge(real, trial, REAL)["b"]) == (needed | first, [])
+
+
+@AGES
+def test_consent_spreads_no_default_retention(other_ms):
+    trial = make_store(OTHER, [create(other_ms, **{"object-lock": "COMPLIANCE Years 7"})])
+    assert store_merge(real_store(), trial, REAL)["b"].properties.document("object-lock") == "on"
+
+
+@AGES
+@pytest.mark.parametrize("history", ["c", "cp", "cpc"])
+def test_consent_keeps_the_chosen_keys_on_every_page_of_the_record(monkeypatch, other_ms, history):
+    monkeypatch.setattr(table_merge, "FINGERPRINTS_MAX", 2)
+    names = [f"{ACCESS_KEY_PREFIX}{number}" for number in range(5)]
+    real = make_store(REAL, [play(name, "c", REAL_MS) for name in names])
+    trial = make_store(OTHER, [play(name, history, other_ms) for name in names])
+    table = store_merge(real, trial, REAL)
+    for name in names:
+        assert (table[name].exists, table[name].properties.entry) == (True, b"%d" % REAL_MS)
+
+
+@AGES
+def test_after_consent_no_credential_of_the_other_store_reaches_the_kept_files(other_ms):
+    real = make_store(REAL, [create(REAL_MS), entry(APP, REAL_MS)])
+    own_grant = permissions_prefix(own_bucket(other_ms).bucket_id) + "root/read/"
+    revoked = {
+        ADMIN: b"token",
+        OWNER_GRANT: b"",
+        permissions_prefix(create(other_ms).bucket_id) + "root/read/": b"",
+        ACCESS_KEY_PREFIX + "wide": RESTRICTED_KEY,
+        TRUST_PREFIX + "1": b"",
+    }
+    contents = {KEY: b"", own_grant: b"", FIRST_KEY_ENTRY: b"root", **revoked}
+    entries = [entry(name, other_ms, content) for name, content in contents.items()]
+    trial = make_store(OTHER, [create(other_ms), own_bucket(other_ms), *entries])
+    table = store_merge(real, trial, REAL)
+    assert [name for name in contents if table[name].deleted] == list(revoked)
+    assert table[FIRST_KEY_ENTRY].properties.entry == table[ADMIN].properties.entry == b""
+    assert table[FORMER_ADMIN + b"token".hex()].exists

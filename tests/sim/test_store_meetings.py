@@ -1,0 +1,369 @@
+"""A stand-in yields without an operator, and stores that collide stay apart until one consents."""
+
+import json
+from itertools import permutations
+
+import pytest
+from msgspec.structs import replace
+
+from dynamo.config.schema import BootstrapConfig
+from dynamo.kernel.model.merged_settings import read_settings
+from dynamo.kernel.model.store_meeting import EARLY_S
+from dynamo.sim.clients.http_client import request_bytes
+from tests.sim.test_cluster_merge import call
+from tests.support.machine_fleet import MachineFleet
+
+TRIAL = 4
+LOCK = {"versioning": "Enabled", "object-lock": "COMPLIANCE Years 7"}
+long = pytest.mark.long
+
+
+def make_fleet(count=4, bootstrap=True):
+    machines = MachineFleet(1, count)
+    for number, host in enumerate(machines.world.hosts.values(), 1):
+        secret = "trial-secret" if number == TRIAL else "root-secret"
+        config = BootstrapConfig(key_id="root", key_secret=secret, buckets=("docs",))
+        host.config = replace(host.config, bootstrap=config) if bootstrap else host.config
+    return machines
+
+
+def node(machines, machine):
+    return machines.world.node(f"n{machine}")
+
+
+def send(machines, machine, method, path, body=None):
+    content = b"" if body is None else json.dumps(body).encode()
+    response = machines.send(machine, request_bytes(method.encode(), path.encode(), [], content))
+    return response.status, json.loads(response.body or b"{}")
+
+
+def is_ready(machines, machine):
+    return machines.is_running(machine) and send(machines, machine, "GET", "/readyz")[0] == 200
+
+
+def start(machines, members, seeds):
+    for machine in members:
+        machines.start(machine, seeds=seeds)
+    machines.wait_until(lambda: all(is_ready(machines, m) for m in members), "Not ready")
+    machines.world.run_for(1)
+
+
+def configure(machines, machine, **documents):
+    change = node(machines, machine).coordinator.change_documents("docs", lambda _: documents)
+    machines.world.schedule.wait(change)
+
+
+def settings_of(machines, machine):
+    return read_settings(machines.view(machine).identity.buckets.get("docs").properties)
+
+
+def digest_of(machines, machine):
+    return machines.view(machine).identity.buckets.digest()
+
+
+def find_collision(machines, machine):
+    problems = call(machines, machine, "GET", "/v1/problems")["problems"]
+    assert "other_cluster_contact" not in [problem["code"] for problem in problems]
+    return next((problem for problem in problems if problem["code"] == "store_collision"), None)
+
+
+def await_refusal(machines, *members):
+    machines.wait_until(lambda: all(find_collision(machines, m) for m in members), "No refusal")
+
+
+def make_stores(real=(1,), real_seeds=(), trial_is_older=False):
+    """Return a running real store and a stopped trial machine, each with the file `docs/file`."""
+    machines = make_fleet()
+    for is_trial in (trial_is_older, not trial_is_older):
+        members = (TRIAL,) if is_trial else real
+        start(machines, members, () if is_trial else real_seeds)
+        machines.put(members[0], "docs/file", b"trial" if is_trial else b"real")
+        if is_trial:
+            machines.put(TRIAL, "docs/own", b"own")
+            machines.create_bucket(TRIAL, "docs", conflicts="latest", public="read")
+            configure(machines, TRIAL, **LOCK)
+            machines.put(TRIAL, "docs/locked", b"locked")
+            machines.kill(TRIAL)
+        else:
+            configure(machines, 1, cors="[]")
+    return machines
+
+
+@pytest.mark.parametrize(
+    ("real", "real_seeds", "trial_seeds", "trial_is_older"),
+    [
+        ((1,), (), (1,), True),
+        pytest.param((1,), (), (1,), False, marks=long),
+        pytest.param((1, 2, 3), (1, 2, 3, 4), (1, 2, 3, 4), True, marks=long),
+    ],
+)
+def test_a_used_machine_is_refused_and_neither_store_changes(
+    real, real_seeds, trial_seeds, trial_is_older
+):
+    machines = make_stores(real, real_seeds, trial_is_older)
+    machines.start(TRIAL, seeds=trial_seeds)
+    digests = [digest_of(machines, machine) for machine in (1, TRIAL)]
+    for restarted in ((), real, (TRIAL,), (TRIAL, *real)):
+        machines.kill(*restarted)
+        for machine in restarted:
+            machines.start(machine)
+            assert not machines.world.run_until(lambda: machines.is_serving(TRIAL), 0.01, 12)
+        assert not machines.world.run_until(lambda: machines.is_serving(TRIAL), 0.01, 3)
+        await_refusal(machines, 1, TRIAL)
+        assert [is_ready(machines, m) for m in (*real, TRIAL)] == [*[True] * len(real), False]
+        assert [digest_of(machines, machine) for machine in (1, TRIAL)] == digests
+        assert [member.name for member in machines.view(1).members()] == [f"n{m}" for m in real]
+        assert machines.get(1, "docs/file").body == b"real"
+        assert machines.get(TRIAL, "docs/file").status == 503
+    for machine in (1, TRIAL):
+        problem = json.dumps(find_collision(machines, machine))
+        assert "the access key 'root', and the bucket 'docs'" in problem
+        assert "dynamo merge --keep n1" in problem
+
+
+@long
+def test_a_single_node_with_the_same_seeds_goes_on_after_restarts():
+    machines = make_stores()
+    machines.kill(1)
+    start(machines, (1,), (1, TRIAL))
+    machines.start(TRIAL, seeds=(1, TRIAL))
+    await_refusal(machines, 1, TRIAL)
+    for trial_seeds in ((1, TRIAL), ()):
+        machines.kill(1, TRIAL)
+        machines.start(TRIAL, seeds=trial_seeds)
+        machines.world.run_for(30)
+        start(machines, (1,), None)
+        assert is_ready(machines, TRIAL) == (not trial_seeds)
+
+
+@long
+def test_a_newcomer_stops_serving_when_the_store_that_was_down_returns():
+    machines = make_stores()
+    machines.kill(1)
+    start(machines, (TRIAL,), (1,))
+    start(machines, (1,), None)
+    await_refusal(machines, 1, TRIAL)
+    assert [is_ready(machines, machine) for machine in (1, TRIAL)] == [True, False]
+
+
+@long
+def test_two_nodes_that_start_together_both_wait_until_one_is_emptied():
+    machines = make_stores()
+    machines.kill(1)
+    for machine in (1, TRIAL):
+        machines.start(machine, seeds=(1, TRIAL))
+    await_refusal(machines, 1, TRIAL)
+    machines.world.run_for(30)
+    assert not is_ready(machines, 1)
+    assert not is_ready(machines, TRIAL)
+    machines.restore(TRIAL, None)
+    machines.start(TRIAL)
+    machines.await_health((1, TRIAL))
+    assert machines.get(TRIAL, "docs/file").body == b"real"
+
+
+@pytest.mark.parametrize("way_out", ["empty", "alone"])
+def test_a_refusal_ends_when_the_newcomer_is_emptied_or_runs_alone(way_out):
+    machines = make_stores()
+    machines.start(TRIAL, seeds=(1,))
+    await_refusal(machines, 1, TRIAL)
+    machines.restore(TRIAL, None if way_out == "empty" else machines.snapshot(TRIAL))
+    start(machines, (TRIAL,), (1,) if way_out == "empty" else ())
+    machines.wait_until(lambda: not find_collision(machines, 1), "The problem stayed")
+    assert machines.get(TRIAL, "docs/file").body == (b"real" if way_out == "empty" else b"trial")
+    assert not find_collision(machines, TRIAL)
+
+
+@long
+def test_an_empty_node_with_the_same_seeds_does_not_join_the_refused_machine():
+    machines = make_stores()
+    machines.start(TRIAL, seeds=(1, TRIAL))
+    await_refusal(machines, 1, TRIAL)
+    machines.kill(1)
+    machines.start(2, seeds=(1, TRIAL))
+    machines.world.run_for(20)
+    assert not machines.view(2).layout.version
+    machines.start(1)
+    machines.await_health((1, 2))
+    assert not is_ready(machines, TRIAL)
+
+
+@pytest.mark.parametrize(
+    ("asked", "trial_is_older"), [(TRIAL, True), pytest.param(2, False, marks=long)]
+)
+def test_consent_keeps_the_named_side_and_existing_locks(asked, trial_is_older):
+    real = (1,) if asked == TRIAL else (1, 2)
+    machines = make_stores(real, real, trial_is_older)
+    settings = settings_of(machines, 1)
+    machines.start(TRIAL, seeds=(1,))
+    await_refusal(machines, 1, TRIAL)
+    digest = digest_of(machines, asked)
+    effects = " ".join(call(machines, asked, "GET", "/v1/cluster/merge?keep=n1")["effects"])
+    assert "settings of n4 are replaced: cors, object-lock, public, versioning" in effects
+    assert "access key 'root' of n4 is replaced by that of n1" in effects
+    assert send(machines, asked, "POST", "/v1/cluster/merge", {"keep": "n9"})[0] == 409
+    assert digest_of(machines, asked) == digest
+    call(machines, asked, "POST", "/v1/cluster/merge", {"keep": "n1"})
+    machines.await_health((*real, TRIAL))
+    machines.world.run_for(15)
+    for machine in (*real, TRIAL):
+        lasting_settings = {"versioning": "Enabled", "object-lock": "on"}
+        assert settings_of(machines, machine) == settings | lasting_settings
+        assert node(machines, machine).features.access.keys.secret_of("root", 0) == "root-secret"
+        assert machines.get(machine, "docs/own").body == b"own"
+        assert not find_collision(machines, machine)
+    machines.put(1, "docs/new", b"new")
+    for name, status in (("locked", 403), ("new", 204)):
+        (version,) = call(machines, 1, "GET", f"/v1/buckets/docs/versions/{name}")["versions"]
+        path = f"/v1/buckets/docs/objects/{name}?version={version['version']}"
+        assert send(machines, 1, "DELETE", path)[0] == status
+    assert send(machines, asked, "GET", "/v1/cluster/merge")[0] == 404
+
+
+@long
+def test_consent_needs_no_majority():
+    machines = make_stores((1, 2, 3), (1, 2, 3))
+    settings = settings_of(machines, 1)
+    machines.kill(2, 3)
+    machines.start(TRIAL, seeds=(1,))
+    await_refusal(machines, 1, TRIAL)
+    call(machines, 1, "POST", "/v1/cluster/merge", {"keep": "n1"})
+    machines.world.run_for(5)
+    assert settings_of(machines, TRIAL).items() >= settings.items()
+    for machine in (2, 3):
+        machines.start(machine)
+    machines.await_health((1, 2, 3, TRIAL))
+    assert settings_of(machines, 3) == settings_of(machines, TRIAL)
+    assert "public" not in settings_of(machines, 3)
+
+
+def test_consent_is_refused_if_it_would_displace_a_node_of_the_same_name():
+    machines = make_fleet(2)
+    for machine in (1, 2):
+        machines.start(machine, "n1", ())
+        machines.wait_until(lambda m=machine: is_ready(machines, m), "Not ready")
+        machines.put(machine, "docs/file", b"%d" % machine)
+    machines.kill(2)
+    machines.start(2, seeds=(1,))
+    await_refusal(machines, 1, 2)
+    status, error = send(machines, 1, "POST", "/v1/cluster/merge", {"keep": "n1"})
+    assert (status, "Both stores have a node named n1" in error["detail"]) == (409, True)
+    assert machines.get(1, "docs/file").body == b"1"
+
+
+def test_the_rules_of_a_newcomer_do_not_reach_a_bucket_that_is_still_empty():
+    machines = make_fleet()
+    start(machines, (TRIAL,), ())
+    machines.create_bucket(TRIAL, "docs", conflicts="latest", public="read")
+    machines.kill(TRIAL)
+    start(machines, (1,), ())
+    machines.start(TRIAL, seeds=(1,))
+    await_refusal(machines, 1, TRIAL)
+    assert "public" not in settings_of(machines, 1)
+
+
+def test_stores_with_nothing_in_common_merge():
+    machines = make_fleet(2, bootstrap=False)
+    for machine in (1, 2):
+        start(machines, (machine,), ())
+        machines.create_bucket(machine, f"b{machine}", max_bytes=10**6)
+        machines.put(machine, f"b{machine}/file", b"text")
+    machines.kill(2)
+    machines.start(2, seeds=(1,))
+    machines.await_health((1, 2))
+    machines.world.run_for(5)
+    assert [machines.get(3 - m, f"b{m}/file").status for m in (1, 2)] == [200, 200]
+
+
+def start_with_a_client(machines, order, seeds_of, pause_s):
+    """Start nodes in turn, and upload through each as soon as it serves. Return the files."""
+    files = []
+
+    def upload():
+        for machine in order:
+            path = f"docs/through{machine}"
+            request = request_bytes(
+                b"PUT", f"/v1/buckets/docs/objects/{path[5:]}".encode(), [], b""
+            )
+            if path not in files and is_ready(machines, machine):
+                files.extend([path] * (machines.send(machine, request).status < 300))
+
+    for machine in order:
+        machines.start(machine, seeds=seeds_of(machine))
+        machines.world.run_until(upload, 0.25, pause_s)
+    machines.await_health(sorted(order))
+    machines.world.run_for(15)
+    return files
+
+
+def check_one_store(machines, members, files, settings):
+    for machine in members:
+        problems = call(machines, machine, "GET", "/v1/problems")["problems"]
+        assert not {"store_collision", "merge_conflict"} & {problem["code"] for problem in problems}
+        assert settings_of(machines, machine) == settings
+        assert [path for path in files if machines.get(machine, path).status != 200] == []
+
+
+ORDERS = [
+    order if order == (2, 3, 1) else pytest.param(order, marks=long)
+    for order in permutations((1, 2, 3))
+]
+RETURNS = {
+    "growth": ((1,), (), lambda machine: (1, 2, 3)),
+    "first node with a new disk": ((1, 2, 3), (1,), lambda machine: (1,) if machine > 1 else ()),
+    "two missing volumes": ((1, 2, 3), (2, 3), lambda machine: (1, 2, 3)),
+}
+
+
+@pytest.mark.parametrize("order", ORDERS, ids=str)
+@pytest.mark.parametrize("path", RETURNS)
+def test_a_stand_in_yields_and_keeps_its_files_in_each_start_order(path, order):
+    members, emptied, seeds_of = RETURNS[path]
+    if path.startswith("first"):
+        order = order[::-1]
+    machines = make_fleet(3)
+    start(machines, members, members)
+    machines.await_health(members)
+    machines.create_bucket(1, "docs", conflicts="latest", quorum="strict", public="read")
+    machines.put(1, "docs/real", b"real")
+    machines.world.run_for(5)
+    settings = settings_of(machines, 1)
+    machines.kill(*members)
+    for machine in emptied:
+        machines.restore(machine, None)
+    files = start_with_a_client(machines, order, seeds_of, 4)
+    check_one_store(machines, (1, 2, 3), ["docs/real", *files], settings)
+
+
+@long
+@pytest.mark.parametrize(
+    ("order", "seeds_of"),
+    [
+        ((3, 2, 1), lambda machine: (1,) if machine > 1 else ()),
+        ((3, 2, 1), lambda machine: (1, 2, 3) if machine > 1 else ()),
+        ((3, 2, 1), lambda machine: (1, 2, 3)),
+        ((4, 5, 1, 2, 3), lambda machine: (1, 2, 3) if machine < 4 else (1, 4, 5)),
+        ((5, 1, 4, 2, 3), lambda machine: (1, 2, 3, 4, 5)),
+    ],
+)
+def test_a_first_start_needs_no_operator(order, seeds_of):
+    machines = make_fleet(len(order))
+    for host in machines.world.hosts.values():
+        host.config = replace(host.config, bootstrap=machines.world.hosts["n1"].config.bootstrap)
+    files = start_with_a_client(machines, order, seeds_of, 3)
+    settings = {"conflicts": "latest", "quorum": "strict", "owner": "root"}
+    check_one_store(machines, order, files, settings)
+    assert files
+
+
+@long
+def test_a_store_that_has_run_for_long_with_a_silent_seed_does_not_yield_to_it():
+    machines = make_stores()
+    machines.kill(1)
+    start(machines, (2, 3), (2, 3, TRIAL))
+    machines.put(2, "docs/file", b"real")
+    for machine in (2, 3):
+        machines.world.hosts[f"n{machine}"].wall_clock.jump(EARLY_S)
+    machines.start(TRIAL, seeds=(2, 3, TRIAL))
+    await_refusal(machines, 2, TRIAL)
+    assert [is_ready(machines, machine) for machine in (2, 3, TRIAL)] == [True, True, False]
