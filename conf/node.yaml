@@ -72,6 +72,8 @@ cluster:
   seeds: []                # cluster addresses of some members, e.g. [192.0.2.10:7001]
                            # A new node joins through them. This node's own address may be in the
                            # list. With an empty list, a new node bootstraps a new cluster.
+  join_only: false         # true: a new node never bootstraps a cluster, and waits for an existing
+                           # one. The command from `dynamo invite` sets it
   secret: null             # long random string shared by all nodes; it encrypts internode traffic.
                            # To rotate it without downtime, give a list. The node uses
                            # the first and accepts all. null: the one in DATA_DIR/secrets/cluster,

@@ -58,7 +58,7 @@ class Preparation:
     """
 
     starts_cluster: bool = False
-    """True if the configuration names no other node that this one could join."""
+    """True if the configuration names no other node to join, and lets this one found a cluster."""
 
     shared_admin_token: str = attrs.field(default="", repr=False)
     """The admin token that all members should accept, or "" if this node does not set it."""
@@ -104,7 +104,7 @@ def prepare_secrets(
     """
     folder = SecretFolder(config.node.data_dir)
     is_new = is_data_dir_unused(config.node.data_dir)
-    starts_cluster = not other_seeds(config)
+    starts_cluster = not (other_seeds(config) or config.cluster.join_only)
     is_first = is_new and starts_cluster
     is_reachable = config.is_exposed or not config.listen.cluster.is_loopback
     needs_admin = is_reachable or config.access == "keys"

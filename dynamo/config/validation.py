@@ -175,6 +175,7 @@ RULES: dict[str, SettingRule] = {
     ),
     "cluster.name": SettingRule(_NAME, "e.g. demo", _is_name),
     "cluster.seeds": SettingRule("a list of addresses host:port", "e.g. [127.0.0.1:7001]"),
+    "cluster.join_only": SettingRule("true or false", "one of these words"),
     "cluster.secret": SettingRule(
         "a non-empty string, or a list of such strings",
         'e.g. "a long random text", or null for none',

@@ -178,6 +178,9 @@ class ClusterConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     seeds: Local[tuple[Address, ...]] = ()
     """Cluster addresses of members to join through. This node's own address may be among them."""
 
+    join_only: Local[bool] = False
+    """True if this node never founds a cluster. Without a layout, it waits for an existing one."""
+
     secret: Critical[str | tuple[str | None, ...] | None] = None
     """The shared cluster secret, or a list during rotation, in which None allows unauthenticated
     traffic. Read it through `secrets`."""

@@ -21,7 +21,7 @@ from typing import Literal, Protocol
 import attrs
 import msgspec
 
-from dynamo.errors import AccessDenied, BadRequest
+from dynamo.errors import AccessDenied, BadRequest, NotReady
 from dynamo.features.access.keys import KEY_ID_PREFIX, AccessKeyManager
 from dynamo.features.access.rules.operation import VerifiedSession
 from dynamo.features.access.rules.signature_v2 import SignatureV2, read_signature_v2
@@ -264,6 +264,12 @@ class Credentials:
         if dot:  # Generated tokens contain no dot.
             message = "The access key is wrong. It is written ID.SECRET, and no key has this ID."
             raise AccessDenied("wrong_token", message)
+        view = self.keys.buckets.view
+        knows_token = self.admin_token or self.initial_admin_token or self.keys.has_admin_token
+        if not (knows_token or view.joined):
+            raise NotReady(
+                f"This node does not know the admin token yet. {view.not_joined_reason()}"
+            )
         raise AccessDenied("wrong_token", "The token is wrong.")
 
     def _authenticate_basic(self, credential: bytes, request: Request) -> Principal:

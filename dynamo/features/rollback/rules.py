@@ -92,6 +92,7 @@ SETTINGS = {
     "0.5.0": ("limits.deleted_bucket_grace",),
     "0.6.0": ("http",),
     "0.7.0": ("repair.rebuild_after",),
+    "0.10.0": ("cluster.join_only",),
 }
 """The settings and whole sections that each release added. Earlier ones refuse to start on them."""
 

@@ -284,6 +284,8 @@ class Handshakes:
         )
         if hello.hints.get(self._peers.name, 0) or peer.is_missing_actor:
             return POLL_S
+        if self._local_info.is_join_only and not hello.layout:
+            return POLL_S  # The member may found the cluster that this node waits for.
         if suspect_s > 0:
             return max(suspect_s, MIN_DELAY_S)
         is_blocked = self._buckets.uncommitted or hello.moved.blocker

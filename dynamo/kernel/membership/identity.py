@@ -189,6 +189,7 @@ class NodeIdentity:
             disks=self.disks.entries if is_first(config.node.name) else (),
             standing=self.standing.current,
             is_merge_unverified=bool(self.standing.merged_at_ms),
+            is_join_only=config.cluster.join_only,
             opened=self.opened,
             lost=self.lost,
         )

@@ -363,7 +363,7 @@ class PeerTable:
         """Return the initial members of a new cluster if this node must bootstrap it, otherwise [].
 
         The live host with the lowest name bootstraps, once all others have an actor id and no known
-        member, even one that is down, has a layout.
+        member, even one that is down, has a layout. Hosts with `cluster.join_only` take no part.
         """
         if self.absent_cluster():
             return []
@@ -372,6 +372,8 @@ class PeerTable:
             member = peer.member
             hello = peer.info
             if not peer.health.receives_requests or not (is_first(member.name) or member.layout):
+                continue
+            if hello is not None and hello.is_join_only and not (hello.layout or member.layout):
                 continue
             if hello is None or not hello.actor or peer.problem or hello.layout:
                 return []

@@ -2,6 +2,8 @@
 
 - It has the layout and an actor id, and has attempted a handshake with every live member.
 - With a new data directory, it has heard from all live members, to avoid reusing an actor id.
+- With a new data directory and `cluster.join_only`, it has met a member of an existing cluster.
+  Until then it has no actor id, so it casts no vote, and no release makes it a founder.
 - It has caught up with any metadata change that it knows it missed
   (`dynamo.kernel.membership.local_health`).
 - Its data directory is not outdated (`dynamo.kernel.membership.admission`).
@@ -34,6 +36,12 @@ SEED_WAIT_S = 10.0
 UNDATED_MS = 2**63 - 1
 """A time after every purge. A restored machine may start with the clock of its snapshot."""
 
+AWAITS_CLUSTER = (
+    "{name} has cluster.join_only, so it waits for a node of an existing cluster. Start a node "
+    "that has the data. To create a new, empty cluster instead, set cluster.join_only to false on "
+    "one node, and restart it."
+)
+
 log = make_logger()
 
 
@@ -65,6 +73,7 @@ class ReadinessTracker:
         self._swim = gossip.swim
         self._node_state = identity.node_state
         self._layouts = layouts
+        layouts.is_join_only = identity.config.cluster.join_only
         self._local_health = local_health
         self._peers = local_health.peers
         self._name = local_health.name
@@ -145,6 +154,8 @@ class ReadinessTracker:
             )
         if reason := self._actors.fault.last_error:
             return f"{self._name} cannot store its own state, so it cannot join. {reason}"
+        if self._awaits_cluster():
+            return AWAITS_CLUSTER.format(name=self._name)
         if self._has_started and not self._layouts.layout.version:
             if self._local_health.is_inbound_blocked:
                 return f"TCP connections to {self._swim.me.address} fail, so {self._name} waits."
@@ -158,6 +169,15 @@ class ReadinessTracker:
             return "No cluster exists yet. The live node whose name comes first will bootstrap it."
         return self._peers.wait_reason(
             has_actor=bool(self._node_state.actor), joined=self._swim.joined
+        )
+
+    def _awaits_cluster(self) -> bool:
+        """Return True if only `cluster.join_only` explains why this node has no layout."""
+        if not self._layouts.is_join_only or self._layouts.layout.version:
+            return False
+        return not any(
+            peer.problem or (peer.is_running and peer.member.layout)
+            for peer in self._peers.by_name.values()
         )
 
     def may_propose(self) -> bool:
@@ -208,7 +228,7 @@ class ReadinessTracker:
                 self._record_service()
                 if not had_started or not self._layouts.layout.version:
                     self._layouts.check_soon()
-        elif self._swim.joined and not self.stop_reason and self._peers.can_allocate_actor():
+        elif self._swim.joined and not self.stop_reason and self._can_allocate_actor():
             # If the layout already has a member of this name, its old disk was lost, and the data
             # on it must be copied back. Without buckets there is no data.
             has_lost_disk = (
@@ -223,6 +243,14 @@ class ReadinessTracker:
                     self._actors.allocate(self._peers.hello_responses(), refill=has_lost_disk)
                 )
                 allocation.addCallback(lambda _: self._update_unless_stopped())
+
+    def _can_allocate_actor(self) -> bool:
+        if not self._peers.can_allocate_actor():
+            return False
+        # Only a member's handshake brings both the layout and the buckets, which tell a lost disk.
+        return not self._layouts.is_join_only or any(
+            hello.layout and hello.actor for hello in self._peers.hello_responses()
+        )
 
     def _record_service(self) -> None:
         """Record that this process serves. It gets a date once no member can reveal a restore."""

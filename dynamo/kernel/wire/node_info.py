@@ -147,6 +147,9 @@ class NodeInfo(msgspec.Struct, frozen=True):
     is_merge_unverified: bool = False
     """True while the owners may lack files that the node has brought from another cluster."""
 
+    is_join_only: bool = False
+    """The node's setting `cluster.join_only`."""
+
     def has_foreign_files(self, lineage: int) -> bool:
         """Return True if the node may have files that have never reached this cluster's owners."""
         is_foreign = self.standing is not None and self.standing.lineage not in (0, lineage)

@@ -148,6 +148,8 @@ class LayoutService:
     failure_reason = ""
     """Why this node's last proposal under the present layout failed, or ""."""
 
+    is_join_only = False
+    """True if this node neither proposes a first layout nor votes on one (`cluster.join_only`)."""
     started_without_ring = False
     """True if this process allocated an actor id with no layout to tell it of a lost disk."""
     was_evicted = False
@@ -257,6 +259,8 @@ class LayoutService:
     ) -> Deferred[PeerReply]:
         if not self._layout_store.node_state.actor:
             # Without an actor this node may have lost its disk, and with it an earlier vote.
+            return succeed(LayoutReply(self.layout, yes=False))
+        if self.is_join_only and version == 1:
             return succeed(LayoutReply(self.layout, yes=False))
         voting = self._layout_store.vote(version, change)
         return voting.addCallback(lambda outcome: make_acceptor_reply(self.layout, *outcome))
@@ -545,7 +549,7 @@ class LayoutService:
         if not is_first(me.name):
             return None
         if not layout.version:
-            founders = self._host.processes.founders()
+            founders = () if self.is_join_only else self._host.processes.founders()
             return partial(self._bootstrap, founders) if founders else None
         current_members = members_on_host(layout.next_members, me.name)
         # An empty node replaces the dead member that is being removed, and stays.
