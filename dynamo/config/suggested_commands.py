@@ -24,6 +24,7 @@ def format_invite_command(config: Config) -> str:
     The configuration must have the secret of the cluster, if there is one.
     """
     words = ["dynamo", "init", "--join", str(config.advertise.cluster)]
+    words += ["--set", "cluster.join_only=true"]
     values = settings_for_new_node(config).values
     if len(config.cluster.listed_secrets) == 1 and config.cluster.secrets:
         words.insert(0, f"DYNAMO_CLUSTER_SECRET={quote(config.cluster.secrets[0])}")

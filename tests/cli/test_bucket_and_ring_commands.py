@@ -257,6 +257,15 @@ def test_replace_prints_the_configuration_of_the_new_node(store: ScriptedNode) -
     assert run_command("ring", "replace", "n1", url=store.url).exit_code == 1
 
 
+@pytest.mark.parametrize(("release", "is_set"), [("0.9.0", False), ("0.10.0", True)])
+def test_replace_sets_join_only_if_the_members_know_it(
+    store: ScriptedNode, release: str, is_set: bool
+) -> None:
+    store.members[:] = [member("n1", version=release), member("n3", liveness="dead")]
+    output = run_command("ring", "replace", "n3", url=store.url).stdout
+    assert ("join_only: true" in output) == is_set
+
+
 def test_replace_prints_the_shared_settings_and_names_the_secrets(store: ScriptedNode) -> None:
     store.real = S3Cluster(
         1,

@@ -17,6 +17,7 @@ from dynamo.config.first_start import prepare_secrets, with_effective_secret
 from dynamo.config.shared_settings import read_shared_settings
 from tests.support.scripted_node import run_command
 
+JOIN_ONLY = "--set cluster.join_only=true"
 REBUILD = "--set repair.rebuild_after=1h"
 SECRET = "wJalrXUtnFEMI7MDENGbPxRfiCYEXAMPLEKEY1234567"
 
@@ -97,8 +98,9 @@ def test_a_node_that_joins_keeps_the_secret_in_its_data(monkeypatch: pytest.Monk
     invited = shlex.split(run_command("invite").stdout)
     assert invited == [
         f"DYNAMO_CLUSTER_SECRET={SECRET}",
-        *("dynamo", "init", "--join", "192.0.2.1:7001"),
+        *("dynamo", "init", "--join", "192.0.2.1:7001", *JOIN_ONLY.split()),
     ]
+    assert not load("node.yaml", host_name="host").cluster.join_only, "it may be a joint start"
 
 
 def test_an_invited_node_gets_all_shared_settings(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -127,6 +129,7 @@ def test_an_invited_node_gets_all_shared_settings(monkeypatch: pytest.MonkeyPatc
     first = load("first.yaml", host_name="host")
     second = with_effective_secret(load("node.yaml", host_name="host"))
     assert read_shared_settings(second) == read_shared_settings(first)
+    assert second.cluster.join_only
     assert second.advertise.names == ("store.example.com",)
     assert (second.node.zone, second.limits.connections) == ("z1", 10_000)
     assert Path("node.yaml").stat().st_mode & 0o777 == 0o600
@@ -152,7 +155,7 @@ def test_invite_names_what_its_command_cannot_contain(monkeypatch: pytest.Monkey
     assert init(*(f"--set={setting}" for setting in settings)) == ""
     monkeypatch.setenv("DYNAMO_ADMIN_TOKEN", "the login of this shell")
     result = run_command("invite")
-    assert result.stdout.endswith(f":7001 --set listen.admin=127.0.0.1:8101 {REBUILD}\n")
+    assert result.stdout.endswith(f"{JOIN_ONLY} --set listen.admin=127.0.0.1:8101 {REBUILD}\n")
     for words in ("--set tls.cert=FILE --set tls.key=FILE", "listen.admin", "cluster.admin_token"):
         assert words in result.stderr
 
@@ -362,7 +365,7 @@ def test_a_cluster_without_a_secret_is_joined_without_one(answers) -> None:
     answers["/peer/hello"] = 200, b'{"cluster_name": "demo", "api": "192.0.2.2:8001"}'
     assert "needs the secret" in init("--join", "192.0.2.2:7001", "--set", "cluster.name=other")
     assert init("--join", "192.0.2.2:7001") == ""
-    assert run_command("invite").stdout == "dynamo init --join 192.0.2.1:7001\n"
+    assert run_command("invite").stdout == f"dynamo init --join 192.0.2.1:7001 {JOIN_ONLY}\n"
     answers["/peer/hello"] = 401, b"{}"
     assert "with its DYNAMO_ variables" in run_command("invite").stderr
 

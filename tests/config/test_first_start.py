@@ -235,12 +235,20 @@ def test_certificates_between_members_need_a_secret_too(tmp_path: Path) -> None:
             start(tmp_path, settings={"secret": secret, "tls": {"ca": "ca.pem"}})
 
 
+def test_a_node_that_only_joins_generates_no_credentials_without_seeds(tmp_path: Path) -> None:
+    with pytest.raises(ConfigError, match="`dynamo invite`"):
+        start(tmp_path, "0.0.0.0", "192.0.2.1", {"join_only": True}, advertise={"api": "a:8001"})
+    made = start(tmp_path, settings={"join_only": True}, access="keys")
+    assert (made.starts_cluster, made.shared_admin_token, files(tmp_path)) == (False, "", set())
+
+
 def test_invitation_contains_all_shared_settings(tmp_path: Path) -> None:
     settings = {"name": "my files", "secret": 'it\'s "$secret"', "partitions": 512}
     made = start(tmp_path, HERE, HERE, settings, replication={"n": 2})
     assert shlex.split(format_invite_command(made.config)) == [
         'DYNAMO_CLUSTER_SECRET=it\'s "$secret"',
         *("dynamo", "init", "--join", "127.0.0.1:7001"),
+        *("--set", "cluster.join_only=true"),
         *("--set", "cluster.name=my files"),
         *("--set", "cluster.partitions=512", "--set", "replication.n=2"),
     ]

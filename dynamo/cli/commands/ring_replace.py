@@ -16,7 +16,9 @@ from dynamo.client.node_client import NodeClient
 from dynamo.client.roster import describe_absence, find_node, is_running
 from dynamo.client.session import Session, warn, with_cluster
 from dynamo.text.phrases import escape_control_chars, render_names, render_size
+from dynamo.text.releases import release_sort_key
 
+JOIN_ONLY_RELEASE = (0, 10, 0)
 SEEDS_MAX = 3
 LINE_CHARS = 98
 
@@ -92,11 +94,15 @@ def _format_config_file(member: Json, cluster: Json, shared_settings: Json) -> s
     model = member if member["api"] else cluster["members"][0]
     listeners = (key for key in ("api", "cluster", "s3") if model.get(key))
     seeds = [peer["cluster"] for peer in cluster["members"] if peer["liveness"] == "alive"]
+    # The new machine may get the release of any member, and older ones refuse the setting.
+    releases = [peer.get("version") or "" for peer in cluster["members"] if is_running(peer)]
+    oldest_release = min(map(release_sort_key, releases), default=())
     settings = {
         **{f"node.{key}": value for key, value in _build_node_section(member).items()},
         **{f"listen.{key}": f"ADDRESS:{model[key].rpartition(':')[2]}" for key in listeners},
         "cluster.name": cluster["cluster"],
         **shared_settings,
+        **({"cluster.join_only": True} if oldest_release >= JOIN_ONLY_RELEASE else {}),
         "cluster.seeds": seeds[:SEEDS_MAX],
     }
     lines = []
