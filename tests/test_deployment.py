@@ -214,6 +214,37 @@ def test_the_values_of_0_7_give_the_same_objects(values: dict[str, Any], tmp_pat
     assert new_specs == [old_specs, old_specs]
 
 
+@pytest.mark.parametrize(
+    ("sizes", "founders"),
+    [((3,), 3), ((1, 3), 1), ((2, 4), 2), ((1, 2, 3), 1), ((1, 3, 5), 1), ((3, 5), 5)],
+    ids=str,
+)
+@pytest.mark.long
+def test_added_seeds_only_join(sizes: tuple[int, ...], founders: int, tmp_path: Path) -> None:
+    """Each upgrade finds the StatefulSet of the previous one in a file, in place of the API."""
+    chart = Path(shutil.copytree(CHART, tmp_path / "dynamo"))
+    template = chart / "templates/_environment.tpl"
+    text = re.sub(r"lookup .*\)", '.Files.Get "live.json" | fromYaml', template.read_text())
+    template.write_text(text)
+    spec: dict[str, Any] = {"replicas": 0}
+    for size in sizes:
+        old_spec = spec
+        spec = render({"nodes": size}, chart)["StatefulSet/store"]["spec"]
+        (chart / "live.json").write_text(json.dumps({"spec": spec}))
+        if old_spec["replicas"] >= 3:
+            assert spec["template"] == old_spec["template"], "no pod restarts"
+    environ = environment_of(spec["template"])
+    for number in range(sizes[-1]):
+        config = config_of({**environ, "DYNAMO_NAME": f"store-{number}"}, tmp_path)
+        assert config.cluster.join_only == (number >= founders)
+
+
+@pytest.mark.long
+def test_the_initial_nodes_can_be_given_without_a_variable_that_older_images_refuse() -> None:
+    default, explicit = (environment_of(pods_of_chart(f"--set=initialNodes={n}")[0]) for n in "01")
+    assert explicit == {**default, "_DYNAMO_INITIAL_NODES": "1"}
+
+
 def make_parent_chart(folder: Path) -> Path:
     parent = folder / "store"
     run("helm", "create", parent)

@@ -6,6 +6,8 @@ agree on them.
 Unless it is given one, a container has a new host name each time it is created. A node without
 peers therefore keeps the name in its volume. A member of a cluster does not, because its volume may
 be a clone, whose original still runs.
+
+A pod that the Helm chart has added to an existing store gets `cluster.join_only`.
 """
 
 from __future__ import annotations
@@ -17,6 +19,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from dynamo.config.environment import SOURCE
 from dynamo.config.first_start import other_seeds
 from dynamo.config.schema import Config, ConfigError
 from dynamo.config.secret_folder import SecretFolder
@@ -28,10 +31,14 @@ from dynamo.kernel.storage.row_codec import MEMBER_LIST
 
 MARKER_VARIABLE = "_DYNAMO_CONTAINER"
 
+INITIAL_NODES_VARIABLE = "_DYNAMO_INITIAL_NODES"
+"""The chart's number of pods before it grew. Earlier images would refuse a DYNAMO_ variable."""
+
 HOST_FILE = "container"
 """The file under `secrets/` with the host name of the container that has taken over the volume."""
 
 _CONTAINER_ID = re.compile(r"[0-9a-f]{12}")
+_NUMBER = re.compile(r"[0-9]{1,9}")
 
 
 def is_in_container(environ: Mapping[str, str]) -> bool:
@@ -68,6 +75,17 @@ def adopt_volume_name(config: Config, host_name: str) -> Config:
         )
         config = replace(config, doubts=(*config.doubts, warning))
     return config
+
+
+def restrict_added_pod(config: Config, environ: Mapping[str, str]) -> Config:
+    """Set `cluster.join_only` if the node's ordinal is beyond those of the initial pods."""
+    if not (count := environ.get(INITIAL_NODES_VARIABLE)):
+        return config
+    if not _NUMBER.fullmatch(count):
+        raise ConfigError(INITIAL_NODES_VARIABLE, "is not a whole number", SOURCE)
+    ordinal = config.node.name.rpartition("-")[2]
+    is_added = bool(_NUMBER.fullmatch(ordinal)) and int(ordinal) >= int(count)
+    return replace(config, cluster=replace(config.cluster, join_only=is_added))
 
 
 def record_host(config: Config, host_name: str) -> None:

@@ -10,7 +10,12 @@ from typing import Any
 
 import msgspec
 
-from dynamo.config.container import adopt_volume_name, advertise_host_name, is_in_container
+from dynamo.config.container import (
+    adopt_volume_name,
+    advertise_host_name,
+    is_in_container,
+    restrict_added_pod,
+)
 from dynamo.config.environment import add_error_location, apply_overrides
 from dynamo.config.first_start import other_seeds
 from dynamo.config.parsing import build
@@ -93,6 +98,8 @@ def resolve_config(
     config = build(values, base=base, host_name=host_name)
     if is_in_container(environ) and (values.get("node") or {}).get("name") is None:
         config = adopt_volume_name(config, host_name)
+    if "join_only" not in (values.get("cluster") or {}):
+        config = restrict_added_pod(config, environ)
     folder = config.node.data_dir
     stored_secrets = (f"secrets/{name}" for name in ("cluster", "admin"))
     keys_with_bom = (

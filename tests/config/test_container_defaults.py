@@ -83,3 +83,25 @@ def test_a_container_keeps_an_adopted_name_after_others_have_joined_but_its_clon
 def test_a_member_that_is_named_after_its_container_is_warned(volume, host_name, name, warns):
     config = configure(volume, host_name, DYNAMO_JOIN="n2:7001", DYNAMO_NAME=name)
     assert any(f"DYNAMO_NAME={FIRST}" in warning for warning in config.doubts) == warns
+
+
+@pytest.mark.parametrize(
+    ("name", "setting", "join_only"),
+    [
+        ("store-1", "", False),
+        ("store-2", "", True),
+        ("store-10", "", True),
+        ("store-2", "false", False),
+        ("store-0", "true", True),
+        ("store-apply-x7k2p", "", False),
+    ],
+)
+def test_pods_beyond_the_initial_ones_only_join(volume, name, setting, join_only):
+    variables = {"DYNAMO_NAME": name, "DYNAMO_CLUSTER_JOIN_ONLY": setting}
+    config = configure(volume, name, _DYNAMO_INITIAL_NODES="2", **variables)
+    assert config.cluster.join_only == join_only
+
+
+def test_the_number_of_initial_pods_is_validated(volume):
+    with pytest.raises(ConfigError, match="_DYNAMO_INITIAL_NODES"):
+        configure(volume, "store-0", _DYNAMO_INITIAL_NODES="two")

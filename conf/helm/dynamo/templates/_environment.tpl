@@ -28,6 +28,28 @@
 {{- end }}
 {{- end }}
 
+{{/*
+The number of pods that may create the cluster, or "" for all. It is set when new pods become seeds,
+because only then could they find each other without an old one. That growth restarts the pods
+anyway, and the number stays afterwards, so that it never causes a restart.
+*/}}
+{{- define "dynamo.initialNodes" -}}
+{{- $count := "" }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "dynamo.name" .) }}
+{{- if lt (int .spec.replicas) (int (min 3 $.Values.nodes)) }}
+{{- $count = .spec.replicas }}
+{{- end }}
+{{- range .spec.template.spec.containers }}
+{{- range .env }}
+{{- if eq .name "_DYNAMO_INITIAL_NODES" }}
+{{- $count = .value }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- .Values.initialNodes | default $count | default "" }}
+{{- end }}
+
 {{/* A node that accepts a name also accepts BUCKET.NAME on its S3 port. */}}
 {{- define "dynamo.hostNames" -}}
 {{- $name := include "dynamo.name" . }}
@@ -64,6 +86,10 @@ env:
     value: {{ include "dynamo.hostNames" . | quote }}
   - name: DYNAMO_JOIN
     value: {{ include "dynamo.seeds" . | quote }}
+  {{- with include "dynamo.initialNodes" . }}
+  - name: _DYNAMO_INITIAL_NODES
+    value: {{ quote . }}
+  {{- end }}
   - name: DYNAMO_CLUSTER_NAME
     value: {{ .Values.clusterName | default (include "dynamo.name" .) | quote }}
   {{- if ne (toString (.Values.processes | default 1)) "1" }}
