@@ -188,6 +188,7 @@ class NodeIdentity:
             format=self.protocol.oldest,
             disks=self.disks.entries if is_first(config.node.name) else (),
             standing=self.standing.current,
+            is_join_only=config.cluster.join_only,
             opened=self.opened,
             lost=self.lost,
         )

@@ -150,6 +150,9 @@ class NodeInfo(msgspec.Struct, frozen=True):
     refused: tuple[str, ...] = ()
     """The addresses of the nodes that it has met, and whose stores collide with its own."""
 
+    is_join_only: bool = False
+    """The node's setting `cluster.join_only`."""
+
     def has_foreign_files(self, lineage: int) -> bool:
         """Return True if the node may have files that have never reached this cluster's owners."""
         is_foreign = self.standing is not None and self.standing.lineage not in (0, lineage)
