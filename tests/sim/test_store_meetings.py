@@ -215,7 +215,7 @@ def test_consent_keeps_the_named_side_and_existing_locks(asked, trial_is_older):
     machines.put(1, "docs/new", b"new")
     for name, status in (("locked", 403), ("new", 204)):
         (version,) = call(machines, 1, "GET", f"/v1/buckets/docs/versions/{name}")["versions"]
-        path = f"/v1/buckets/docs/objects/{name}?version={version['version']}"
+        path = f"/v1/buckets/docs/objects/{name}?version={version['id']}"
         assert send(machines, 1, "DELETE", path)[0] == status
     assert send(machines, asked, "GET", "/v1/cluster/merge")[0] == 404
 

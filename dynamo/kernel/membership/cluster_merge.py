@@ -3,6 +3,9 @@
 Until then, this node rejects the member's requests and does not adopt its layout. So no plain merge
 can drop a state first. `dynamo.kernel.model.table_merge` has the rules. A node that is late for the
 merge also applies the deletes that the merged cluster has purged without it.
+
+A listing waits for nothing, so two members cannot block each other. An empty node belongs to the
+first lineage that it meets, and copies that table before it takes part in a merge.
 """
 
 from __future__ import annotations

@@ -427,7 +427,7 @@ class Membership:
             and decode_version(sender.meta) < JUDGED_MEETINGS
             and not self._swim.lineages.is_admitted(sender.lineage)
         ):
-            raise BadDatagram("unjudged")  # That release would take the response for an admission.
+            raise BadDatagram("held")  # That release would take the response for an admission.
         return encode_state(self.gossip.state(None if sender is None else sender.address))
 
     # The methods of `Dialer` and `HandshakeListener`.

@@ -14,9 +14,10 @@ from dynamo.kernel.membership.bucket_usage import BucketUsageSurvey
 from dynamo.kernel.membership.cluster_merge import ClusterMerger
 from dynamo.kernel.model import bucket
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.merged_settings import Terms
 from dynamo.kernel.model.purge_evidence import JournalCoverage
 from dynamo.kernel.model.reconciliation import RETENTION_MS
-from dynamo.kernel.model.table_merge import MERGE_PREFIX
+from dynamo.kernel.model.table_merge import MERGE_PREFIX, ClusterTable, Merge
 from dynamo.kernel.replica.bucket_sync import handle_bucket_list
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
@@ -27,7 +28,7 @@ from dynamo.kernel.wire.standing import Standing
 from dynamo.runtime.worker_threads import run_inline
 from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.kernel.model.test_merge_conflicts import create, describe, edit, plan
-from tests.kernel.model.test_table_merge import INTERIM_MS, KEY, NOW_MS, REAL_MS, play
+from tests.kernel.model.test_table_merge import INTERIM_MS, KEY, NOW_MS, REAL_MS, plan_by_age, play
 from tests.support.disk import now
 from tests.support.logs import hearing
 from tests.support.stub_members import BIRTH, StubView, make_hello
@@ -72,6 +73,12 @@ class MergingNode:
     def reconcile(self, hello=STRANGER):
         return self.view.run(self.merger.reconcile_with(self.view.replica("n2"), hello, HISTORY))
 
+    def store_merge(self, hello=STRANGER, terms=Terms.UNION):
+        """Merge as after a verdict in favor of the older table."""
+        tables = self.view.run(self.merger.read_tables(self.view.replica("n2"), hello))
+        merge = Merge(*sorted(tables, key=lambda table: table.seniority), terms)
+        self.view.run(self.merger.store_merge(merge, hello))
+
     def list_names(self):
         return [state.name for state in self.table.scan(self.table.engine.view())]
 
@@ -85,12 +92,21 @@ def test_a_member_of_another_cluster_and_its_layout_are_rejected_until_the_table
     assert "n2 come from another cluster" in node.merger.refusal_reason(STRANGER)
     with pytest.raises(NotReady, match="have not merged"):
         node.merger.require_reconciled(OTHER_LINEAGE)
+    node.store_merge()
     assert node.reconcile()
     assert node.table.get("b").properties == REAL.properties
     assert node.merger.refusal_reason(STRANGER) == ""
     assert not node.reconcile()
     assert node.merger.check_pending(replace(STRANGER, name="n3"))
     node.merger.require_reconciled(OTHER_LINEAGE)
+
+
+def test_a_handshake_stores_nothing_of_a_store_that_collides(node):
+    with pytest.raises(NotReady, match="n2 belongs to a store that collides"):
+        node.reconcile()
+    assert (node.list_names(), node.table.get("b")) == (["b"], REAL)
+    assert node.merger.check_pending(STRANGER)
+    assert not node.merger.has_merged_with(OTHER_LINEAGE)
 
 
 @pytest.mark.parametrize(
@@ -121,7 +137,7 @@ def test_a_node_without_a_layout_or_of_that_lineage_has_nothing_to_merge(node, b
     [(ForeignBucketList.since, ForeignBucketList), (ForeignBucketList.since - 1, BucketList)],
 )
 def test_an_older_release_gets_the_request_that_it_knows(node, version, request_type):
-    node.reconcile(replace(STRANGER, speaks=(1, version)))
+    node.store_merge(replace(STRANGER, speaks=(1, version)))
     assert node.view.sent == [("n2", request_type(""))]
 
 
@@ -132,7 +148,7 @@ def test_every_page_of_both_tables_is_reconciled(monkeypatch, page_size):
     local = [play(name, "c", REAL_MS) for name in "bcdef"]
     remote = [play(name, "c", INTERIM_MS) for name in "abcdefg"]
     node = MergingNode(local, remote)
-    node.reconcile()
+    node.store_merge()
     assert node.list_names() == [RECORD, *"abcdefg"]
     assert {node.table.get(state.name).properties for state in local} == {REAL.properties}
     assert node.view.clock.seconds() == 0
@@ -141,7 +157,7 @@ def test_every_page_of_both_tables_is_reconciled(monkeypatch, page_size):
 def test_a_state_that_is_only_in_memory_is_reconciled_too():
     node = MergingNode([], [play("b", "cpc", INTERIM_MS)])
     node.table.apply_uncommitted([REAL])
-    node.reconcile()
+    node.store_merge()
     result = node.table.get("b")
     assert result.bucket_id == REAL.bucket_id
     assert [old.until_ms for old in result.retained] == [NOW_MS + RETENTION_MS]
@@ -185,6 +201,13 @@ def test_a_listing_is_dropped_if_the_node_has_joined_that_cluster_meanwhile(node
 )
 def test_nothing_is_renumbered_while_a_member_would_free_it(node, version, is_reconciled):
     node.view.protocol.older["n3"] = version
+    now(
+        node.table.merge(
+            plan_by_age(
+                ClusterTable(BIRTH, {"b": REAL}), ClusterTable(OTHER_LINEAGE, {"b": INTERIM})
+            ).entries
+        )
+    )
     assert node.reconcile()
     assert (node.table.get("b") != REAL) == is_reconciled
 
@@ -203,19 +226,22 @@ def test_the_empty_table_of_a_joining_node_does_not_count_as_its_clusters(
     assert any(name.startswith(MERGE_PREFIX) for name in node.list_names()) == has_joined
 
 
+@pytest.mark.parametrize("is_local_kept", [False, True])
 @pytest.mark.parametrize(
-    ("names", "logged_names"), [([], []), ([KEY], ["none"]), ([KEY, "a", "b", "c"], ["a, b"])]
+    ("names", "ending"),
+    [([KEY], " stay."), ([KEY, "a", "b"], "now apply to the files of both in 'a' and 'b'.")],
 )
-def test_the_warning_names_some_buckets_and_no_key(monkeypatch, names, logged_names):
-    monkeypatch.setattr(cluster_merge, "NAMES_LOGGED_MAX", 2)
-    node = MergingNode(*([play(name, "c", ms) for name in names] for ms in (REAL_MS, INTERIM_MS)))
+def test_the_warning_names_the_side_that_stays_its_buckets_and_no_key(names, ending, is_local_kept):
+    tables = [[play(name, "c", time_ms) for name in names] for time_ms in (REAL_MS, INTERIM_MS)]
+    node = MergingNode(*(tables if is_local_kept else reversed(tables)))
     events = []
     with hearing(events.append):
+        node.store_merge(terms=Terms.REPLACEMENT)
         node.reconcile()
-    assert [(event["peer"], event["names"]) for event in events] == [
-        ("n2", text) for text in logged_names
-    ]
-    assert all("bootstrapped separately" in event["log_format"] for event in events)
+    (text,) = (event["text"] for event in events)
+    kept = "this node's store" if is_local_kept else "the store of n2"
+    assert f"credentials of {kept} stay" in text
+    assert text.endswith(ending)
 
 
 @pytest.mark.parametrize("is_older", [False, True])
@@ -226,7 +252,7 @@ def test_the_survey_of_the_younger_cluster_decides_whether_a_rule_stays(is_older
     node.table.default_copies = 5
     usage = node.merger.usage
     (usage.query_peer if is_older else usage.query_members).return_value = used_ids
-    node.reconcile()
+    node.store_merge()
     peer, hello = usage.query_peer.call_args.args
     assert (peer.name, hello) == ("n2", STRANGER)
     assert describe(node.table.get("b"))[0] == (
@@ -234,16 +260,12 @@ def test_the_survey_of_the_younger_cluster_decides_whether_a_rule_stays(is_older
     )
 
 
-@pytest.mark.parametrize(
-    ("used_ids", "settings"), [(None, {"lifecycle": "a"}), ({REAL.bucket_id}, {})]
-)
-def test_the_last_complete_survey_counts_for_a_creation_in_flight(used_ids, settings):
+def test_the_recorded_terms_count_for_a_creation_in_flight():
     node = MergingNode([create(REAL_MS, lifecycle="a")], [])
-    node.merger.usage.query_peer.side_effect = [frozenset(), used_ids]
     node.reconcile()
     node.reconcile(replace(STRANGER, name="n3"))
     now(node.table.merge([create(NOW_MS)]))
-    assert describe(node.table.get("b"))[0] == settings
+    assert describe(node.table.get("b"))[0] == {"lifecycle": "a"}
 
 
 def test_a_member_that_only_receives_the_merge_adds_what_it_has_missed():
@@ -260,7 +282,7 @@ def test_only_the_layout_of_another_cluster_counts_as_a_merge(node, monkeypatch,
     saving = Deferred()
     node.identity.standing = Mock(**{"record_merge.return_value": saving})
     node.view.layout = replace(node.view.layout, birth=birth)
-    node.merger.record_adoption(OTHER_LINEAGE)
+    node.merger.record_adoption(OTHER_LINEAGE, is_founder=False)
     assert [call.args[0] for call in node.identity.standing.record_merge.mock_calls] == times
     if times:
         saving.errback(error := OSError())
@@ -341,7 +363,7 @@ def test_a_merge_between_two_pages_of_a_listing_is_not_repeated(monkeypatch, is_
     monkeypatch.setattr(bucket, "PAGE_BUCKETS_MAX", 1)
     local, remote = ([play(name, "c", time) for name in "abc"] for time in (REAL_MS, INTERIM_MS))
     first_node = MergingNode(local, remote)
-    first_node.reconcile()
+    first_node.store_merge()
     results = list(first_node.table.scan(first_node.table.engine.view()))
 
     def list_and_merge(table, after):

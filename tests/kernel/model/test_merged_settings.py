@@ -11,14 +11,16 @@ from dynamo.features.access.rules.cors import CORS
 from dynamo.features.backup.permissions.stored import RESTORED
 from dynamo.features.backup.rules.restoring import RESTORING
 from dynamo.features.encryption.service import BLOCKED_ENCRYPTION
-from dynamo.features.erasure_coding.rules.scheme import CODE
+from dynamo.features.erasure_coding.rules.scheme import CODE, OFF
 from dynamo.features.feed.rules.subscriptions import LISTENED, NOTIFICATION, REPLICATION
 from dynamo.features.lifecycle.rules import LIFECYCLE
+from dynamo.features.object_lock.rules import encode_lock_config
 from dynamo.features.website.rules import WEBSITE
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
 from dynamo.kernel.model.formats.versions import LOCK, VERSIONING
 from dynamo.kernel.model.merged_settings import (
+    LEAST_VALUES,
     choose_safe_value,
     list_differing,
     read_settings,
@@ -49,10 +51,6 @@ def make_policy(statements, version="2012-10-17"):
         (VERSIONING, "Suspended", None, "Suspended"),
         (VERSIONING, "Suspended", "Enabled", "Enabled"),
         (LOCK, "on", None, "on"),
-        (LOCK, "on", "GOVERNANCE Days 1", "GOVERNANCE Days 1"),
-        (LOCK, "GOVERNANCE Years 1", "GOVERNANCE Days 364", "GOVERNANCE Years 1"),
-        (LOCK, "GOVERNANCE Years 1", "GOVERNANCE Days 366", "GOVERNANCE Days 366"),
-        (LOCK, "GOVERNANCE Years 1", "COMPLIANCE Days 1", "COMPLIANCE Days 1"),
         (OWNERSHIP, "ObjectWriter", "BucketOwnerEnforced", "BucketOwnerEnforced"),
         (BLOCK, '{"a":true,"b":false}', '{"a":false,"b":true}', '{"a":true,"b":true}'),
         (BLOCK, '{"a":true,"b":false}', None, '{"a":true,"b":false}'),
@@ -81,6 +79,15 @@ def make_policy(statements, version="2012-10-17"):
 def test_age_does_not_decide(name, first, second, safe):
     assert choose_safe_value(name, first, second, 4) == safe
     assert choose_safe_value(name, second, first, 4) == safe
+
+
+@pytest.mark.parametrize("older", [None, "on", "GOVERNANCE Days 1"])
+def test_locks_stay_on_but_the_younger_default_retention_does_not_spread(older):
+    assert choose_safe_value(LOCK, older, "COMPLIANCE Years 7", 3) == (older or "on")
+
+
+def test_the_least_values_are_those_of_the_features():
+    assert {VERSIONING: "Suspended", LOCK: encode_lock_config(None), CODE: OFF} == LEAST_VALUES
 
 
 @pytest.mark.parametrize("name", ["r", "w", "owner", "max_bytes", CORS])

@@ -245,8 +245,7 @@ def test_deleted_buckets_and_revoked_keys_collide_and_are_named():
     )
 
 
-@AGES
-@given(SETTINGS, SETTINGS)
+@given(st.sampled_from([REAL_MS - 500, INTERIM_MS]), SETTINGS, SETTINGS)
 def test_consent_keeps_the_chosen_settings_and_what_stored_files_need(other_ms, first, second):
     real = make_store(REAL, [create(REAL_MS, **first)])
     trial = make_store(OTHER, [create(other_ms, **second)])
