@@ -10,6 +10,7 @@ from dynamo.config.schema import BootstrapConfig
 from dynamo.kernel.model.merged_settings import read_settings
 from dynamo.kernel.model.store_meeting import EARLY_S
 from dynamo.sim.clients.http_client import request_bytes
+from dynamo.sim.world.world import World
 from tests.sim.test_cluster_merge import call
 from tests.support.machine_fleet import MachineFleet
 
@@ -175,6 +176,29 @@ def test_a_refusal_ends_when_the_newcomer_is_emptied_or_runs_alone(way_out):
 
 
 @long
+def test_all_processes_of_a_refused_host_wait():
+    world = World(1, 2, settings={"cluster": {"partitions": 8}}, processes={"n2": 2})
+    machines = MachineFleet(1, 2, world)
+    world.start("n2/2")
+    for machine in (1, 2):
+        start(machines, (machine,), ())
+        machines.create_bucket(machine, "docs")
+        machines.put(machine, "docs/file", b"text")
+    machines.wait_until(lambda: machines.view(2).layout.in_ring("n2/2"), "n2/2 did not join")
+    for name in ("n2", "n2/2"):
+        world.kill(name)
+    machines.start(2, seeds=(1,))
+    world.start("n2/2")
+    await_refusal(machines, 1, 2)
+    assert not world.run_until(lambda: world.node("n2/2").view.joined, 0.1, 15)
+    call(machines, 1, "POST", "/v1/cluster/merge", {"keep": "n1"})
+    views = [world.node(name).view for name in world.names]
+    machines.wait_until(
+        lambda: all(view.joined and len(view.ring.members) == 3 for view in views), "No merge"
+    )
+
+
+@long
 def test_an_empty_node_with_the_same_seeds_does_not_join_the_refused_machine():
     machines = make_stores()
     machines.start(TRIAL, seeds=(1, TRIAL))
@@ -215,7 +239,7 @@ def test_consent_keeps_the_named_side_and_existing_locks(asked, trial_is_older):
     machines.put(1, "docs/new", b"new")
     for name, status in (("locked", 403), ("new", 204)):
         (version,) = call(machines, 1, "GET", f"/v1/buckets/docs/versions/{name}")["versions"]
-        path = f"/v1/buckets/docs/objects/{name}?version={version['id']}"
+        path = f"/v1/buckets/docs/versions/{name}?version={version['id']}"
         assert send(machines, 1, "DELETE", path)[0] == status
     assert send(machines, asked, "GET", "/v1/cluster/merge")[0] == 404
 

@@ -113,7 +113,7 @@ def merge_store(send: Send, site: Site) -> None:
     cluster = site.cluster
     newcomer = cluster.start("n19", **site.settings)
     cluster.until(lambda: newcomer.view.joined, "the newcomer serves")
-    cluster.wait(newcomer.coordinator.create_bucket("saved", BucketProperties(public="read")))
+    cluster.run(newcomer.coordinator.create_bucket("saved", BucketProperties(public="read")))
     cluster.start("n19", site.names[0], **site.settings)
     cluster.until(cluster.up[0].view.meetings.list_refused, "the newcomer is refused")
     send("GET", "/v1/cluster/merge", b"")

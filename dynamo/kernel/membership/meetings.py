@@ -155,12 +155,12 @@ class StoreMeetings:
     def _describe_stance(self, request: StanceRead) -> StanceReply:
         has_seed = any(m.is_seed and m.lineage == request.lineage for m in self.by_address.values())
         stance = Stance(
-            has_seed,
-            self._has_new_seeds and not self._seeds.founded_at_ms,
-            bool(self._seeds.refused_at),
-            len(self._view.layout.hosts),
-            self._identity.clock.seconds() - self._started_at,
-            self._measure_store_uptime_s(),
+            has_seed=has_seed,
+            has_new_seeds=self._has_new_seeds and not self._seeds.founded_at_ms,
+            is_refused=bool(self._seeds.refused_at),
+            host_count=len(self._view.layout.hosts),
+            process_age_s=self._identity.clock.seconds() - self._started_at,
+            store_uptime_s=self._measure_store_uptime_s(),
         )
         founded_s = self._identity.wall_clock() - self._seeds.founded_at_ms / 1000
         return StanceReply(stance, founded_s if has_seed and self._seeds.founded_at_ms else None)
@@ -176,7 +176,8 @@ class StoreMeetings:
     async def merge(self, encounter: Encounter, merge: Merge) -> None:
         """Store a decided merge, and let the members of both stores join each other."""
         hello = encounter.remote.hello
-        if encounter.is_compatible and min(encounter.versions.values()) >= RETAINED_BUCKETS:
+        can_renumber = all(version >= RETAINED_BUCKETS for version in encounter.versions.values())
+        if encounter.is_compatible and can_renumber:
             await self._view.merger.store_merge(merge, hello)
         self._admit(encounter.remote.store.table.lineage, hello.cluster)
 
@@ -249,10 +250,14 @@ class StoreMeetings:
     async def _read_stance(self, meeting: Meeting, peer: Peer, encounter: Encounter) -> StanceReply:
         hello = encounter.remote.hello
         if hello.versions[1] < StanceRead.since:
-            host_count = len(encounter.remote.host_names)
-            is_sought = meeting.is_sought
-            uptime_s = hello.uptime
-            return StanceReply(Stance(is_sought, is_sought, False, host_count, uptime_s, uptime_s))
+            # That release never stops serving, so it counts as joining for as long as it asks.
+            stance = Stance(
+                has_seed=meeting.is_sought,
+                has_new_seeds=meeting.is_sought,
+                host_count=len(encounter.remote.host_names),
+                store_uptime_s=hello.uptime,
+            )
+            return StanceReply(stance)
         reply = await peer.call(StanceRead(self._view.layout.lineage))
         has_seed = reply.stance.has_seed or meeting.is_sought
         return replace(reply, stance=replace(reply.stance, has_seed=has_seed))

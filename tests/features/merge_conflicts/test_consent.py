@@ -1,0 +1,124 @@
+"""`dynamo merge` shows what it will replace, and changes nothing until the operator agrees."""
+
+import json
+
+import pytest
+
+from dynamo.features.merge_conflicts.effects import list_effects
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.formats.entries import (
+    ADMIN,
+    FIRST_KEY_ENTRY,
+    RESTRICTED_KEY,
+    TRUST_PREFIX,
+    permissions_prefix,
+)
+from dynamo.kernel.model.store_meeting import judge_meeting
+from dynamo.kernel.model.table_merge import plan_table_merge
+from dynamo.kernel.wire.protocol import JUDGED_MEETINGS
+from tests.kernel.model.test_merge_conflicts import create
+from tests.kernel.model.test_store_meeting import APP, OTHER, OWNER_GRANT, REAL, entry, make_store
+from tests.kernel.model.test_table_merge import INTERIM_MS, KEY, NOW_MS, REAL_MS, play
+from tests.support.s3 import WITH_KEYS
+from tests.support.s3_commands import CommandedS3Cluster
+
+
+def describe(kept_states, other_states):
+    merge = judge_meeting(make_store(REAL, kept_states), make_store(OTHER, other_states), REAL)
+    return " ".join(list_effects(merge, plan_table_merge(merge, NOW_MS, 3), "n1", "n4"))
+
+
+@pytest.mark.parametrize(
+    ("kept", "other", "phrase"),
+    [
+        (create(REAL_MS), create(INTERIM_MS), "the later write may replace the other."),
+        (create(REAL_MS), play("b", "cd", INTERIM_MS), "n4 has deleted it, but those files may"),
+        (play("b", "cp", REAL_MS), create(INTERIM_MS), "exists again, with the files and settings"),
+        (play("b", "cp", REAL_MS), play("b", "cp", INTERIM_MS), "both have deleted it."),
+        (create(REAL_MS), create(INTERIM_MS, public="read"), "of n4 are replaced: public."),
+        (create(REAL_MS, public="read", lifecycle="a"), create(1), "then become public and expire"),
+        (create(REAL_MS, conflicts="latest"), create(1), "can then lose their siblings"),
+        (create(REAL_MS), create(1, versioning="Enabled"), "versioning is suspended"),
+        (create(REAL_MS), create(1, **{"object-lock": "on"}), "Its locks hold"),
+    ],
+)
+def test_each_consequence_for_a_bucket_is_named(kept, other, phrase):
+    assert phrase in describe([kept], [other])
+
+
+def test_each_credential_that_ends_is_named():
+    grant = permissions_prefix(create(1).bucket_id) + "app/read/"
+    contents = {KEY: b"", APP: RESTRICTED_KEY, ADMIN: b"1", FIRST_KEY_ENTRY: b"app"}
+    names = (*contents, OWNER_GRANT, grant, TRUST_PREFIX + "7")
+    other = [entry(name, INTERIM_MS, contents.get(name, b"")) for name in names]
+    text = describe([create(REAL_MS), entry(KEY, REAL_MS)], [create(INTERIM_MS), *other])
+    for phrase in (
+        "access key 'root' of n4 is replaced by that of n1",
+        "access key 'app' of n4 is revoked",
+        "admin token of n4 stops working",
+        "first key of n4 no longer owns",
+        "'root' of n4 loses its owner grant for all buckets",
+        "'app' of n4 loses its read grant for 'b'",
+        "trust rule '7' of n4 is removed",
+    ):
+        assert phrase in text
+
+
+def add_used_node(store, name, **options):
+    cluster = store.cluster
+    settings = WITH_KEYS | {"cluster": WITH_KEYS["cluster"] | options.pop("cluster", {})} | options
+    node = cluster.start(name, **settings)
+    cluster.until(lambda: node.view.joined, "it serves")
+    cluster.run(node.coordinator.create_bucket("docs", BucketProperties(public="read")))
+    node = cluster.start(name, "n1", **settings)
+    meetings = cluster.nodes["n1"].view.meetings
+    cluster.until(lambda: cluster.address(name) in meetings.list_refused(), "it is refused")
+    return node
+
+
+@pytest.fixture
+def store():
+    store = CommandedS3Cluster(1)
+    store.cluster.run(store.cluster.up[0].coordinator.create_bucket("docs", BucketProperties(n=1)))
+    return store
+
+
+def test_nothing_changes_before_the_operator_has_agreed(store):
+    assert "No running store collides" in store.dynamo("merge").output
+    newcomer = add_used_node(store, "n4")
+    assert "dynamo merge --keep n1" in store.dynamo("doctor").output
+    assert "  dynamo merge --keep n1\n  dynamo merge --keep n4\n" in store.succeed("merge").output
+    assert "credentials of n4 stay" in store.succeed("merge --keep n4 --dry-run").output
+    assert json.loads(store.succeed("merge --json").stdout)["other_hosts"] == ["n4"]
+    assert "Keep either n1 or n4" in store.dynamo("merge --keep n5 --yes").output
+    unconfirmed = store.dynamo("merge --keep n1")
+    assert (unconfirmed.exit_code, "add --yes" in unconfirmed.output) == (2, True)
+    assert newcomer.buckets.get("docs").properties.public == "read"
+    assert "settings of n4 are replaced: n, public" in store.succeed("merge --keep n1 --yes").output
+    store.cluster.until(store.cluster.whole, "the stores have merged")
+    assert newcomer.buckets.get("docs").properties.public is None
+
+
+def test_one_of_several_stores_is_chosen_by_its_address(store):
+    for name in ("n4", "n5"):
+        add_used_node(store, name)
+    address = store.cluster.address("n5")
+    assert address in store.dynamo("merge --keep n1 --yes").output
+    assert "that of n5" in store.succeed(f"merge --with {address}").output
+    assert "No running store at" in store.dynamo("merge --with 10.0.0.9:7000").output
+
+
+@pytest.mark.parametrize(
+    ("options", "reason"),
+    [
+        ({"speaks": (1, JUDGED_MEETINGS - 1)}, "Upgrade n4"),
+        ({"cluster": {"partitions": 2}}, "differ in cluster.partitions"),
+    ],
+)
+def test_a_merge_that_cannot_work_is_refused(store, options, reason):
+    add_used_node(store, "n4", **options)
+    table = store.cluster.nodes["n1"].buckets
+    store.cluster.pass_time(5)
+    digest = table.digest()
+    assert reason in store.dynamo("merge --keep n1 --yes").output
+    assert table.digest() == digest
