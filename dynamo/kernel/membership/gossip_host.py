@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Any
+from typing import Protocol
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
@@ -26,12 +26,16 @@ from dynamo.kernel.gossip.swim.messages import State
 from dynamo.kernel.gossip.swim.probing import ProbeOutcome
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.duplicate_node import check_for_clone
+from dynamo.kernel.membership.handshake import Handshakes
+from dynamo.kernel.membership.layout.service import LayoutService
+from dynamo.kernel.membership.local_health import LocalHealth
+from dynamo.kernel.membership.meetings import MeetingView, StoreMeetings
 from dynamo.kernel.membership.member_notices import HostEventReporter, MemberEvent, log_notice
+from dynamo.kernel.membership.peer_table import Dialer
+from dynamo.kernel.membership.relocation import RelocationGuard
+from dynamo.kernel.membership.tcp_fallback import TcpFallback
 from dynamo.kernel.storage.directory.identity import describe_replacement
 from dynamo.log import make_logger
-
-if TYPE_CHECKING:
-    from dynamo.kernel.membership.membership import Membership
 
 EVENTS_MAX = 100
 """Number of recent membership events retained."""
@@ -42,6 +46,21 @@ FOREIGN_NODES_MAX = 16
 log = make_logger()
 
 
+class GossipView(MeetingView, Dialer, Protocol):
+    """The parts of `Membership` that gossip drives."""
+
+    handshakes: Handshakes
+    layouts: LayoutService
+    local_health: LocalHealth
+    meetings: StoreMeetings
+    relocation: RelocationGuard
+    tcp_fallback: TcpFallback
+
+    def notify_watchers(self, name: str) -> None: ...
+
+    def notify_ring_watchers(self) -> None: ...
+
+
 class NodeGossipHost:
     """The `GossipHost`, `SeedListener` and `RelocationHost` of a running node."""
 
@@ -50,7 +69,7 @@ class NodeGossipHost:
     _stop_announced: Deferred[None] | None = None
     """Fires when this process has announced its stop. None until it begins to."""
 
-    def __init__(self, view: Membership, swim: SwimMachine) -> None:
+    def __init__(self, view: GossipView, swim: SwimMachine) -> None:
         self._view = view
         self._swim = swim
         self._identity = identity = view.identity
@@ -74,10 +93,9 @@ class NodeGossipHost:
         view.meetings.start()
         view.readiness.start()
 
-    def update_description(self, **changes: Any) -> None:
-        """Update fields of this node's member record, unless the process is stopping."""
-        if not self._stopped and self._stop_announced is None:
-            self._view.gossip.update_description(**changes)
+    @property
+    def is_stopping(self) -> bool:
+        return self._stopped or self._stop_announced is not None
 
     def announce_stop(self) -> Deferred[None]:
         """Announce by gossip that this process stops. The result fires when that is done."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred
 
@@ -13,15 +13,22 @@ from dynamo.kernel.gossip.swim.member import (
     with_invited_count,
 )
 from dynamo.kernel.hosts import is_first
+from dynamo.kernel.membership.gossip_host import GossipView
 from dynamo.kernel.membership.layout.departure import DepartureCheck
+from dynamo.kernel.membership.layout.host_processes import HostMembers
 from dynamo.kernel.ring.layout.host_disks import digest_disks
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.log import make_logger
 
-if TYPE_CHECKING:
-    from dynamo.kernel.membership.membership import Membership
-
 log = make_logger()
+
+
+class LayoutView(GossipView, Protocol):
+    """The parts of `Membership` that a new layout affects."""
+
+    processes: HostMembers
+
+    def use_layout(self) -> None: ...
 
 
 class NodeLayoutHost:
@@ -33,7 +40,7 @@ class NodeLayoutHost:
     _is_reached = False
     _logged_shortfall = ""
 
-    def __init__(self, view: Membership) -> None:
+    def __init__(self, view: LayoutView) -> None:
         self._view = view
         self.peers = view.peers
         self.processes = view.processes
@@ -81,7 +88,7 @@ class NodeLayoutHost:
             self._logged_shortfall = reason
 
     def update_description(self, **changes: Any) -> None:
-        self._view.gossip_host.update_description(**changes)
+        self._view.update_description(**changes)
 
     def layout_changed(self, out: bool, has_handed_over: bool) -> None:
         view = self._view

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import Any, Protocol
 
 import attrs
 from msgspec.structs import replace
@@ -17,10 +17,16 @@ from msgspec.structs import replace
 from dynamo.errors import DynamoError, NotReady, PeerUnreachable
 from dynamo.kernel.gossip.swim.effects import ClusterMet
 from dynamo.kernel.gossip.swim.member import MemberRecord, with_refused_flag
+from dynamo.kernel.gossip.udp import GossipProtocol
 from dynamo.kernel.hosts import host_of
-from dynamo.kernel.interfaces import Peer
+from dynamo.kernel.interfaces import ClusterView, Peer
+from dynamo.kernel.membership.admission import PeerAdmission
+from dynamo.kernel.membership.cluster_merge import ClusterMerger
 from dynamo.kernel.membership.directory_history import update_seed_history
 from dynamo.kernel.membership.encounter import TIMEOUT_S, Encounter, read_encounter
+from dynamo.kernel.membership.identity import NodeIdentity
+from dynamo.kernel.membership.peer_table import PeerTable
+from dynamo.kernel.membership.readiness import ReadinessTracker
 from dynamo.kernel.model.store_contents import Collision, describe_collisions
 from dynamo.kernel.model.store_meeting import Refusal, Store, judge_meeting
 from dynamo.kernel.model.store_precedence import SeedHistory, Stance, is_joining, must_wait
@@ -31,9 +37,6 @@ from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.protocol import RETAINED_BUCKETS
 from dynamo.log import make_logger
 from dynamo.runtime.repeater import Repeater
-
-if TYPE_CHECKING:
-    from dynamo.kernel.membership.membership import Membership
 
 MEETINGS_MAX = 16
 
@@ -49,6 +52,21 @@ UNDECIDED_ATTEMPTS = 10
 """For how many attempts without a verdict a meeting delays the start of this node."""
 
 log = make_logger()
+
+
+class MeetingView(ClusterView, Protocol):
+    """The parts of `Membership` that the meetings use."""
+
+    identity: NodeIdentity
+    gossip: GossipProtocol
+    admission: PeerAdmission
+    peers: PeerTable
+    merger: ClusterMerger
+    readiness: ReadinessTracker
+
+    def dial_anonymously(self, address: str) -> Peer: ...
+
+    def update_description(self, **changes: Any) -> None: ...
 
 
 @attrs.define(eq=False, repr=False)
@@ -87,7 +105,7 @@ class StoreMeetings:
     _is_primary_refused = False
     _stopped = False
 
-    def __init__(self, view: Membership) -> None:
+    def __init__(self, view: MeetingView) -> None:
         self._view = view
         self._identity = view.identity
         self._started_at = view.identity.clock.seconds()
@@ -312,7 +330,7 @@ class StoreMeetings:
         is_refused = bool(addresses) or (self.is_undecided and not view.readiness.has_started)
         me = view.gossip.swim.me
         if is_refused != me.is_refused:
-            view.gossip_host.update_description(meta=with_refused_flag(me.meta, is_refused))
+            view.update_description(meta=with_refused_flag(me.meta, is_refused))
         view.readiness.update()
 
     def _measure_store_uptime_s(self) -> float:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from random import Random
-from typing import Protocol
+from typing import Any, Protocol
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
@@ -187,6 +187,11 @@ class Membership:
         self._mover = mover
         self.relocation.start()
         self.gossip_host.seeds.start()
+
+    def update_description(self, **changes: Any) -> None:
+        """Update fields of this node's member record, unless the process is stopping."""
+        if not self.gossip_host.is_stopping:
+            self.gossip.update_description(**changes)
 
     def stop(self) -> None:
         self._stopped = True
