@@ -174,7 +174,8 @@ def _format_counts(tally: InvariantTally, flag: str) -> Iterable[str]:
 
 def _invariant_names(flag: str) -> tuple[str, ...]:
     if flag not in REPLICATION_FLAGS:
-        return combined_run.INVARIANTS + ("I30",) * (flag == "--diagnosis") + ("I34",) * (not flag)
+        of_common_plan = ("I34", "I35") * (not flag)
+        return combined_run.INVARIANTS + ("I30",) * (flag == "--diagnosis") + of_common_plan
     return tuple(name for name, invariant in INVARIANTS.items() if not invariant.needs_combined_run)
 
 

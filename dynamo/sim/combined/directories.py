@@ -11,6 +11,7 @@ import attrs
 
 from dynamo.kernel.hosts import hosts_of
 from dynamo.sim.combined.cluster import DataDirectory, OperatedCluster
+from dynamo.sim.combined.collisions import CollisionWatch, Trial
 from dynamo.sim.combined.durability import DurabilityChecker
 from dynamo.sim.combined.faults import StepRunner
 from dynamo.sim.combined.ledger import Ledger
@@ -49,10 +50,17 @@ class _Snapshot:
 class DirectoryRunner(StepRunner):
     """Only hosts with one process are unmounted, copied or moved."""
 
-    def __init__(self, cluster: OperatedCluster, ledger: Ledger, checks: DurabilityChecker) -> None:
+    def __init__(
+        self,
+        cluster: OperatedCluster,
+        ledger: Ledger,
+        checks: DurabilityChecker,
+        collisions: CollisionWatch,
+    ) -> None:
         super().__init__(cluster)
         self._ledger = ledger
         self._checks = checks
+        self._collisions = collisions
         self._snapshots: dict[str, _Snapshot] = {}
         self._held_since: float | None = None
         self._machine_numbers = count(1)
@@ -252,16 +260,20 @@ class DirectoryRunner(StepRunner):
         cluster.launch(name, [name])
         world.run_until(lambda: world.node(name).view.joined, 0.5, 10.0)
         rng = self._step_rng(step)
+        is_configured = False
         for number, bucket in enumerate(self._ledger.buckets, rng.randrange(4)):
             for path, body in (("", {}), *rng.sample(TRIAL_SETTINGS, number % 4)):
                 if bucket.name not in ("deletable", "branch"):
                     cluster.request(name, "PUT", f"/v1/buckets/{bucket.name}{path}", body)
+                    is_configured |= "public" in body or "expiry" in body
                     if "expiry" in body:
                         self._ledger.trial_rules.add((host, bucket.name))
         cluster.kill(name)
         del world.hosts[name]
         world.admit(host)
         cluster.drives[host].roll_back(cluster.drives.pop(name).snapshot())
+        noticed_at = world.elapsed() + step.seconds
+        self._collisions.trial = Trial(host, cluster.directory_of(host), is_configured, noticed_at)
         return True
 
     def _make_machine(self, host: str) -> Host:

@@ -19,6 +19,7 @@ from dynamo.kernel.storage.directory.decisions import KEEP_RECORDS, RECLAIM_NAME
 from dynamo.sim.combined.access_check import AccessCheck
 from dynamo.sim.combined.client import CHUNKS_MAX, FileClient
 from dynamo.sim.combined.cluster import OperatedCluster
+from dynamo.sim.combined.collisions import CollisionWatch
 from dynamo.sim.combined.commands import CommandRunner
 from dynamo.sim.combined.durability import DurabilityChecker
 from dynamo.sim.combined.ledger import (
@@ -71,6 +72,7 @@ class SimulatedOperator:
     client: FileClient
     checks: DurabilityChecker
     commands: CommandRunner
+    collisions: CollisionWatch
 
     _discarded_writes: set[Write] = attrs.field(factory=set)
 
@@ -266,6 +268,7 @@ class SimulatedOperator:
             "files? in the deleted bucket", partial(self.commands.run_step, undelete)
         )
         yield BlockingFault("an incomplete upload of", self._abort_uploads)
+        yield BlockingFault("store_collision", self.collisions.resolve)
         yield BlockingFault("merge_conflict", self._settle_conflicts)
         yield BlockingFault("orphans discard", self._discard_orphans)
         yield BlockingFault(r"secret_differs|has another cluster\.secret", self._distribute_secret)

@@ -17,6 +17,7 @@ from dynamo.sim.combined.cluster import (
     REQUEST_TIMEOUT_S,
     OperatedCluster,
 )
+from dynamo.sim.combined.collisions import CollisionWatch
 from dynamo.sim.combined.durability import DurabilityChecker
 from dynamo.sim.combined.final_check import FinalCheck
 from dynamo.sim.combined.ledger import Ledger
@@ -84,13 +85,16 @@ class CombinedRun:
         self._cluster = cluster = OperatedCluster(world, plan.chunk_bytes)
         self._client = FileClient(cluster, ledger, plan)
         self._checks = DurabilityChecker(cluster, ledger, tally, plan)
+        self._collisions = CollisionWatch(cluster, ledger, self._checks)
         self._mover = MoveClient(cluster, self._checks, plan)
         self._commands = commands.CommandRunner(cluster, ledger)
         self._faults = faults.FaultRunner(cluster)
         runners = {
             faults.KINDS: self._faults,
             commands.KINDS: self._commands,
-            directories.KINDS: directories.DirectoryRunner(cluster, ledger, self._checks),
+            directories.KINDS: directories.DirectoryRunner(
+                cluster, ledger, self._checks, self._collisions
+            ),
             diagnosis.KINDS: diagnosis.DiagnosisRunner(self._commands, ledger, self._checks),
             overwrites.KINDS: overwrites.OverwriteRunner(
                 cluster, ledger, self._client, self._checks
@@ -100,7 +104,7 @@ class CombinedRun:
         self._runners = {kind: runner for kinds, runner in runners.items() for kind in kinds}
         self._final_check = FinalCheck(cluster, ledger, self._client, self._checks)
         self._operator = SimulatedOperator(
-            cluster, ledger, self._client, self._checks, self._commands
+            cluster, ledger, self._client, self._checks, self._commands, self._collisions
         )
         self._overlaps = OverlapRecorder()
         self._step_counts: Counter[str] = Counter()
@@ -113,6 +117,7 @@ class CombinedRun:
     def _run(self) -> Outcome:
         self._cluster.start()
         self._checks.start()
+        self._collisions.start()
         if is_ready := self._prepare():
             self._run_steps()
         faults_ended_at = self._world.elapsed()
@@ -220,6 +225,7 @@ class CombinedRun:
             world.run_for(pause_s)
             self._check_report()
             self._probe_purged_write()
+            self._collisions.resolve()
         world.run_for(max(deadline - world.elapsed(), 0.0))
 
     def _check_report(self) -> None:

@@ -185,6 +185,11 @@ INVARIANTS: dict[str, Invariant] = {
         "After a clock jump, an overwrite wins over the version it replaced, and has today's date.",
         needs_combined_run=True,
     ),
+    "I35": Invariant(
+        "No lost writes",
+        "Stores that collide share nothing without consent, and the established one serves.",
+        needs_combined_run=True,
+    ),
 }
 """The invariants, by id.
 
