@@ -1,4 +1,4 @@
-"""Mutants that bring back what release 0.8.0 did after an operator's mistake, and their scripts."""
+"""Mutants that mishandle an operator's mistake, as earlier releases did, and their scripts."""
 
 from __future__ import annotations
 
@@ -13,11 +13,8 @@ from tests.mutants.patch import Edit, Mutant
 MEMBERSHIP = "dynamo.kernel.membership"
 CODED = PlannedBucket("coded", 2, "2+1", is_strict=False)
 
-CONFLICTS = "dynamo.kernel.model.merge_conflicts"
-OLDER_SETTINGS_WIN = (
-    Edit(f"{CONFLICTS}:combine_buckets", "if older == younger:", "if True:"),
-    Edit(f"{CONFLICTS}:admit_late_state", "if not inherited and", "if True or"),
-)
+JUDGE = "dynamo.kernel.model.store_meeting:judge_meeting"
+OLDER_SETTINGS_WIN = (Edit(JUDGE, "senior.table.lineage == kept_lineage", "True"),)
 COLLECTOR = "dynamo.features.erasure_coding.garbage_collection:FragmentCollector"
 REMEMBER_DELETE = "self.reminders[content] = vars(self)[content] = None"
 DOUBT_OTHERS = """\
@@ -28,7 +25,10 @@ DOUBT_OTHERS = """\
 
 
 def _join_trial_machine(*features: str) -> Plan:
-    """Of several buckets, each of which gets random settings, some are public or expire files."""
+    """Of several buckets, each of which gets random settings, some are public or expire files.
+
+    With the seed of the script, the operator consents to the merge.
+    """
     return attrs.evolve(
         make_script(3, PLAIN, (15, "join_unwiped", "n4")),
         faults=(PlannedFault(15, "join_unwiped", ("n4",), amount=3600),),
@@ -39,14 +39,20 @@ def _join_trial_machine(*features: str) -> Plan:
 
 SCRIPTS = {
     Mutant(
+        "colliding-stores-merge-unasked",
+        "A trial machine merges without consent, although it has buckets of the same names.",
+        ("I35",),
+        (Edit(JUDGE, "if collisions else", "if False else"),),
+    ): _join_trial_machine(),
+    Mutant(
         "trial-rule-expires-files",
-        "A merge applies the older bucket's expiry rule to the files of the younger one.",
+        "Consent keeps the older store, whose expiry rule then deletes the other's files.",
         ("I26",),
         OLDER_SETTINGS_WIN,
     ): _join_trial_machine("trial_machine"),
     Mutant(
         "trial-bucket-exposes-files",
-        "A merge makes the files of a private bucket public if the older bucket was.",
+        "Consent keeps the older store, whose public bucket then exposes the other's files.",
         ("I32",),
         OLDER_SETTINGS_WIN,
     ): _join_trial_machine("keys"),

@@ -100,6 +100,11 @@ MUTANTS = (
                 "if peer.standing is None:",
                 "if True:",
             ),
+            Edit(
+                "dynamo.kernel.membership.cluster_merge:ClusterMerger.store_merge",
+                "    identity = self._identity\n",
+                "    return\n",
+            ),
         ),
     ),
 )
