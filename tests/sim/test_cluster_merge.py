@@ -50,8 +50,24 @@ def start_interim(machines, interim=(2, 3), seeds=ALL):
     machines.await_health(interim)
 
 
-def merge(machines, members=ALL):
+def await_collision(machines, machine):
+    def is_reported():
+        problems = call(machines, machine, "GET", "/v1/problems")["problems"]
+        return "store_collision" in [problem["code"] for problem in problems]
+
+    machines.wait_until(is_reported, "No collision was reported")
+
+
+def consent(machines, machine, keep="n1"):
+    """Merge the store that a machine reports as colliding."""
+    await_collision(machines, machine)
+    call(machines, machine, "POST", "/v1/cluster/merge", {"keep": keep})
+
+
+def merge(machines, members=ALL, *, needs_consent=False):
     machines.start(1, seeds=members)
+    if needs_consent:
+        consent(machines, 1)
     machines.await_health(members)
     machines.world.run_for(15)
     tables = [machines.view(machine).identity.buckets for machine in members]
@@ -60,7 +76,10 @@ def merge(machines, members=ALL):
 
 @pytest.mark.parametrize("founders", [(1,), pytest.param(ALL, marks=pytest.mark.long)])
 def test_buckets_keep_their_settings_and_the_files_of_both_clusters(founders):
-    """The layout of the interim cluster wins against one founder, and loses against three."""
+    """The layout of the interim cluster wins against one founder, and loses against three.
+
+    Only in the second case do its nodes prove to be members that have returned empty.
+    """
     machines = MachineFleet(1, 3)
     machines.form_cluster(founders)
     for real, interim in PAIRS:
@@ -68,7 +87,7 @@ def test_buckets_keep_their_settings_and_the_files_of_both_clusters(founders):
     start_interim(machines)
     for real, interim in PAIRS:
         play(machines, 2, f"{real}-{interim}", interim, "interim")
-    merge(machines)
+    merge(machines, needs_consent=founders != ALL)
     for real, interim in PAIRS:
         bucket = f"{real}-{interim}"
         expected = {"real": real not in GONE, "interim": interim not in GONE, "real-deleted": False}
@@ -97,7 +116,7 @@ def test_versioned_and_encrypted_files_of_either_cluster_stay_readable():
     call(machines, 2, "PUT", "/v1/buckets/plain/settings", settings)
     for path in ("docs/interim", "plain/interim", "plain/unwanted"):
         machines.put(2, path, body)
-    merge(machines)
+    merge(machines, needs_consent=True)
     before["replication"] |= {"n": 3, "r": 2, "w": 2}  # The defaults follow the ring's size.
     assert call(machines, 3, "GET", "/v1/buckets/docs/settings") == before
     machines.delete(1, "plain/unwanted")
@@ -150,7 +169,7 @@ def test_erasure_coded_interim_files_move_to_the_established_generation():
         "The file was not encoded",
     )
     machines.world.run_for(30)
-    merge(machines, members)
+    merge(machines, members, needs_consent=True)
     call(machines, 1, "POST", "/v1/deleted-buckets/coded/purge")
     machines.world.run_for(30)
     assert machines.get(1, "coded/interim").body == body
@@ -173,6 +192,7 @@ def test_empty_nodes_that_meet_both_clusters_carry_no_settings_across(seed):
         machines.isolate(1, 1.0, 2)
     for machine in members[2:]:
         machines.start(machine, seeds=members)
+    consent(machines, 3)
     machines.await_health(members)
     machines.world.run_for(2)
     for machine in members:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from dynamo.config.schema import BootstrapConfig
 from dynamo.features.merge_conflicts.rules import describe_conflict
 from dynamo.kernel.model.merged_settings import read_settings
-from tests.sim.test_cluster_merge import ALL, call, merge, start_interim
+from tests.sim.test_cluster_merge import ALL, call, consent, merge, start_interim
 from tests.support.machine_fleet import MachineFleet
 
 pytestmark = pytest.mark.long
@@ -82,11 +82,38 @@ def test_a_trial_node_expires_publishes_and_unlocks_nothing(real_side, has_late_
     if has_late_member:
         machines.kill(3)
     machines.start(4, seeds=ALL)
+    consent(machines, 1)
+    machines.world.run_for(20)
+    expire(machines, (1, 2))
+    assert settings_of(machines, 1) == settings_of(machines, 4) == before
+    assert not has_problem(machines, 1)
+    check_all_members(machines, before, has_late_member)
+
+
+@pytest.mark.parametrize("has_late_member", [False, True])
+def test_a_member_that_was_configured_while_empty_expires_and_unlocks_nothing(has_late_member):
+    members = (*ALL, 4)
+    machines = MachineFleet(1, 4)
+    machines.form_cluster(members)
+    make_locked_bucket(machines, 1)
+    before = settings_of(machines, 1)
+    machines.world.run_for(5)
+    machines.kill(*members)
+    machines.restore(4, None)
+    machines.start(4, seeds=(4,))
+    machines.await_health((4,))
+    make_trial_bucket(machines, 4)
+    for machine in (1, 2) if has_late_member else ALL:
+        machines.start(machine)
     machines.world.run_for(20)
     expire(machines, (1, 2))
     assert settings_of(machines, 1) == settings_of(machines, 4) == before
     assert has_problem(machines, 1)
-    call(machines, 1, "POST", "/v1/merge-conflicts/docs", {"keep": real_side})
+    call(machines, 1, "POST", "/v1/merge-conflicts/docs", {"keep": "older"})
+    check_all_members(machines, before, has_late_member)
+
+
+def check_all_members(machines, before, has_late_member):
     if has_late_member:
         machines.start(3)
     machines.await_health((*ALL, 4))
@@ -119,12 +146,13 @@ def test_a_store_serves_its_files_while_it_joins_the_ring_of_a_trial_node(quorum
 
 
 def test_a_rule_expires_interim_files_only_after_the_operator_has_chosen_it():
+    """The members have returned empty. Their bucket would yield if nobody had configured it."""
     machines = MachineFleet(1, 3)
-    machines.form_cluster((1,))
+    machines.form_cluster(ALL)
     make_trial_bucket(machines, 1)
     before = settings_of(machines, 1)
     start_interim(machines)
-    machines.create_bucket(2, "docs")
+    machines.create_bucket(2, "docs", n=2)
     machines.put(2, "docs/file", b"file")
     merge(machines)
     expire(machines, ALL)
@@ -154,10 +182,10 @@ def test_empty_nodes_with_slow_clocks_unlock_nothing():
 
 def test_the_siblings_of_one_cluster_and_the_versions_of_the_other_stay_readable():
     machines = MachineFleet(1, 3)
-    machines.form_cluster((1,))
+    machines.form_cluster(ALL)
     make_locked_bucket(machines, 1)
     start_interim(machines)
-    machines.create_bucket(2, "docs")
+    machines.create_bucket(2, "docs", n=2)
     machines.isolate(2, 25)
     for machine in (2, 3):
         machines.put(machine, "docs/twins", b"%d" % machine, w="1", r="1")
