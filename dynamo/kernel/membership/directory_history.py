@@ -121,4 +121,6 @@ def update_seed_history(identity: NodeIdentity, **changes: object) -> None:
 def _read_seed_history(identity: NodeIdentity) -> SeedHistory:
     seeds = tuple(sorted(map(str, identity.config.cluster.seeds)))
     stored_history = identity.standing.seeds
-    return stored_history if stored_history.seeds == seeds else SeedHistory(seeds)
+    if stored_history.seeds == seeds:
+        return stored_history
+    return SeedHistory(seeds, grown_at_ms=stored_history.grown_at_ms)

@@ -180,8 +180,11 @@ class StoreMeetings:
             process_age_s=self._identity.clock.seconds() - self._started_at,
             store_uptime_s=self._measure_store_uptime_s(),
         )
-        founded_s = self._identity.wall_clock() - self._seeds.founded_at_ms / 1000
-        return StanceReply(stance, founded_s if has_seed and self._seeds.founded_at_ms else None)
+        founded_s = self._measure_age_s(self._seeds.founded_at_ms) if has_seed else None
+        return StanceReply(stance, founded_s, self._measure_age_s(self._seeds.grown_at_ms))
+
+    def _measure_age_s(self, time_ms: int) -> float | None:
+        return self._identity.wall_clock() - time_ms / 1000 if time_ms else None
 
     async def read_stores(self, address: str) -> Encounter:
         """Read this store, and that of the node at an address. Raises `DynamoError`."""
@@ -349,6 +352,7 @@ def _add_evidence(store: Store, reply: StanceReply, other: Stance) -> Store:
     return attrs.evolve(
         store,
         founded_s=reply.founded_s,
+        grown_s=reply.grown_s,
         has_seed=reply.stance.has_seed,
         is_joining=is_joining(reply.stance, other),
     )

@@ -8,7 +8,8 @@ There are three outcomes:
 
 A store is a stand-in on one of these grounds, the strongest first:
 
-    returned empty   All its hosts are members of the other, older store, by name and address.
+    returned empty   All its hosts are members of the other, older store, by name and address,
+                     and that store has gained no host since.
     blank            It has no files, and only the state that nodes create by themselves.
     founded early    It was founded minutes ago while the other store was silent, and nobody has
                      configured it.
@@ -51,6 +52,9 @@ class Store:
 
     founded_s: float | None = None
     """How long ago it was founded with a silent seed that has now led to the other store."""
+
+    grown_s: float | None = None
+    """How long ago it last gained a host, if that is known."""
 
     has_seed: bool = False
     """True if one of its seeds belongs to the other store."""
@@ -137,7 +141,9 @@ def _has_returned_empty(store: Store, older: Store, *, is_less_used: bool) -> bo
     has_outlived = store.age_s > max(REPLACEMENT_S, older.age_s - store.age_s)
     # With equal hosts, nothing but the clocks says which of the two has replaced the other.
     is_part = store.hosts < older.hosts or (store.hosts == older.hosts and is_less_used)
-    return bool(store.hosts) and is_part and not has_outlived
+    # The machines of a real store may have joined a trial while their volumes were missing.
+    has_gained_hosts = older.grown_s is not None and older.grown_s < store.age_s
+    return bool(store.hosts) and is_part and not (has_outlived or has_gained_hosts)
 
 
 def _would_be_reconfigured(blank: Store, other: Store) -> bool:

@@ -30,6 +30,9 @@ class SeedHistory(msgspec.Struct, frozen=True):
     refused_at: str = ""
     """The address of a store that it has tried to join with them and collides with, or ""."""
 
+    grown_at_ms: int = 0
+    """When its layout last gained a host, with any seeds, or 0 if that is unknown."""
+
 
 class Stance(msgspec.Struct, frozen=True):
     """A node's position toward another store."""

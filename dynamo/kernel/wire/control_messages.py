@@ -209,6 +209,9 @@ class StanceReply(PeerReply, frozen=True, tag=252):
     founded_s: float | None = None
     """See `Store.founded_s`."""
 
+    grown_s: float | None = None
+    """See `Store.grown_s`."""
+
 
 class StanceRead(PeerRequest[StanceReply], frozen=True, tag=252):
     """Ask a node of another store for its position toward the store with this lineage."""

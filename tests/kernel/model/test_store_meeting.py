@@ -173,6 +173,13 @@ def test_members_that_returned_empty_yield_even_if_configured(
     assert judge(real, other) == ((REAL, Terms.REPLACEMENT) if yields else None)
 
 
+@pytest.mark.parametrize(("grown_s", "yields"), [(60, True), (59, False)])
+def test_hosts_that_a_store_has_gained_since_do_not_make_the_other_yield(grown_s, yields):
+    older = real_store(hosts=frozenset({1, 2}), age_s=100, grown_s=grown_s)
+    other = make_store(OTHER, [create(INTERIM_MS, n=5)], hosts=frozenset({1}), age_s=60)
+    assert judge(older, other) == ((REAL, Terms.REPLACEMENT) if yields else None)
+
+
 def test_a_slow_clock_on_the_same_hosts_does_not_make_the_real_store_yield():
     hosts = frozenset({1, 2})
     interim = make_store(OTHER, first_start(1), hosts=hosts)

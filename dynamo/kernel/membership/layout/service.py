@@ -24,7 +24,7 @@ from twisted.internet.task import deferLater
 
 from dynamo.errors import DynamoError, NotReady
 from dynamo.kernel.gossip.swim.member import Role
-from dynamo.kernel.hosts import is_first
+from dynamo.kernel.hosts import host_of, is_first
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.membership.cluster_merge import ClusterMerger
 from dynamo.kernel.membership.identity import NodeIdentity
@@ -318,7 +318,10 @@ class LayoutService:
             return
         self._host.merger.require_reconciled(layout.lineage)
         is_founder = not old_layout.version and layout.birth in self._offered_lineages
-        self._host.merger.record_adoption(layout.lineage, is_founder=is_founder)
+        has_grown = not all(old_layout.may_hold_data(host_of(name)) for name in layout.names())
+        self._host.merger.record_adoption(
+            layout.lineage, is_founder=is_founder, has_grown=has_grown
+        )
         is_same_lineage = layout.descends_from(old_layout)
         # A node that has met no peer, or only empty ones, may be found by its old cluster.
         was_discovered = self.started_without_ring and not (old_layout.version or is_founder)
