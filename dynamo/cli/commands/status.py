@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext, suppress
 from email.utils import parsedate_to_datetime
 from typing import Any
 
@@ -22,6 +23,7 @@ from dynamo.cli.health import (
     processes_of,
     state_label,
 )
+from dynamo.client.failure import Failure
 from dynamo.client.roster import is_evicted, is_in_ring, is_running, list_absent_evicted
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import STYLES, print_table, print_text
@@ -101,7 +103,7 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
         lambda: fetch_deleted(client),
         lambda: client.request("GET", "/v1/room", accept=(404,)),
     ]
-    health, deliveries, codes, deleted_buckets, capacity = run_calls(calls)
+    health, *contents = run_calls(calls)
     diagnosis = health.result()
     problems = diagnosis.problems
     members = [member for member in cluster["members"] if is_in_ring(member)]
@@ -119,6 +121,16 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     _print_disks(members, cluster.get("evicted", ()), everybody)
     if cluster.get("change"):
         print_text(describe_ring_change(cluster["change"]))
+    # A node that another store has refused answers no question about buckets.
+    is_refused = any(problem["code"] == "store_collision" for problem in problems)
+    with suppress(Failure) if is_refused else nullcontext():
+        _print_contents(cluster, contents, now, everybody)
+    _print_advice(session, messages, worst_problem)
+    click.get_current_context().exit(exit_status(problems))
+
+
+def _print_contents(cluster: Any, outcomes: Sequence[Any], now: float, everybody: bool) -> None:
+    deliveries, codes, deleted_buckets, capacity = outcomes
     delivery_response = deliveries.result()
     if delivery_response.status == 200:
         print_deliveries(delivery_response.json()["deliveries"], now, everything=everybody)
@@ -129,8 +141,6 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     capacity_response = capacity.result()
     for line in capacity_lines(capacity_response.json()) if capacity_response.status == 200 else ():
         print_text(line)
-    _print_advice(session, messages, worst_problem)
-    click.get_current_context().exit(exit_status(problems))
 
 
 def _find_degraded_states(members: list[Any], problems: list[Any]) -> dict[str, str]:

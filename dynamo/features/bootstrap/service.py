@@ -145,6 +145,8 @@ class Bootstrapper:
         """Report differences between the `bootstrap` configuration and the cluster."""
         node = host_of(self.coordinator.view.name)
         key_id = self.config.key_id
+        if not (self._is_done or self.coordinator.view.joined):
+            return  # It has not begun, and the node reports why it does not serve.
         if not self._is_done:
             message = (
                 f"{node} is still creating the key and the buckets of `bootstrap`. "

@@ -140,7 +140,7 @@ class ClusterMerger:
         table = ClusterTable(self._lineage, {record.name: record for record in records})
         return table.has_merged_with(lineage)
 
-    def record_adoption(self, lineage: int, *, is_founder: bool, has_grown: bool = False) -> None:
+    def record_adoption(self, lineage: int, *, is_founder: bool, has_grown: bool) -> None:
         """Note that this node is about to store a layout, which may be of another cluster."""
         self._first_lineage = self._first_lineage or lineage
         now_ms = self._now_ms()

@@ -26,7 +26,7 @@ def list_collision_problems(view: Membership) -> Iterator[Problem]:
 def _describe_meeting(host: str, meeting: Meeting) -> Problem:
     other = host_of(meeting.name) or meeting.address
     summary = (
-        f"{host} and {other} ({meeting.address}) belong to two stores that collide. "
+        f"The store of {other} ({meeting.address}) collides with this one. "
         f"{describe_collisions(meeting.collisions)}"
     )
     if not meeting.collisions:

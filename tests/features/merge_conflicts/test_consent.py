@@ -99,6 +99,22 @@ def test_nothing_changes_before_the_operator_has_agreed(store):
     assert newcomer.buckets.get("docs").properties.public is None
 
 
+def test_the_status_of_the_refused_node_names_the_ways_out():
+    store = CommandedS3Cluster(1, bootstrap={"buckets": ["docs"]})
+    cluster = store.cluster
+    settings = WITH_KEYS | {"bootstrap": {"buckets": ["docs"]}}
+    cluster.run(cluster.up[0].coordinator.create_bucket("both", BucketProperties(n=1)))
+    real = cluster.start("n2", **settings)
+    cluster.until(lambda: real.view.joined, "it serves")
+    cluster.run(real.coordinator.create_bucket("both", BucketProperties(n=2)))
+    newcomer = cluster.start("n1", "n2", **settings)
+    cluster.until(newcomer.view.meetings.list_refused, "it is refused")
+    store.rest("GET", "/healthz")  # This discards the connection to the former process.
+    status = store.dynamo("status")
+    assert (status.exit_code, "dynamo merge --keep n2" in status.output) == (10, True)
+    assert "bootstrap" not in store.dynamo("doctor").output
+
+
 def test_one_of_several_stores_is_chosen_by_its_address(store):
     for name in ("n4", "n5"):
         add_used_node(store, name)
