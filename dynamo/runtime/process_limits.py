@@ -19,8 +19,8 @@ OPEN_FILES = 65_536
 SELECT_FILES = 1024
 """The descriptor limit of `select`, Twisted's default reactor on macOS."""
 
-HEAP_BLOCK_BYTES_MAX = 4 * 1024 * 1024
-"""malloc's mmap threshold: smaller allocations come from the heap."""
+HEAP_BLOCK_BYTES_MAX = 5 * 1024 * 1024
+"""malloc's mmap threshold: smaller allocations, such as large chunks, come from the heap."""
 
 TRIM_THRESHOLD_BYTES = 16 * 1024 * 1024
 """malloc's trim threshold: free bytes retained at the top of the heap."""

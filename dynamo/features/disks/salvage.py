@@ -50,10 +50,10 @@ from dynamo.kernel.replica.chunk_verification import find_unverified
 from dynamo.kernel.replica.local import Handler
 from dynamo.kernel.replica.transfer import other_members
 from dynamo.kernel.storage.records import fragment_rows
+from dynamo.kernel.wire.chunk_batches import CHUNK_BYTES_MAX
 from dynamo.kernel.wire.message import AnyRequest, PeerRequest, Reply
 from dynamo.kernel.wire.peer_messages import ChunksDiscard, ChunksReply
 from dynamo.kernel.wire.protocol import DISK_SALVAGE
-from dynamo.runtime.byte_source import LARGE_READ
 from dynamo.runtime.locks import Lock
 from dynamo.runtime.outcomes import gather_in_batches, gather_results
 from dynamo.text.phrases import format_names
@@ -335,7 +335,7 @@ class _SalvageRun:
     async def _send_chunk(
         self, disk: RetiredDisk, digest: bytes, member: Replica, upload: bytes = b""
     ) -> None:
-        with await self.kernel.cluster.view.transfers.take(LARGE_READ):
+        with await self.kernel.cluster.view.transfers.take(CHUNK_BYTES_MAX):
             data = await self._read_disk(partial(disk.read_chunk, digest))
             await member.write_chunk(digest, data, upload)
 

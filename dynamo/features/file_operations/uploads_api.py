@@ -48,7 +48,7 @@ from dynamo.http.route_description import (
     documented,
 )
 from dynamo.http.routes import ApiRoutes
-from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, FILE_BYTES_MAX
+from dynamo.kernel.coordinator.bodies.uploads import BODY_BYTES_MAX, CHUNK_BYTES, FILE_BYTES_MAX
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, PutRequest, RequestOptions, Upload
 from dynamo.kernel.model.formats.upload_names import parse_marker_key
@@ -117,7 +117,7 @@ class _UploadLimits(msgspec.Struct):
     """The largest PUT, and the largest part."""
 
     max_file_bytes: int
-    """The largest file, if its parts are multiples of 1 MiB."""
+    """The largest file, if its parts are equal, and multiples of 1 MiB."""
 
     min_part_bytes: int
     """The smallest part, except for the last one."""
@@ -195,12 +195,14 @@ class UploadsApi:
         """Get the limits on uploads."""
         read_query(request, NO_PARAMETERS)
         self.coordinator.replicas.require_joined()
-        request_bytes = self.coordinator.bodies.max_bytes
+        bodies = self.coordinator.bodies
+        request_bytes = bodies.max_bytes
         file_bytes = request_bytes
         if request_bytes >= PART_BYTES_MIN:
+            has_large_chunks = bodies.choose_chunk_bytes(request_bytes) > bodies.chunk_bytes
             # The list of parts takes one chunk.
-            parts_bytes = min(PARTS_MAX * request_bytes, FILE_BYTES_MAX - CHUNK_BYTES)
-            file_bytes = max(request_bytes, parts_bytes)
+            chunked_bytes = FILE_BYTES_MAX if has_large_chunks else BODY_BYTES_MAX - CHUNK_BYTES
+            file_bytes = max(request_bytes, min(PARTS_MAX * request_bytes, chunked_bytes))
         is_supported = self.coordinator.view.protocol.all_support(REST_UPLOADS)
         return json_response(
             _UploadLimits(request_bytes, file_bytes, PART_BYTES_MIN, PARTS_MAX, is_supported)

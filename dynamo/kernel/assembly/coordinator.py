@@ -12,7 +12,7 @@ from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.extension_points import ExtensionPoints
 from dynamo.kernel.assembly.replica import ReplicaParts
 from dynamo.kernel.assembly.storage import StorageParts
-from dynamo.kernel.coordinator.bodies.uploads import FILE_BYTES_MAX, BodyReplicator
+from dynamo.kernel.coordinator.bodies.uploads import BODY_BYTES_MAX, BodyReplicator
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.dot_issuer import DotIssuer
@@ -63,8 +63,8 @@ def build_coordinator(
     replica.local.handlers[Reserve] = lambda op: Deferred.fromCoroutine(issuer.reserve(op))
     replica.local.handlers.update(buckets.handlers())
     replicas = Replicas(buckets, writer, rng)
-    size_limit = min(limits.max_object_bytes, FILE_BYTES_MAX)
-    bodies = BodyReplicator(view, clock, rng, size_limit, timeout, budget, env.in_thread)
+    size_limit = min(limits.max_object_bytes, BODY_BYTES_MAX)
+    bodies = BodyReplicator(view, clock, rng, size_limit, timeout, budget, env.in_thread, env.spool)
     secrets = settings.cluster.listed_secrets
     older_members = cluster.older
     tokens = (

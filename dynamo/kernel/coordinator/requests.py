@@ -48,6 +48,8 @@ class Upload(msgspec.Struct, frozen=True, kw_only=True):
     """Mutable metadata, such as tags, which can change without rewriting the file."""
     in_chunks: bool = False
     """True if even a small body is stored in chunks, so that other files can share them."""
+    has_large_chunks: bool | None = None
+    """Whether the body gets large chunks. By default, its length decides."""
     key: bytes | None = None
     """The customer's encryption key, b"" for the cluster's key, or None for the bucket's
     default."""

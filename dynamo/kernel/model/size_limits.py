@@ -7,7 +7,7 @@ that were already acknowledged.
 
 from __future__ import annotations
 
-from dynamo.errors import TooManyVersions
+from dynamo.errors import CallersFault, TooLarge, TooManyVersions
 from dynamo.kernel.model.record import Record
 
 VERSIONS_MANY = 10
@@ -27,6 +27,18 @@ CHUNKS_MAX = 400_000
 
 _VERSION_BYTES = 120
 _DIGEST_BYTES = 34
+
+
+class TooManyChunks(TooLarge):
+    """The parts of a file have more than `CHUNKS_MAX` chunks."""
+
+    def __init__(self) -> None:
+        CallersFault.__init__(
+            self,
+            "The object is larger than this cluster accepts. The limit is 1.6 TB if all nodes run "
+            "0.10.0 or later, and the parts have at least 32 MiB and a declared length. Otherwise "
+            "it is 419 GB.",
+        )
 
 
 def estimate_record_size(record: Record) -> int:

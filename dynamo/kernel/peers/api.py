@@ -51,7 +51,6 @@ from dynamo.kernel.wire.control_messages import BucketUsageRead, ForeignBucketLi
 from dynamo.kernel.wire.error_codec import encode_error
 from dynamo.kernel.wire.message import AnyRequest, PeerReply
 from dynamo.kernel.wire.request_signing import ANNOUNCED, HEADER, TIME, Signer
-from dynamo.runtime.byte_source import LARGE_READ
 from dynamo.runtime.memory_budget import MemoryLease
 from dynamo.runtime.outcomes import gather_results
 
@@ -124,7 +123,7 @@ class PeerApi:
             return self._unauthorized_response()
         range_match = _RANGE.fullmatch(request.args.get(b"range", [b""])[0])
         start, stop = (int(range_match[1]), int(range_match[2])) if range_match else (0, None)
-        size = LARGE_READ if stop is None else min(stop - start, LARGE_READ)
+        size = CHUNK_BYTES_MAX if stop is None else min(stop - start, CHUNK_BYTES_MAX)
         # After the read, the connection accounts for the response's memory until it is sent.
         lease = await request.site.budget.take(size) if size > SMALL_READ else nullcontext()
         try:

@@ -41,8 +41,8 @@ from dynamo.kernel.storage.records.row_originals import is_original
 from dynamo.kernel.storage.records.row_repair import CorruptRowRepairer, verify_record
 from dynamo.kernel.storage.state.known_damage import ChunkFault, KnownDamage
 from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire.chunk_batches import CHUNK_BYTES_MAX
 from dynamo.log import make_logger
-from dynamo.runtime.byte_source import LARGE_READ
 from dynamo.runtime.outcomes import gather_results
 
 BATCH = 16
@@ -408,7 +408,7 @@ class CorruptionRepair(Task):
             return True
         except StorageFault as error:
             self._note_read(digest, error)
-        memory = await self.view.transfers.take(LARGE_READ)
+        memory = await self.view.transfers.take(CHUNK_BYTES_MAX)
         try:
             with memory:
                 data = await fetch_chunk(digest, other_members(self.view, self.view.name))

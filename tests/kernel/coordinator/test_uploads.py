@@ -27,6 +27,7 @@ from dynamo.kernel.coordinator.bodies.send_window import (
 from dynamo.kernel.coordinator.bodies.uploads import (
     CHUNK_BYTES,
     INLINE_MAX,
+    LARGE_CHUNK_FACTOR,
     StoredBody,
 )
 from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
@@ -729,7 +730,7 @@ def begin_copy(body: bytes) -> tuple[TestCluster, str, Deferred[Any]]:
     cluster.pass_time(2)
     for here in cluster.names:
         for there in {*cluster.names} - {here}:
-            cluster.link(here, there).chunk_delay = 0.25
+            cluster.link(here, there).chunk_delay = 0.25 * LARGE_CHUNK_FACTOR
     source = stored_body(cluster, "source")
     copied = cluster.begin(cluster.put_later("n1", target, upload={"body": source}))
     cluster.pass_time(3)

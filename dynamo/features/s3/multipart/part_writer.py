@@ -8,7 +8,6 @@ from functools import partial
 import attrs
 from msgspec.structs import replace
 
-from dynamo.errors import TooLarge
 from dynamo.features.encryption.rules.content import NO_NONCE, NONCE_BYTES, make_stream_cipher
 from dynamo.features.encryption.service import Encryption
 from dynamo.features.s3.checksums import encode_digest
@@ -16,7 +15,6 @@ from dynamo.features.s3.multipart.errors import NoSuchUpload
 from dynamo.features.s3.multipart.pending import NONCE_META, PendingUpload, find_upload
 from dynamo.features.s3.multipart.stored_parts import find_parts, join_chunks
 from dynamo.http.request import Request
-from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, FILE_BYTES_MAX
 from dynamo.kernel.coordinator.client_disconnects import run_shielded
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import (
@@ -28,7 +26,7 @@ from dynamo.kernel.coordinator.requests import (
 )
 from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX, KEY_META
 from dynamo.kernel.model.record import Version
-from dynamo.kernel.model.size_limits import CHUNKS_MAX
+from dynamo.kernel.model.size_limits import CHUNKS_MAX, TooManyChunks
 from dynamo.rest.parameters import read_idempotent_attempt
 
 
@@ -98,16 +96,19 @@ async def _check_chunk_limit(
 
     The limit is on chunks. Each part begins a new one, and the part list takes one more.
     """
-    if number * _count_chunks(coordinator.bodies.max_bytes) < CHUNKS_MAX:
+    bodies = coordinator.bodies
+
+    def count_chunks(part_bytes: int) -> int:
+        return -(-part_bytes // bodies.choose_chunk_bytes(part_bytes))
+
+    # A part just below the size for large chunks has more chunks than one just above it.
+    chunks_max = max(count_chunks(bodies.max_bytes), count_chunks(bodies.large_body_bytes - 1))
+    if number * chunks_max < CHUNKS_MAX:
         return
     list_parts = partial(find_parts, coordinator, upload.bucket, upload.key, upload.id)
     usual_size = max([size, *(part.size for part in await list_parts(limit=1))])
-    if number * _count_chunks(usual_size) < CHUNKS_MAX:
+    if number * count_chunks(usual_size) < CHUNKS_MAX:
         return  # All parts but the last are usually equal in size, and numbered consecutively.
     other_sizes = [part.size for part in await list_parts() if part.key != upload.part_key(number)]
-    if sum(map(_count_chunks, [size, *other_sizes])) >= CHUNKS_MAX:
-        raise TooLarge("object", FILE_BYTES_MAX)
-
-
-def _count_chunks(size: int) -> int:
-    return -(-size // CHUNK_BYTES)
+    if sum(map(count_chunks, [size, *other_sizes])) >= CHUNKS_MAX:
+        raise TooManyChunks

@@ -70,7 +70,8 @@ def join_chunks(parts: list[Version], part_list: bytes, holders: tuple[str, ...]
     """Concatenate the parts' chunk lists, followed by the chunk of `part_list` if there is one."""
     nonempty_parts = [part for part in parts if part.size]
     sizes = [stop - start for part in nonempty_parts for _, start, stop in part.spans(0, part.size)]
-    is_uniform = all(size == CHUNK_BYTES for size in sizes[:-1])
+    chunk_size = max([CHUNK_BYTES, *(part.chunk_size for part in nonempty_parts)])
+    is_uniform = all(size == chunk_size for size in sizes[:-1])
     chunks = [digest for part in parts for digest in part.chunks]
     if part_list:
         chunks.append(blake3(part_list).digest())
@@ -78,7 +79,7 @@ def join_chunks(parts: list[Version], part_list: bytes, holders: tuple[str, ...]
     return StoredBody(
         size=sum(part.size for part in parts),
         etag="",
-        chunk_size=CHUNK_BYTES,
+        chunk_size=chunk_size,
         chunks=tuple(chunks),
         sizes=() if is_uniform else tuple(sizes),
         holders=holders,

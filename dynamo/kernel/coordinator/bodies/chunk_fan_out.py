@@ -22,7 +22,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from dynamo.errors import QuorumNotMet, StorageFull
 from dynamo.kernel.coordinator.bodies.readmission import RETRY_S, ReadmissionSchedule
-from dynamo.kernel.coordinator.bodies.send_window import GROUP_CHUNKS, SendWindow
+from dynamo.kernel.coordinator.bodies.send_window import SendWindow
 from dynamo.kernel.coordinator.replica_selector import ReplicaSelector
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.quorum.counting import JointQuorum, describe_faults
@@ -125,7 +125,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
 
     The replicas pin the chunks under `upload_id`. The caller must finish with `complete` or
     `discard`. Methods raise `StorageFull` or `QuorumNotMet` if too many replicas fail, or make no
-    progress for `timeout` seconds.
+    progress for `timeout` seconds. `group_chunks` is as in `SendWindow`.
     """
 
     def __init__(
@@ -136,6 +136,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
         clock: IReactorTime,
         budget: MemoryBudget,
         timeout: float,
+        group_chunks: int,
     ) -> None:
         ScatterGather.__init__(self, clock)
         self.upload_id = upload_id
@@ -143,6 +144,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
         self._quorum = targets.needed
         self._budget = budget
         self._timeout = timeout
+        self._group_chunks = group_chunks
         self.is_complete = False
         self._targets: dict[str, _Target] = {}
         self._active: dict[str, _Target] = {}
@@ -177,7 +179,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
         self._group.append(_Chunk(digest, data, lease))
         self._held_bytes += len(data)
         self._chunk_count += 1
-        if len(self._group) == GROUP_CHUNKS or not self._should_batch():
+        if len(self._group) == self._group_chunks or not self._should_batch():
             self._dispatch_batch()
         elif self._gather_timer is None:
             self._gather_timer = self.clock.callLater(GATHER_S, self._dispatch_batch)
@@ -298,7 +300,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
     def _admit_target(self, name: str) -> None:
         """Make a target active, and send it the earlier chunks that it lacks."""
         replica = self._view.replica(name)
-        window = SendWindow(replica.latency.round_trip.seconds)
+        window = SendWindow(replica.latency.round_trip.seconds, self._group_chunks)
         target = self._targets.setdefault(name, _Target(replica, window))
         target.replica = replica  # A restarted member may have another address.
         self._active[name] = target
@@ -350,7 +352,8 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
     def _can_take_chunk(self, target: _Target) -> bool:
         window = target.window
         has_memory = self._has_spare_memory()
-        limit = window.size if has_memory else GROUP_CHUNKS
+        # With a window of one chunk, the client sends the next one meanwhile.
+        limit = max(window.size, 2) if has_memory else self._group_chunks
         is_busy = self._budget.used - self._held_bytes >= BUSY_BYTES
         if not has_memory or (is_busy and not window.is_distant):
             limit = min(limit, 1 + self._chunk_count // WARM_CHUNKS)
@@ -361,7 +364,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
         if self._chunk_count <= SINGLE_CHUNKS or not self._has_spare_memory():
             return False
         return self._quorum.is_met(
-            self._select_targets(lambda target: target.window.size > GROUP_CHUNKS)
+            self._select_targets(lambda target: target.window.size > self._group_chunks)
         )
 
     def _take_batch(self) -> list[_Chunk]:
@@ -392,7 +395,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
         write_chunk = target.replica.write_chunk
         while backlog and window.in_flight < window.size:
             # A group may overshoot a larger window, so that groups do not stay fragmented.
-            limit = GROUP_CHUNKS if window.size > GROUP_CHUNKS else 1
+            limit = self._group_chunks if window.size > self._group_chunks else 1
             chunks = [backlog.popleft() for _ in range(min(len(backlog), limit))]
             writes = [
                 write_chunk(c.digest, c.data, self.upload_id, is_verified=True) for c in chunks

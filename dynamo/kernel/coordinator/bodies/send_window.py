@@ -13,7 +13,7 @@ import attrs
 from dynamo.kernel.interfaces import DISTANT_S
 
 GROUP_CHUNKS = 4
-"""Maximum chunks per request. This is also the initial window, and the step by which it changes."""
+"""Maximum chunks of the ordinary size per request. A large chunk counts as one such group."""
 
 NEARBY_CHUNKS_MAX = 16
 DISTANT_CHUNKS_MAX = 32
@@ -33,7 +33,9 @@ class SendWindow:
     """Limits the unacknowledged chunks that one upload may have in flight to one replica."""
 
     round_trip_s: float
-    size: int = GROUP_CHUNKS
+    group_chunks: int = GROUP_CHUNKS
+    """Maximum chunks per request, the initial window, and the step by which the window changes."""
+    size: int = attrs.Factory(lambda window: window.group_chunks, takes_self=True)
     in_flight: int = 0
     delivered: int = 0
     """Total number of acknowledged chunks."""
@@ -44,10 +46,12 @@ class SendWindow:
 
     @property
     def size_max(self) -> int:
-        return DISTANT_CHUNKS_MAX if self.is_distant else NEARBY_CHUNKS_MAX
+        chunks_max = DISTANT_CHUNKS_MAX if self.is_distant else NEARBY_CHUNKS_MAX
+        return chunks_max // GROUP_CHUNKS * self.group_chunks
 
     def resize(self, chunks: int, seconds: float) -> None:
         """Adapt the window to a replica that has acknowledged `chunks` within `seconds`."""
         delay_s = min(max(ROUND_TRIPS * self.round_trip_s, DELAY_MIN_S), DELAY_MAX_S)
         ideal_size = chunks * delay_s / seconds if seconds > 0 else self.size_max
-        self.size = min(GROUP_CHUNKS * max(ceil(ideal_size / GROUP_CHUNKS), 1), self.size_max)
+        groups = max(ceil(ideal_size / self.group_chunks), 1)
+        self.size = min(groups * self.group_chunks, self.size_max)

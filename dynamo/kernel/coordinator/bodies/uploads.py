@@ -19,6 +19,8 @@ from blake3 import blake3
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import NotReady, StorageFault, StorageFull, TooLarge
+from dynamo.http.spool import Spool
+from dynamo.kernel.coordinator.bodies.chunk_buffer import read_chunk
 from dynamo.kernel.coordinator.bodies.chunk_fan_out import (
     ChunkFanOut,
     ChunkTargets,
@@ -31,14 +33,16 @@ from dynamo.kernel.coordinator.bodies.downloads import (
     ChunkOrigin,
     ReplicaChunkFetcher,
 )
+from dynamo.kernel.coordinator.bodies.send_window import GROUP_CHUNKS
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.documents import make_documents
 from dynamo.kernel.model.record import WRITE_BYTES, Version
-from dynamo.kernel.model.size_limits import CHUNKS_MAX
+from dynamo.kernel.model.size_limits import CHUNKS_MAX, TooManyChunks
 from dynamo.kernel.quorum.counting import JointQuorum
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire.protocol import LARGE_CHUNKS
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.worker_threads import LARGE_BYTES, Executor, run_inline
 
@@ -46,8 +50,14 @@ INLINE_MAX = 64 * 1024
 """Maximum size of a body that is stored inline in its record."""
 CHUNK_BYTES = 1024 * 1024
 """Chunk size. The last chunk of a file may be shorter."""
-FILE_BYTES_MAX = CHUNKS_MAX * CHUNK_BYTES
-"""Maximum file size, including multipart uploads."""
+LARGE_CHUNK_FACTOR = 4
+LARGE_CHUNK_BYTES = LARGE_CHUNK_FACTOR * CHUNK_BYTES
+LARGE_BODY_BYTES = 32 * 1024 * 1024
+"""A body whose declared length is at least this gets chunks of `LARGE_CHUNK_BYTES`."""
+BODY_BYTES_MAX = CHUNKS_MAX * CHUNK_BYTES
+"""Maximum size of one request's body, and of a file without large chunks."""
+FILE_BYTES_MAX = 1_600_000_000_000
+"""The file size that equal parts of any length can reach. Each part may end in a short chunk."""
 
 ATTEMPT_BYTES = 4
 """Length of the random suffix that distinguishes the upload ids of a retried write."""
@@ -150,13 +160,28 @@ class BodyReplicator:
     budget: MemoryBudget
     in_thread: Executor = run_inline
     """Runs the encryption and hashing of large chunks outside the reactor thread."""
+    spool: Spool | None = None
     inline_max: int = INLINE_MAX
     chunk_bytes: int = attrs.field(factory=lambda: CHUNK_BYTES)
     """The chunk size. The simulator lowers it, so that small files have many chunks."""
+    large_body_bytes: int = attrs.field(factory=lambda: LARGE_BODY_BYTES)
     _hedge_timer: TimeoutQueue = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self._hedge_timer = TimeoutQueue(self.clock, CHUNK_HEDGE_DELAY_S)
+
+    @property
+    def chunk_bytes_max(self) -> int:
+        """The size of a large chunk."""
+        return LARGE_CHUNK_FACTOR * self.chunk_bytes
+
+    def choose_chunk_bytes(self, length: int | None, is_large: bool | None = None) -> int:
+        """Return the chunk size for a body. `is_large` overrides the choice by its length."""
+        if is_large is None:
+            is_large = length is not None and length >= self.large_body_bytes
+        if is_large and self.view.protocol.all_support(LARGE_CHUNKS):
+            return self.chunk_bytes_max
+        return self.chunk_bytes
 
     async def receive(
         self, upload: Upload, targets: Callable[[], ChunkTargets], write_id: bytes
@@ -183,12 +208,13 @@ class BodyReplicator:
         self, upload: Upload, head: bytes, targets: ChunkTargets, write_id: bytes
     ) -> ReceivedBody:
         """Split a body into chunks and replicate them. `head` holds the bytes already read."""
-        fan_out = self._make_fan_out(targets, write_id)
+        chunk_bytes = self.choose_chunk_bytes(upload.body.length, upload.has_large_chunks)
+        fan_out = self._make_fan_out(targets, write_id, chunk_bytes)
         maker = ChunkMaker(upload)
         digests: list[bytes] = []
         size = 0
         try:
-            piece = head + await upload.body.read(self.chunk_bytes - len(head))
+            piece = await read_chunk(upload.body, chunk_bytes, head, self.budget, self.spool)
             while piece:
                 size += len(piece)
                 if size > self.max_bytes:
@@ -205,19 +231,24 @@ class BodyReplicator:
                 fan_out.send(digest, piece, lease)
                 del piece  # Do not retain the chunk while waiting for the client.
                 await fan_out.wait_for_window()
-                piece = await upload.body.read(self.chunk_bytes)
+                piece = await read_chunk(upload.body, chunk_bytes, b"", self.budget, self.spool)
             await fan_out.drain()
-            chunk_fields = {"chunk_size": self.chunk_bytes, "chunks": tuple(digests)}
+            chunk_fields = {"chunk_size": chunk_bytes, "chunks": tuple(digests)}
             draft = _make_draft(upload, write_id, size, maker.etag(), **chunk_fields)
         except BaseException:
             fan_out.discard(digests)
             raise
         return ReceivedBody(draft, fan_out.names, fan_out.upload_id, fan_out)
 
-    def _make_fan_out(self, targets: ChunkTargets, write_id: bytes) -> ChunkFanOut:
+    def _make_fan_out(
+        self, targets: ChunkTargets, write_id: bytes, chunk_bytes: int
+    ) -> ChunkFanOut:
         """Return a chunk fan-out to `targets` with a new upload id."""
         upload_id = write_id + self.rng.randbytes(ATTEMPT_BYTES)
-        return ChunkFanOut(upload_id, self.view, targets, self.clock, self.budget, self.timeout)
+        group_chunks = 1 if chunk_bytes == self.chunk_bytes_max else GROUP_CHUNKS
+        return ChunkFanOut(
+            upload_id, self.view, targets, self.clock, self.budget, self.timeout, group_chunks
+        )
 
     async def stage(self, upload: Upload, scope: ExitStack) -> StagedBody:
         """Store a body on this node only, until `scope` exits.
@@ -247,7 +278,7 @@ class BodyReplicator:
         is_target = local_name in names
         peers = [name for name in names if name != local_name]
         fan_out = self._make_fan_out(
-            ChunkTargets(peers, needed.without(local_name), absent), write_id
+            ChunkTargets(peers, needed.without(local_name), absent), write_id, draft.chunk_size
         )
         received = ReceivedBody(
             msgspec.structs.replace(draft, write=write_id), names, fan_out.upload_id
@@ -258,7 +289,7 @@ class BodyReplicator:
                     peer_messages.ChunksMissing(draft.chunks, fan_out.upload_id)
                 )
             for digest in draft.chunks:
-                lease = await self.budget.take(self.chunk_bytes)
+                lease = await self.budget.take(draft.chunk_size)
                 try:
                     data = await local_replica.read_chunk(digest)
                 except BaseException as error:
@@ -295,10 +326,10 @@ class BodyReplicator:
         `StorageFull`, and `MissingChunks` if no node has a chunk.
         """
         if len(body.chunks) > CHUNKS_MAX:
-            raise TooLarge("object", FILE_BYTES_MAX)
+            raise TooManyChunks
         holders = [self.view.replica(name) for name in body.holders]
         source = body.origin or self.make_chunk_fetcher(body.holders)
-        fan_out = self._make_fan_out(targets, write_id)
+        fan_out = self._make_fan_out(targets, write_id, body.chunk_size)
         existing_chunks = body.chunks[:-1] if body.last_chunk else body.chunks
         lease = ChunkLease(fan_out.upload_id.hex(), existing_chunks, source, holders, self.clock)
         is_leased = False

@@ -3,7 +3,8 @@
 The digest can only verify a whole chunk, so each 64 KiB block also has a CRC-32C.
 
 - A **plain** file holds the raw data. Its checksums are in an extended attribute that fits in the
-  inode, and that earlier releases ignore.
+  inode, and that earlier releases ignore. Above 1 MiB the attribute takes a disk block of its own.
+  Such a file has blocks of 32 KiB, so that a small range still reads less than 64 KiB.
 - A **compressed** file has one zstd frame per block, and works with `zstd -d`. A leading skippable
   frame (RFC 8878) holds the digest, and each block's end offset and checksum. No chunk can contain
   its own digest, so client data is never mistaken for this format.
@@ -35,7 +36,13 @@ else:
     HAS_ZSTD = True
 
 BLOCK_BYTES = 64 * 1024
-"""The unit of checksumming. It gives 16 checksums per chunk, the most that fit in an ext4 inode."""
+"""The unit of checksumming."""
+
+INODE_CHECKSUMS_MAX = 16
+"""The most checksums that fit in an ext4 inode."""
+
+SMALL_BLOCK_BYTES = 32 * 1024
+"""The unit of a plain file with more checksums. Releases before 0.10.0 find these wrong."""
 
 CHECKSUMS_ATTRIBUTE = "user.crc32c"
 
@@ -67,12 +74,13 @@ def parse_digest(name: str) -> bytes | None:
 def compress(digest: bytes, data: bytes) -> bytes | None:
     """Return the compressed file of a chunk, or None if that would save too little."""
     compressor = zstd.ZstdCompressor(ZSTD_LEVEL)
-    frames = [compressor.compress(block, compressor.FLUSH_FRAME) for block in _split_blocks(data)]
+    blocks = _split_blocks(data, BLOCK_BYTES)
+    frames = [compressor.compress(block, compressor.FLUSH_FRAME) for block in blocks]
     header_bytes = _HEADER.size + _ENTRY.size * len(frames)
     frame_ends = [*accumulate(map(len, frames), initial=header_bytes)]
     if frame_ends[-1] > len(data) * (1 - SAVING_MIN):
         return None
-    entries = map(_ENTRY.pack, frame_ends[1:], _compute_checksums(digest, data))
+    entries = map(_ENTRY.pack, frame_ends[1:], _compute_checksums(digest, blocks))
     return b"".join([_HEADER.pack(_SKIPPABLE_MAGIC, header_bytes - 8, digest), *entries, *frames])
 
 
@@ -96,7 +104,8 @@ def uncompressed_size(fd: int, digest: bytes) -> int:
 def store_block_checksums(file: int | str, digest: bytes, data: bytes) -> None:
     """Store the block checksums of verified data in an extended attribute, if supported."""
     if len(data) > BLOCK_BYTES and sys.platform == "linux":
-        checksums = _compute_checksums(digest, data)
+        block_bytes = _plain_block_bytes(-(-len(data) // BLOCK_BYTES))
+        checksums = _compute_checksums(digest, _split_blocks(data, block_bytes))
         with suppress(OSError):
             os.setxattr(file, CHECKSUMS_ATTRIBUTE, struct.pack(f"<{len(checksums)}I", *checksums))
 
@@ -122,10 +131,11 @@ def read_range(
 
     Return None if the checksums are missing or wrong, so that the whole chunk must be verified.
     """
-    first_block = start // BLOCK_BYTES
-    end_block = -(-stop // BLOCK_BYTES)
     bounds = list[int]()
     checksums = _stored_block_checksums(fd)
+    block_bytes = _plain_block_bytes(len(checksums))
+    first_block = start // block_bytes
+    end_block = -(-stop // block_bytes)
     if not checksums:
         bounds, checksums = _parse_header(digest, bytes(pread(fd, _HEADER_BYTES_MAX, 0)))
     if not first_block < end_block <= len(checksums):
@@ -138,33 +148,39 @@ def read_range(
             frames, [bound - offset for bound in bounds[first_block : end_block + 1]]
         )
     else:
-        data = pread(fd, (end_block - first_block) * BLOCK_BYTES, first_block * BLOCK_BYTES)
-    if not _is_intact(digest, data, checksums[first_block:end_block]):
+        data = pread(fd, (end_block - first_block) * block_bytes, first_block * block_bytes)
+    if not _is_intact(digest, data, checksums[first_block:end_block], block_bytes):
         return None
-    return bytes(data[start - first_block * BLOCK_BYTES : stop - first_block * BLOCK_BYTES])
+    return bytes(data[start - first_block * block_bytes : stop - first_block * block_bytes])
 
 
-def _split_blocks(data: bytes) -> list[memoryview]:
+def _plain_block_bytes(checksum_count: int) -> int:
+    return BLOCK_BYTES if checksum_count <= INODE_CHECKSUMS_MAX else SMALL_BLOCK_BYTES
+
+
+def _split_blocks(data: bytes, block_bytes: int) -> list[memoryview]:
     view = memoryview(data)
-    return [view[offset : offset + BLOCK_BYTES] for offset in range(0, len(data), BLOCK_BYTES)]
+    return [view[offset : offset + block_bytes] for offset in range(0, len(data), block_bytes)]
 
 
-def _compute_checksums(digest: bytes, data: bytes) -> list[int]:
+def _compute_checksums(digest: bytes, blocks: list[memoryview]) -> list[int]:
     # Seeding with the digest detects a file that is stored under another chunk's name.
     seed = int.from_bytes(digest[:4])
-    return [crc32c(block, seed) for block in _split_blocks(data)]
+    return [crc32c(block, seed) for block in blocks]
 
 
-def _is_intact(digest: bytes, data: bytes | memoryview, checksums: list[int]) -> bool:
+def _is_intact(
+    digest: bytes, data: bytes | memoryview, checksums: list[int], block_bytes: int
+) -> bool:
     """Verify consecutive blocks against their checksums.
 
     The checksums are combined, because one CRC call per block would reacquire the GIL each time.
     """
-    if -(-len(data) // BLOCK_BYTES) != len(checksums):
+    if -(-len(data) // block_bytes) != len(checksums):
         return False
     expected_crc = seed = int.from_bytes(digest[:4])
     for index, checksum in enumerate(checksums):
-        size = min(BLOCK_BYTES, len(data) - index * BLOCK_BYTES)
+        size = min(block_bytes, len(data) - index * block_bytes)
         expected_crc = combine_crc32c(expected_crc ^ seed, checksum, size)
     return bool(crc32c(data, seed) == expected_crc)
 

@@ -313,11 +313,11 @@ class FileChunks:
         read = partial(self._read, digest, start, stop)
         if self._warm_chunks is None or stop is None or stop - start > RANGE_BYTES_MAX:
             return self._run(read)
-        if self._warm_chunks.has(digest):
+        if self._warm_chunks.has(digest, start):
             if data := self._warm_chunks.read(self._path(digest), digest, start, stop):
                 return succeed(data)
             read = partial(self._read_ahead, digest, start, stop)
-        return self._run(read).addCallback(_mark_warm, self._warm_chunks, digest)
+        return self._run(read).addCallback(_mark_warm, self._warm_chunks, digest, start)
 
     def list_digests(self, first_byte: int) -> Deferred[list[bytes]]:
         directory = (
@@ -441,7 +441,7 @@ class FileChunks:
             raise StorageFault(f"The chunk {digest.hex()} cannot be read: {reason}") from error
 
     def _read_ahead(self, digest: bytes, start: int, stop: int) -> bytes:
-        read_ahead(self._path(digest))
+        read_ahead(self._path(digest), start)
         return self._read(digest, start, stop)
 
     def _recheck_suspect_chunk(self, digest: bytes) -> bytes:
@@ -484,8 +484,8 @@ class FileChunks:
         return self._directories.directory_of(digest).path_of(digest)
 
 
-def _mark_warm(data: bytes, warm_chunks: WarmChunkReader, digest: bytes) -> bytes:
-    warm_chunks.mark_opened(digest)
+def _mark_warm(data: bytes, warm_chunks: WarmChunkReader, digest: bytes, start: int) -> bytes:
+    warm_chunks.mark_opened(digest, start)
     return data
 
 
