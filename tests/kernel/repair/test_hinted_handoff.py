@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from dynamo.errors import Corrupt, NotReady
-from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
+from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, LARGE_CHUNK_FACTOR
 from dynamo.kernel.events import Notice
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.repair import hinted_handoff as handoff_module
@@ -131,7 +131,7 @@ def test_equal_pieces_of_a_large_file_are_sent_once() -> None:
     assert cluster.hints() == {}
     assert cluster.stream("n3", "large", r=1) == body
     written = [what for _, _, what in cluster.sent if isinstance(what, tuple)]
-    assert len([what for what in written if what[0] == "write"]) == 20
+    assert len([what for what in written if what[0] == "write"]) == 20 // LARGE_CHUNK_FACTOR
 
 
 def test_a_fallback_keeps_no_replica_after_the_delivery() -> None:
