@@ -27,7 +27,7 @@ BATCH_KEYS = 32
 
 BATCHES_MAX = 128
 SEARCH_S = 0.02
-"""The time after which a request is answered, including pauses, unless preloaded records remain."""
+"""The time after which a request is answered, including the pauses between steps."""
 
 FILE_RECORDS_MAX = 16
 """Records that are read of one file. If they do not prove it dead, it ends the range."""
@@ -44,39 +44,52 @@ class DeadRangeSearch:
     def handle(self, op: FindDeadRange) -> Deferred[DeadRangeReply]:
         return Deferred.fromCoroutine(self._search(op))
 
-    async def _preload(self, op: FindDeadRange) -> bytes:
-        """Load the next uncached records in a reader thread. Return the position reached."""
-        preloader = self.records.preloader
-        start = self.records.dead_ranges.skip(op.bucket_id, op.rule, op.after)
-        position = start
-
-        def read() -> None:
-            nonlocal position
-            position = start
-            deadline = preloader.seconds() + LOAD_S
-            for _ in range(BATCHES_MAX):
-                position, is_done = self._read_batch(op, position)
-                if is_done or preloader.seconds() > deadline:
-                    break
-
-        await preloader.load(read)
-        return position
-
     async def _search(self, op: FindDeadRange) -> DeadRangeReply:
-        """Search in steps. On a slow disk, first preload records, and search all of them."""
+        """Search in steps, or on a slow disk in a reader thread."""
         preloader = self.records.preloader
-        loaded_until = await self._preload(op) if preloader.is_needed else b""
+        # This comes first: a row that is read later can only be more complete.
         awaited_members = self.read_dependencies.members_awaited_for_listing(
             op.bucket_id, op.strict
         )
+        if preloader.is_needed:
+            position, is_done = await self._search_in_thread(op)
+            # Otherwise the first key has just changed. Its record is now in the page cache.
+            if is_done or position > op.after:
+                return DeadRangeReply(position, is_done, awaited_members)
         deadline = preloader.seconds() + SEARCH_S
         batches = iter(range(BATCHES_MAX))
         position = op.after
         while True:
             position, is_done, is_paused = self._search_step(op, position, batches)
-            if not is_paused or (preloader.seconds() > deadline and position >= loaded_until):
+            if not is_paused or preloader.seconds() > deadline:
                 return DeadRangeReply(position, is_done, awaited_members)
             await yield_to_reactor(self.clock)
+
+    async def _search_in_thread(self, op: FindDeadRange) -> tuple[bytes, bool]:
+        """Return how far the keys are dead, and whether the range ends there.
+
+        The result ends before any key that a commit has changed meanwhile.
+        """
+        cache = self.records.dead_ranges
+        preloader = self.records.preloader
+        start = cache.skip(op.bucket_id, op.rule, op.after)
+
+        def read() -> tuple[bytes, bool]:
+            position = start
+            is_done = False
+            deadline = preloader.seconds() + LOAD_S
+            for _ in range(BATCHES_MAX):
+                position, is_done = self._read_batch(op, position)
+                if is_done or preloader.seconds() > deadline:
+                    break
+            return position, is_done
+
+        with cache.track_unchanged(op.bucket_id, op.rule, op.after, op.until) as unchanged:
+            end, is_done = await preloader.call(read)
+        for after, last_key in unchanged:
+            cache.add(op.bucket_id, op.rule, after, min(last_key, end))
+        position = min(unchanged.skip(op.after), end)
+        return position, is_done and position == end
 
     def _search_step(
         self, op: FindDeadRange, after: bytes, batches: Iterator[int]

@@ -298,11 +298,45 @@ def test_a_file_written_between_the_steps_of_a_search_is_not_cached_as_dead(monk
     assert cluster.wait(node.local.call(op)).last < b"t/old/000x"
 
 
-def test_a_search_uses_all_that_it_has_preloaded(monkeypatch):
-    """Otherwise each request would load most of the same records again."""
+def test_a_search_on_a_slow_disk_reads_each_record_once(monkeypatch):
     cluster = populated("tombstone")
     node = cluster.nodes["n1"]
-    node.records.preloader.seconds = numbers(0.0, 0.01).__next__
     monkeypatch.setattr(type(node.records.preloader), "is_needed", True)
+    monkeypatch.setattr(dead_range_search, "BATCH_KEYS", 1000)
+    scan = type(node.records).scan
+    keys = []
+
+    def counted_scan(*args):
+        for key, record in scan(*args):
+            keys.append(key)
+            yield key, record
+
+    monkeypatch.setattr(type(node.records), "scan", counted_scan)
     op = FindDeadRange(bucket_id_of(cluster), b"t/", b"u", DeadRule.TOMBSTONE, False)
-    assert cluster.wait(node.local.call(op)).done
+    reply = cluster.wait(node.local.call(op))
+    assert reply.done
+    assert reply.last > b"t/old/119"
+    assert len(keys) == len(set(keys)) >= 120
+    keys.clear()
+    assert cluster.wait(node.local.call(op)) == reply
+    assert len(keys) <= 1
+
+
+@pytest.mark.parametrize("rule", [DeadRule.TOMBSTONE, DeadRule.ONLY_MARKERS])
+@pytest.mark.parametrize("key", [b"t/a", b"t/old/060x"])
+def test_a_file_written_while_a_thread_searches_is_not_skipped(monkeypatch, rule, key):
+    cluster = populated("tombstone")
+    node = cluster.nodes["n1"]
+    preloader = node.records.preloader
+    monkeypatch.setattr(type(preloader), "is_needed", True)
+    run = preloader.run
+
+    def read_then_write(read):
+        preloader.run = run
+        result = read()
+        return node.records.merge(bucket_id_of(cluster), key, FILE).addCallback(lambda _: result)
+
+    preloader.run = read_then_write
+    op = FindDeadRange(bucket_id_of(cluster), b"t/", b"u", rule, False)
+    for _ in range(2):  # The second search uses the cache.
+        assert cluster.wait(node.local.call(op)).last < key

@@ -7,7 +7,8 @@ before they are acknowledged. A range (`after`, `last_key`] excludes its first b
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 
 import attrs
 
@@ -31,6 +32,9 @@ class KeyRangeSet:
 
     def __len__(self) -> int:
         return len(self._bounds) // 2
+
+    def __iter__(self) -> Iterator[tuple[bytes, bytes]]:
+        return zip(self._bounds[::2], self._bounds[1::2], strict=True)
 
     def skip(self, after: bytes) -> bytes:
         """Return the end of the range that directly follows `after`, or `after` if none does."""
@@ -62,6 +66,8 @@ class DeadRangeCache:
             TOTAL_RANGES_MAX, lambda _, rules: 1 + sum(map(len, rules.values()))
         )
         """An entry is taken out while it changes, because its weight changes too."""
+        self._tracked: dict[object, tuple[bytes, DeadRule, KeyRangeSet]] = {}
+        """The bucket, rule and result of each running `track_unchanged`."""
 
     def skip(self, bucket_id: bytes, rule: DeadRule, after: bytes) -> bytes:
         """Return the position up to which the keys after `after` are known to be dead."""
@@ -69,24 +75,47 @@ class DeadRangeCache:
         return rules[rule].skip(after) if rules and rule in rules else after
 
     def add(self, bucket_id: bytes, rule: DeadRule, after: bytes, last_key: bytes) -> None:
-        """Remember a range that was read in the current turn of the reactor."""
+        """Remember a range that was read in this turn of the reactor, or has not changed since."""
         if after < last_key:
             rules = self._buckets.pop(bucket_id, {})
             rules.setdefault(rule, KeyRangeSet()).add(after, last_key)
             self._buckets[bucket_id] = rules
 
+    @contextmanager
+    def track_unchanged(
+        self, bucket_id: bytes, rule: DeadRule, after: bytes, last_key: bytes
+    ) -> Iterator[KeyRangeSet]:
+        """Yield a range from which commits cut their changes, while another thread reads it."""
+        ranges = KeyRangeSet([after, last_key] if after < last_key else [])
+        token = object()
+        self._tracked[token] = bucket_id, rule, ranges
+        try:
+            yield ranges
+        finally:
+            del self._tracked[token]
+
     def invalidate(self, changes: Iterable[RecordChange]) -> None:
         """Cut changed records, and their files, out of the ranges."""
         for bucket_id, key, old, new in changes:
-            if self._buckets.touch(bucket_id) is None:
+            is_cached = self._buckets.touch(bucket_id) is not None
+            if not (is_cached or self._tracked):
                 continue
             if old is not None and old.is_tombstone() and not new.siblings():
                 continue  # Purging revives nothing, and would split a range at each of its keys.
-            file_key = key.partition(b"\0")[0]
-            rules = self._buckets.pop(bucket_id)
-            for rule, ranges in rules.items():
-                if rule is DeadRule.TOMBSTONE:
-                    ranges.remove(position_before(key), key)
-                else:
-                    ranges.remove(position_before(file_key), file_key + AFTER_COLOCATED)
-            self._buckets[bucket_id] = rules
+            for tracked_id, rule, ranges in self._tracked.values():
+                if tracked_id == bucket_id:
+                    _remove_key(ranges, rule, key)
+            if is_cached:
+                rules = self._buckets.pop(bucket_id)
+                for rule, ranges in rules.items():
+                    _remove_key(ranges, rule, key)
+                self._buckets[bucket_id] = rules
+
+
+def _remove_key(ranges: KeyRangeSet, rule: DeadRule, key: bytes) -> None:
+    """Cut a record out of the ranges, or its whole file if the rule applies to files."""
+    if rule is DeadRule.TOMBSTONE:
+        ranges.remove(position_before(key), key)
+    else:
+        file_key = key.partition(b"\0")[0]
+        ranges.remove(position_before(file_key), file_key + AFTER_COLOCATED)
