@@ -43,7 +43,7 @@ def needs_forecast(plan: CodePlan, old_ks: Iterable[int]) -> bool:
 
 @attrs.define(eq=False, repr=False)
 class ConversionSpaceChecker:
-    """Checks the free space before a conversion. `bodies` supplies the chunk size."""
+    """Checks the free space before a conversion. `bodies` supplies the ordinary chunk size."""
 
     plans: CodePlanRegistry
     builder: FragmentBuilder
@@ -102,13 +102,14 @@ class ConversionSpaceChecker:
 
         The other half is left for `low_space_conversion`.
         """
-        return free_bytes is None or 2 * self._required_bytes(fragment.stripes) <= free_bytes
+        required_bytes = self._required_bytes(fragment, fragment.stripes)
+        return free_bytes is None or 2 * required_bytes <= free_bytes
 
     async def check_fragment_fit(self, plan: CodePlan, fragment: Fragment) -> tuple[bool, bool]:
         """Return whether a fragment fits on the disk, and whether it may use the disk reserve."""
         read_local = partial(self._read_local, plan, fragment)
         chunks, free_bytes, uses_reserve = await self.plans.records.preloader.call(read_local)
-        fits = free_bytes is None or self._required_bytes(chunks) <= free_bytes
+        fits = free_bytes is None or self._required_bytes(fragment, chunks) <= free_bytes
         # This follows a rejected request, whose reason must not have expired in between.
         is_refused = self.builder.was_disk_recently_full(uses_reserve=uses_reserve, grace_s=1.0)
         return fits and not is_refused, uses_reserve
@@ -140,10 +141,13 @@ class ConversionSpaceChecker:
             is_repaid,
         )
 
-    def _required_bytes(self, chunks: int) -> int:
-        """Return an upper bound on the bytes needed for `chunks` and all builds in progress."""
-        pending_chunks = sum(
-            build.fragment.stripes - len(build.stripe_chunks)
+    def _required_bytes(self, fragment: Fragment, chunks: int) -> int:
+        """Return an upper bound on the bytes for a fragment's `chunks` and all running builds."""
+        pending_bytes = sum(
+            (build.fragment.stripes - len(build.stripe_chunks)) * self._chunk_bytes(build.fragment)
             for build in self.builder.builds.values()
         )
-        return (chunks + pending_chunks) * self.bodies.chunk_bytes
+        return chunks * self._chunk_bytes(fragment) + pending_bytes
+
+    def _chunk_bytes(self, fragment: Fragment) -> int:
+        return fragment.chunk_bytes or self.bodies.chunk_bytes

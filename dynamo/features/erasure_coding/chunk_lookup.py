@@ -27,6 +27,10 @@ from dynamo.kernel.storage.records.record_store import RecordStore
 WINDOW = 256
 """How many chunks after the requested one a `FoundReply` covers."""
 
+WINDOW_MAX = 4096
+"""The most that a request can ask for. Each decodes the file's whole list, so a pass over a huge
+file must make few of them."""
+
 
 class RowRepairer(Protocol):
     """Repairs corrupt fragment rows. `FragmentRebalance` implements it."""
@@ -58,6 +62,7 @@ class ChunkLookup:
         chunks: dict[bytes, None] = {}
         stripes: list[Stripe] = []
         cuts: list[Cut] = []
+        window = min(op.window, WINDOW_MAX)
         for fragment in _local_fragments(
             self.records.engine.view(), op.bucket_id, op.key, corrupt_rows
         ):
@@ -66,17 +71,17 @@ class ChunkLookup:
             chunk_index = fragment.chunks.index(op.digest)
             k = fragment.k
             first_stripe = max(chunk_index - K_MAX, 0) // k
-            stop_stripe = (chunk_index + WINDOW) // k + 1
+            stop_stripe = (chunk_index + max(window, WINDOW)) // k + 1
             own_chunks = fragment.own_chunks[first_stripe:stop_stripe]
             fragments[k, fragment.index] = None
             cuts += [fragment.cut] if fragment.cut else []
             if fragment.index < k:
                 chunks |= dict.fromkeys(own_chunks)
             else:
-                stripes += [
-                    _make_stripe(fragment, first_stripe + n) for n in range(len(own_chunks))
-                ]
-        return FoundReply(layout, tuple(fragments), tuple(chunks), tuple(stripes), tuple(cuts))
+                stripes += _list_stripes(fragment, first_stripe, len(own_chunks))
+        return FoundReply(
+            layout, tuple(fragments), tuple(chunks), tuple(stripes), tuple(cuts), window
+        )
 
     def _list_fragments(self, op: ListFragments) -> FragmentsReply:
         view = self.records.engine.view()
@@ -110,10 +115,12 @@ def _local_fragments(
             corrupt_rows.append(row)
 
 
-def _make_stripe(fragment: Fragment, number: int) -> Stripe:
+def _list_stripes(fragment: Fragment, first: int, count: int) -> Iterator[Stripe]:
     k = fragment.k
-    chunk_range = slice(number * k, (number + 1) * k)
-    parity = fragment.parity[number]
-    return Stripe(
-        k, fragment.data_chunks[chunk_range], fragment.sizes[chunk_range], fragment.index, parity
-    )
+    data_chunks = fragment.data_chunks
+    for number in range(first, first + count):
+        chunk_range = slice(number * k, (number + 1) * k)
+        parity = fragment.parity[number]
+        yield Stripe(
+            k, data_chunks[chunk_range], fragment.sizes[chunk_range], fragment.index, parity
+        )

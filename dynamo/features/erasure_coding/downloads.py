@@ -12,12 +12,19 @@ from dynamo.features.erasure_coding.fragment_check import count_spare_hosts
 from dynamo.features.erasure_coding.reader import FragmentReader, ReaderContext, RecentChunkCache
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.rules.scheme import K_MAX
-from dynamo.features.erasure_coding.rules.tail_split import STRIPES_MAX, locate_pieces
+from dynamo.features.erasure_coding.rules.tail_split import (
+    STRIPES_MAX,
+    is_tail_split,
+    locate_pieces,
+)
 from dynamo.kernel.coordinator.bodies.downloads import CHUNK_HEDGE_DELAY_S, ChunkOrigin
+from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.extension_points import ReadMeter
 from dynamo.kernel.model.chunk_spans import ChunkSpan
 from dynamo.kernel.model.formats.fragments import Cut
+from dynamo.kernel.model.formats.parts import PARTS_META
 from dynamo.kernel.model.record import RecordId, Version
+from dynamo.kernel.model.size_limits import CHUNKS_MAX
 from dynamo.kernel.quorum.scatter_gather import HedgedRequest
 from dynamo.runtime.outcomes import gather_results
 
@@ -54,6 +61,8 @@ class DownloadSourceSelector:
         if plan.k == 1:
             return _ReplicaOrigin(copies, reader, cut_search), lease_holders
         last_stripe = (chunk_count - 1) // plan.k * plan.k
+        if is_in_place and _has_whole_tail(version, plan.k):
+            last_stripe = CHUNKS_MAX  # This saves a search for each range near the end.
         return _FragmentOrigin(
             copies, reader, cut_search, holders[: plan.k], last_stripe
         ), lease_holders
@@ -68,6 +77,15 @@ class DownloadSourceSelector:
         return await count_spare_hosts(
             readers.plans, readers.clock, record_id, version.chunks, meter
         )
+
+
+def _has_whole_tail(version: Version, k: int) -> bool:
+    """Return True if a file has large chunks, and its size shows that none of them is split."""
+    if version.chunk_size <= CHUNK_BYTES:
+        return False
+    if PARTS_META in version.meta:  # The lengths of its chunks may vary.
+        return version.size > STRIPES_MAX * k * version.chunk_size
+    return not is_tail_split(k, version.size, version.chunk_size)
 
 
 @attrs.frozen
@@ -123,14 +141,19 @@ class _FragmentOrigin(_ReplicaOrigin):
     """The holders of the data fragments, by index."""
 
     last_stripe: int
-    """The approximate index of the first chunk in the last stripe."""
+    """The approximate index of the first chunk in a last stripe that may be split."""
 
-    _has_missed: bool = False
+    _missed_indexes: set[int] = attrs.field(factory=set)
+    """The data fragments whose planned holders have failed to send a span."""
 
     async def fetch(self, span: ChunkSpan) -> bytes:
-        if not self._has_missed and (data := await self._read_from_holders(span)) is not None:
+        index = span.number % len(self.holders)
+        # After a miss, the reader caches small chunks, which it needs again to decode others.
+        is_large = span.size > CHUNK_BYTES
+        is_direct = index not in self._missed_indexes if is_large else not self._missed_indexes
+        if is_direct and (data := await self._read_from_holders(span)) is not None:
             return data
-        self._has_missed = True
+        self._missed_indexes.add(index)
         return (await self.fetch_chunk(span.digest))[span.start : span.stop]
 
     async def fetch_chunk(self, digest: bytes) -> bytes:

@@ -42,6 +42,9 @@ BUILDS_MAX = 256
 IDLE_TIMEOUT_S = 60.0
 """Seconds without a request after which a build is aborted."""
 
+IDLE_TIMEOUT_MAX_S = 3000.0
+"""A long build waits one second for each finished stripe, up to this. Its pins last an hour."""
+
 DISK_FULL_BACKOFF_S = 10.0
 """Seconds for which new builds are rejected after a disk-full error."""
 
@@ -79,6 +82,12 @@ class FragmentBuild:
     @property
     def is_complete(self) -> bool:
         return len(self.stripe_chunks) >= self.fragment.stripes
+
+    @property
+    def expires_at(self) -> float:
+        """The time at which the build is aborted, unless it is requested again."""
+        idle_s = min(max(len(self.stripe_chunks), IDLE_TIMEOUT_S), IDLE_TIMEOUT_MAX_S)
+        return self.requested_at + idle_s
 
 
 @attrs.define(eq=False, repr=False)
@@ -182,7 +191,7 @@ class FragmentBuilder:
 
     def abort_stale_builds(self) -> None:
         """Abort idle builds, and those whose fragment now belongs on another member."""
-        idle_cutoff = self.readers.clock.seconds() - IDLE_TIMEOUT_S
+        now = self.readers.clock.seconds()
         plans = self.readers.plans
         for build in list(self.builds.values()):
             plan = plans.plan_for(build.plan.bucket_id)
@@ -190,7 +199,7 @@ class FragmentBuilder:
             is_own = plan is not None and plan.is_holder(
                 plans.view.name, fragment.key, fragment.k, fragment.index
             )
-            if not build.lock.locked and (build.requested_at < idle_cutoff or not is_own):
+            if not build.lock.locked and (build.expires_at < now or not is_own):
                 self._end_build(build)
 
     async def _build_next_stripes(self, build: FragmentBuild) -> None:

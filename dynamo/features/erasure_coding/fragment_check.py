@@ -12,7 +12,7 @@ from contextlib import suppress
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import DynamoError
-from dynamo.features.erasure_coding.chunk_lookup import WINDOW
+from dynamo.features.erasure_coding.chunk_lookup import WINDOW, WINDOW_MAX
 from dynamo.features.erasure_coding.messages import FindChunks, FoundReply, ListFragments
 from dynamo.features.erasure_coding.plans import CodePlanRegistry
 from dynamo.kernel.coordinator.extension_points import ReadMeter
@@ -23,6 +23,7 @@ from dynamo.kernel.redundancy.locator import REPLY_TIMEOUT_S
 from dynamo.kernel.redundancy.rules.shards import count_tolerable_failures, group_shards
 from dynamo.kernel.replica.chunk_verification import find_unverified
 from dynamo.kernel.replica.fan_out import query_members
+from dynamo.kernel.wire.protocol import WIDE_SEARCHES
 from dynamo.runtime.outcomes import gather_results
 
 
@@ -44,23 +45,25 @@ async def count_spare_hosts(
         owners.intersection_update(ring.owners(ring.partition(*record_id), copies))
     content = content_id(chunks)
     spares = []
-    for digest in _list_window_starts(chunks):
+    is_wide = len(chunks) > WINDOW_MAX and view.protocol.all_support(WIDE_SEARCHES)
+    window = WINDOW_MAX if is_wide else WINDOW
+    for digest in _list_window_starts(chunks, window):
         await meter.throttle()
-        request = FindChunks(*record_id, digest)
+        request = FindChunks(*record_id, digest, window if is_wide else 0)
         spares.append(await _check_window(plans, clock, request, content, owners))
-        meter.chunks_read += min(len(chunks), WINDOW)  # An estimate suffices.
+        meter.chunks_read += min(len(chunks), window)  # An estimate suffices.
         if spares[-1] < 0:
             break
     return min(spares, default=-1)
 
 
-def _list_window_starts(chunks: Sequence[bytes]) -> list[bytes]:
+def _list_window_starts(chunks: Sequence[bytes], window: int) -> list[bytes]:
     """Return chunks whose `FoundReply`s cover the file. A repeated chunk counts only once."""
     first_indexes: dict[bytes, int] = {}
     starts: list[bytes] = []
     for index, digest in enumerate(chunks):
         is_new = first_indexes.setdefault(digest, index) == index
-        if is_new and (not starts or index > first_indexes[starts[-1]] + WINDOW):
+        if is_new and (not starts or index > first_indexes[starts[-1]] + window):
             starts.append(digest)
     return starts
 
@@ -79,7 +82,11 @@ async def _check_window(
         shards = {(k, index) for k, index in reply.fragments if k > 1 or name in owners}
         digests = [*reply.chunks, *(stripe.parity for stripe in reply.stripes)]
         with suppress(DynamoError):
-            if shards and not await find_unverified(holder, digests):
+            if (
+                shards
+                and reply.window >= request.window
+                and not await find_unverified(holder, digests)
+            ):
                 shards &= await _list_shards(holder, request, content)
                 return [(name, *shard) for shard in shards]
         return []

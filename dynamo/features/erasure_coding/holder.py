@@ -82,7 +82,10 @@ class _FileState:
         return [self.file.old_k, *(fragment_rows.parse_row_key(row)[1] for row in self.other_rows)]
 
     def fragment(self, plan: CodePlan) -> Fragment:
-        return Fragment(self.file.key, self.file.chunks, plan.k, self.index, dots=self.file.dots)
+        file = self.file
+        return Fragment(
+            file.key, file.chunks, plan.k, self.index, dots=file.dots, chunk_bytes=file.chunk_bytes
+        )
 
 
 @attrs.define(eq=False, repr=False)

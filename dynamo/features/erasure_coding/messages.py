@@ -59,10 +59,14 @@ class CodedFile(msgspec.Struct, frozen=True, array_like=True):
     dots: Dots = ()
     """The versions for which the sender needs the fragment. Releases before 0.9.0 name none."""
 
+    chunk_bytes: int = 0
+    """As in `Fragment`."""
+
     @classmethod
     def of_version(cls, key: bytes, version: Version) -> CodedFile:
         dots = ((version.actor, version.counter),)
-        return cls(key, content_id(version.chunks), version.chunks, dots=dots)
+        content = content_id(version.chunks)
+        return cls(key, content, version.chunks, dots=dots, chunk_bytes=version.chunk_size)
 
 
 class KeepReply(PeerReply, frozen=True, tag=100):
@@ -136,6 +140,9 @@ class FoundReply(PeerReply, frozen=True, tag=101):
     cuts: tuple[Cut, ...] = ()
     """How the file's last stripe is split into smaller chunks in each of the peer's fragments."""
 
+    window: int = 0
+    """The `window` of the request, if the peer has covered it."""
+
 
 class FindChunks(PeerRequest[FoundReply], frozen=True, tag=101):
     """Ask which data and parity the peer stores for a file, starting at the chunk `digest`."""
@@ -146,6 +153,8 @@ class FindChunks(PeerRequest[FoundReply], frozen=True, tag=101):
     bucket_id: bytes
     key: bytes
     digest: bytes
+    window: int = 0
+    """How many later chunks to cover, if more than usual. Releases before 0.10.0 ignore it."""
 
 
 class YesReply(PeerReply, frozen=True, tag=102):
@@ -339,6 +348,9 @@ class ComputeChunk(PeerRequest[ComputedReply], frozen=True, tag=108):
 
     size: int = 0
     """The length of the chunk, unless it is parity."""
+
+    chunk_bytes: int = 0
+    """As in `Fragment`."""
 
 
 class FragmentsLost(PeerRequest[YesReply], frozen=True, tag=109):

@@ -14,12 +14,13 @@ import attrs
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from dynamo.errors import Corrupt, MissingChunks, NotReady
-from dynamo.features.erasure_coding.chunk_lookup import WINDOW
+from dynamo.features.erasure_coding.chunk_lookup import WINDOW, WINDOW_MAX
 from dynamo.features.erasure_coding.messages import FindChunks, FoundReply, Stripe
 from dynamo.features.erasure_coding.parity import compute_chunk
 from dynamo.features.erasure_coding.plans import CodePlanRegistry
 from dynamo.features.erasure_coding.rules.tail_split import locate_pieces
 from dynamo.kernel.coordinator.bodies.downloads import CHUNK_HEDGE_DELAY_S
+from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, LARGE_CHUNK_FACTOR
 from dynamo.kernel.coordinator.replica_selector import ReplicaSelector
 from dynamo.kernel.model.chunk_spans import ChunkSpan
 from dynamo.kernel.model.formats.fragments import Cut
@@ -36,6 +37,8 @@ from dynamo.runtime.worker_threads import Executor
 
 DECODES_MAX = 8
 """The limit on concurrent decodes. Each holds k chunks in memory."""
+
+LARGE_DECODES_MAX = DECODES_MAX // LARGE_CHUNK_FACTOR
 
 SEARCH_TIMEOUT_S = 1.0
 """The timeout of the first search for chunks, in seconds."""
@@ -99,6 +102,7 @@ class ReaderContext:
     """The number of missing chunks that were decoded."""
 
     decode_slots: Semaphore = attrs.field(factory=lambda: Semaphore(DECODES_MAX))
+    large_decode_slots: Semaphore = attrs.field(factory=lambda: Semaphore(LARGE_DECODES_MAX))
     hedge_timeouts: TimeoutQueue = attrs.field(init=False)
     selector: ReplicaSelector = attrs.field(init=False)
 
@@ -146,6 +150,9 @@ class FragmentReader:
     _unresponsive: set[str] = attrs.field(factory=set)
     """Members that failed or timed out. Only the final attempt for a chunk queries them again."""
 
+    _window: int = 0
+    """The `FindChunks.window` of the next search. It grows while the reader moves on."""
+
     _search_lock: Lock = attrs.field(factory=Lock)
     _fetch_lock: Lock = attrs.field(factory=Lock)
 
@@ -156,7 +163,10 @@ class FragmentReader:
     async def fetch(self, digest: bytes) -> bytes:
         """Fetch one chunk. Calls are serialized, so that each benefits from the cache."""
         async with self._fetch_lock:
-            return (await self.fetch_all([digest]))[0]
+            data = (await self.fetch_all([digest]))[0]
+            if self.recent is not None:
+                self.recent.add(digest, data)
+            return data
 
     async def fetch_all(self, digests: Sequence[bytes]) -> list[bytes]:
         """Return some neighbouring chunks of the file. Raises `MissingChunks`, or `FileLost`."""
@@ -182,6 +192,8 @@ class FragmentReader:
         async with self._search_lock:
             is_cut = any(digest in cut.chunks for cut in self.cuts)
             if not (is_cut or digest in self._holders or digest in self._stripes):
+                if self._holders:
+                    self._window = min(2 * max(self._window, WINDOW), WINDOW_MAX)
                 await self._search_likely_holders(digest)
 
     def holders_of(self, digest: bytes) -> list[str]:
@@ -244,12 +256,13 @@ class FragmentReader:
         """Send `FindChunks` to members and record the results. Return their layout versions."""
         view = self.context.plans.view
         poll = ScatterGather[str, FoundReply](self.context.clock)
+        request = FindChunks(*self.record_id, digest, self._window)
         for name in sorted(names):
-            poll.track(name, view.replica(name).call(FindChunks(*self.record_id, digest)))
+            poll.track(name, view.replica(name).call(request))
         await poll.wait(timeout_s, lambda: not any(map(view.is_healthy, poll.pending)))
         replies = dict(poll.responses)
         self._unresponsive |= names - replies.keys()
-        if len(self._holders) + len(self._stripes) > 8 * WINDOW:
+        if len(self._holders) + len(self._stripes) > max(8 * WINDOW, self._window):
             self._holders = {}
             self._stripes = {}
         for name, reply in replies.items():
@@ -293,8 +306,15 @@ class FragmentReader:
         missing_digests = [
             d for d in dict.fromkeys(digests) if d not in chunk_data and d in self._stripes
         ]
-        decode = partial(self.context.decode_slots.run, self._decode_chunk)
-        await gather_results(decode(digest, chunk_data, timeout_s) for digest in missing_digests)
+        await gather_results(
+            self._select_decode_slots(digest).run(self._decode_chunk, digest, chunk_data, timeout_s)
+            for digest in missing_digests
+        )
+
+    def _select_decode_slots(self, digest: bytes) -> Semaphore:
+        stripes = self._stripes.get(digest, ())
+        is_large = any(max(stripe.sizes, default=0) > CHUNK_BYTES for stripe in stripes)
+        return self.context.large_decode_slots if is_large else self.context.decode_slots
 
     async def _read_chunk(
         self, digest: bytes, chunk_data: dict[bytes, bytes], timeout_s: float
@@ -384,7 +404,8 @@ class FragmentReader:
 
     def _remember_chunk(self, digest: bytes, data: bytes, chunk_data: dict[bytes, bytes]) -> None:
         chunk_data[digest] = data
-        if self.recent is not None:
+        # The large inputs of a few decodes would displace the results.
+        if self.recent is not None and len(data) <= CHUNK_BYTES:
             self.recent.add(digest, data)
 
 

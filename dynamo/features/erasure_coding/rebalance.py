@@ -54,6 +54,9 @@ REPORT_DELAY_S = 2.0
 REPAIRS_PER_STEP = 16
 """The limit on chunks that one step reconstructs per fragment."""
 
+REPAIR_STEPS_MAX = 256
+"""A long fragment gets larger steps, because each step checks all of its chunks."""
+
 LOST_MAX = 10_000
 REMINDERS_MAX = 10_000
 
@@ -290,6 +293,7 @@ class FragmentRebalance(ScanningTask):
                     fragment.chunks,
                     old_k=fragment.k,
                     dots=fragment.dots,
+                    chunk_bytes=fragment.chunk_bytes,
                 )
         handover = FragmentHandover(self.client, plan, list(files.values()))
         try:
@@ -353,10 +357,11 @@ class FragmentRebalance(ScanningTask):
         reader = FragmentReader(self.builder.readers, (plan.bucket_id, fragment.key))
         written_chunks = list[bytes]()
         lost_count = 0
+        repairs_max = max(REPAIRS_PER_STEP, len(own_chunks) // REPAIR_STEPS_MAX)
         reason = ""
         try:
             for number in missing_stripes:
-                if REPAIRS_PER_STEP in (len(written_chunks), lost_count):
+                if repairs_max in (len(written_chunks), lost_count):
                     break
                 await self.throttle()
                 try:
@@ -377,7 +382,7 @@ class FragmentRebalance(ScanningTask):
         records.free_chunks(written_chunks)  # In case the fragment was purged meanwhile.
         if reason or unsynced_chunks:
             return Verdict("failed", reason or "A reconstructed chunk could not be synced.")
-        if len(written_chunks) == REPAIRS_PER_STEP:
+        if len(written_chunks) == repairs_max:
             return Verdict("later")
         return Verdict("lost", TOO_FEW_FRAGMENTS) if lost_count else Verdict("kept")
 

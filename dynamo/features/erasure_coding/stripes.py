@@ -71,10 +71,10 @@ class StripeCoder:
             _find_known_tail_split(reader, fragment, digests) if may_be_cut else (True, None)
         )
         if is_known and (
-            chunk := await self._request_chunk(reader, k, index, cut.pieces if cut else digests)
+            chunk := await self._request_chunk(reader, fragment, cut.pieces if cut else digests)
         ):
             return chunk._replace(cut=cut)
-        with await self._reserve_memory(k):
+        with await self._reserve_memory(k, fragment.chunk_bytes):
             chunks = await reader.fetch_all(input_digests)
             if index < k and not may_be_cut:
                 return StripeChunk(input_digests[0], chunks[0])
@@ -82,9 +82,11 @@ class StripeCoder:
             return await self.readers.in_thread(compute_locally)
 
     async def _request_chunk(
-        self, reader: FragmentReader, k: int, index: int, chunks: tuple[bytes, ...]
+        self, reader: FragmentReader, fragment: Fragment, chunks: tuple[bytes, ...]
     ) -> StripeChunk | None:
-        """Have one member read or compute chunk `index` of a stripe. Return None on failure."""
+        """Have one member read or compute a fragment's chunk of a stripe, or return None."""
+        k = fragment.k
+        index = fragment.index
         if len(chunks) <= index < k:
             return StripeChunk()
         if index < k and reader.holders_of(chunks[index]):
@@ -92,7 +94,7 @@ class StripeCoder:
             return StripeChunk(chunks[index], data) if data else None
         view = self.readers.plans.view
         clock = self.readers.clock
-        if (delegation := _choose_computing_peer(reader, k, index, chunks)) is None:
+        if (delegation := _choose_computing_peer(reader, fragment, chunks)) is None:
             return None
         helper, op = delegation
         replies, errors = await query_members(view, clock, [helper], op, COMPUTE_TIMEOUT_S)
@@ -113,7 +115,7 @@ class StripeCoder:
         ):
             raise BadRequest("bad_fragment", "These chunks do not form a stripe.")
         poll = ScatterGather[tuple[str, int], bytes](self.readers.clock)
-        with await self._reserve_memory(op.k):
+        with await self._reserve_memory(op.k, op.chunk_bytes):
             for source in op.sources:
                 pending_read = view.replica(source.holder).read_chunk(
                     source.digest, 0, source.size or None
@@ -128,9 +130,10 @@ class StripeCoder:
             self.readers.decoded_count += op.index < op.k
             return await self.readers.in_thread(partial(_compute_for_peer, op, inputs))
 
-    async def _reserve_memory(self, k: int) -> MemoryLease:
+    async def _reserve_memory(self, k: int, chunk_bytes: int) -> MemoryLease:
         """Reserve memory for a stripe, ISA-L's copy of it, and the result."""
-        return await self.readers.plans.view.transfers.take(2 * (k + 1) * CHUNK_BYTES)
+        size = 2 * (k + 1) * max(chunk_bytes, CHUNK_BYTES)
+        return await self.readers.plans.view.transfers.take(size)
 
 
 def _find_known_tail_split(
@@ -149,12 +152,14 @@ def _find_known_tail_split(
 
 
 def _choose_computing_peer(
-    reader: FragmentReader, k: int, index: int, chunks: tuple[bytes, ...]
+    reader: FragmentReader, fragment: Fragment, chunks: tuple[bytes, ...]
 ) -> tuple[str, ComputeChunk] | None:
     """Return the member with the most inputs of a stripe, and the request to send it.
 
     Return None if too few inputs are reachable.
     """
+    k = fragment.k
+    index = fragment.index
     digests = dict(enumerate(chunks))
     stripes = reader.stripes_of(k, chunks)
     sizes = dict(enumerate(stripes[0].sizes if stripes else ()))
@@ -173,7 +178,8 @@ def _choose_computing_peer(
         Source(i, digests[i], helper if helper in holders else holders[0], sizes.get(i, 0))
         for i, holders in inputs
     ]
-    return helper, ComputeChunk(k, index, tuple(sources), sizes[index] if index < k else 0)
+    size = sizes[index] if index < k else 0
+    return helper, ComputeChunk(k, index, tuple(sources), size, fragment.chunk_bytes)
 
 
 def _compute_for_peer(op: ComputeChunk, inputs: dict[int, bytes]) -> ComputedReply:

@@ -14,7 +14,7 @@ import attrs
 import msgspec
 
 from dynamo.features.erasure_coding.rules.scheme import CODE, CodeSetting, code_setting_of
-from dynamo.features.erasure_coding.rules.tail_split import tail_parity_size
+from dynamo.features.erasure_coding.rules.tail_split import measure_tail, tail_parity_size
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.record import Version
@@ -144,11 +144,8 @@ class CodePlan:
     def stored_bytes(self, version: Version) -> int:
         """Return about how many bytes the fragments of a version take on all disks together."""
         length = version.chunk_size
-        full_stripes, remainder = divmod(version.size - 1, self.k * length)
-        tail_sizes = [length] * (remainder // length) + [remainder % length + 1]
-        parity_bytes = full_stripes * length + tail_parity_size(
-            self.k, full_stripes + 1, tail_sizes
-        )
+        stripes, tail_sizes = measure_tail(self.k, version.size, length)
+        parity_bytes = (stripes - 1) * length + tail_parity_size(self.k, stripes, tail_sizes)
         return version.size + self.spare * parity_bytes
 
 

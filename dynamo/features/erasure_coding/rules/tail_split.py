@@ -39,6 +39,19 @@ def tail_parity_size(k: int, stripes: int, sizes: Sequence[int]) -> int:
     return -(-total_bytes // k) if is_cut else longest_bytes
 
 
+def measure_tail(k: int, size: int, chunk_bytes: int) -> tuple[int, list[int]]:
+    """Return the number of stripes of a file with equal chunks, and the lengths in its last one."""
+    full_stripes, remainder = divmod(size - 1, k * chunk_bytes)
+    sizes = [chunk_bytes] * (remainder // chunk_bytes) + [remainder % chunk_bytes + 1]
+    return full_stripes + 1, sizes
+
+
+def is_tail_split(k: int, size: int, chunk_bytes: int) -> bool:
+    """Return True if the last stripe of a file with equal chunks is split."""
+    stripes, sizes = measure_tail(k, size, chunk_bytes)
+    return tail_parity_size(k, stripes, sizes) != max(sizes)
+
+
 def split_tail_stripe(
     k: int, stripes: int, digests: Sequence[bytes], chunks: Sequence[bytes]
 ) -> tuple[Cut, list[bytes]] | None:

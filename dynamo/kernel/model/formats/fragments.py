@@ -64,6 +64,9 @@ class Fragment(msgspec.Struct, frozen=True, array_like=True):
     dots: Dots = ()
     """The versions for which it was stored. Releases before 0.9.0 name none."""
 
+    chunk_bytes: int = 0
+    """The file's chunk size, for reserving memory and space. Releases before 0.10.0 store 0."""
+
     @property
     def stripes(self) -> int:
         return -(-len(self.chunks) // self.k)
