@@ -75,7 +75,7 @@ from dynamo.features.rollback.messages import ObstaclesRead
 from dynamo.features.rollback.service import ObstacleFinder
 from dynamo.features.scrub.api import ScrubApi
 from dynamo.features.scrub.messages import ScrubSlice
-from dynamo.features.scrub.service import handle_slice
+from dynamo.features.scrub.service import ScrubSliceHandler
 from dynamo.features.secret_rotation.api import SecretApi
 from dynamo.features.secret_rotation.member import MemberSecrets
 from dynamo.features.secret_rotation.service import SecretRotator
@@ -319,7 +319,7 @@ def _add_observers(kernel: Kernel) -> RequestObservers:
 
 
 def _add_scrub(kernel: Kernel, erasure_coding: ErasureCodingService) -> None:
-    kernel.replica.local.handlers[ScrubSlice] = partial(handle_slice, kernel, erasure_coding)
+    kernel.replica.local.handlers[ScrubSlice] = ScrubSliceHandler(kernel, erasure_coding).handle
 
 
 def _add_set_aside_service(kernel: Kernel, coding: ErasureCodingService) -> AsideService:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from unittest.mock import Mock
 
 import pytest
 
@@ -83,6 +84,16 @@ def test_each_chunk_is_read_once_however_short_the_slices_are(store, monkeypatch
     monkeypatch.setattr(service, "SLICE_S", 1e-6)
     result = store.dynamo("scrub", "n2", "--json")
     assert (result.exit_code, json.loads(result.stdout)["bytes"]) == (0, len(KEYS) * 4 * CHUNK)
+
+
+def test_the_row_of_a_huge_file_is_not_read_again_for_each_slice(store, monkeypatch):
+    monkeypatch.setattr(service, "SLICE_S", 1e-6)
+    monkeypatch.setattr(service, "PAGE_CHUNKS", 2)
+    read_page = Mock(wraps=service.read_page)
+    monkeypatch.setattr(service, "read_page", read_page)
+    result = store.dynamo("scrub", "n2", "--json")
+    assert (result.exit_code, json.loads(result.stdout)["bytes"]) == (0, len(KEYS) * 4 * CHUNK)
+    assert read_page.call_count < len(KEYS)
 
 
 @pytest.mark.parametrize("is_coded", [False, True])
