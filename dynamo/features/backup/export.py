@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import AsyncIterator
+from itertools import accumulate
 
 import attrs
 from msgspec.structs import replace
@@ -46,6 +48,16 @@ def majority_quorum_options(coordinator: Coordinator, bucket: Bucket) -> Request
         r=None if quorum.r >= min_replicas else "quorum",
         w=None if quorum.w >= min_replicas else "quorum",
     )
+
+
+def _list_pieces(version: Version) -> tuple[StoredPiece, ...]:
+    """Return the chunks of a version's content. A loop over a huge one would stall the reactor."""
+    if version.sizes:
+        sizes = version.sizes[: bisect_left([*accumulate(version.sizes)], version.size) + 1]
+    else:
+        full_chunks, remainder = divmod(version.size, version.chunk_size)
+        sizes = (version.chunk_size,) * full_chunks + (remainder,) * bool(remainder)
+    return tuple(map(StoredPiece, version.chunks, sizes)) if version.size else ()
 
 
 @attrs.frozen
@@ -106,8 +118,7 @@ class BucketExporter:
         saved = to_saved_version(version)
         if not version.chunks:
             return replace(saved, body=version.body)
-        spans = version.spans(0, version.size)
-        saved = replace(saved, chunks=tuple(StoredPiece(version.chunks[n], s) for n, _, s in spans))
+        saved = replace(saved, chunks=_list_pieces(version))
         if PARTS_META not in version.meta:
             return saved
         parts = await self.coordinator.contents.parts(lookup, version)
@@ -141,7 +152,7 @@ class BucketExporter:
 
     async def _find_ciphertext_version(self, request: ContentWanted) -> tuple[ReadResult, Version]:
         """Return a version without its encryption key, so that it is read as ciphertext."""
-        options = majority_quorum_options(self.coordinator, self.bucket)
+        options = replace(majority_quorum_options(self.coordinator, self.bucket), brief=True)
         read = self.coordinator.replicas.read
         lookup = await read(self.bucket, request.key, options, request.version_id)
         for version in lookup.record.siblings():

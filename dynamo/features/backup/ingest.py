@@ -18,6 +18,7 @@ from dynamo.errors import (
     QuorumNotMet,
     StorageFull,
 )
+from dynamo.features.backup.content_comparison import has_same_content
 from dynamo.features.backup.export import majority_quorum_options
 from dynamo.features.backup.rules.manifest import (
     SavedRecord,
@@ -26,12 +27,12 @@ from dynamo.features.backup.rules.manifest import (
     to_saved_version,
 )
 from dynamo.features.backup.rules.protocol import (
-    SEGMENT_BYTES,
     RecordOutcome,
     RecordsToRestore,
     SegmentToStore,
     SegmentUpload,
     UploadWanted,
+    choose_segment_bytes,
 )
 from dynamo.features.backup.rules.restoring import is_same_version, missing_versions
 from dynamo.features.object_lock.rules import lock_reason
@@ -50,6 +51,7 @@ from dynamo.kernel.model.formats.upload_names import part_key
 from dynamo.kernel.model.formats.versions import NULL, has_versions
 from dynamo.kernel.model.record import EMPTY, Context, Record, Version, join_contexts
 from dynamo.kernel.wire.peer_messages import Read
+from dynamo.kernel.wire.protocol import LARGE_CHUNKS
 from dynamo.runtime.byte_source import LARGE_READ, ByteSource
 from dynamo.runtime.outcomes import gather_in_batches, gather_outcomes
 
@@ -202,30 +204,41 @@ class RecordImporter:
             part_list = saved.body if PARTS_META in saved.meta else b""
             is_large = _is_large(saved)
             body = stream if is_large else BufferedBody(saved.body)
-            draft = await target.receive(Upload(body=body, in_chunks=is_large, is_plain=True))
+            segments = await self._read_segments(parts, saved)
+            has_large_chunks = (
+                segments[0].chunk_size > self.coordinator.bodies.chunk_bytes if segments else None
+            )
+            draft = await target.receive(
+                Upload(
+                    body=body, in_chunks=is_large, has_large_chunks=has_large_chunks, is_plain=True
+                )
+            )
             if part_list:
                 summary = f"{parts_count(saved.meta[PARTS_META])} {len(part_list)}"
                 saved = replace(saved, meta={**saved.meta, PARTS_META: summary})
             if part_list or saved.upload_id:
-                segment_count = saved.size // SEGMENT_BYTES if saved.upload_id else 0
-                segments = await parts.read_parts(saved.upload_id, segment_count)
-                if len(segments) < segment_count:
-                    raise NotReady(
-                        "A client aborted the multipart upload used to restore the file."
-                    )
                 draft = await parts.join_parts(target, [*segments, draft], part_list)
             if draft.size != saved.size:
                 raise BadRequest(
                     "bad_body", "The content length does not match the version's size."
                 )
             if damaged_version is not None:
-                self._check_locked_repair(damaged_version, draft)
+                await self._check_locked_repair(damaged_version, draft)
             await target.commit(apply_saved_metadata(draft, saved, stamp), context)
 
-    def _check_locked_repair(self, damaged_version: Version, draft: Version) -> None:
-        """Reject the repair of a locked version unless its digests match the backup's."""
+    async def _read_segments(self, parts: ImportUploads, saved: SavedVersion) -> list[Version]:
+        if not saved.upload_id:
+            return []
+        segment_count = saved.size // choose_segment_bytes(saved.size)
+        segments = await parts.read_parts(saved.upload_id, segment_count)
+        if len(segments) < segment_count:
+            raise NotReady("A client aborted the multipart upload used to restore the file.")
+        return segments
+
+    async def _check_locked_repair(self, damaged_version: Version, draft: Version) -> None:
+        """Reject the repair of a locked version unless its digests match the backup's content."""
         reason = lock_reason(damaged_version, self.coordinator.wall_ms(), bypass=False)
-        if reason and (draft.chunks, draft.body) != (damaged_version.chunks, damaged_version.body):
+        if reason and not await has_same_content(self.coordinator, draft, damaged_version):
             raise OperationRefused("locked", f"{reason} {_RESTORE_AS_ADVICE}")
 
     def _parts_of(self, key: str) -> ImportUploads:
@@ -234,12 +247,20 @@ class RecordImporter:
     async def find_upload(self, request: UploadWanted) -> SegmentUpload:
         """Start or resume the multipart upload for a large file's segments."""
         parts = self._parts_of(request.key)
-        return SegmentUpload(*await parts.resume(request.content_name, checks_quota=False))
+        upload_id, numbers = await parts.resume(request.content_name, checks_quota=False)
+        return SegmentUpload(
+            upload_id, numbers, self.coordinator.view.protocol.all_support(LARGE_CHUNKS)
+        )
 
     async def store_segment(self, request: SegmentToStore, body: ByteSource) -> None:
         key = part_key(request.key, request.upload_id, request.number)
-        body = BodySection(body, SEGMENT_BYTES)
-        upload = Upload(body=body, in_chunks=True, is_plain=True, is_counted=True)
+        upload = Upload(
+            body=BodySection(body, choose_segment_bytes(request.file_bytes)),
+            in_chunks=True,
+            has_large_chunks=request.has_large_chunks,
+            is_plain=True,
+            is_counted=True,
+        )
         await self.coordinator.put(PutRequest(self.bucket.name, key, upload, options=self._options))
 
 
@@ -278,4 +299,4 @@ def _is_large(version: SavedVersion) -> bool:
 def _streamed_bytes(version: SavedVersion) -> int:
     if not _is_large(version):
         return 0
-    return version.size % SEGMENT_BYTES if version.upload_id else version.size
+    return version.size % choose_segment_bytes(version.size) if version.upload_id else version.size

@@ -6,7 +6,9 @@ interrupted restore resumes where it stopped. The node checks again before stori
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Container, Iterable, Iterator
+from contextlib import nullcontext
 from functools import lru_cache, partial
 from itertools import accumulate
 
@@ -31,10 +33,19 @@ from dynamo.features.backup.rules.manifest import (
     SavedVersion,
     StoredPiece,
 )
-from dynamo.features.backup.rules.protocol import RECORDS_MAX, SEGMENT_BYTES, RecordOutcome
+from dynamo.features.backup.rules.protocol import (
+    RECORDS_MAX,
+    SMALL_CHUNK_BYTES,
+    RecordOutcome,
+    choose_segment_bytes,
+)
 from dynamo.features.backup.rules.restoring import missing_versions
 from dynamo.features.backup.rules.snapshots import BucketState, PageEntry
 from dynamo.kernel.model.formats.parts import PARTS_META
+from dynamo.kernel.model.size_limits import CHUNKS_MAX
+
+LONG_JOIN_BYTES = 10 * 1024**3
+"""The file size from which a node may need longer than the usual timeout to join the segments."""
 
 _DIFFERS_REASON = "The file in the cluster differs, and is kept."
 _RESTRICTED_REASON = (
@@ -224,7 +235,10 @@ class BucketRestorer:
         """Upload records, retrying failures. Raises `BackupFileDamaged`."""
         for attempt in range(1, ATTEMPTS + 1):
             try:
-                outcomes = self._send_records(records, repairs)
+                if attempt > 1 and not repairs and self._is_huge_file_stored(records):
+                    outcomes = [RecordOutcome("restored")]
+                else:
+                    outcomes = self._send_records(records, repairs)
                 is_stored = outcomes[0].outcome in ("restored", "same")
                 if repairs and is_stored and self._find_unreadable(records):
                     outcomes = [RecordOutcome("failed", _UNREADABLE_REASON)]
@@ -244,6 +258,17 @@ class BucketRestorer:
                 return
             self.client.pause(attempt)
 
+    def _is_huge_file_stored(self, records: list[SavedRecord]) -> bool:
+        """Return True if an attempt without a response has succeeded, and freed its segments."""
+        assert self.target is not None
+        record = records[0]
+        if len(records) > 1 or record.size < LONG_JOIN_BYTES:
+            return False
+        names = [(record.key, record.version_id)]
+        request = protocol.RecordsWanted(self.target.name, self.target.id, names)
+        existing = self.client.send("records", request, list[SavedRecord])[0]
+        return missing_versions(record.versions, existing.versions) == []
+
     def _send_records(
         self, records: list[SavedRecord], repairs: dict[str, list[int]]
     ) -> list[RecordOutcome]:
@@ -256,22 +281,28 @@ class BucketRestorer:
                 upload_id = self._send_segments(record, version)
                 versions.append(replace(version, chunks=(), upload_id=upload_id))
                 if version.chunks:
-                    spans.append((version, version.size - version.size % SEGMENT_BYTES))
+                    tail_bytes = version.size % choose_segment_bytes(version.size)
+                    spans.append((version, version.size - tail_bytes))
             wire_records.append(replace(record, versions=tuple(versions), problem=""))
 
         def read_contents() -> Iterator[bytes]:
             for version, start in spans:
-                yield from self._read_range(version.chunks, start, version.size)
+                yield from self._read_range(
+                    version.chunks, _list_offsets(version), start, version.size
+                )
 
         request = protocol.RecordsToRestore(
             self.target.name, self.target.id, wire_records, self.overwrites, repairs
         )
         size = sum(version.size - start for version, start in spans)
-        return list(self.client.send("files", request, list[RecordOutcome], read_contents, size))
+        is_long = any(record.size >= LONG_JOIN_BYTES for record in records)
+        with self.client.waiting_for_join() if is_long else nullcontext(self.client) as client:
+            return list(client.send("files", request, list[RecordOutcome], read_contents, size))
 
     def _send_segments(self, record: SavedRecord, version: SavedVersion) -> str:
         """Upload a large file's missing full-size segments, and return the upload id."""
-        if version.size < SEGMENT_BYTES:
+        segment_bytes = choose_segment_bytes(version.size)
+        if version.size < segment_bytes:
             return ""
         assert self.target is not None
         file_ref = self.target.name, self.target.id, record.key
@@ -280,29 +311,41 @@ class BucketRestorer:
         upload: protocol.SegmentUpload = self.client.send(
             "uploads", request, protocol.SegmentUpload
         )
-        for number in range(1, version.size // SEGMENT_BYTES + 1):
-            if number in upload.numbers:
-                self.progress.advance(SEGMENT_BYTES)
+        if version.size > CHUNKS_MAX * SMALL_CHUNK_BYTES and not upload.takes_huge_files:
+            raise Failure("A file above 419 GB needs release 0.10.0 or later on all nodes.")
+        stored_numbers = set(upload.numbers)
+        offsets = _list_offsets(version)
+        has_large_chunks = any(chunk.size > SMALL_CHUNK_BYTES for chunk in version.chunks)
+        for number in range(1, version.size // segment_bytes + 1):
+            if number in stored_numbers:
+                self.progress.advance(segment_bytes)
                 continue
-            stop = number * SEGMENT_BYTES
-            contents = partial(self._read_range, version.chunks, stop - SEGMENT_BYTES, stop)
-            segment = protocol.SegmentToStore(*file_ref, upload.id, number)
-            self.client.send("segments", segment, None, contents, SEGMENT_BYTES)
+            stop = number * segment_bytes
+            contents = partial(
+                self._read_range, version.chunks, offsets, stop - segment_bytes, stop
+            )
+            segment = protocol.SegmentToStore(
+                *file_ref, upload.id, number, version.size, has_large_chunks
+            )
+            self.client.send("segments", segment, None, contents, segment_bytes)
         return upload.id
 
     def _read_range(
-        self, chunks: tuple[StoredPiece, ...], start: int, stop: int
+        self, chunks: tuple[StoredPiece, ...], offsets: list[int], start: int, stop: int
     ) -> Iterable[bytes]:
-        """Yield a byte range of a file from its chunks in the backup."""
-        for chunk, chunk_stop in zip(
-            chunks, accumulate(chunk.size for chunk in chunks), strict=True
-        ):
-            if (offset := chunk_stop - chunk.size) >= stop:
+        """Yield a byte range of a file from its chunks in the backup, which begin at `offsets`."""
+        for index in range(bisect_right(offsets, start) - 1, len(chunks)):
+            if (offset := offsets[index]) >= stop:
                 return
-            if chunk_stop > start:
-                data = self.snapshots.repo.get_blob(chunk)[max(start - offset, 0) : stop - offset]
-                yield data
-                self.progress.advance(len(data))
+            data = self.snapshots.repo.get_blob(chunks[index])
+            data = data[max(start - offset, 0) : stop - offset]
+            yield data
+            self.progress.advance(len(data))
+
+
+def _list_offsets(version: SavedVersion) -> list[int]:
+    """Return the offset of each chunk, and the file's size."""
+    return [*accumulate((chunk.size for chunk in version.chunks), initial=0)]
 
 
 def _with_bodies(record: SavedRecord, read_bundle: Callable[[StoredPiece], bytes]) -> SavedRecord:

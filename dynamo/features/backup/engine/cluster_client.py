@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
@@ -26,6 +26,9 @@ THREADS = 4
 RESPONSE_TIMEOUT_S = 60.0
 """Inactivity timeout. One request may wait for several quorums in sequence."""
 
+JOIN_TIMEOUT_S = 1800.0
+"""The timeout of the request that joins the segments of a huge file."""
+
 ATTEMPTS = 4
 """Attempts per file before it counts as failed."""
 
@@ -38,12 +41,19 @@ _PATH = "/v1/backup/"
 class BackupClient:
     """The backup routes of a cluster. Threads may share it."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: Session, timeout_s: float = RESPONSE_TIMEOUT_S) -> None:
         self.timing = session.timing
-        self._client = session.client(RESPONSE_TIMEOUT_S)
+        self._client = session.client(timeout_s)
+        self._session = session
 
     def close(self) -> None:
         self._client.close()
+
+    @contextmanager
+    def waiting_for_join(self) -> Iterator[BackupClient]:
+        """Yield a client with the timeout `JOIN_TIMEOUT_S`."""
+        with closing(BackupClient(self._session, JOIN_TIMEOUT_S)) as client:
+            yield client
 
     def pause(self, attempts: int) -> None:
         """Back off after `attempts` failed attempts."""

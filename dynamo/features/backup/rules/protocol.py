@@ -25,6 +25,13 @@ ENTRIES_MAX = 50
 SEGMENT_BYTES = 64 * 1024 * 1024
 """Large files are restored in segments of this size, so that the transfer is resumable."""
 
+SMALL_CHUNK_BYTES = 1024 * 1024
+"""The only chunk size of releases before 0.10.0."""
+
+SEGMENTS_MAX = 10_000
+HUGE_SEGMENT_BYTES = 256 * 1024 * 1024
+"""The segment size of a file that would have more than `SEGMENTS_MAX`."""
+
 Outcome = Literal["restored", "same", "differs", "locked", "failed"]
 
 _Logout = tuple[
@@ -160,6 +167,8 @@ class SegmentUpload(msgspec.Struct, frozen=True):
 
     id: str
     numbers: list[int]
+    takes_huge_files: bool = False
+    """True if all nodes can store a file that needs large chunks."""
 
 
 class SegmentToStore(OfBucket, frozen=True):
@@ -167,7 +176,16 @@ class SegmentToStore(OfBucket, frozen=True):
 
     key: str
     upload_id: Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{44}$")]
-    number: Annotated[int, msgspec.Meta(ge=1, le=10_000)]
+    number: Annotated[int, msgspec.Meta(ge=1, le=SEGMENTS_MAX)]
+    file_bytes: Count = 0
+    """The size of the whole file. Releases before 0.10.0 neither send nor read this or the next."""
+
+    has_large_chunks: bool = False
+    """True if the saved file has large chunks. Equal chunks need no space beside a damaged copy."""
+
+
+def choose_segment_bytes(file_bytes: int) -> int:
+    return SEGMENT_BYTES if file_bytes <= SEGMENTS_MAX * SEGMENT_BYTES else HUGE_SEGMENT_BYTES
 
 
 def frame(request: msgspec.Struct) -> bytes:
