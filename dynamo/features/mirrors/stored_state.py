@@ -1,4 +1,4 @@
-"""Persists a mirror's replication watermark and audit findings.
+"""Persists a mirror's replication watermark, audit findings and long uploads.
 
 They are hidden records in the source bucket, so a snapshot rollback reverts them with the files,
 which makes it detectable. They are keyed by target and outlive the mirror, so a re-added mirror
@@ -28,7 +28,21 @@ arrival times are compared with the watermark."""
 _READ_OPTIONS = RequestOptions(r="quorum", quorum="strict")
 _WRITE_OPTIONS = RequestOptions(w="quorum", quorum="sloppy")
 
+UPLOAD_SLOTS = 16
+"""The number of records for uploads. Files that share one displace each other's progress."""
+
 T = TypeVar("T")
+
+
+class SavedUpload(msgspec.Struct, frozen=True):
+    """The progress of a multipart upload to an S3 target, so that any member can resume it."""
+
+    key: str
+    content: str
+    """Identifies the version, and the byte ranges of its parts."""
+
+    id: str
+    etags: list[str]
 
 
 @attrs.define(eq=False, repr=False)
@@ -66,6 +80,17 @@ class MirrorStateStore:
     async def save_findings(self, findings: AuditFindings) -> None:
         await self._save("findings", findings)
 
+    async def load_upload(self, key: str) -> SavedUpload | None:
+        upload = await self._load(_upload_slot(key), SavedUpload)
+        return upload if upload is not None and upload.id and upload.key == key else None
+
+    async def save_upload(self, upload: SavedUpload) -> None:
+        await self._save(_upload_slot(upload.key), upload)
+
+    async def clear_upload(self, key: str) -> None:
+        if await self.load_upload(key) is not None:
+            await self.save_upload(SavedUpload(key, "", "", []))
+
     def _make_key(self, name: str) -> str:
         digest = blake2b(msgspec.json.encode(self.destination), digest_size=8).hexdigest()
         return f"{CHECKPOINT_PREFIX}place/{digest}/{name}"
@@ -86,3 +111,7 @@ class MirrorStateStore:
         await self.coordinator.put(
             PutRequest(self.bucket, self._make_key(name), upload, options=_WRITE_OPTIONS)
         )
+
+
+def _upload_slot(key: str) -> str:
+    return f"upload-{blake2b(key.encode(), digest_size=1).digest()[0] % UPLOAD_SLOTS}"

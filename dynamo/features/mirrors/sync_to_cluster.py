@@ -64,6 +64,9 @@ from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, is_vers
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.runtime.outcomes import gather_in_batches
 
+LONG_JOIN_PARTS = 1000
+"""The number of parts from which the target may need longer than the usual timeout to join them."""
+
 EAGER_BYTES_MAX = 16 * 1024
 """Content up to this size is included in the first request, which saves a round trip."""
 
@@ -369,7 +372,10 @@ class ClusterSyncBatch:
     async def _send_offers(self, offers: list[Offer]) -> list[Reply]:
         request = Offers(site=self.site, offers=offers, is_trial=self._is_dry_run)
         body = make_payload(msgspec.msgpack.encode(request))
-        response = await self.target.request("POST", query={RESOURCE: ""}, body=body)
+        joins_parts = any(offer.pieces >= LONG_JOIN_PARTS for offer in offers)
+        response = await self.target.request(
+            "POST", query={RESOURCE: ""}, body=body, joins_parts=joins_parts
+        )
         try:
             replies = _replies_decoder.decode(response.body)
         except (msgspec.MsgspecError, ValueError):

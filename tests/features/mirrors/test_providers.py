@@ -10,6 +10,7 @@ from urllib.parse import quote
 
 import pytest
 
+from dynamo.features.mirrors.s3_client import uploader
 from dynamo.rest.write_headers import STORED_HEADERS
 from dynamo.sim.world.reactor import Reactor
 from tests.support.fake_providers import (
@@ -349,6 +350,28 @@ def test_expired_key_stops_the_mirror_and_a_new_key_resumes_the_upload():
     assert scene.store.bodies() == {"a": body}
     assert scene.store.count_bytes() == len(body) + 1
     assert "'second'" not in str(scene.here.call("GET", "/v1/remotes"))
+
+
+@pytest.mark.parametrize("is_upload_lost", [False, True])
+def test_a_long_upload_survives_a_restart_of_the_source(monkeypatch, is_upload_lost):
+    monkeypatch.setattr(uploader, "SAVE_EVERY_BYTES", 4 * MIB)
+    scene = Scene()
+
+    def refuse_last_part(call):
+        if call.query.get("partNumber") == "2":
+            raise Refusal(503, "SlowDown")
+
+    scene.copy()
+    scene.store.rules.append(refuse_last_part)
+    body = scene.put_parts("a", 5 * MIB, 1)
+    scene.state(30)
+    scene.store.rules.remove(refuse_last_part)
+    if is_upload_lost:
+        scene.store.uploads.clear()
+    scene.here.restart()
+    scene.state(300)
+    assert scene.store.bodies() == {"a": body}
+    assert scene.store.count_bytes() // (5 * MIB) == 1 + is_upload_lost
 
 
 def test_provider_clock_skew_is_tolerated():

@@ -33,7 +33,7 @@ from dynamo.features.mirrors.s3_client.listing import (
 )
 from dynamo.features.mirrors.s3_client.signing import S3RequestSigner, guess_region
 from dynamo.features.s3.multipart.stored_parts import PARTS_MAX
-from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
+from dynamo.kernel.coordinator.bodies.uploads import BODY_BYTES_MAX, CHUNK_BYTES, LARGE_CHUNK_BYTES
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.text.keys import StoreKey
 from dynamo.text.xml_tree import parse_xml_tree
@@ -97,8 +97,12 @@ async def read_payload(
 
 
 def piece_bytes(size: int) -> int:
-    """Return the multipart part size for a file, a multiple of the chunk size."""
-    return max(BUFFERED_BYTES_MAX, -(-size // (PARTS_MAX * CHUNK_BYTES)) * CHUNK_BYTES)
+    """Return the multipart part size for a file, a multiple of the chunk size.
+
+    Members resume each other's uploads, so it must not change for a size that a release accepted.
+    """
+    chunk_bytes = CHUNK_BYTES if size <= BODY_BYTES_MAX else LARGE_CHUNK_BYTES
+    return max(BUFFERED_BYTES_MAX, -(-size // (PARTS_MAX * chunk_bytes)) * chunk_bytes)
 
 
 EMPTY_PAYLOAD = make_payload(b"")
@@ -135,8 +139,11 @@ class RemoteBucketClient:
         headers: Mapping[bytes, bytes] = {},
         body: ChecksummedPayload = EMPTY_PAYLOAD,
         accept: Container[int] = (),
+        joins_parts: bool = False,
     ) -> TargetResponse:
         """Send a request for the object `key`, or for the bucket if `key` is empty.
+
+        With `joins_parts`, it may take as long as the completion of a multipart upload.
 
         Raise `StoreRefused` for an error status not in `accept`, and `DeliveryFailed` on transport
         errors.
@@ -147,7 +154,9 @@ class RemoteBucketClient:
         delays_s = [*RETRY_DELAYS_S] if method in ("GET", "HEAD") or "uploadId" in query else []
         is_corrected = False
         while True:
-            response = await self._send_request(request, headers, body, store_key)
+            response = await self._send_request(
+                request, headers, body, store_key, joins_parts=joins_parts
+            )
             if response.status < 300 and not (method != "GET" and is_error_document(response.body)):
                 break
             error = StoreRefused(response, request)
@@ -185,6 +194,7 @@ class RemoteBucketClient:
         store_key: StoreKey,
         *,
         accepts_compression: bool = False,
+        joins_parts: bool = False,
     ) -> TargetResponse:
         method = request.method.encode()
         path = quote(f"/{self.name}/{request.key}" if request.key else f"/{self.name}").encode()
@@ -199,7 +209,7 @@ class RemoteBucketClient:
             fields[b"accept-encoding"] = b"gzip, br, zstd"
         pieces = self._throttle_body(body)
         is_unthrottled = not (self.remote.bytes_per_s and body.size)
-        is_completion = method == b"POST" and "uploadId" in request.query
+        is_completion = joins_parts or (method == b"POST" and "uploadId" in request.query)
         try:
             return await self.client.request(
                 method,

@@ -6,12 +6,14 @@ import re
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
+from hashlib import blake2b
 from html import escape
 from itertools import accumulate, pairwise
 from typing import Literal
 
 import attrs
 
+from dynamo.errors import DynamoError
 from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.encryption.service import key_kind
@@ -36,6 +38,7 @@ from dynamo.features.mirrors.s3_client.workarounds import (
     tag_header,
 )
 from dynamo.features.mirrors.source_bucket import SourceBucketReader, SourceVersion
+from dynamo.features.mirrors.stored_state import MirrorStateStore, SavedUpload
 from dynamo.features.tags.rules import tags_of
 from dynamo.kernel.model.formats.parts import PARTS_META
 
@@ -44,6 +47,9 @@ PUT_BYTES_MAX = 5 * 1024**3
 
 UNFINISHED_MAX = 100
 """Maximum interrupted multipart uploads kept for resuming."""
+
+SAVE_EVERY_BYTES = 4 * 1024**3
+"""The progress of a larger upload is stored this often, so that it survives a restart."""
 
 FAILURES_MAX = 3
 """Number of 500 errors after which an upload restarts. Ceph returns 500 for an unknown upload."""
@@ -66,6 +72,11 @@ class _PendingUpload:
     etags: list[str] = attrs.field(factory=list)
     failures: int = 0
     """Number of 500 errors since the last successful part."""
+
+    @property
+    def content(self) -> str:
+        """The value for `SavedUpload.content`."""
+        return _identify_content(self.label, self.spans)
 
 
 @attrs.define(eq=False, repr=False)
@@ -129,7 +140,11 @@ class Uploader:
         spans: Spans,
     ) -> TargetResponse:
         key = original.key
-        upload = await self._begin_upload(key, make_label(original), spans, headers)
+        store = source.state_store if original.version.size > SAVE_EVERY_BYTES else None
+        label = make_label(original)
+        if store is not None and key not in self._pending_uploads:
+            await self._load_upload(store, key, label, spans)
+        upload = await self._begin_upload(key, label, spans, headers)
         try:
             for start, stop in spans[len(upload.etags) :]:
                 number = len(upload.etags) + 1
@@ -139,6 +154,12 @@ class Uploader:
                 upload.etags[number - 1 : number] = [read_etag(_verify_etag(response, part))]
                 del part
                 upload.failures = 0
+                # The last part is never saved. Sending it shows whether the upload still exists.
+                is_due = start // SAVE_EVERY_BYTES < stop // SAVE_EVERY_BYTES
+                if store is not None and is_due and number < len(spans):
+                    saved = SavedUpload(key, upload.content, upload.id, upload.etags[:number])
+                    with suppress(DynamoError):  # Only a restart would miss it.
+                        await store.save_upload(saved)
             parts_xml = "".join(
                 f'<Part><PartNumber>{number}</PartNumber><ETag>"{escape(etag)}"</ETag></Part>'
                 for number, etag in enumerate(upload.etags, 1)
@@ -157,12 +178,34 @@ class Uploader:
             )
             if is_final or upload.failures >= FAILURES_MAX:
                 await self.abort_pending_upload(key)
+                await _clear_saved_upload(store, key)
             raise
         # Status 200 with only whitespace means that completion started, not that it finished.
         if b"CompleteMultipartUploadResult" not in response.body:
             raise DeliveryFailed("The target did not confirm completion of the multipart upload.")
         self._pending_uploads.pop(key, None)
+        await _clear_saved_upload(store, key)
         return response
+
+    async def _load_upload(
+        self, store: MirrorStateStore, key: str, label: str, spans: Spans
+    ) -> None:
+        """Take over the upload of another process, or abort it if it has other content."""
+        saved = await store.load_upload(key)
+        if saved is None:
+            return
+        if saved.content == _identify_content(label, spans):
+            await self._make_room()
+            upload = _PendingUpload(label, spans, saved.id, saved.etags)
+            self._pending_uploads.setdefault(key, upload)
+        else:
+            with suppress(DeliveryFailed):
+                await self.target.abort_upload(key, saved.id)
+            await _clear_saved_upload(store, key)
+
+    async def _make_room(self) -> None:
+        if len(self._pending_uploads) >= UNFINISHED_MAX:
+            await self.abort_pending_upload(next(iter(self._pending_uploads)))
 
     async def _begin_upload(
         self, key: str, label: str, spans: Spans, headers: Headers
@@ -172,8 +215,7 @@ class Uploader:
         if upload is not None and (upload.label, upload.spans) == (label, spans):
             return upload
         await self.abort_pending_upload(key)
-        if len(self._pending_uploads) >= UNFINISHED_MAX:
-            await self.abort_pending_upload(next(iter(self._pending_uploads)))
+        await self._make_room()
         create_upload = partial(self.target.request, "POST", key, {"uploads": ""})
         upload_id = read_xml(await self.workarounds.send("begin", create_upload, headers)).findtext(
             "UploadId", ""
@@ -241,6 +283,16 @@ class Uploader:
         await self.workarounds.send(
             "delete", partial(self.target.request, "DELETE", key), condition
         )
+
+
+def _identify_content(label: str, spans: Spans) -> str:
+    return blake2b(repr((label, list(spans))).encode(), digest_size=16).hexdigest()
+
+
+async def _clear_saved_upload(store: MirrorStateStore | None, key: str) -> None:
+    if store is not None:
+        with suppress(DynamoError):  # The target rejects the next part of an upload that has ended.
+            await store.clear_upload(key)
 
 
 async def _find_part_ranges(source: SourceBucketReader, original: SourceVersion) -> Spans:
