@@ -14,8 +14,15 @@ PART_BYTES_MIN = 5 * MIB
 PART_BYTES = 16 * MIB
 """The default part size."""
 
-GROWN_PART_BYTES = 48 * MIB
+GROWN_PART_BYTES = 192 * MIB
 """The size to which the parts of a stream grow before their numbers would run out."""
+
+LARGE_PART_BYTES = 32 * MIB
+LARGE_CHUNK_BYTES = 4 * MIB
+"""A node stores a part of at least `LARGE_PART_BYTES` in chunks of this size instead of 1 MiB."""
+
+SMALL_PARTS_BYTES_MAX = 16 * 1024 * MIB
+"""The length of a stream after which its parts are large, so that its chunks do not run out."""
 
 UPGRADE_ADVICE = "Upgrade all nodes to 0.10.0 or later, or use an S3 client."
 
@@ -49,15 +56,21 @@ class UploadLimits(NamedTuple):
     def fit_part_size(self, preferred_bytes: int, file_bytes: int = 0) -> int:
         """Return the nearest part size that the cluster accepts for a file.
 
-        It is whole MiB, because a file has a limited number of chunks of that size.
+        It is whole MiB, because a file has a limited number of chunks of that size. A huge file
+        gets whole large chunks.
         """
-        size = max(preferred_bytes, self.min_part_bytes, ceil(file_bytes / self.max_parts))
+        needed_bytes = ceil(file_bytes / self.max_parts)
+        if needed_bytes > LARGE_PART_BYTES:
+            needed_bytes = ceil(needed_bytes / LARGE_CHUNK_BYTES) * LARGE_CHUNK_BYTES
+        size = max(preferred_bytes, self.min_part_bytes, needed_bytes)
         return min(ceil(size / MIB) * MIB, self.max_request_bytes // MIB * MIB)
 
     def fit_stream_part_size(self, preferred_bytes: int, number: int, offset: int) -> int:
         """Return the size of a stream's part, such that the later ones can reach the file limit."""
         grown_bytes = self.fit_part_size(GROWN_PART_BYTES, self.max_file_bytes)
         needed_bytes = self.max_file_bytes - offset - (self.max_parts - number) * grown_bytes
+        if offset >= SMALL_PARTS_BYTES_MAX:
+            needed_bytes = max(needed_bytes, LARGE_PART_BYTES)
         return self.fit_part_size(max(preferred_bytes, needed_bytes))
 
 

@@ -6,6 +6,7 @@ import io
 import json
 import os
 from functools import cache
+from math import ceil
 from pathlib import Path
 from random import Random
 
@@ -16,6 +17,8 @@ from dynamo.client import Client, ConditionFailed, Failure, multipart, upload
 from dynamo.client.node_client import BLOCK_BYTES
 from dynamo.client.upload_limits import GROWN_PART_BYTES, MIB, UploadLimits
 from dynamo.client.upload_source import FileSource
+from dynamo.kernel.coordinator.bodies.uploads import LARGE_BODY_BYTES, LARGE_CHUNK_BYTES
+from dynamo.kernel.model.size_limits import CHUNKS_MAX
 from tests.cli.conftest import _own_environment, store
 from tests.cli.test_cp import NO_ROUTE
 from tests.cli.test_mv_and_du import dynamo
@@ -199,15 +202,21 @@ def test_only_the_selected_uploads_are_removed(store, client: Client) -> None:
     assert [entry["upload"] for entry in list_uploads(store)] == ids[3:]
 
 
-@pytest.mark.parametrize(("request_mib", "file_mib"), [(5120, 400_000), (16, 160_000)])
+@pytest.mark.parametrize(
+    ("request_mib", "file_mib"), [(5120, 1_525_879), (5120, 400_000), (16, 160_000)]
+)
 @pytest.mark.parametrize("preferred_bytes", [5 * MIB, 8_000_000, 16 * MIB])
 def test_the_parts_reach_the_largest_file(request_mib, file_mib, preferred_bytes) -> None:
     limits = UploadLimits(request_mib * MIB, file_mib * MIB, max_parts=10_000, multipart=True)
     offset = 0
+    chunks = 0
     for number in range(1, limits.max_parts + 1):
         size = limits.fit_stream_part_size(preferred_bytes, number, offset)
         assert size % MIB == 0
         assert size <= min(GROWN_PART_BYTES, limits.max_request_bytes)
+        stored_bytes = max(min(size, limits.max_file_bytes - offset), 0)
+        chunks += ceil(stored_bytes / (LARGE_CHUNK_BYTES if size >= LARGE_BODY_BYTES else MIB))
         offset += size
     assert offset >= limits.max_file_bytes
+    assert chunks < CHUNKS_MAX
     assert limits.fit_part_size(preferred_bytes, offset) * limits.max_parts >= offset

@@ -6,6 +6,8 @@ import {isTemporary} from "./task_queue.js";
 
 const MIB = 2 ** 20;
 const PART_BYTES = 32 * MIB;
+/** The store splits such parts into chunks of this size, and a file has a limited number of chunks. */
+const CHUNK_BYTES = 4 * MIB;
 /** For all files together, since a browser has six connections to a node. Each file may always send one part. */
 const PARTS_AT_ONCE = 3;
 
@@ -27,7 +29,7 @@ export async function choosePartBytes(fileBytes, signal) {
     const remedy = limits.multipart ? "Split it into smaller files." : "Upgrade all nodes to upload it in parts.";
     throw new ApiError(413, "too_large", `This file has ${size(fileBytes)}, and the store takes at most ${size(maxBytes)} (${count(maxBytes)} bytes). ${remedy}`);
   }
-  const wantedBytes = Math.max(PART_BYTES, limits.min_part_bytes, Math.ceil(fileBytes / limits.max_parts / MIB) * MIB);
+  const wantedBytes = Math.max(PART_BYTES, limits.min_part_bytes, Math.ceil(fileBytes / limits.max_parts / CHUNK_BYTES) * CHUNK_BYTES);
   return Math.min(wantedBytes, Math.floor(limits.max_request_bytes / MIB) * MIB || limits.max_request_bytes);
 }
 
