@@ -372,6 +372,7 @@ def run(
             chunk_bytes=plan.chunk_bytes,
         )
         world.has_random_preference = "random_preference" in plan.features
+        world.mixes_chunk_sizes = "chunk_sizes" in plan.features
         tally = InvariantTally()
         has_duplicates = "identities" in plan.features
         with watching_logs(world, tally, has_duplicates=has_duplicates), using_sizes(plan.sizes):

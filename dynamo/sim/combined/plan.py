@@ -49,10 +49,11 @@ OPTIONS = {
     "sizes": 0.5,
     "keys": 0.5,
     "random_preference": 0.5,
+    "chunk_sizes": 0.5,
 }
 """The features that last for a whole run. With `single_writes`, a bucket has `w: 1`."""
 
-INDEPENDENT_OPTIONS = ("random_preference",)
+INDEPENDENT_OPTIONS = ("random_preference", "chunk_sizes")
 """The options that are drawn from a stream of their own, and change nothing else in a plan."""
 
 PRESETS = {

@@ -29,6 +29,7 @@ from twisted.internet.defer import Deferred
 from dynamo.config import Config, build
 from dynamo.config.first_start import Preparation
 from dynamo.kernel.assembly.environment import Environment
+from dynamo.kernel.coordinator.bodies.uploads import LARGE_CHUNK_FACTOR
 from dynamo.kernel.hosts import host_of, is_first, member_name, members_by_host, process_index_of
 from dynamo.kernel.ring.layout.host_disks import HostDisk, HostDiskList
 from dynamo.runtime.folder import MemoryFolder
@@ -84,6 +85,9 @@ class World:
     trace lines, from the start if `traced`. A host may grow to `processes_max` processes. See
     `Plan` for the remaining arguments.
     """
+
+    mixes_chunk_sizes = False
+    """True if `chunk_bytes` is the large chunk size, which bodies get from twice that length."""
 
     has_random_preference = False
     """True if the nodes that start from now on guess at random which hosts lag."""
@@ -268,8 +272,11 @@ class World:
             current_machine[0] = ""
         if self._chunk_bytes:
             bodies = node.coordinator.bodies
-            bodies.inline_max = self._chunk_bytes - 1
             bodies.chunk_bytes = self._chunk_bytes
+            if self.mixes_chunk_sizes:
+                bodies.chunk_bytes //= LARGE_CHUNK_FACTOR
+                bodies.large_body_bytes = 2 * self._chunk_bytes
+            bodies.inline_max = bodies.chunk_bytes - 1
         if self.has_random_preference:
             replication = node.coordinator.replicas.replication
             lag_rng = Random(f"{self.seed}:preference:{name}:{host.start_count}")
