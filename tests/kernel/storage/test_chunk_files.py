@@ -166,6 +166,37 @@ def test_a_chunk_is_compressed_if_that_saves_an_eighth(
         assert chunk_files.zstd.decompress(stored) == data, "the program zstd can unpack it"
 
 
+@pytest.mark.usefixtures("has_attributes")
+def test_a_range_of_a_large_chunk_reads_less_than_a_block(tmp_path: Path) -> None:
+    """Its checksums do not fit into the inode, which costs the read of another 4 KiB."""
+    data = random.Random(1).randbytes(64 * BLOCK_BYTES)
+    shelf = Shelf(tmp_path, data)
+    sizes = []
+
+    def pread(fd: int, size: int, offset: int) -> bytes:
+        sizes.append(size)
+        return os.pread(fd, size, offset)
+
+    with shelf.file.open("rb") as file:
+        for start in (0, 17 * BLOCK_BYTES, len(data) - 4096):
+            found = chunk_files.read_range(file.fileno(), shelf.digest, start, start + 4096, pread)
+            assert found == data[start : start + 4096]
+    assert max(sizes) + 4096 <= BLOCK_BYTES
+
+
+@pytest.mark.usefixtures("has_attributes")
+@pytest.mark.parametrize("start", [BLOCK_BYTES, 63 * BLOCK_BYTES])
+def test_the_checksums_that_an_earlier_release_gives_a_large_chunk_are_replaced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, start: int
+) -> None:
+    data = random.Random(1).randbytes(64 * BLOCK_BYTES)
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(chunk_files, "SMALL_BLOCK_BYTES", BLOCK_BYTES)
+        shelf = Shelf(tmp_path, data)
+    assert shelf.read(start, start + 9) == data[start : start + 9]
+    assert len(os.getxattr(shelf.file, CHECKSUMS_ATTRIBUTE)) == 4 * 128
+
+
 def test_a_compressed_chunk_stays_readable_and_in_place_without_the_setting(tmp_path: Path) -> None:
     shelf = Shelf(tmp_path, TEXT)
     inode, later = shelf.file.stat().st_ino, FileChunks(tmp_path, run_inline)
