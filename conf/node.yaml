@@ -124,7 +124,7 @@ gossip:                    # failure detection (SWIM): detection time versus tra
 
 limits:
   max_object_bytes: 5GiB   # maximum body size; larger uploads are rejected (status 413)
-                           # Multipart uploads can be up to 419 GB.
+                           # Multipart uploads can be up to 1.6 TB.
   request_timeout: 10.0    # seconds until a request fails, unless it sets a timeout of its own
   shutdown_delay: 0.0      # seconds for which a stopping node keeps serving while /readyz returns
                            # 503, so that a load balancer can drain it
