@@ -33,7 +33,7 @@ class ChunkBuffer:
         is_ended = received_bytes < LARGE_READ
         while received_bytes < size and not is_ended:
             self._budget.register_evictable(self._evict)
-            self._budget.watch(self._evict)
+            self._budget.watch(self._on_stall)
             read_bytes = min(LARGE_READ, size - received_bytes)
             piece_bytes = self._add(await body.read(read_bytes))
             self._stop_evicting()
@@ -66,14 +66,17 @@ class ChunkBuffer:
 
     def _stop_evicting(self) -> None:
         self._budget.unregister_evictable(self._evict)
-        self._budget.unwatch_stall(self._evict)
+        self._budget.unwatch_stall(self._on_stall)
 
-    def _evict(self) -> bool:
-        """Start to move the pieces to the spool. Return True if there is one."""
+    def _on_stall(self) -> bool:
+        self._evict()
+        return self._spool is not None
+
+    def _evict(self) -> None:
+        """Start to move the pieces to the spool."""
         self._stop_evicting()
         if self._spool is not None and (self._spilling is None or self._spilling.called):
             self._spilling = Deferred.fromCoroutine(self._spill(self._spool))
-        return self._spool is not None
 
     async def _spill(self, spool: Spool) -> None:
         """Move the pieces to the spool. If it is full, the remaining ones stay in memory."""
