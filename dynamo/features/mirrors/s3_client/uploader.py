@@ -73,11 +73,6 @@ class _PendingUpload:
     failures: int = 0
     """Number of 500 errors since the last successful part."""
 
-    @property
-    def content(self) -> str:
-        """The value for `SavedUpload.content`."""
-        return _identify_content(self.label, self.spans)
-
 
 @attrs.define(eq=False, repr=False)
 class Uploader:
@@ -154,19 +149,8 @@ class Uploader:
                 upload.etags[number - 1 : number] = [read_etag(_verify_etag(response, part))]
                 del part
                 upload.failures = 0
-                # The last part is never saved. Sending it shows whether the upload still exists.
-                is_due = start // SAVE_EVERY_BYTES < stop // SAVE_EVERY_BYTES
-                if store is not None and is_due and number < len(spans):
-                    saved = SavedUpload(key, upload.content, upload.id, upload.etags[:number])
-                    with suppress(DynamoError):  # Only a restart would miss it.
-                        await store.save_upload(saved)
-            parts_xml = "".join(
-                f'<Part><PartNumber>{number}</PartNumber><ETag>"{escape(etag)}"</ETag></Part>'
-                for number, etag in enumerate(upload.etags, 1)
-            )
-            body = make_payload(
-                f"<CompleteMultipartUpload>{parts_xml}</CompleteMultipartUpload>".encode()
-            )
+                await _save_upload_if_due(store, key, upload, number)
+            body = _make_completion(upload.etags)
             complete_upload = partial(
                 self.target.request, "POST", key, {"uploadId": upload.id}, body=body
             )
@@ -287,6 +271,26 @@ class Uploader:
 
 def _identify_content(label: str, spans: Spans) -> str:
     return blake2b(repr((label, list(spans))).encode(), digest_size=16).hexdigest()
+
+
+def _make_completion(etags: Sequence[str]) -> ChecksummedPayload:
+    parts_xml = "".join(
+        f'<Part><PartNumber>{number}</PartNumber><ETag>"{escape(etag)}"</ETag></Part>'
+        for number, etag in enumerate(etags, 1)
+    )
+    return make_payload(f"<CompleteMultipartUpload>{parts_xml}</CompleteMultipartUpload>".encode())
+
+
+async def _save_upload_if_due(
+    store: MirrorStateStore | None, key: str, upload: _PendingUpload, number: int
+) -> None:
+    """Store the progress up to a part, except the last: sending it shows that the upload exists."""
+    start, stop = upload.spans[number - 1]
+    is_due = start // SAVE_EVERY_BYTES < stop // SAVE_EVERY_BYTES and number < len(upload.spans)
+    if store is not None and is_due:
+        content = _identify_content(upload.label, upload.spans)
+        with suppress(DynamoError):  # Only a restart would miss it.
+            await store.save_upload(SavedUpload(key, content, upload.id, upload.etags[:number]))
 
 
 async def _clear_saved_upload(store: MirrorStateStore | None, key: str) -> None:
