@@ -15,6 +15,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, DynamoError, NotReady, StorageFault, StorageFull
+from dynamo.kernel.model.chunk_spans import slice_chunk_list
 from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.quorum.latency import PeerLatency
@@ -28,6 +29,7 @@ from dynamo.kernel.replica.tree_responder import MerkleTreeResponder
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.row_repair import merge_with_lost_chunks, verify_record
+from dynamo.kernel.storage.row_summaries import PAGE_CHUNKS
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.error_codec import RETRY_REPLY, encode_error
@@ -285,7 +287,12 @@ class LocalReplica:
         )
 
     def _handle_chunk_list(self, op: peer_messages.ChunkListRead) -> PeerReply:
-        chunk_list = self._records.chunks_of(op.bucket_id, op.key, op.version, op.start, op.stop)
+        records = self._records
+        dropped_version = records.pins.versions.find_version(((op.bucket_id, op.key), op.version))
+        if dropped_version is not None and op.stop == op.start + 1:
+            chunk_list = slice_chunk_list(dropped_version, op.start, PAGE_CHUNKS)
+        else:
+            chunk_list = records.chunks_of(op.bucket_id, op.key, op.version, op.start, op.stop)
         return peer_messages.ChunkListReply(chunk_list)
 
     def _handle_records_verify(self, op: peer_messages.RecordsVerify) -> Deferred[PeerReply]:
@@ -311,9 +318,8 @@ class LocalReplica:
         return peer_messages.ChunksReply(missing_digests)
 
     def _handle_chunks_discard(self, op: peer_messages.ChunksDiscard) -> PeerReply:
-        self._records.pins.unpin_aborted_upload(op.digests, op.upload)
         # Delete in the background, so that a large file does not delay this batch's writes.
-        self._records.free_chunks(op.digests)
+        self._records.discard_upload(op.upload, op.digests)
         return peer_messages.ChunksReply(())
 
     def _handle_inspect(self, op: peer_messages.Inspect) -> PeerReply:

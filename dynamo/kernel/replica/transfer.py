@@ -21,8 +21,8 @@ from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.record import Context
 from dynamo.kernel.replica.read_dependencies import is_abandoned
 from dynamo.kernel.wire import peer_messages
+from dynamo.kernel.wire.chunk_batches import CHUNK_BYTES_MAX
 from dynamo.kernel.wire.message import AnyRequest
-from dynamo.runtime.byte_source import LARGE_READ
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.outcomes import gather_results
 
@@ -118,7 +118,7 @@ async def send_missing_chunks(
                 digest = missing_digests.popleft()
                 if pace is not None:
                     await pace.throttle()
-                with await memory.take(LARGE_READ):
+                with await memory.take(CHUNK_BYTES_MAX):
                     await copy(digest)
         except Exception:
             missing_digests.clear()  # Stop the other senders too.

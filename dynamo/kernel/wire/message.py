@@ -91,6 +91,10 @@ class PeerRequest(PeerMessage, Generic[_Reply_co], frozen=True):
         """Return the lane of this instance."""
         return self.lane
 
+    def extra_timeout_s(self) -> float:
+        """Return the seconds that this instance may take beyond the usual timeout."""
+        return 0.0
+
     def has_client(self) -> bool:
         """Return True if this instance serves a client rather than background work."""
         return self.is_foreground

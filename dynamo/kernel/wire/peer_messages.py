@@ -9,7 +9,7 @@ from typing import Annotated
 import msgspec
 
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.chunk_spans import ChunkList
+from dynamo.kernel.model.chunk_spans import ChunkList, allow_for_counting_s
 from dynamo.kernel.model.dead_keys import DeadRule
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.model.size_limits import estimate_record_size
@@ -28,6 +28,7 @@ from dynamo.kernel.wire.protocol import (
     STAMP_READS,
     VERIFIED_CHUNKS,
     VERIFIED_RECORDS,
+    VERSION_LEASES,
 )
 
 SCANS = RequestLane(2)
@@ -144,6 +145,9 @@ class Merge(PeerRequest[MergeReply], frozen=True, tag=2):
 
     def payload_bytes(self) -> int:
         return len(self.key) + estimate_record_size(self.record)
+
+    def extra_timeout_s(self) -> float:
+        return allow_for_counting_s(self.record.versions)
 
 
 class MergeDamaged(PeerRequest[MergeReply], frozen=True, tag=150):
@@ -533,6 +537,29 @@ class ChunksKeep(PeerRequest[ChunksReply], frozen=True, tag=18):
     """Number of leading chunks to check for existence. Releases before 0.5.0 check all."""
 
 
+class VersionKeep(PeerRequest[ChunksReply], frozen=True, tag=190):
+    """Like `ChunksKeep`, for the chunks of a version from index `first` up to `stop`.
+
+    Fails with `MissingChunks` if the peer lacks the version. The lease holds even then, because the
+    peer may have fragments, or receive the version later.
+    """
+
+    lane = CHUNK_LISTS
+    since = VERSION_LEASES
+
+    reader: str
+    bucket_id: bytes
+    key: bytes
+    version: str
+    """The `Version.id`."""
+
+    first: Annotated[int, msgspec.Meta(ge=0)]
+    stop: Annotated[int, msgspec.Meta(ge=0)]
+    first_digest: bytes
+    seconds: float = 0.0
+    """Duration of the lease. Zero ends it."""
+
+
 class InspectReply(PeerReply, frozen=True, tag=8):
     owned: Record
     """The record that the peer stores as an owner."""
@@ -590,6 +617,7 @@ MESSAGES = (
     RecordsVerify,
     ChunksDiscard,
     ChunksKeep,
+    VersionKeep,
     ChunkListRead,
     Inspect,
     ReadReply,

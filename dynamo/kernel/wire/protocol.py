@@ -125,6 +125,7 @@ REST_VERSION_IDS = RELEASE_0_10  # No member gives clients the dot of an object 
 REST_UPLOADS = RELEASE_0_10  # Every member serves multipart uploads under `/v1`.
 LARGE_CHUNKS = RELEASE_0_10  # Members reserve memory and disk space for chunks of 4 MiB.
 WIDE_SEARCHES = RELEASE_0_10  # A search for fragments can cover more chunks.
+VERSION_LEASES = RELEASE_0_10  # The request `VersionKeep`.
 
 SPEAKS = (FIRST_RELEASE, RELEASE_0_10)
 """The oldest and newest protocol version that this release supports."""

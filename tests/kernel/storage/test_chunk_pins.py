@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -188,3 +190,13 @@ def test_a_full_disk_takes_chunks_from_readers_but_not_from_uploads() -> None:
     uses.pin_for_upload(b"b", b"upload")
     uses.retain_pinned([b"a", b"b"])
     assert uses.handle_disk_full() == [b"a"]
+
+
+def test_the_oldest_pin_is_found_without_passing_the_evicted_ones() -> None:
+    """A plain dict would pass them inside the interpreter, where no counter sees it."""
+    pins = ChunkPinTracker(uploads_max=2)
+    for number in range(5):
+        pins.pin_for_upload(bytes([number]), b"upload")
+    assert [pins.is_pinned(bytes([number])) for number in range(5)] == [False] * 3 + [True] * 2
+    assert isinstance(pins._uploads, OrderedDict)
+    assert isinstance(pins._retained, OrderedDict)

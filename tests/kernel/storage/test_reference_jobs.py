@@ -13,10 +13,12 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from dynamo.errors import MissingChunks, NoSuchBucket
-from dynamo.kernel.model.record import EMPTY, Record
+from dynamo.errors import MissingChunks, NoSuchBucket, StorageFault
+from dynamo.kernel.model.formats.upload_names import UPLOAD_META, make_joined_write_id, part_key
+from dynamo.kernel.model.record import EMPTY, Record, Version
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.facts import read_fact
@@ -320,3 +322,54 @@ def test_a_version_that_is_not_stored_needs_none_of_its_chunks() -> None:
     assert disk.engine.view().get("meta", chunk_references.LAST_LIST_KEY) is None, (
         "nothing was counted"
     )
+
+
+def test_a_deletion_that_is_killed_leaves_at_most_one_group_to_the_sweep() -> None:
+    disk = SlowDisk()
+    digests = tuple(map(digest_of, CONTENTS))
+    disk.chunks.stored.update(zip(digests, CONTENTS, strict=True))
+    stored = Record({"a": 1}, (Version("a", 1, 1, b"w", 12, "e", chunk_size=1, chunks=digests),))
+    disk.records.merge(BUCKET_ID, b"k", stored)
+    disk.finish()
+    disk.records.merge(BUCKET_ID, b"k", Record({"a": 1}))
+    largest_group = max(map(len, chunk_references.group_chunks([digests])))
+    while disk.steps.waiting:
+        disk.steps.step()
+        count = partial(chunk_references.count_references, disk.engine.view())
+        assert sum(not count(digest) for digest in disk.chunks.stored) <= largest_group
+    assert not disk.chunks.stored
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_the_parts_stay_if_they_are_deleted_while_a_failing_write_counts_their_object(
+    is_killed: bool,
+) -> None:
+    disk: Disk = (slow_disk := SlowDisk())
+    digests = tuple(map(digest_of, CONTENTS))
+    disk.chunks.stored.update(zip(digests, CONTENTS, strict=True))
+    part = Version("a", 1, 1, b"w", 12, "e", chunk_size=1, chunks=digests)
+    key = part_key("k", "00000000000a", 1).encode()
+    disk.records.merge(BUCKET_ID, key, Record({"a": 1}, (part,)))
+    slow_disk.finish()
+    whole = Record({"a": 1}, (replace(part, meta={UPLOAD_META: "00000000000a"}),))
+
+    def fail(*_: object) -> None:
+        raise StorageFault("The disk hangs.")
+
+    disk.records.submit_versions((BUCKET_ID, b"k"), whole.versions, ["records"], fail).addErrback(
+        lambda failure: failure.trap(StorageFault)
+    )
+    while not any(chunk_references.count_references(disk.engine.view(), d) > 1 for d in digests):
+        slow_disk.steps.step()
+    disk.records.merge(BUCKET_ID, key, Record({"a": 1}, (), {make_joined_write_id(1): 1}))
+    slow_disk.steps.step()
+    slow_disk.steps.step()
+    if is_killed:
+        disk = slow_disk.killed()
+        assert not now(Deferred.fromCoroutine(disk.records.reference_jobs.release_leftover_list()))
+    slow_disk.finish()
+    assert all(chunk_references.count_references(disk.engine.view(), d) for d in digests)
+    disk.records.merge(BUCKET_ID, b"k", whole)
+    slow_disk.finish()
+    check(disk)
+    assert not chunk_references.pending_list_numbers(disk.engine.view())

@@ -50,15 +50,14 @@ class ChunkListCache:
 
     def add(self, record_id: RecordId, version: Version, page: ChunkList) -> None:
         """Remember some chunks of a version, unless they are more than a page."""
-        count = len(page.digests)
-        if count > PAGE_CHUNKS:
+        if len(page.digests) > PAGE_CHUNKS:
             return
         cache_key = record_id, version.id, version.write
         pages = self._pages.get(cache_key, [])
         index = bisect_right(pages, page.offset, key=itemgetter(0))
         if index and pages[index - 1][0] == page.offset:
             return
-        page_stop = page.offset + (sum(page.sizes) or count * version.chunk_size)
+        page_stop = page.end_offset(version.chunk_size)
         self._pages[cache_key] = [*pages[:index], (page.offset, page_stop, page), *pages[index:]]
 
 

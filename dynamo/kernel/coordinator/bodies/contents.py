@@ -30,6 +30,7 @@ from dynamo.kernel.coordinator.bodies.uploads import (
     StoredBody,
     StreamedBody,
 )
+from dynamo.kernel.coordinator.bodies.version_leases import LISTED_CHUNKS_MAX, VersionLease
 from dynamo.kernel.coordinator.extension_points import Cipher, ErasureCodedReader, require_extension
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
@@ -37,13 +38,23 @@ from dynamo.kernel.coordinator.requests import ReadResult, Upload, WriteResult
 from dynamo.kernel.coordinator.write_request import require_reachable
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.chunk_spans import PAST_END_OFFSET, ChunkList, ChunkSpan, ChunkSpans
+from dynamo.kernel.model.chunk_spans import (
+    PAST_END_OFFSET,
+    ChunkList,
+    ChunkSpan,
+    ChunkSpans,
+    slice_chunk_list,
+)
 from dynamo.kernel.model.formats.encryption import encrypts_by_default
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.formats.parts import PARTS_META, Part, decode_parts, part_list_bytes
 from dynamo.kernel.model.formats.versions import record_key
 from dynamo.kernel.model.record import RecordId, Version
-from dynamo.kernel.wire.peer_messages import ChunkListRead
+from dynamo.kernel.model.size_limits import CHUNKS_MAX
+from dynamo.kernel.storage.row_summaries import PAGE_CHUNKS
+from dynamo.kernel.wire.peer_messages import ChunkListRead, VersionKeep
+from dynamo.kernel.wire.protocol import VERSION_LEASES
+from dynamo.runtime.locks import Lock
 
 
 @attrs.define(eq=False, repr=False)
@@ -54,6 +65,9 @@ class FileContentService:
     bodies: BodyReplicator
     cipher: Cipher | None
     coded: ErasureCodedReader | None
+    long_list_lock: Lock = attrs.field(factory=Lock)
+    """Held while a huge file's chunk list is rewritten, whose copies take tens of megabytes."""
+
     _parts_cache: PartsCache = attrs.field(factory=PartsCache)
     _chunk_list_cache: ChunkListCache = attrs.field(factory=ChunkListCache)
 
@@ -250,24 +264,77 @@ class FileContentService:
         self._chunk_list_cache.add(record_id, version, chunk_list)
         return chunk_list
 
+    async def lease_version(
+        self, read_result: ReadResult, version: Version, start: int, stop: int
+    ) -> VersionLease | None:
+        """Lease the bytes from `start` up to `stop` without listing their chunks.
+
+        Return None if the caller must pin the chunks itself: if they are few, a member runs an
+        earlier release, or no replica has the version any more.
+        """
+        view = self.replicas.view
+        is_long = version.chunk_size and stop - start > LISTED_CHUNKS_MAX * version.chunk_size
+        if not (is_long and view.protocol.all_support(VERSION_LEASES)):
+            return None
+        first_span = await self._find_span(read_result, version, start)
+        stop_index = CHUNKS_MAX
+        if stop < version.size:
+            stop_index = (await self._find_span(read_result, version, stop - 1)).number + 1
+        request = VersionKeep(
+            self.bodies.rng.randbytes(12).hex(),
+            *_record_id(read_result),
+            version.id,
+            first_span.number,
+            stop_index,
+            first_span.digest,
+        )
+        _, fragment_holders = self._find_chunk_sources(read_result, version)
+        names = [*read_result.replicas, *self._find_owners(read_result), *fragment_holders]
+        keepers = self._find_lease_nodes(read_result, list(dict.fromkeys(names)))
+        lease = VersionLease(request, keepers, self.bodies.clock)
+        return lease if await lease.acquire() else None
+
+    async def _find_span(self, read_result: ReadResult, version: Version, offset: int) -> ChunkSpan:
+        page = await self._find_page(read_result, version, offset)
+        return ChunkSpans(version, page, offset, offset + 1)[0]
+
+    async def _find_page(self, read_result: ReadResult, version: Version, offset: int) -> ChunkList:
+        """Return a short run of a version's chunks that has the byte at `offset`."""
+        if version.stripped:
+            return await self.chunk_list(read_result, version, offset, offset + 1)
+        return slice_chunk_list(version, offset, PAGE_CHUNKS)
+
     async def _stream_stored(
         self, read_result: ReadResult, version: Version, start: int, stop: int
     ) -> AsyncGenerator[bytes, None]:
         """Yield bytes of one version as they are stored, like `stream`, but never decrypted."""
-        chunk_list = await self.chunk_list(read_result, version, start, stop)
         if not version.chunk_size:
             yield version.body[start:stop]
             return
-        spans = ChunkSpans(version, chunk_list, start, stop)
-        origin, fragment_holders = self._find_chunk_sources(read_result, version)
-        if len(spans) == 1 and stop - start <= PIECE_BYTES:
-            yield await fetch_unleased_span(spans[0], origin, self.bodies.budget)
-            return
-        async with aclosing(
-            self._stream_spans(spans, origin, self._find_lease_nodes(read_result, fragment_holders))
-        ) as pieces:
-            async for piece in pieces:
-                yield piece
+        lease = await self.lease_version(read_result, version, start, stop)
+        try:
+            while start < stop:
+                if lease is None:
+                    chunk_list = await self.chunk_list(read_result, version, start, stop)
+                    end = stop
+                else:
+                    chunk_list = await self._find_page(read_result, version, start)
+                    end = min(stop, chunk_list.end_offset(version.chunk_size))
+                spans = ChunkSpans(version, chunk_list, start, end)
+                origin, fragment_holders = self._find_chunk_sources(read_result, version)
+                if lease is not None:
+                    lease.advance(spans[0])
+                if len(spans) == 1 and end - start <= PIECE_BYTES:
+                    yield await fetch_unleased_span(spans[0], origin, self.bodies.budget)
+                else:
+                    keepers = self._find_lease_nodes(read_result, fragment_holders)
+                    async with aclosing(self._stream_spans(spans, origin, keepers)) as pieces:
+                        async for piece in pieces:
+                            yield piece
+                start = end
+        finally:
+            if lease is not None:
+                lease.release()
 
     def _stream_spans(
         self, spans: ChunkSpans, origin: ChunkOrigin, keepers: Sequence[Replica]

@@ -1,6 +1,6 @@
 """Streams chunked files to clients.
 
-`send_spans` sends the requested byte ranges in order, and prefetches one chunk.
+`send_spans` sends the requested byte ranges in order, and prefetches one buffer.
 `ReplicaChunkFetcher` fetches them, and hedges against slow nodes.
 
 A file may be overwritten during a download, so `ChunkLease` pins its chunks on the nodes that store
@@ -14,7 +14,7 @@ holds only one piece.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Mapping, Sequence
 from typing import Any, Protocol
 
 import attrs
@@ -188,6 +188,9 @@ class ReplicaChunkFetcher:
 PIECE_BYTES = 256 * 1024
 """The size of each write to the client."""
 
+BUFFER_BYTES = 1024 * 1024
+"""The most that is fetched and buffered at once. A larger chunk is read in several ranges."""
+
 AcquireLease = Callable[[], Coroutine[Any, Any, list[bytes]]]
 
 
@@ -308,29 +311,41 @@ async def fetch_unleased_span(span: ChunkSpan, origin: ChunkOrigin, budget: Memo
         memory.free()
 
 
+def _split_spans(spans: ChunkSpans) -> Iterator[tuple[int, ChunkSpan]]:
+    """Yield the spans in pieces of at most `BUFFER_BYTES`, each with the index of its span."""
+    for index in range(len(spans)):
+        span = spans[index]
+        for offset in range(span.start - span.start % BUFFER_BYTES, span.stop, BUFFER_BYTES):
+            stop = min(span.stop, offset + BUFFER_BYTES)
+            yield index, span._replace(start=max(span.start, offset), stop=stop)
+
+
 async def send_spans(
     spans: ChunkSpans, origin: ChunkOrigin, lease: ChunkLease, budget: MemoryBudget
 ) -> AsyncGenerator[bytes, None]:
     """Yield the bytes of the spans in pieces, acquiring and releasing `lease`."""
-    count = len(spans)
     stall_timer = ClientStallTimer(budget)
-    if not count:
+    if not spans:
         return
+    remaining_spans = _split_spans(spans)
+    current_span: tuple[int, ChunkSpan] | None = next(remaining_spans)
+    next_span = next(remaining_spans, None)
+    assert current_span is not None
     chunk = next_chunk = EvictableChunkBuffer(
-        budget, origin, spans[0], lease.acquire if count == 1 else None
+        budget, origin, current_span[1], lease.acquire if next_span is None else None
     )
     try:
-        if count > 1:
+        if next_span is not None:
             next_chunk.prefetch()
             # Fetch a chunk that was reported missing now, so that the client gets an error instead
             # of a truncated body.
             for digest in (await lease.acquire())[:1]:
                 await origin.fetch(spans[spans.digests.index(digest)])
-        for index in range(count):
-            lease.sent_count = index
+        while current_span is not None:
+            lease.sent_count = current_span[0]
             chunk = next_chunk
-            if index + 1 < count:
-                next_chunk = EvictableChunkBuffer(budget, origin, spans[index + 1])
+            if next_span is not None:
+                next_chunk = EvictableChunkBuffer(budget, origin, next_span[1])
                 next_chunk.prefetch()
             for offset in range(0, chunk.size, PIECE_BYTES):
                 piece = await chunk.read(offset, offset + PIECE_BYTES)
@@ -338,6 +353,8 @@ async def send_spans(
                     chunk.release_memory()
                 yield stall_timer.begin(piece, chunk, next_chunk)
                 stall_timer.end()
+            current_span = next_span
+            next_span = next(remaining_spans, None)
     finally:
         stall_timer.end()
         lease.release()

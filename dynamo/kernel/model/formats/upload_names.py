@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
+from dynamo.kernel.model.formats.metadata import SYSTEM_META_PREFIX
+from dynamo.kernel.model.record import IDEMPOTENT_ID_BYTES, Record
+
+UPLOAD_META = SYSTEM_META_PREFIX + "upload"
+"""Metadata key for the id of the upload that created an object. It makes completion idempotent."""
+
 MARKERS = "\0upload/"
 """Key prefix of the marker records, one for each multipart upload in progress."""
 
 _TIME_DIGITS = 12
+_JOINED_PREFIX = b"\0joined\0"
 
 
 def make_upload_id(wall_ms: int, suffix: str) -> str:
@@ -31,6 +38,17 @@ def parts_prefix(key: str, upload_id: str) -> str:
 
 def part_key(key: str, upload_id: str, number: int) -> str:
     return f"{parts_prefix(key, upload_id)}{number:05d}"
+
+
+def make_joined_write_id(stamp: int) -> bytes:
+    """Return the write id for the deletion of parts whose chunks now belong to an object."""
+    return _JOINED_PREFIX + stamp.to_bytes(IDEMPOTENT_ID_BYTES - len(_JOINED_PREFIX))
+
+
+def is_joined_part(record: Record) -> bool:
+    """Return True if a part's record shows a deletion with `make_joined_write_id`."""
+    writes = [*record.replaced, *(version.write for version in record.versions)]
+    return record.is_tombstone() and any(write.startswith(_JOINED_PREFIX) for write in writes)
 
 
 def receipts_key(key: str, upload_id: str) -> str:

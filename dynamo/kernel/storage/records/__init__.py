@@ -7,8 +7,8 @@
   `verdicts`, `row_originals`, `set_aside`, `purge_journal`.
 - Indexes: `key_index`, `merkle_index`, `stored_trees`, `tombstone_index`, `dead_ranges`.
 - Counters: `actor_epochs`, `bucket_sizes`, `recount`.
-- Chunk lifetime: `chunk_references`, `reference_jobs`, `chunk_pins`, `unused_chunks`,
-  `flush_queue`.
+- Chunk lifetime: `chunk_references`, `reference_jobs`, `chunk_pins`, `version_pins`,
+  `retained_parts`, `unused_chunks`, `flush_queue`.
 
 A function with a `txn` parameter runs inside a commit job. `bucket_id` has 8 bytes and changes when
 a bucket is recreated. `latest` selects last-write-wins instead of siblings.

@@ -1,6 +1,7 @@
 """Pins that keep unreferenced chunks on disk while downloads or uploads still need them.
 
-- A download (reader) pins the chunks that it has yet to read, with a lease that it renews.
+- A download (reader) pins the chunks that it has yet to read, with a lease that it renews. A long
+  one leases their version (`version_pins`).
 - An upload pins each chunk that it writes or deduplicates, until its version is stored, it is
   aborted, or it times out.
 
@@ -10,11 +11,18 @@ attempts, while aborting releases only one. Pins are limited, so slow clients ca
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable
+from itertools import islice
 from math import inf
 
 import attrs
+
+from dynamo.kernel.storage.records.version_pins import (
+    DroppedChunkList,
+    LeasedRange,
+    VersionPinTracker,
+)
 
 RETAINED_MAX = 8192
 """Maximum unreferenced chunks that pins keep on disk."""
@@ -35,6 +43,9 @@ IDLE_CHECKS_MAX = 4
 REPLICATION_PIN_CHECKS = 7 * 24 * ABANDONED_CHECKS
 """The lifetime of a replication pin (a week) while other chunks keep arriving. It must outlast the
 slowest transfer of one file, which could otherwise never complete."""
+
+LONG_TRANSFER_PINS = 2000
+"""Replication pins from which a transfer's chunks are protected across a restart."""
 
 
 def is_client_upload(upload: bytes) -> bool:
@@ -65,14 +76,19 @@ class ChunkPinTracker:
     evicted: dict[bytes, float] = attrs.field(factory=dict)
     """The uploads that have lost pins to the limit and may still run, with those pins' deadline."""
 
+    versions: VersionPinTracker = attrs.field(factory=VersionPinTracker)
     _readers: dict[str, DownloadLease] = attrs.field(factory=dict)
     _reader_counts: Counter[bytes] = attrs.field(factory=Counter)
     """Number of readers of each chunk."""
 
-    _uploads: dict[bytes, dict[bytes, float]] = attrs.field(factory=dict)
-    """The uploads that pin each chunk, oldest first, each with its deadline in `_checks`."""
+    _uploads: dict[bytes, dict[bytes, float]] = attrs.field(factory=OrderedDict)
+    """The uploads that pin each chunk, oldest first, each with its deadline in `_checks`. A plain
+    dict would search for its oldest entry among all that were removed."""
 
     _checks: int = 0
+
+    _replication_pins: int = 0
+    _has_resumed_transfer: bool = False
 
     upload_pins: int = 0
     """The total number of pins in `_uploads`."""
@@ -82,7 +98,7 @@ class ChunkPinTracker:
 
     _short_timeout_uploads: set[bytes] = attrs.field(factory=set)
 
-    _retained: dict[bytes, None] = attrs.field(factory=dict)
+    _retained: dict[bytes, None] = attrs.field(factory=OrderedDict)
     """Chunks that no record refers to, the oldest first."""
 
     def __len__(self) -> int:
@@ -92,16 +108,26 @@ class ChunkPinTracker:
     @property
     def may_expire(self) -> bool:
         """True if there are pins that `expire` could release."""
-        return bool(self._readers or self._retained or self._uploads or self.evicted)
+        return bool(self.has_readers or self._retained or self._uploads or self.evicted)
 
     @property
     def has_readers(self) -> bool:
-        return bool(self._readers)
+        return bool(self._readers or self.versions.leases)
 
     @property
     def is_retaining_for_uploads(self) -> bool:
         """Return True if a chunk is kept for an upload."""
         return any(digest in self._uploads for digest in self._retained)
+
+    def has_long_transfer(self) -> bool:
+        """Return True if very many replicated chunks wait for their record."""
+        has_many_pins = self._replication_pins >= LONG_TRANSFER_PINS
+        return has_many_pins or (self._has_resumed_transfer and b"" in self.evicted)
+
+    def resume_long_transfer(self) -> None:
+        """Treat the replication pins of the previous process as evicted, which stops the sweep."""
+        self._has_resumed_transfer = True
+        self.evicted[b""] = self._checks + REPLICATION_PIN_CHECKS
 
     def count_upload_chunks(self) -> int:
         """Return the number of chunks that clients' unfinished uploads have pinned."""
@@ -112,7 +138,7 @@ class ChunkPinTracker:
         return self.has_reader(digest) or digest in self._uploads
 
     def has_reader(self, digest: bytes) -> bool:
-        return digest in self._reader_counts
+        return digest in self._reader_counts or self.versions.is_pinned(digest)
 
     def has_replication_pin(self, digest: bytes) -> bool:
         """Return True if a chunk was replicated here and its record has not arrived yet."""
@@ -128,6 +154,9 @@ class ChunkPinTracker:
         for digest in replicated_chunks:
             uploads = self._uploads[digest]
             uploads[b""] = min(uploads[b""], self._checks + IDLE_CHECKS_MAX)
+        if self._has_resumed_transfer:
+            self._has_resumed_transfer = False
+            self.evicted.pop(b"", None)
         self.shorten_timeouts()
         return replicated_chunks + self._free_early(
             [digest for digest in self._retained if digest not in self._uploads]
@@ -158,6 +187,15 @@ class ChunkPinTracker:
                 self._reader_counts.pop(digest, None)
         return self._release_unpinned(old_reader.digests)
 
+    def renew_version_reader(self, reader_id: str, lease: LeasedRange | None) -> list[bytes]:
+        """Like `renew_reader`, for a reader that leases a version. None ends the lease."""
+        has_changed = self.versions.renew(reader_id, lease)
+        return self._release_unpinned(list(self._retained)) if has_changed else []
+
+    def pin_leased_chunks(self, dropped: DroppedChunkList) -> list[bytes]:
+        """Pin the chunks that readers of a dropped list still need. Return the chunks to free."""
+        return self._release_unpinned(list(self._retained)) if self.versions.keep(dropped) else []
+
     def expire(self, now: float) -> list[bytes]:
         """Release the pins of expired readers and inactive uploads. Return the chunks to free."""
         expired_readers = [
@@ -166,6 +204,9 @@ class ChunkPinTracker:
         freeable = [
             digest for name in expired_readers for digest in self.renew_reader(name, (), now)
         ]
+        for reader_id, lease in list(self.versions.leases.items()):
+            if lease.expires_at <= now:
+                freeable += self.renew_version_reader(reader_id, None)
         self._checks += 1
         names = set(self.evicted).union(*self._uploads.values())
         self._idle_checks = {name: self._idle_checks.get(name, 0) + 1 for name in names}
@@ -201,6 +242,7 @@ class ChunkPinTracker:
         self.renew_upload(upload)
         uploads = self._uploads.setdefault(digest, {})
         self.upload_pins += upload not in uploads
+        self._replication_pins += not upload and upload not in uploads
         uploads[upload] = inf if upload else self._checks + REPLICATION_PIN_CHECKS
         for watcher in self.upload_watchers:
             watcher(upload)
@@ -238,13 +280,15 @@ class ChunkPinTracker:
             else:
                 freeable.append(digest)
         return freeable + self._free_early(
-            list(self._retained)[: max(len(self._retained) - self.retained_max, 0)]
+            list(islice(self._retained, max(len(self._retained) - self.retained_max, 0)))
         )
 
     def _free_early(self, digests: list[bytes]) -> list[bytes]:
         for digest in digests:
             del self._retained[digest]
             self._reader_counts.pop(digest, None)
+            self.versions.unpin(digest)
+            self._replication_pins -= self.has_replication_pin(digest)
             self.upload_pins -= len(self._uploads.pop(digest, ()))
         self.freed_early += len(digests)
         return digests
@@ -254,6 +298,7 @@ class ChunkPinTracker:
         if upload in uploads:
             del uploads[upload]
             self.upload_pins -= 1
+            self._replication_pins -= not upload
             if not uploads:
                 del self._uploads[digest]
 

@@ -27,15 +27,18 @@ from dynamo.kernel.storage.records.commit_effects import ChunkLists, CommitEffec
 from dynamo.kernel.storage.row_codec import META, REFS
 from dynamo.kernel.storage.state.store_format import CODED_FILES, raise_format_version
 
-CHUNKS_PER_JOB = 2000
-"""Chunks counted per job, which takes milliseconds. With fewer, the largest uploads would time
-out."""
+CHUNKS_PER_JOB = 500
+"""Chunks counted per job, which takes milliseconds. Beside a busy reactor it takes far longer,
+because each lookup waits for the interpreter's lock, and the disk must not seem to hang."""
 
 PENDING_PREFIX = b"pending:"
 """Prefix of the `meta` rows with each pending list's total and counted number of chunk groups."""
 
 DIGESTS_PREFIX = b"digests:"
 """Prefix of the `meta` rows with each pending list's chunk digests."""
+
+UPLOAD_PREFIX = b"parts:"
+"""Prefix of the `meta` rows with the upload that a pending list waits for (`retained_parts`)."""
 
 LAST_LIST_KEY = b"pending"
 """The row of `meta` with the number of the last pending list. No number is used twice."""
@@ -230,7 +233,7 @@ def read_counted_groups(view: View, list_number: int) -> list[list[bytes]]:
 
     This may take a second, so do not call it on the reactor thread.
     """
-    group_count, counted_groups = _read_progress(view, list_number)
+    group_count, counted_groups = read_progress(view, list_number)
     digests = _read_uncached(view, DIGESTS_PREFIX + _NUMBER.pack(list_number)) or b""
     starts = range(0, len(digests), DIGEST_BYTES)
     chunks = [digests[start : start + DIGEST_BYTES] for start in starts]
@@ -244,7 +247,7 @@ def adjust_group_references(
 
     The list's first `counted_groups` hold references afterwards, so release them in reverse order.
     """
-    _write_progress(txn, list_number, _read_progress(txn, list_number)[0], counted_groups)
+    _write_progress(txn, list_number, read_progress(txn, list_number)[0], counted_groups)
     return [digest for digest in group if not change_references(txn, digest, change)]
 
 
@@ -253,6 +256,7 @@ def delete_pending_list(txn: Transaction, list_number: int) -> bool:
     existed = has_pending_list(txn, list_number)
     txn.delete("meta", PENDING_PREFIX + _NUMBER.pack(list_number))
     txn.delete("meta", DIGESTS_PREFIX + _NUMBER.pack(list_number))
+    txn.delete("meta", UPLOAD_PREFIX + _NUMBER.pack(list_number))
     return existed
 
 
@@ -262,7 +266,7 @@ def drop_corrupt_list(txn: Transaction, list_number: int) -> None:
     write_fact(txn, actor_epochs.RECOUNT_REQUEST, PENDING_PREFIX + _NUMBER.pack(list_number))
 
 
-def _read_progress(view: View, list_number: int) -> tuple[int, int]:
+def read_progress(view: View, list_number: int) -> tuple[int, int]:
     """Return how many groups a pending list has, and how many are counted. Raises `Corrupt`."""
     group_count, counted_groups = _PROGRESS.unpack(
         _read_uncached(view, PENDING_PREFIX + _NUMBER.pack(list_number)) or bytes(8)

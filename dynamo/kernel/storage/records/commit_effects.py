@@ -9,6 +9,7 @@ import msgspec
 
 from dynamo.kernel.storage.records.bucket_sizes import BucketSize
 from dynamo.kernel.storage.records.hooks import RecordChange, VersionedFileCounter
+from dynamo.kernel.storage.records.version_pins import DroppedChunkList
 
 ChunkLists = Sequence[Sequence[bytes]]
 """The chunks of some versions, one list for each version."""
@@ -19,6 +20,14 @@ class PendingReferenceList(NamedTuple):
 
     number: int
     chunks: ChunkLists
+
+
+class CompletedUpload(NamedTuple):
+    """A multipart upload whose object has been stored, though perhaps not on this node."""
+
+    bucket_id: bytes
+    key: str
+    id: str
 
 
 class CommitEffects(msgspec.Struct):
@@ -32,6 +41,9 @@ class CommitEffects(msgspec.Struct):
 
     arrived_chunks: list[tuple[bytes, tuple[bytes, ...]]] = []
     """The write id and chunks of each incoming version, whose upload pins can be released."""
+
+    dropped_lists: tuple[DroppedChunkList, ...] = ()
+    """The chunk lists of removed versions and fragments, which downloads may have leased."""
 
     hint_deltas: list[tuple[str, int]] = []
     """Changes in hint counts, as (target, delta)."""
@@ -56,6 +68,9 @@ class CommitEffects(msgspec.Struct):
 
     pending_list: PendingReferenceList | None = None
     """References counted in advance for the record that this job stores."""
+
+    retained_lists: tuple[tuple[CompletedUpload, int], ...] = ()
+    """New pending lists that wait for the object of an upload (`retained_parts`)."""
 
     released_lists: tuple[int, ...] = ()
     """Pending lists whose references must be released after the commit."""

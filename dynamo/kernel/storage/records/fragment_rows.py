@@ -22,7 +22,8 @@ from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.records.chunk_references import update_references
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
-from dynamo.kernel.storage.records.row_keys import scan_bases
+from dynamo.kernel.storage.records.row_keys import BASE_BYTES, scan_bases
+from dynamo.kernel.storage.records.version_pins import DroppedChunkList
 from dynamo.kernel.storage.row_codec import FRAGMENT
 from dynamo.kernel.storage.state.store_format import CODED_FILES, raise_format_version
 
@@ -88,6 +89,7 @@ def delete_fragment(txn: Transaction, effects: CommitEffects, row: bytes) -> int
     txn.delete(FRAGMENTS, row)
     if fragment is None:
         return 0
+    effects.dropped_lists += (DroppedChunkList((row[:BASE_BYTES], fragment.key), fragment.chunks),)
     update_references(txn, effects, fragment.as_record(), EMPTY)
     return len(fragment.own_chunks)
 

@@ -287,8 +287,8 @@ class RecordReader:
         """
         view = self.engine.view()
         row = row_keys.row_key(bucket_id, key)
-        owned = load_row(view, RECORDS, row, key)
-        fallback = load_row(view, HELD, row, key)
+        owned = load_row(view, RECORDS, row, key, brief=not with_body)
+        fallback = load_row(view, HELD, row, key, brief=not with_body)
         if with_body:
             owned = bodies.load_bodies(view, RECORDS, row, owned)
             fallback = bodies.load_bodies(view, HELD, row, fallback)

@@ -31,12 +31,14 @@ from dynamo.kernel.storage.records import (
     bodies,
     bucket_sizes,
     key_index,
+    retained_parts,
     row_keys,
     tombstone_index,
     verdicts,
 )
 from dynamo.kernel.storage.records.chunk_references import update_references
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
+from dynamo.kernel.storage.records.version_pins import DroppedChunkList
 from dynamo.kernel.storage.row_codec import (
     BROKEN_FORMAT,
     CORRUPTED_ROWS,
@@ -217,6 +219,7 @@ def delete_record(
 ) -> None:
     """Delete a row, corrupt or not."""
     row = row_keys.row_key(bucket_id, key)
+    _track_dropped_versions(effects, bucket_id, key, stored.record, EMPTY)
     update_references(txn, effects, stored.record, EMPTY)
     txn.delete(table, row)
     for body_row, _ in bodies.list_body_rows(table, row, stored.record):
@@ -293,7 +296,22 @@ def write_row(
         PACKED_FORMAT if row_record is not new and bodies.has_body_rows(row_record) else ROW_FORMAT
     )
     txn.put(table, row, RECORD_ROWS[table].encode(row, row_record, row_format))
+    if old.versions:
+        _track_dropped_versions(effects, bucket_id, key, old, new)
+        if retained_parts.retain_joined_part(txn, effects, bucket_id, key, old, new):
+            return
     update_references(txn, effects, old, new)
+
+
+def _track_dropped_versions(
+    effects: CommitEffects, bucket_id: bytes, key: bytes, old: Record, new: Record
+) -> None:
+    """Add the versions with chunks to `effects` that a change removes or erasure-codes."""
+    for version in old.versions:
+        if version.chunks and not any(
+            (v.id, v.coded) == (version.id, version.coded) and v.chunks for v in new.versions
+        ):
+            effects.dropped_lists += (DroppedChunkList((bucket_id, key), version.chunks, version),)
 
 
 def _may_have_file(txn: Transaction, bucket_id: bytes, key: bytes) -> bool:

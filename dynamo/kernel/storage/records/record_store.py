@@ -18,6 +18,7 @@ from twisted.internet.defer import Deferred, DeferredList, maybeDeferred, succee
 from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, DynamoError, StorageFull
+from dynamo.kernel.model.chunk_spans import HUGE_FILE_CHUNKS
 from dynamo.kernel.model.receipts import (
     Receipt,
 )
@@ -146,7 +147,7 @@ class RecordStore(RecordReader):
         self.committer.last_job = self._summary.close
         self.flush_queue = ChunkFlushQueue(self.chunks, self.watches, self.in_flight)
         self.reference_jobs = BatchedReferenceCounter(
-            self, self.submit, self.committer, self.chunks, self.watches, self.in_flight
+            self, self, self.committer, self.chunks, self.watches, self.in_flight
         )
 
     # Writes.
@@ -366,15 +367,40 @@ class RecordStore(RecordReader):
             self.free_chunks(self.pins.retain_pinned(sole_outcome(outcomes)))
 
     def free_chunks(self, digests: Sequence[bytes]) -> None:
-        """Run `discard_chunks` in the background and log any failure."""
+        """Run `try_discard_chunks` in the background."""
         if digests:
-            deletion = self.discard_chunks(digests)
-            deletion.addErrback(
-                lambda failure: log.error(
-                    "Unused chunks could not be deleted. The sweep tries again later: {f}",
-                    f=failure.value,
-                )
-            )
+            self.try_discard_chunks(digests)
+
+    def try_discard_chunks(self, digests: Sequence[bytes]) -> Deferred[None]:
+        """Run `discard_chunks`, and log any failure."""
+        return self.discard_chunks(digests).addErrback(_log_discard_failure)
+
+    def discard_upload(self, upload: bytes, digests: Sequence[bytes]) -> None:
+        """Release an aborted upload's pins, and free its unreferenced chunks in the background."""
+
+        def unpin(batch: Sequence[bytes]) -> Sequence[bytes]:
+            self.pins.unpin_aborted_upload(batch, upload)
+            return batch
+
+        if len(digests) > HUGE_FILE_CHUNKS:
+            self._release_in_steps(unpin, digests)
+        else:
+            self.free_chunks(unpin(digests))
+
+    def _release_in_steps(
+        self, unpin: Callable[[Sequence[bytes]], Sequence[bytes]], digests: Sequence[bytes]
+    ) -> None:
+        """Unpin a huge file over many reactor turns, and free the chunks that `unpin` returns."""
+
+        async def release() -> None:
+            for start in range(0, len(digests), HUGE_FILE_CHUNKS):
+                if self.committer.is_closing:
+                    return
+                batch = unpin(digests[start : start + HUGE_FILE_CHUNKS])
+                await self.committer.between_commits(lambda: None)
+                self.free_chunks(await self.find_unreferenced(batch))
+
+        Deferred.fromCoroutine(release()).addErrback(_log_discard_failure)
 
     def find_unreferenced(self, digests: Sequence[bytes]) -> Deferred[list[bytes]]:
         """Return the given chunks that have no references, checked in another thread."""
@@ -495,17 +521,27 @@ class RecordStore(RecordReader):
             for watcher in self.damage_watchers:
                 watcher.count_corruption("record")
             self.request_repair(bucket_id, key)
-        if effects.released_lists:
-            self.reference_jobs.release(effects.released_lists)
+        for dropped in effects.dropped_lists:
+            self.free_chunks(self.pins.pin_leased_chunks(dropped))
+        self.reference_jobs.apply_effects(effects)
         freeable = effects.unused_chunks
         for write, chunks in effects.arrived_chunks:
-            freeable += self.pins.unpin_stored_version(write, chunks)
+            if len(chunks) > HUGE_FILE_CHUNKS:
+                self._release_in_steps(partial(self.pins.unpin_stored_version, write), chunks)
+            else:
+                freeable += self.pins.unpin_stored_version(write, chunks)
         if freeable:
             self.free_chunks(freeable)
         return result
 
     def _has_tombstones(self) -> bool:
         return tombstone_index.count_tombstones(self.engine.view()) > 0
+
+
+def _log_discard_failure(failure: Failure) -> None:
+    log.error(
+        "Unused chunks could not be deleted. The sweep tries again later: {f}", f=failure.value
+    )
 
 
 def _load_write_base(

@@ -9,6 +9,7 @@ See `chunk_references` for crash safety. Such a record is stored some time after
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Protocol, TypeVar
@@ -23,10 +24,11 @@ from dynamo.kernel.quorum.barriers import KeyWatches, WorkInFlight
 from dynamo.kernel.storage.disk.chunks import Chunks
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
-from dynamo.kernel.storage.records import chunk_references, record_rows
+from dynamo.kernel.storage.records import chunk_references, record_rows, retained_parts
 from dynamo.kernel.storage.records.commit_effects import (
     ChunkLists,
     CommitEffects,
+    CompletedUpload,
     PendingReferenceList,
 )
 from dynamo.kernel.storage.records.record_reader import RecordReader
@@ -37,11 +39,16 @@ T = TypeVar("T")
 Work = Callable[[Transaction, CommitEffects], T]
 log = make_logger()
 
+FAILED_LISTS_MAX = 3
+"""Maximum lists of failed writes that wait for the object of one upload."""
 
-class JobSubmitter(Protocol):
-    """Commits a job of the record store."""
 
-    def __call__(self, work: Work[T], /, *, frees_space: bool) -> Deferred[T]: ...
+class RecordWriter(Protocol):
+    """The record store, which commits jobs and deletes chunks."""
+
+    def submit(self, work: Work[T], /, *, frees_space: bool) -> Deferred[T]: ...
+
+    def try_discard_chunks(self, digests: Sequence[bytes]) -> Deferred[None]: ...
 
 
 @attrs.define(eq=False, repr=False)
@@ -49,7 +56,7 @@ class BatchedReferenceCounter:
     """The pending lists of one node, and the jobs that count their chunks."""
 
     reader: RecordReader
-    submit: JobSubmitter
+    writer: RecordWriter
     committer: GroupCommitter
     chunks: Chunks
     watches: KeyWatches
@@ -57,6 +64,11 @@ class BatchedReferenceCounter:
 
     _leftover_lists: list[int] = attrs.field(init=False)
     """Pending lists left over from before the restart."""
+
+    retained_lists: dict[CompletedUpload, list[int]] = attrs.field(factory=dict)
+    """The pending lists that wait for the object of each upload (`retained_parts`)."""
+
+    _failed_counts: Counter[CompletedUpload] = attrs.field(factory=Counter)
 
     key_locks: dict[RecordId, Lock] = attrs.field(factory=dict)
     """The keys for which a record with many chunks is being stored."""
@@ -67,7 +79,38 @@ class BatchedReferenceCounter:
     increments."""
 
     def __attrs_post_init__(self) -> None:
-        self._leftover_lists = chunk_references.pending_list_numbers(self.reader.engine.view())
+        view = self.reader.engine.view()
+        leftover_lists = dict.fromkeys(chunk_references.pending_list_numbers(view))
+        for upload, list_number in retained_parts.read_retained_lists(view):
+            if list_number in leftover_lists:  # An earlier release may have released it.
+                del leftover_lists[list_number]
+                self.retained_lists.setdefault(upload, []).append(list_number)
+        self._leftover_lists = list(leftover_lists)
+
+    def apply_effects(self, effects: CommitEffects) -> None:
+        """Release the pending lists that a committed job has ended, and track its new ones."""
+        if effects.released_lists:
+            self.release(effects.released_lists)
+        for upload, list_number in effects.retained_lists:
+            self.retained_lists.setdefault(upload, []).append(list_number)
+        for bucket_id, key, _, record in effects.record_changes if self.retained_lists else ():
+            for upload in retained_parts.find_uploads((bucket_id, key), record.versions):
+                self.release_parts(upload)
+
+    def release_parts(self, upload: CompletedUpload) -> None:
+        """Release the chunks that were retained for the object of an upload."""
+
+        async def release(list_numbers: list[int]) -> None:
+            while list_numbers:
+                job = partial(retained_parts.release_lists, tuple(list_numbers))
+                del list_numbers[: await self.submit(job, frees_space=True)]
+
+        self._failed_counts.pop(upload, None)
+        if list_numbers := self.retained_lists.pop(upload, None):
+            self._decrement_lock.run(release, list_numbers).addErrback(_log_release_failure)
+
+    def submit(self, work: Work[T], *, frees_space: bool) -> Deferred[T]:
+        return self.writer.submit(work, frees_space=frees_space)
 
     def store(
         self,
@@ -90,7 +133,10 @@ class BatchedReferenceCounter:
                     read = partial(self._find_uncounted_chunks, record_id, versions, tables, latest)
                     lists, groups = await self.reader.preloader.call(read)
                     if lists:
-                        return await self._count_then_commit(record_id, lists, groups, work)
+                        counted_versions = [v for v in versions if v.chunks in lists]
+                        uploads = retained_parts.find_uploads(record_id, counted_versions)
+                        upload = next(uploads, None)
+                        return await self._count_then_commit(record_id, lists, groups, work, upload)
                     self.watches.record_write(*record_id)
                     return await self.submit(work, frees_space=False)
                 finally:
@@ -122,30 +168,42 @@ class BatchedReferenceCounter:
         return lists, chunk_references.group_chunks(lists)
 
     async def _count_then_commit(
-        self, record_id: RecordId, lists: ChunkLists, groups: list[list[bytes]], work: Work[T]
+        self,
+        record_id: RecordId,
+        lists: ChunkLists,
+        groups: list[list[bytes]],
+        work: Work[T],
+        upload: CompletedUpload | None,
     ) -> T:
         """Count chunks into a pending list, then commit the job that takes over its references."""
-        list_number = await self.submit(
-            lambda txn, _: chunk_references.add_pending_list(txn, lists, is_counted=False),
-            frees_space=False,
-        )
+
+        def add_list(txn: Transaction, _: CommitEffects) -> int:
+            number = chunk_references.add_pending_list(txn, lists, is_counted=False)
+            if upload is not None:
+                retained_parts.assign_list(txn, number, upload)
+            return number
+
+        list_number = await self.submit(add_list, frees_space=False)
 
         def job(txn: Transaction, effects: CommitEffects) -> T:
             effects.pending_list = PendingReferenceList(list_number, lists)
             return work(txn, effects)
 
-        has_missing_chunks = False
         try:
             await self._increment_references(list_number, groups)
             self.watches.record_write(*record_id)
-            return await self.submit(job, frees_space=False)
-        except MissingChunks:
-            # Keep the other chunks while the sender supplies the missing ones.
-            has_missing_chunks = True
+            result = await self.submit(job, frees_space=False)
+        except Exception as error:
+            if upload is not None and self._failed_counts[upload] < FAILED_LISTS_MAX:
+                # The parts may have been deleted meanwhile.
+                self._failed_counts[upload] += 1
+                self.retained_lists.setdefault(upload, []).append(list_number)
+            else:
+                # Keep the other chunks while the sender supplies the missing ones.
+                self.release([list_number], keeps_chunks=isinstance(error, MissingChunks))
             raise
-        finally:
-            # The list is still there if the job has failed, or did not store these versions.
-            self.release([list_number], keeps_chunks=has_missing_chunks)
+        self.release([list_number])  # It is still there if the job did not store these versions.
+        return result
 
     async def _increment_references(self, list_number: int, groups: list[list[bytes]]) -> None:
         """Count the chunks of a pending list, one group at a time. Raises `MissingChunks`."""
@@ -205,15 +263,16 @@ class BatchedReferenceCounter:
             )
             return
 
-        def decrement_group(txn: Transaction, effects: CommitEffects) -> None:
-            unused_chunks = chunk_references.adjust_group_references(
+        def decrement_group(txn: Transaction, _: CommitEffects) -> list[bytes]:
+            return chunk_references.adjust_group_references(
                 txn, list_number, len(groups) - 1, groups[-1], -1
             )
-            if not keeps_chunks:
-                effects.unused_chunks += unused_chunks
 
         while groups:
-            await self.submit(decrement_group, frees_space=True)
+            unused_chunks = await self.submit(decrement_group, frees_space=True)
+            if not keeps_chunks:
+                # After a restart, only the slow sweep would find chunks that the list has released.
+                await self.writer.try_discard_chunks(unused_chunks)
             groups.pop()
         await self.submit(
             lambda txn, _: chunk_references.delete_pending_list(txn, list_number), frees_space=True

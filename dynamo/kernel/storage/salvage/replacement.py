@@ -54,6 +54,7 @@ DERIVED_PREFIXES = (
     hints.COUNT_PREFIX,
     chunk_references.PENDING_PREFIX,
     chunk_references.DIGESTS_PREFIX,
+    chunk_references.UPLOAD_PREFIX,
     store_format.PREFIX,
     node_state.INODE_KEY,
     node_state.STORE_EPOCH,
