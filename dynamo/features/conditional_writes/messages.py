@@ -1,5 +1,6 @@
 """The Paxos messages for conditional writes, handled by `acceptor`."""
 
+from dynamo.kernel.model.chunk_spans import allow_for_counting_s
 from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.model.size_limits import estimate_record_size
@@ -58,6 +59,9 @@ class Accept(PeerRequest[Accepted | Outbid], frozen=True, tag=61):
 
     def payload_bytes(self) -> int:
         return len(self.proposal.key) + estimate_record_size(self.proposal.record)
+
+    def extra_timeout_s(self) -> float:
+        return allow_for_counting_s(self.proposal.record.versions)
 
 
 class ProposalsReply(PeerReply, frozen=True, tag=62):

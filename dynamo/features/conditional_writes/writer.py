@@ -42,6 +42,7 @@ from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import STRICT, WriteResult
 from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.chunk_spans import allow_for_counting_s
 from dynamo.kernel.model.conditions import PermissionGuard, Refusal
 from dynamo.kernel.model.dates import with_date
 from dynamo.kernel.model.formats.authors import with_author
@@ -143,6 +144,7 @@ class ConditionalWriter:
         pending = _PendingWrite(request, draft, replicas.stamp() - retry_margin)
         record_id = (bucket.bucket_id, request.key.encode())
         deadline = replicas.clock.seconds() + quorum.timeout
+        deadline += allow_for_counting_s(() if draft is None else (draft,))
         with suppress(StorageFault):  # The acceptors store it too, so this disk may be full.
             await replicas.view.protocol.raise_min_version(CONDITIONAL_WRITES)
         async with self._locks.lock_for(record_id):

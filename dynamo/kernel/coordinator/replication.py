@@ -30,6 +30,7 @@ from dynamo.kernel.coordinator.replica_lag import LagTracker
 from dynamo.kernel.coordinator.replica_selector import ReplicaSelector
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.metrics import Metrics
+from dynamo.kernel.model.chunk_spans import allow_for_counting_s
 from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.model.record import EMPTY, Context, Record, RecordId
 from dynamo.kernel.quorum.barriers import WorkInFlight
@@ -191,6 +192,7 @@ class ReplicaFanOut(ScatterGather[Target, MergeReply]):
         """
         self.record = record
         self._is_stored = is_stored
+        self.timeout_s += allow_for_counting_s(record.versions)
         self._merge = Merge(*self._record_id, record, self._quorum.keeps_latest)
         local_name = self._replication.view.name if is_stored else ""
         if local_name:
@@ -346,7 +348,7 @@ class ReplicaFanOut(ScatterGather[Target, MergeReply]):
                     self._replication.metrics.operation_ended("write", "late")
                     self._hand_off(target.name, ring, is_late=True)
         self._supply_next_target()
-        return inf if self.outcome.called else max(self._quorum.timeout - self.waited_s, 0)
+        return inf if self.outcome.called else max(self.timeout_s - self.waited_s, 0)
 
     def finish(self) -> None:
         if not self.outcome.called:

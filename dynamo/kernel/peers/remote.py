@@ -169,7 +169,11 @@ class RemoteReplica:
             raise PeerUnreachable(self.name, "runs a release that is too old", sent=False)
         body = encode_batch(ops, self._local_member.origin())
         send = self._request_with_retry if ops[0].is_idempotent else self._link.request
-        code, data = await send("POST", "/peer/ops", body, cost=cost)
+        timeout = None
+        if extra_s := ops[0].extra_timeout_s():  # Such a request is too large to share a batch.
+            timeout = self._client.timeout + extra_s
+            cost = inf  # Its duration says nothing about the peer's latency.
+        code, data = await send("POST", "/peer/ops", body, timeout, cost=cost)
         if code in REJECTION_STATUSES and len(ops) > 1:
             half = len(ops) // 2
             first_replies = await self._send_batch(cost, ops[:half])
@@ -185,19 +189,19 @@ class RemoteReplica:
         return replies
 
     async def _request_with_retry(
-        self, method: str, path: str, body: Body, *, cost: float
+        self, method: str, path: str, body: Body, timeout: float | None = None, *, cost: float
     ) -> tuple[int, bytes]:
         """Send an idempotent request, and retry once if the connection was reset.
 
         A pooled connection to a peer that lost power looks open until it is used.
         """
         try:
-            return await self._link.request(method, path, body, cost=cost)
+            return await self._link.request(method, path, body, timeout, cost=cost)
         except PeerUnreachable as fault:
             if not isinstance(fault.__cause__, ConnectionLost):
                 raise
             with suppress(PeerUnreachable):
-                return await self._link.request(method, path, body, cost=cost)
+                return await self._link.request(method, path, body, timeout, cost=cost)
             raise  # Only the first error shows that the request may have arrived.
 
     async def _transfer_chunks(
