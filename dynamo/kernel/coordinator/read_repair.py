@@ -15,6 +15,7 @@ from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.reads import ReplicaResponses
 from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.replica.transfer import deliver_record
+from dynamo.kernel.storage.row_summaries import needs_row_summary
 from dynamo.kernel.wire import peer_messages
 from dynamo.log import make_logger
 
@@ -30,6 +31,8 @@ class ReadRepair:
 
     replication: ReplicationContext
     _in_flight: int = 0
+    _transfers: set[tuple[str, bytes, bytes]] = attrs.field(factory=set)
+    """The target, bucket id and key of each running repair of a file with many chunks."""
 
     def repair(
         self,
@@ -52,10 +55,12 @@ class ReadRepair:
         for name, copy in responses.records.items():
             if name not in owners or copy.has_same_versions(record):
                 continue
-            if self._in_flight >= REPAIRS_MAX:
+            if self._in_flight >= REPAIRS_MAX or (name, bucket_id, key) in self._transfers:
                 self.replication.metrics.operation_ended("repair", "skipped")
                 continue
             self._in_flight += 1
+            if needs_row_summary(record):
+                self._transfers.add((name, bucket_id, key))
             self.replication.in_flight.enter(epoch)
             # Respond to the client first.
             self.replication.clock.callLater(0, self._send, name, merge, epoch)
@@ -65,6 +70,7 @@ class ReadRepair:
         deferred = Deferred.fromCoroutine(deliver_record(view, view.replica(name), merge))
         deferred.addCallbacks(self._on_success, self._on_failure)
         deferred.addErrback(lambda f: log.failure("Internal error during read repair", failure=f))
+        deferred.addBoth(lambda _: self._transfers.discard((name, merge.bucket_id, merge.key)))
         deferred.addBoth(lambda _: self.replication.in_flight.leave(epoch))
 
     def _on_success(self, _: None) -> None:

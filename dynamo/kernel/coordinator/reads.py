@@ -24,6 +24,7 @@ from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replica_lag import LaggingHosts
 from dynamo.kernel.coordinator.replication import WRITE_HEDGE_DELAY_S, ReplicationContext
 from dynamo.kernel.hosts import host_of
+from dynamo.kernel.model.chunk_spans import is_huge
 from dynamo.kernel.model.record import EMPTY, Record, RecordId, Version
 from dynamo.kernel.quorum.counting import NO_NODES, ReadTally, Verdict
 from dynamo.kernel.quorum.retry_budget import INTERVAL_MIN_S
@@ -63,7 +64,7 @@ class ReadCoordinator:
         """Read a key from R replicas and merge their records. Raises `QuorumNotMet`.
 
         `full` includes the content of live versions. `brief` allows omitting chunk lists, unless
-        read repair needs them.
+        read repair needs them. A huge file is left to hinted handoff and anti-entropy.
         """
         read = QuorumRead(self.replication, bucket_id, key, quorum, brief=brief)
         await read.start()
@@ -71,7 +72,8 @@ class ReadCoordinator:
             read = await read.repeat_while_blocked()
         responses = read.result()
         for version in responses.record.versions if full else ():
-            if version.stripped and not (brief and version.chunk_size and responses.are_equal):
+            is_listed_later = version.chunk_size and (responses.are_equal or is_huge(version))
+            if version.stripped and not (brief and is_listed_later):
                 record = await fetch_contents(
                     self.replication,
                     (bucket_id, key),

@@ -7,12 +7,14 @@ Nothing is sent or repaired here. A record that is not confirmed, for whatever r
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from itertools import chain
 from typing import Protocol
 
 import attrs
 
 from dynamo.errors import DynamoError, PeerProtocolError
 from dynamo.kernel.handover.verification import CopyVerifier, VerifiedCopy
+from dynamo.kernel.model.chunk_spans import order_chunks
 from dynamo.kernel.model.record import Record, RecordId
 from dynamo.kernel.replica.chunk_verification import VERIFY_BATCH, find_unverified
 from dynamo.kernel.wire.peer_messages import RecordsVerify
@@ -40,18 +42,18 @@ class BulkVerifier:
         try:
             replicas = await self._read_back(owner, list(records))
             chunks = {
-                record_id: record.chunk_digests()
+                record_id: record.chunk_lists()
                 for (record_id, record), replica in zip(records.items(), replicas, strict=True)
                 if replica.covers(record.strip(), latest=latest)
                 and not (any(v.coded for v in replica.versions) and record.chunk_lists())
             }
-            unverified = await self._find_unverified(owner, sorted(set().union(*chunks.values())))
+            unverified = await self._find_unverified(owner, order_chunks(chain(*chunks.values())))
         except DynamoError:
             return []
         return [
             VerifiedCopy(record_id, records[record_id], self._verifier.layout, (owner,))
             for record_id in chunks
-            if unverified.isdisjoint(chunks[record_id])
+            if unverified.isdisjoint(chain(*chunks[record_id]))
         ]
 
     async def _read_back(self, owner: str, record_ids: Sequence[RecordId]) -> list[Record]:

@@ -17,6 +17,7 @@ from dynamo.errors import Corrupt, MissingChunks, NotReady, StorageFault
 from dynamo.kernel.coordinator.extension_points import ErasureCodedReader
 from dynamo.kernel.handover.owners import list_all_owners, list_future_owners, needs_owner
 from dynamo.kernel.interfaces import ClusterView, Replica
+from dynamo.kernel.model.chunk_spans import order_chunks
 from dynamo.kernel.model.record import Context, Record, RecordId, Version
 from dynamo.kernel.replica.chunk_verification import VERIFY_BATCH, find_unverified
 from dynamo.kernel.replica.transfer import (
@@ -28,13 +29,17 @@ from dynamo.kernel.replica.transfer import (
 )
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.wire.chunk_batches import CHUNK_BYTES_MAX
 from dynamo.kernel.wire.peer_messages import Merge, MergeDamaged, Read
 from dynamo.kernel.wire.protocol import FIRST_RELEASE
-from dynamo.runtime.byte_source import LARGE_READ
 from dynamo.runtime.outcomes import gather_results
 
 CONFIRMED_AT_ONCE = 4 * VERIFY_BATCH
 """Chunks of a hinted file that its target verifies in one call."""
+
+HINT_ROUNDS_MAX = 1000
+"""Rounds in which the chunks of a hinted file are sent, and again verified. Each round decodes the
+whole chunk list, so a huge file gets larger rounds rather than more."""
 
 
 @attrs.frozen
@@ -89,7 +94,7 @@ class CopyVerifier:
         """Have the first owner read this record or a newer one from disk, and all its content."""
         with self._records.in_flight.track():
             await self._confirm_record(merge, owners[0])
-        if digests := sorted(merge.record.chunk_digests()):
+        if digests := order_chunks(merge.record.chunk_lists()):
             await self._verify_content(owners, merge, digests)
         return self._confirm(merge, *owners)
 
@@ -99,7 +104,7 @@ class CopyVerifier:
         """Have owners commit a record and verify its content."""
         for owner in owners:
             await self._commit(merge, owner, source)
-        if digests := sorted(merge.record.chunk_digests()):
+        if digests := order_chunks(merge.record.chunk_lists()):
             await self._verify_content(owners, merge, digests)
         return self._confirm(merge, *owners)
 
@@ -137,18 +142,19 @@ class CopyVerifier:
         self, merge: Merge, owner: str, progress: PartialCopy | None
     ) -> VerifiedCopy | PartialCopy:
         """Like `deliver`, but verify only the next chunks, and only for a fallback replica."""
-        await self._commit(merge, owner, None)
+        context = merge.record.context
+        start = progress.chunk_count if progress and progress.context == context else 0
         # Sorting hundreds of thousands of digests for each piece would take most of the time.
         digests = [digest for chunks in merge.record.chunk_lists() for digest in chunks]
+        stop = start + max(CONFIRMED_AT_ONCE, len(digests) // HINT_ROUNDS_MAX)
+        if not start or stop >= len(digests):
+            await self._commit(merge, owner, None)
         if not digests:
             return self._confirm(merge, owner)
         record_id = (merge.bucket_id, merge.key)
         fallback = self._records.read_owned_and_fallback(*record_id, with_body=False)[1]
         if not fallback.versions:  # An owner keeps its own copy.
             return VerifiedCopy(record_id, fallback, self.layout, (owner,))
-        context = merge.record.context
-        start = progress.chunk_count if progress and progress.context == context else 0
-        stop = start + CONFIRMED_AT_ONCE
         if stop < len(digests):
             await self._verify_chunks(owner, merge, digests[start:stop])
             return PartialCopy(context, stop)
@@ -170,7 +176,7 @@ class CopyVerifier:
         with suppress(MissingChunks):
             await deliver_record(self.view, target, merge, self)
             return
-        digests = sorted(merge.record.chunk_digests())
+        digests = order_chunks(merge.record.chunk_lists())
         lost_chunks = tuple(await send_surviving_chunks(self.view, target, digests, self))
         record_id = (merge.bucket_id, merge.key)
         if not self._records.read(*record_id).chunk_digests().issuperset(lost_chunks):
@@ -245,7 +251,7 @@ class CopyVerifier:
 
     async def _repair_chunk(self, target: Replica, digest: bytes) -> None:
         await self.throttle()
-        with await self.view.transfers.take(LARGE_READ):
+        with await self.view.transfers.take(CHUNK_BYTES_MAX):
             try:
                 data = await self.view.replica(self.view.name).read_chunk(digest)
             except MissingChunks:

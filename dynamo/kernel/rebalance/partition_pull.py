@@ -31,9 +31,9 @@ from dynamo.kernel.replica.chunk_verification import find_unreadable
 from dynamo.kernel.replica.transfer import TransferThrottle, fetch_chunk, other_members
 from dynamo.kernel.ring.layout.data_requirements import TRANSFERS_MAX, Moving
 from dynamo.kernel.ring.recovery import Pair, PartitionPullTracker
+from dynamo.kernel.wire.chunk_batches import CHUNK_BYTES_MAX
 from dynamo.kernel.wire.tree_messages import Pull, TreeRoots
 from dynamo.log import make_logger
-from dynamo.runtime.byte_source import LARGE_READ
 from dynamo.runtime.locks import Semaphore
 from dynamo.text.phrases import format_size
 
@@ -371,7 +371,7 @@ class PartitionPuller:
         view = self.context.view
         await self._refresh_source_budget(peer)
         await self.pace.throttle()
-        with await view.transfers.take(LARGE_READ):
+        with await view.transfers.take(CHUNK_BYTES_MAX):
             if not await find_unreadable(view.replica(view.name), [digest]):
                 return 0
             data = await fetch_chunk(digest, [view.replica(peer), *other_members(view, peer)])

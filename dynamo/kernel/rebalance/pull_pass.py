@@ -5,11 +5,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from itertools import chain, filterfalse
 from typing import Protocol
 
 import attrs
 
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, PeerProtocolError
+from dynamo.kernel.model.chunk_spans import order_chunks
 from dynamo.kernel.model.record import Record, RecordId
 from dynamo.kernel.rebalance.blocked_files import advise_unblocking, describe_file
 from dynamo.kernel.repair.partition_sync import PartitionSync
@@ -155,10 +158,11 @@ class PartitionPull(PartitionSync):
         """Fetch a record's chunks, and retry its merge if that failed with `MissingChunks`."""
         bucket_id, key, record, latest = merging
         records = self.context.records
+        missing_chunks = outcome.digests if isinstance(outcome, MissingChunks) else ()
         try:
             if isinstance(outcome, Record):
                 await self._fetch_chunks(outcome)
-            elif lost_chunks := await self._fetch_chunks(record):
+            elif lost_chunks := await self._fetch_chunks(record, missing_chunks):
                 await self._store_damaged_record(merging, lost_chunks)
             else:
                 await records.merge(bucket_id, key, record, latest=latest, is_pulled=True)
@@ -188,9 +192,12 @@ class PartitionPull(PartitionSync):
             advice = advise_unblocking(self.context.records.buckets, record_id, self.peer)
             self.blocker = f"The file {name} cannot be copied: {reason.rstrip('.')}. {advice}"
 
-    async def _fetch_chunks(self, record: Record) -> list[bytes]:
+    async def _fetch_chunks(
+        self, record: Record, missing_chunks: Sequence[bytes] = ()
+    ) -> list[bytes]:
         """Fetch a record's missing or corrupt chunks, before the source drops its replica.
 
+        The `missing_chunks` come first, so that a resumed transfer rereads the others only once.
         Return the chunks that no member has. Raises `ChunkUnavailable` if that is uncertain.
         """
         lost_chunks: list[bytes] = []
@@ -201,5 +208,9 @@ class PartitionPull(PartitionSync):
             except MissingChunks:
                 lost_chunks.append(digest)
 
-        await gather_in_batches(map(fetch, sorted(record.chunk_digests())))
+        digests = order_chunks(record.chunk_lists())
+        if 0 < len(missing_chunks) < len(digests):
+            is_missing = set(missing_chunks).__contains__
+            digests = list(chain(filter(is_missing, digests), filterfalse(is_missing, digests)))
+        await gather_in_batches(map(fetch, digests))
         return lost_chunks

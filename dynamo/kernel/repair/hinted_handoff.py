@@ -23,7 +23,12 @@ from dynamo.kernel.background.task import Task
 from dynamo.kernel.events import Notify, hints_delivered
 from dynamo.kernel.handover.gate import HandoverGate
 from dynamo.kernel.handover.owners import has_left
-from dynamo.kernel.handover.verification import CopyVerifier, PartialCopy, VerifiedCopy
+from dynamo.kernel.handover.verification import (
+    HINT_ROUNDS_MAX,
+    CopyVerifier,
+    PartialCopy,
+    VerifiedCopy,
+)
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.receipts import (
     NO_RECEIPT,
@@ -310,7 +315,8 @@ class HintedHandoff(Task):
 
     async def _send_next_chunks(self, replica: Replica, row: bytes, record: Record) -> None:
         """Send the next chunks of a large file. Raise `_PartialDelivery` if there are more."""
-        if sum(version.size for version in record.versions if version.chunks) <= BATCH_BYTES:
+        size = sum(version.size for version in record.versions if version.chunks)
+        if size <= BATCH_BYTES:
             return  # The few chunks are sent together with the record.
         # Sorting hundreds of thousands of digests for each piece would take most of the time.
         chunks = [digest for digests in record.chunk_lists() for digest in digests]
@@ -322,7 +328,7 @@ class HintedHandoff(Task):
             chunks[sent_count:],
             lambda digest: fetch_chunk(digest, holders),
             memory=self.view.transfers,
-            bytes_max=BATCH_BYTES,
+            bytes_max=max(BATCH_BYTES, size // HINT_ROUNDS_MAX),
             pace=self,
         )
         if sent_count < len(chunks):
