@@ -25,6 +25,7 @@ from dynamo.errors import DynamoError, NoSuchBucket
 from dynamo.features.audit.recorder import AuditLog
 from dynamo.features.lifecycle.cursors import ScanCursor, read_cursors, rules_digest, write_cursor
 from dynamo.features.lifecycle.expiry import FileExpirer
+from dynamo.features.lifecycle.retained_parts import release_unneeded_parts
 from dynamo.features.lifecycle.rules import (
     DAY_MS,
     LIFECYCLE,
@@ -165,6 +166,7 @@ class LifecycleTask(Task):
     async def step(self) -> bool:
         live_buckets = self.coordinator.buckets.table.live
         if self._current_scan is None and not self._due_ids:
+            await release_unneeded_parts(self.coordinator, self.records)
             for bucket_id in sorted(self._cursors.keys() - live_buckets.keys()):
                 await self._store_cursor(bucket_id, None)
                 del self._cursors[bucket_id]

@@ -17,12 +17,12 @@ _BRIEF_READ = RequestOptions(quorum="strict", brief=True)
 
 
 async def find_version(
-    coordinator: Coordinator, bucket: str, key: str, version_id: str = "", *, brief: bool = False
+    coordinator: Coordinator, bucket: str, key: str, version_id: str = "", *, brief: bool = True
 ) -> tuple[ReadResult, Version]:
     """Return an object's current version, or the one with `version_id`.
 
-    Raise `NoSuchFile` or `S3Error` if it is missing or a delete marker. `brief` selects a
-    metadata-only read.
+    Raise `NoSuchFile` or `S3Error` if it is missing or a delete marker. Only without `brief` is a
+    long chunk list certain to be included.
     """
     options = _BRIEF_READ if brief else STRICT
     read_result = await coordinator.get(bucket, key, options=options, version_id=version_id)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import hashlib
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import chain
 from typing import Any
 
@@ -49,19 +50,21 @@ from dynamo.kernel.coordinator.requests import (
     reject_replaced_retry,
 )
 from dynamo.kernel.model.conditions import Condition
-from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX, SYSTEM_META_PREFIX
+from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX
 from dynamo.kernel.model.formats.parts import PARTS_META, Part, encode_parts
+from dynamo.kernel.model.formats.upload_names import UPLOAD_META
 from dynamo.kernel.model.record import Context, Version, make_draft
 from dynamo.kernel.wire.protocol import COMPLETION_CLAIMS
 from dynamo.rest.parameters import read_idempotent_attempt
 from dynamo.rest.permissions import permissions_of
 from dynamo.runtime.outcomes import gather_in_batches, gather_results
+from dynamo.runtime.worker_threads import run_inline
 
 PART_BYTES_MIN = 5 * 1024 * 1024
 """Minimum size of every part except the last."""
 
-UPLOAD_META = SYSTEM_META_PREFIX + "upload"
-"""Metadata key for the id of the upload that created an object. It makes completion idempotent."""
+INLINE_PARTS_MAX = 256
+"""More parts are joined outside the reactor thread. 10,000 take a quarter of a second."""
 
 
 @attrs.frozen
@@ -123,12 +126,13 @@ class Completion:
             version, version_id = completed_object
         if version.etag == etag and attempt and (attempt.accepts_replaced or self.reports_replaced):
             await outcome.store_receipt(attempt)
-        await outcome.finish(part_keys)
+        joined_parts = self.listed_parts if version.etag == etag else ()
+        await outcome.finish(part_keys, {self.name.part_key(part.number) for part in joined_parts})
         if version.etag != etag:
             raise NoSuchUpload
         return version, version_id
 
-    async def _join_parts(self, outcome: UploadFinalizer) -> tuple[WriteResult, list[str]]:
+    async def _join_parts(self, outcome: UploadFinalizer) -> tuple[WriteResult, dict[str, int]]:
         """Validate the listed parts and write the object. Also return the keys left to delete."""
         coordinator = self.coordinator
         listed_parts = self.listed_parts
@@ -138,11 +142,11 @@ class Completion:
         )
         upload_and_parts: list[Any] = await gather_in_batches(reads)
         upload, *stored_parts = upload_and_parts
-        parts = [
-            _check_part(upload, listed_part, part, is_last=listed_part is listed_parts[-1])
-            for listed_part, part in zip(listed_parts, stored_parts, strict=True)
-        ]
-        object_upload = self._assemble_object(upload, parts)
+        members = tuple(member.name for member in coordinator.view.ring.members)
+        run = coordinator.bodies.in_thread if len(listed_parts) > INLINE_PARTS_MAX else run_inline
+        object_upload = await run(partial(self._assemble_object, upload, stored_parts, members))
+        checksum = object_upload.meta[CHECKSUM_META_PREFIX + upload.algorithm]
+        self.verify(upload, object_upload.body.length or 0, checksum)
         key_lookup = find_part_keys(coordinator, upload.bucket, upload.key, upload.id)
         try:
             write_and_keys: list[Any] = await gather_results(
@@ -156,13 +160,20 @@ class Completion:
 
     async def _read_part(self, number: int) -> Version | None:
         name = self.name
+        key = name.part_key(number)
         try:
-            return (await find_version(self.coordinator, name.bucket, name.part_key(number)))[1]
+            return (await find_version(self.coordinator, name.bucket, key, brief=False))[1]
         except NoSuchFile:
             return None
 
-    def _assemble_object(self, upload: PendingUpload, parts: list[Version]) -> Upload:
-        """Verify and return the object that consists of the parts' chunks."""
+    def _assemble_object(
+        self, upload: PendingUpload, stored_parts: list[Version | None], members: tuple[str, ...]
+    ) -> Upload:
+        """Validate the parts, and return the object that consists of their chunks. Thread-safe."""
+        parts = [
+            _check_part(upload, listed_part, part, is_last=listed_part is self.listed_parts[-1])
+            for listed_part, part in zip(self.listed_parts, stored_parts, strict=True)
+        ]
         part_list = [
             _make_part(upload, listed_part.number, part)
             for listed_part, part in zip(self.listed_parts, parts, strict=True)
@@ -170,14 +181,12 @@ class Completion:
         checksum = combine_checksums(
             *upload.checksum_method, [(part.checksum, part.size) for part in part_list]
         )
-        self.verify(upload, sum(part.size for part in parts), checksum)
         meta = {**upload.version.meta, UPLOAD_META: upload.id}
         meta[CHECKSUM_META_PREFIX + upload.algorithm] = checksum
         meta.pop(CHECKSUM_META, None)
         # The part list is stored as the object's last chunk.
         encoded_parts, meta[PARTS_META] = encode_parts(part_list)
         etag = _multipart_etag([part.etag for part in parts])
-        members = tuple(member.name for member in self.coordinator.view.ring.members)
         return replace(
             copy_attributes(upload.version),
             body=join_chunks(parts, encoded_parts, members),

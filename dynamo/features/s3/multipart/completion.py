@@ -34,10 +34,14 @@ from dynamo.http.errors import HttpResponse
 from dynamo.http.route_description import FILE_WRITE
 from dynamo.kernel.model.record import Version
 from dynamo.rest.parameters import read_idempotent_attempt
+from dynamo.runtime.worker_threads import run_inline
 
 _NUMBER = re.compile("[0-9]{1,9}")
 
 _BODY_BYTES_MAX = 4 * 1024 * 1024
+_INLINE_BYTES_MAX = 64 * 1024
+"""A longer body is parsed outside the reactor thread. 10,000 parts take a fifth of a second."""
+
 _XML_ITEMS_PER_PART = 30
 """Maximum number of XML tags and attributes per listed part."""
 
@@ -56,11 +60,13 @@ async def complete_upload(store: S3Store, call: S3Call) -> HttpResponse:
     )
     claimed_checksums(call.fields)  # Reject a malformed checksum before reading the parts.
     body = await read_verified_body(store, call, _BODY_BYTES_MAX, has_checksum=False)
+    run = store.in_thread if len(body) > _INLINE_BYTES_MAX else run_inline
+    listed_parts = await run(partial(parse_part_list, body, call))
     completion = Completion(
         coordinator=store.coordinator,
         request=call.request,
         name=call.upload_name,
-        listed_parts=parse_part_list(body, call),
+        listed_parts=listed_parts,
         verify=partial(_verify_object, store, call),
         condition=read_condition(call),
     )

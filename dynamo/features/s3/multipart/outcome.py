@@ -9,7 +9,7 @@ See docs/internals/features/multipart.md.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Container, Mapping
 from contextlib import asynccontextmanager, suppress
 
 import attrs
@@ -133,13 +133,15 @@ class UploadFinalizer:
             with suppress(DynamoError):
                 await self._delete(claim)
 
-    async def finish(self, part_keys: list[str] | None) -> None:
-        """Delete a completed upload. `part_keys` is a recent result of `find_part_keys`.
+    async def finish(
+        self, part_keys: Mapping[str, int] | None, joined_keys: Container[str] = ()
+    ) -> None:
+        """Delete a completed upload. The arguments are those of `delete_parts`.
 
         Return once the marker is gone, because no client can see the remaining records.
         """
         close_call = delete_parts_and_marker(
-            self.coordinator, self.bucket, self.key, self.upload_id, part_keys
+            self.coordinator, self.bucket, self.key, self.upload_id, part_keys, joined_keys
         )
         await gather_results([close_call, self.store_receipt(self.completion_attempt)])
         Deferred.fromCoroutine(self._delete_leftovers())
@@ -156,7 +158,7 @@ class UploadFinalizer:
         retry_backoff = _Backoff(self.coordinator)
         while claims := await self._find_claims():
             if not (any(map(self._is_recent, claims)) and await retry_backoff.pause()):
-                await self.finish([])
+                await self.finish({})
                 return False
         return not await self.has_receipt(self.completion_attempt)
 

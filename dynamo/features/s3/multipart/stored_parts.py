@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Container, Mapping
+
 from blake3 import blake3
 
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, StoredBody
 from dynamo.kernel.coordinator.client_disconnects import run_shielded
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import STRICT, ListEntry
+from dynamo.kernel.coordinator.requests import STRICT, Attempt, ListEntry
 from dynamo.kernel.model.formats.upload_names import (
+    make_joined_write_id,
     marker_key,
     parse_marker_key,
     parts_prefix,
@@ -19,6 +22,10 @@ from dynamo.runtime.outcomes import gather_in_batches, gather_results
 
 PARTS_MAX = 10_000
 _PAGE_MAX = 1000
+
+DELETES_MAX = 64
+DELETED_BYTES_MAX = 4 << 30
+"""The number and size of the parts that are deleted at once. Their chunks share a commit."""
 
 
 async def find_parts(
@@ -102,14 +109,15 @@ async def delete_parts_and_marker(
     bucket: str,
     key: str,
     upload_id: str,
-    part_keys: list[str] | None = None,
+    part_keys: Mapping[str, int] | None = None,
+    joined_keys: Container[str] = (),
 ) -> None:
     """Delete an upload's parts and then its marker, so that an interrupted call can be repeated.
 
     Call `delete_parts` afterwards for parts that arrived in between. Later ones are deleted by
     their own requests.
     """
-    await delete_parts(coordinator, bucket, key, upload_id, part_keys)
+    await delete_parts(coordinator, bucket, key, upload_id, part_keys, joined_keys)
     await coordinator.delete(bucket, marker_key(key, upload_id), options=STRICT)
 
 
@@ -118,33 +126,42 @@ async def delete_parts(
     bucket: str,
     key: str,
     upload_id: str,
-    part_keys: list[str] | None = None,
+    part_keys: Mapping[str, int] | None = None,
+    joined_keys: Container[str] = (),
 ) -> None:
-    """Delete an upload's parts. `part_keys` is a recent result of `find_part_keys`."""
+    """Delete an upload's parts. `part_keys` is a recent result of `find_part_keys`.
+
+    `joined_keys` are the parts of the completed object. A replica that lacks it keeps their chunks
+    (`dynamo.kernel.storage.records.retained_parts`).
+    """
     keys = (
         await find_part_keys(coordinator, bucket, key, upload_id)
         if part_keys is None
         else part_keys
     )
-    await gather_in_batches(
-        coordinator.delete(bucket, part_key, options=STRICT) for part_key in keys
-    )
+
+    async def delete(part_key: str) -> None:
+        attempt = None
+        if part_key in joined_keys:
+            attempt = Attempt(make_joined_write_id(coordinator.replicas.stamp()), first=True)
+        await coordinator.delete(bucket, part_key, options=STRICT, attempt=attempt)
+
+    batch_size = DELETED_BYTES_MAX // max([1, *keys.values()])
+    await gather_in_batches(map(delete, keys), max(1, min(batch_size, DELETES_MAX)))
 
 
 async def find_part_keys(
     coordinator: Coordinator, bucket: str, key: str, upload_id: str
-) -> list[str]:
-    """Return the keys of an upload's parts, and of its part list if an older release stored one."""
+) -> dict[str, int]:
+    """Return the sizes of an upload's parts by key, with the part list of an older release."""
 
-    async def list_part_keys() -> list[str]:
-        return [part.key for part in await find_parts(coordinator, bucket, key, upload_id)]
+    async def list_part_keys() -> dict[str, int]:
+        parts = await find_parts(coordinator, bucket, key, upload_id)
+        return {part.key: part.size for part in parts}
 
-    async def find_list_key() -> list[str]:
+    async def find_list_key() -> dict[str, int]:
         read_result = await coordinator.get(bucket, receipts_key(key, upload_id), options=STRICT)
-        return [read_result.key] if read_result.record.siblings() else []
+        return {read_result.key: 0} if read_result.record.siblings() else {}
 
-    return [
-        part_key
-        for keys in await gather_results([list_part_keys(), find_list_key()])
-        for part_key in keys
-    ]
+    part_sizes, list_size = await gather_results([list_part_keys(), find_list_key()])
+    return part_sizes | list_size
