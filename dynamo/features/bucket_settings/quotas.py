@@ -42,7 +42,7 @@ class QuotaChecker:
         excess_size = await self.bytes_over_quota(bucket, size)
         if excess_size <= 0:
             return
-        record = (await files.get(bucket.name, key, options=RequestOptions())).record
+        record = (await files.get(bucket.name, key, options=RequestOptions(brief=True))).record
         if attempt is not None and record.has_write(attempt.write):
             return  # An earlier attempt stored the file, so it is already counted.
         replaced_versions = () if keeps_versions(bucket.properties, key) else record.siblings()

@@ -177,7 +177,10 @@ async def _find_source(
 ) -> tuple[ReadResult, Version]:
     try:
         action = "GetObjectVersion" if name[2] else "GetObject"
-        return await find_authorized(store, call, action, name, _source_arguments(call, name[2]))
+        arguments = _source_arguments(call, name[2])
+        # A part streams a range of the source, whereas a whole copy shares all its chunks.
+        is_part = "uploadId" in call.query
+        return await find_authorized(store, call, action, name, arguments, brief=is_part)
     except S3Error as error:
         if error.code != "MethodNotAllowed":
             raise

@@ -105,7 +105,7 @@ async def get_object(store: S3Store, call: S3Call) -> HttpResponse | None:
             call.request.head.fields[name] = (value or "").encode("latin-1")
 
     async def read_and_serve() -> HttpResponse | None:
-        read_result, version = await find_authorized(store, call, brief=True)
+        read_result, version = await find_authorized(store, call)
         return await _serve_object(store, call, read_result, version)
 
     return await serve_retrying_overwrites(read_and_serve)

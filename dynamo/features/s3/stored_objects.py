@@ -27,12 +27,12 @@ async def find_authorized(
     name: ObjectName | None = None,
     arguments: Arguments | None = None,
     *,
-    brief: bool = False,
+    brief: bool = True,
 ) -> tuple[ReadResult, Version]:
     """Look up an object and authorize `action` on it. The defaults are those of the request.
 
-    A missing object raises `AccessDenied` unless the client may list the bucket. `brief` selects a
-    metadata-only read.
+    A missing object raises `AccessDenied` unless the client may list the bucket. `brief` is as in
+    `find_version`.
     """
     bucket, key, version_id = name or (call.bucket, call.key, call.version_id)
     access = call.access

@@ -6,6 +6,7 @@ A newer version that is written concurrently is always preserved.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import ExitStack
 
 from msgspec.structs import replace
 
@@ -23,6 +24,7 @@ from dynamo.kernel.coordinator.requests import (
 )
 from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.chunk_spans import is_huge
 from dynamo.kernel.model.documents import Document, Documents, join_documents
 from dynamo.kernel.model.formats.merge_attributes import min_attribute_stamp
 from dynamo.kernel.model.formats.versions import NULL, has_versions, record_key
@@ -88,20 +90,25 @@ async def _write_change(
     """Edit the version (bucket, key, version ID). Raise `ResultReplaced` for a superseded retry."""
     clock = coordinator.clock
     write_id = coordinator.replicas.write_id(attempt)
-    with coordinator.replicas.in_flight.track():
+    with ExitStack() as scope:
+        scope.enter_context(coordinator.replicas.in_flight.track())
         read_at = clock.seconds()
-        read_result, draft = await _read_and_edit_version(
-            coordinator, version_ref, edit, write_id, options
-        )
-        pinned_body = await _pin_chunks(coordinator, read_result, draft, options)
+        read_result = await _read_version(coordinator, version_ref, replace(options, brief=True))
+        if stripped_versions := [v for v in read_result.record.siblings() if v.stripped]:
+            if any(map(is_huge, stripped_versions)):
+                await coordinator.contents.long_list_lock.acquire()
+                scope.callback(coordinator.contents.long_list_lock.release)
+            read_at = clock.seconds()
+            read_result = await _read_version(coordinator, version_ref, options)
+        read_result, version, draft = _edit_version(coordinator, read_result, edit, write_id)
+        pinned_body = await _pin_chunks(coordinator, read_result, version, draft, options, scope)
         try:
             if clock.seconds() > read_at + READ_AGE_MAX_S / 2:
                 # Pinning the chunks was slow, so reread the version in case it changed.
                 read_at = clock.seconds()
                 version_ref = (*version_ref[:2], read_result.version_id)
-                read_result, draft = await _read_and_edit_version(
-                    coordinator, version_ref, edit, write_id, options
-                )
+                read_result = await _read_version(coordinator, version_ref, options)
+                read_result, _, draft = _edit_version(coordinator, read_result, edit, write_id)
                 if draft.chunks != pinned_body.draft.chunks:
                     raise NotReady("The file was replaced during this change. Try again.")
             await replace_version(
@@ -122,42 +129,58 @@ async def _write_change(
     return read_result.version_id
 
 
-async def _read_and_edit_version(
-    coordinator: Coordinator,
-    version_ref: tuple[str, str, str],
-    edit: Callable[[Version], Mapping[str, str]],
-    write_id: bytes,
-    options: RequestOptions,
-) -> tuple[ReadResult, Version]:
-    """Read the version (bucket, key, version ID), and return it with its edited revision."""
+async def _read_version(
+    coordinator: Coordinator, version_ref: tuple[str, str, str], options: RequestOptions
+) -> ReadResult:
+    """Read the version (bucket, key, version ID), with its context."""
     bucket, key, version_id = version_ref
     read_result = await coordinator.get(bucket, key, options=options, version_id=version_id)
     # A read by id would return a delete marker as if it were a file.
     if read_result.version_id and not version_id and read_result.record.siblings():
-        read_result = await coordinator.get(
+        return await coordinator.get(
             bucket, key, options=options, version_id=read_result.version_id
         )
+    return read_result
+
+
+def _edit_version(
+    coordinator: Coordinator,
+    read_result: ReadResult,
+    edit: Callable[[Version], Mapping[str, str]],
+    write_id: bytes,
+) -> tuple[ReadResult, Version, Version]:
+    """Return what a change supersedes, the version that was read, and its edited revision."""
+    bucket = read_result.bucket.name
+    key = read_result.key
     siblings = read_result.record.siblings()
     if read_result.record.has_write(write_id):
         for version in siblings:
             if version.write == write_id:
                 # The earlier attempt may have missed its quorum, so it is replicated again. Its
                 # context must not cover siblings that were written since.
-                return replace(read_result, record=Record()), version.change(write_id, ())
+                return replace(read_result, record=Record()), version, version.change(write_id, ())
         raise ResultReplaced
     if not siblings:
         raise NoSuchFile(bucket, key)
     if len(siblings) > 1:
         raise ConcurrentVersions(bucket, key, len(siblings))
     notes = _updated_attributes(siblings[0], edit(siblings[0]), coordinator.replicas.stamp())
-    return read_result, siblings[0].change(write_id, notes)
+    return read_result, siblings[0], siblings[0].change(write_id, notes)
 
 
 async def _pin_chunks(
-    coordinator: Coordinator, read_result: ReadResult, draft: Version, options: RequestOptions
+    coordinator: Coordinator,
+    read_result: ReadResult,
+    version: Version,
+    draft: Version,
+    options: RequestOptions,
+    scope: ExitStack,
 ) -> ReceivedBody:
-    """Pin the chunks that `draft` references on the replicas until it is stored."""
+    """Pin the chunks of `version` until its revision `draft` is stored, or `scope` exits."""
     if not draft.chunks or draft.coded:  # Fragments are not purged during this request.
+        return ReceivedBody(draft)
+    if lease := await coordinator.contents.lease_version(read_result, version, 0, version.size):
+        scope.callback(lease.release)
         return ReceivedBody(draft)
     quorum = coordinator.replicas.quorum_for(read_result.bucket, options, "write")
     targets = coordinator.contents.select_targets(

@@ -123,6 +123,7 @@ class VersionDeletion:
 
     def _read_record(self, options: RequestOptions = STRICT) -> Awaitable[ReadResult]:
         get = self.coordinator.get
+        options = replace(options, brief=True)
         return get(self.bucket, self.key, options=options, version_id=self.version_id)
 
     def _send_delete(self, client_left: Callable[[], bool]) -> Awaitable[WriteResult]:

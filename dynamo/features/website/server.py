@@ -125,7 +125,7 @@ class WebsiteServer:
         """Return a readable file, or else status 403 or 404. A 404 requires read permission."""
         try:
             read_result, version = await find_version(
-                self.store.coordinator, call.bucket, check_key(key), brief=True
+                self.store.coordinator, call.bucket, check_key(key)
             )
         except (NoSuchFile, S3Error, BadRequest):
             return 404 if call.access.is_allowed("GetObject", call.bucket, key) else 403

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import random
+from typing import Any
 
 import pytest
 
 from dynamo.kernel.storage import row_summaries
+from dynamo.kernel.storage.row_codec import RECORD_ROWS
 from dynamo.kernel.wire.peer_messages import ChunkListRead
 from tests.support.s3 import MIB, S3Cluster
 
@@ -43,3 +45,32 @@ def test_an_encrypted_object_in_uneven_parts_is_read_and_copied(
     headers = {"x-amz-copy-source": "long/k", "x-amz-server-side-encryption": "AES256"}
     assert s3.ask("PUT", "/long/copy", headers=headers).status == 200
     assert s3.ask("GET", "/long/copy").body == whole
+
+
+def test_part_copies_and_reads_of_attributes_do_not_decode_the_whole_list(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    s3, body, decoded = S3Cluster(), random.Random(0).randbytes(70_000), []
+    s3.ask("PUT", "/long", headers={"x-amz-bucket-object-lock-enabled": "true"})
+    for node in s3.cluster.up:
+        node.coordinator.bodies.chunk_bytes = 500
+        node.coordinator.bodies.inline_max = 499
+    assert s3.put("k", body, "long", x_amz_object_lock_legal_hold="ON").status == 200
+    s3.cluster.pass_time(1)
+    codec = type(RECORD_ROWS["records"])
+    decode = codec.decode
+
+    def count_digests(*arguments: Any) -> Any:
+        value = decode(*arguments)
+        decoded.extend(len(version.chunks) for version in getattr(value, "versions", ()))
+        return value
+
+    monkeypatch.setattr(codec, "decode", count_digests)
+    upload = s3.begin("copy", "long")
+    assert upload.copy(1, "long/k", "bytes=1000-1999").status == 200
+    for query in ("tagging", "acl", "legal-hold", "attributes"):
+        headers = {"x-amz-object-attributes": "ObjectSize"} if query == "attributes" else {}
+        assert s3.ask("GET", f"/long/k?{query}", headers=headers).status == 200
+    assert max(decoded, default=0) < row_summaries.PAGE_CHUNKS
+    assert upload.complete_all().status == 200
+    assert s3.get("copy", "long").body == body[1000:2000]
