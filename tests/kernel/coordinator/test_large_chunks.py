@@ -91,6 +91,18 @@ class PausedBody(BufferedBody):
         return await super().read(size)
 
 
+def test_an_unfinished_chunk_uses_only_spare_memory(tmp_path) -> None:
+    budget = MemoryBudget(Clock(), 16 * MIB)
+    budget.hold(8 * MIB)
+    body = PausedBody()
+    spool = Spool(tmp_path, run_inline, os.urandom)
+    chunk = Deferred.fromCoroutine(read_chunk(body, 4 * MIB, b"", budget, spool))
+    assert budget.used == 8 * MIB
+    body.resumed.callback(None)
+    assert now(chunk) == CONTENT
+    assert budget.used == 8 * MIB
+
+
 @pytest.mark.parametrize("outcome", ["complete", "cancelled", "no spool", "full spool"])
 def test_a_waiting_upload_gives_up_the_memory_of_its_unfinished_chunk(tmp_path, outcome) -> None:
     clock = Clock()

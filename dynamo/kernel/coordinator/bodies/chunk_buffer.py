@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.http.spool import Spool, SpoolSlot
 from dynamo.runtime.byte_source import LARGE_READ, ByteSource
-from dynamo.runtime.memory_budget import MemoryBudget
+from dynamo.runtime.memory_budget import SPARE_FRACTION, MemoryBudget
 
 
 @attrs.define(eq=False, repr=False)
@@ -32,15 +32,13 @@ class ChunkBuffer:
         received_bytes = len(self._pieces[0])
         is_ended = received_bytes < LARGE_READ
         while received_bytes < size and not is_ended:
-            self._budget.register_evictable(self._evict)
-            self._budget.watch(self._on_stall)
+            await self._make_evictable()
             read_bytes = min(LARGE_READ, size - received_bytes)
             piece_bytes = self._add(await body.read(read_bytes))
             self._stop_evicting()
             received_bytes += piece_bytes
             is_ended = piece_bytes < read_bytes
-        if self._spilling is not None:
-            await self._spilling
+        await self._wait_for_spool()
         if self._spool is None or not self._slots:
             return b"".join(self._pieces)
         await self._spill(self._spool)  # Uploads that wait with memory could block each other.
@@ -63,6 +61,20 @@ class ChunkBuffer:
         self._pieces.append(piece)
         self._budget.add(len(piece))
         return len(piece)
+
+    async def _make_evictable(self) -> None:
+        """Keep the pieces only in spare memory. If it ran out, clients would be disconnected."""
+        budget = self._budget
+        if budget.streams_waiting or budget.used > SPARE_FRACTION * budget.limit:
+            self._evict()
+            await self._wait_for_spool()
+        else:
+            budget.register_evictable(self._evict)
+            budget.watch(self._on_stall)
+
+    async def _wait_for_spool(self) -> None:
+        if self._spilling is not None:
+            await self._spilling
 
     def _stop_evicting(self) -> None:
         self._budget.unregister_evictable(self._evict)
