@@ -221,6 +221,18 @@ def measure_file(store: Store, s3: Any, completion: dict[str, Any]) -> dict[str,
     return {name: figure for name, figure in figures.items() if "download" not in name}
 
 
+def report(sizes: Sequence[str], columns: Sequence[dict[str, float]], page: Path | None) -> None:
+    for name, limit in (("completion, CPU s", 12), ("first byte, CPU ms", 2)):
+        for smaller, larger in pairwise(columns):
+            ratio = larger[name] / smaller[name]
+            say(f"{name}: {ratio:.1f} times, at most {limit}: {verdict(ratio <= limit)}")
+    turn_ms = max(column["longest turn, ms"] for column in columns)
+    say(f"longest turn: {turn_ms:.0f} ms, at most 250: {verdict(turn_ms <= 250)}")
+    rows = [[name, *(f"{column[name]:.1f}" for column in columns)] for name in sorted(columns[0])]
+    table = format_table(["three nodes", *sizes], rows)
+    publish(f"{describe_machine()}.\n\n{table}", page, "huge_files")
+
+
 def main() -> None:
     parser = make_parser(__doc__)
     parser.add_argument("--sizes", type=int, default=3, help="measure only so many sizes")
@@ -237,15 +249,7 @@ def main() -> None:
         )
         completions = upload_parts(store, s3, [PART_COUNTS[size] for size in sizes])
         columns = [measure_file(store, s3, completion) for completion in completions]
-    for name, limit in (("completion, CPU s", 12), ("first byte, CPU ms", 2)):
-        for smaller, larger in pairwise(columns):
-            ratio = larger[name] / smaller[name]
-            say(f"{name}: {ratio:.1f} times, at most {limit}: {verdict(ratio <= limit)}")
-    turn_ms = max(column["longest turn, ms"] for column in columns)
-    say(f"longest turn: {turn_ms:.0f} ms, at most 250: {verdict(turn_ms <= 250)}")
-    rows = [[name, *(f"{column[name]:.1f}" for column in columns)] for name in sorted(columns[0])]
-    table = format_table(["three nodes", *sizes], rows)
-    publish(f"{describe_machine()}.\n\n{table}", given.page, "huge_files")
+        report(sizes, columns, given.page)  # Removing the files afterwards takes minutes.
 
 
 if __name__ == "__main__":
