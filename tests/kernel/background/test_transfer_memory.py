@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from dynamo.kernel.coordinator.bodies import uploads
-from dynamo.runtime.byte_source import LARGE_READ
+from dynamo.kernel.wire.chunk_batches import CHUNK_BYTES_MAX
 from tests.kernel.background.test_full_speed import (
     Damage,
     lose_disk,
@@ -32,7 +32,7 @@ def leave_room(cluster: TestCluster, name: str, chunks: int) -> Callable[[], Non
     """
     memory = cluster.nodes[name].kernel.cluster.memory
     memory.clients.hold(memory.clients.limit)
-    return memory.transfers.hold(memory.transfers.limit - chunks * LARGE_READ).free
+    return memory.transfers.hold(memory.transfers.limit - chunks * CHUNK_BYTES_MAX).free
 
 
 def count_copies(cluster: TestCluster) -> list[int]:
