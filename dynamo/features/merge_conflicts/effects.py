@@ -36,6 +36,10 @@ def list_effects(merge: Merge, plan: TableMergePlan, kept: str, other: str) -> I
             yield f"Bucket {name!r}: {' '.join(_describe_bucket(*buckets, kept, other))}"
         elif kind != "credential":
             yield f"The {kind} {name!r} of {other} is replaced by that of {kept}, even if revoked."
+    yield (
+        "Tokens and `access` in a node's configuration stay in force on that node. Give the nodes "
+        f"of {other} the cluster.admin_token and the other shared settings of {kept}."
+    )
     bucket_names = {
         bucket_id: state.name
         for state in merge.interim.states.values()

@@ -61,7 +61,11 @@ def _describe_meeting(host: str, meeting: Meeting) -> Problem:
                 f"Or run {newcomer} alone again, and copy its files. For that, remove the nodes "
                 "of each store from cluster.seeds of the other, and restart those that you change."
             ),
-            Remedy("Or merge the stores. This first shows what would be replaced.", consent),
+            Remedy(
+                "Or merge the stores, once all their nodes run 0.10.0 or later. This first "
+                "shows what would be replaced.",
+                consent,
+            ),
         ),
         stops=meeting.must_wait,
     )

@@ -56,6 +56,7 @@ def test_each_credential_that_ends_is_named():
         "access key 'root' of n4 is replaced by that of n1",
         "access key 'app' of n4 is revoked",
         "admin token of n4 stops working",
+        "Give the nodes of n4 the cluster.admin_token",
         "first key of n4 no longer owns",
         "'root' of n4 loses its owner grant for all buckets",
         "'app' of n4 loses its read grant for 'b'",
