@@ -87,7 +87,7 @@ class CollisionWatch:
     def _read_collisions(self, host: str) -> Iterator[tuple[str, str]]:
         """Yield the name and address of each node whose store a host reports."""
         for problem in self.cluster.get_json(host, "/v1/problems").get("problems", ()):
-            match = re.search(r" and (\S+) \((\S+)\) belong", problem["says"])
+            match = re.search(r"The store of (\S+) \((\S+)\) collides", problem["says"])
             if match and problem["code"] == "store_collision":
                 yield match[1], match[2]
 
