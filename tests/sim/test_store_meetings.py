@@ -380,14 +380,17 @@ def test_a_first_start_needs_no_operator(order, seeds_of):
     assert files
 
 
-@long
-def test_a_store_that_has_run_for_long_with_a_silent_seed_does_not_yield_to_it():
+@pytest.mark.parametrize("evidence", ["secret", pytest.param("age", marks=long)])
+def test_a_store_that_has_started_without_the_trial_machine_does_not_yield_to_it(evidence):
     machines = make_stores()
     machines.kill(1)
+    hosts = [machines.world.hosts[name] for name in ("n2", "n3")]
+    for host in hosts if evidence == "age" else ():
+        host.config = replace(host.config, bootstrap=machines.world.hosts["n4"].config.bootstrap)
     start(machines, (2, 3), (2, 3, TRIAL))
     machines.put(2, "docs/file", b"real")
-    for machine in (2, 3):
-        machines.world.hosts[f"n{machine}"].wall_clock.jump(EARLY_S)
+    for host in hosts if evidence == "age" else ():
+        host.wall_clock.jump(EARLY_S)
     machines.start(TRIAL, seeds=(2, 3, TRIAL))
     await_refusal(machines, 2, TRIAL)
     assert [is_ready(machines, machine) for machine in (2, 3, TRIAL)] == [True, True, False]

@@ -154,6 +154,7 @@ class NoGossip:
     name: str = ""
     by_name: dict[str, Any] = attrs.field(factory=dict)
     revision: int = 0
+    secrets: Any = None
 
     def update_description(self, **changes: Any) -> None: ...
 

@@ -27,7 +27,7 @@ from dynamo.kernel.membership.encounter import TIMEOUT_S, Encounter, read_encoun
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.peer_table import PeerTable
 from dynamo.kernel.membership.readiness import ReadinessTracker
-from dynamo.kernel.model.store_contents import Collision, describe_collisions
+from dynamo.kernel.model.store_contents import Collision, States, describe_collisions
 from dynamo.kernel.model.store_meeting import Refusal, Store, judge_meeting
 from dynamo.kernel.model.store_precedence import SeedHistory, Stance, is_joining, must_wait
 from dynamo.kernel.model.table_merge import Merge
@@ -69,6 +69,13 @@ class MeetingView(ClusterView, Protocol):
     def update_description(self, **changes: Any) -> None: ...
 
 
+class SecretComparison(Protocol):
+    """The extension point for the secrets in two bucket tables, which the kernel cannot read."""
+
+    def have_different_secrets(self, first: States, second: States) -> bool:
+        """Return True if the stores' configurations have given one key different secrets."""
+
+
 @attrs.define(eq=False, repr=False)
 class Meeting:
     """The contact with one node of another store."""
@@ -100,6 +107,8 @@ class StoreMeetings:
 
     hold_reason = ""
     """Why a collision keeps this node from serving, or ""."""
+
+    secrets: SecretComparison | None = None
 
     _has_new_seeds = False
     _is_primary_refused = False
@@ -252,9 +261,11 @@ class StoreMeetings:
         encounter = await self._read_stores(peer, hello)
         remote = await self._read_stance(meeting, peer, encounter)
         local = self._describe_stance(StanceRead(meeting.lineage))
+        tables = (party.store.table.states for party in (encounter.local, encounter.remote))
+        has_other_secret = self.secrets is not None and self.secrets.have_different_secrets(*tables)
         verdict = judge_meeting(
-            _add_evidence(encounter.local.store, local, remote.stance),
-            _add_evidence(encounter.remote.store, remote, local.stance),
+            _add_evidence(encounter.local.store, local, remote.stance, has_other_secret),
+            _add_evidence(encounter.remote.store, remote, local.stance, has_other_secret),
         )
         if self._stopped or self.by_address.get(meeting.address) is not meeting:
             return None
@@ -348,11 +359,12 @@ class StoreMeetings:
         return max([*uptimes_s, now - self._started_at if view.joined else 0.0])
 
 
-def _add_evidence(store: Store, reply: StanceReply, other: Stance) -> Store:
+def _add_evidence(store: Store, reply: StanceReply, other: Stance, has_other_secret: bool) -> Store:
     return attrs.evolve(
         store,
         founded_s=reply.founded_s,
         grown_s=reply.grown_s,
+        has_other_secret=has_other_secret,
         has_seed=reply.stance.has_seed,
         is_joining=is_joining(reply.stance, other),
     )

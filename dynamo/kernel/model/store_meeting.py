@@ -56,6 +56,9 @@ class Store:
     grown_s: float | None = None
     """How long ago it last gained a host, if that is known."""
 
+    has_other_secret: bool = False
+    """True if `bootstrap` has given a key another secret there than in the other store."""
+
     has_seed: bool = False
     """True if one of its seeds belongs to the other store."""
 
@@ -111,6 +114,9 @@ def _find_ground(store: Store, other: Store, *, is_junior: bool) -> _Ground:
     """Return why `store` is a stand-in for `other`."""
     use = _assess_use(store, other)
     other_use = _assess_use(other, store)
+    if store.has_other_secret:  # A store that forms in place of another has its configuration.
+        is_blank = use is _Use.BLANK and not _would_be_reconfigured(store, other)
+        return _Ground.BLANK if is_blank else _Ground.NONE
     if is_junior and _has_returned_empty(store, other, is_less_used=use <= other_use):
         return _Ground.RETURNED_EMPTY
     if use is _Use.CONFIGURED:

@@ -137,14 +137,16 @@ class Cleanup(Task):
 
     _leaves_per_step: int = LEAVES_AT_ONCE
 
-    _has_recovered: bool = attrs.field(init=False)
-    """True if it has begun a recovery since its records were last known to be with their owners."""
+    _lineage: int | None = attrs.field(init=False)
+    """The cluster in which this node's records were last known to be with their owners, or None
+    if it has begun a recovery since."""
 
     _has_met_last_copy: bool = False
     """True if an owner may have lacked a file, and unowned records have remained ever since."""
 
     def __attrs_post_init__(self) -> None:
-        self._has_recovered = self.node_state.is_refilling
+        self._lineage = None if self.node_state.is_refilling else self.context.view.layout.lineage
+        self._has_met_last_copy = self.directory.history.is_merge_unverified
         self.node_state.refill_watchers.append(self._forget_handover)
 
     def list_possible_last_copies(self) -> dict[int, tuple[int, ...]]:
@@ -153,8 +155,8 @@ class Cleanup(Task):
         A ring change copies all records first. But a merge of clusters does not, and a restored
         directory can have records that the change never saw.
         """
-        has_merged = self.directory.history.is_merge_unverified
-        if not (has_merged or self._has_recovered or self._has_met_last_copy):
+        lineage = self.context.view.layout.lineage
+        if self._lineage in (0, lineage) and not self._has_met_last_copy:
             return {}
         index = self.context.records.merkle_index
         by_copies: dict[int, list[int]] = {}
@@ -258,12 +260,12 @@ class Cleanup(Task):
         return bool(self._pending_partitions)
 
     def _forget_handover(self) -> None:
-        self._has_recovered = True
+        self._lineage = None
 
     def _record_complete_handover(self) -> None:
         self._has_met_last_copy = False
         if self.context.view.layout.stage == "steady" and not self.node_state.is_refilling:
-            self._has_recovered = False
+            self._lineage = self.context.view.layout.lineage
 
     async def _clean_batch(self, unowned: UnownedPartition) -> bool:
         """Clean up the next keys of a partition. Return True if it has more."""

@@ -55,7 +55,7 @@ def _describe_meeting(host: str, meeting: Meeting) -> Problem:
         (
             Remedy(
                 f"If you do not need the files of {newcomer}, stop it, empty its data directory, "
-                "and add it as a new node."
+                "and add it as a new node. Do the same with any other node of its store."
             ),
             Remedy(
                 f"Or run {newcomer} alone again, and copy its files. For that, remove the nodes "

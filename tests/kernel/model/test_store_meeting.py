@@ -146,6 +146,14 @@ def test_silent_seeds_count_only_for_minutes(other_ms, founded_s, yields):
     assert judge(real_store(), other) == ((REAL, Terms.REPLACEMENT) if yields else None)
 
 
+@pytest.mark.parametrize("has_files", [False, True])
+def test_a_store_with_another_bootstrap_secret_yields_only_if_it_is_blank(has_files):
+    evidence = {"hosts": frozenset({1}), "founded_s": 1, "has_other_secret": True}
+    other = make_store(OTHER, first_start(INTERIM_MS), has_files, **evidence)
+    verdict = judge(real_store(hosts=frozenset({1, 2}), has_other_secret=True), other)
+    assert verdict == (None if has_files else (REAL, Terms.BLANK))
+
+
 def test_a_real_store_that_started_without_a_blank_machine_does_not_yield_to_it():
     real = make_store(REAL, first_start(INTERIM_MS), founded_s=1)
     blank = make_store(OTHER, first_start(REAL_MS), has_files=False)

@@ -176,7 +176,7 @@ def test_a_request_that_is_larger_than_the_memory_is_read_as_the_disk_takes_it()
 
 
 def test_reads_of_chunks_wait_for_memory() -> None:
-    peer = Peer(memory=4 * MIB)
+    peer = Peer(memory=16 * MIB)  # Each read reserves the size of the largest chunk.
     peer.slow, clients = [], [Client(peer.site) for _ in range(10)]
     for client in clients:
         client.send(b"GET /peer/chunks/00 HTTP/1.1\r\nHost: n\r\n\r\n")
