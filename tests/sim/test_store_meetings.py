@@ -223,7 +223,7 @@ def test_consent_keeps_the_named_side_and_existing_locks(asked, trial_is_older):
     await_refusal(machines, 1, TRIAL)
     digest = digest_of(machines, asked)
     effects = " ".join(call(machines, asked, "GET", "/v1/cluster/merge?keep=n1")["effects"])
-    assert "settings of n4 are replaced: cors, object-lock, public, versioning" in effects
+    assert "those of n1 stay: cors, object-lock, public, versioning" in effects
     assert "access key 'root' of n4 is replaced by that of n1" in effects
     assert send(machines, asked, "POST", "/v1/cluster/merge", {"keep": "n9"})[0] == 409
     assert digest_of(machines, asked) == digest

@@ -21,8 +21,8 @@ from dynamo.text.phrases import format_names
 _RISKS = {
     "lifecycle": "expire",
     "public": "become public",
-    "policy": "be opened by the policy",
-    "acl": "be opened by the ACL",
+    "policy": "be opened to others by the policy",
+    "acl": "be opened to others by the ACL",
     "replication": "be mirrored",
 }
 """What a kept setting can do to the other store's files."""
@@ -80,7 +80,7 @@ def _describe_bucket(bucket: Bucket, replaced: Bucket, kept: str, other: str) ->
     old_settings = read_settings(replaced.properties)
     if names := list_differing(settings, old_settings):
         labels = ", ".join(LABELS.get(name, name) for name in names)
-        yield f"These settings of {other} are replaced: {labels}."
+        yield f"These settings differ, and those of {kept} stay: {labels}."
     risks = [_RISKS[name] for name in names if name in _RISKS and name in settings]
     if "conflicts" in names and "conflicts" in settings:
         risks.append("lose their siblings")

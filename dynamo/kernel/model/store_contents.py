@@ -21,7 +21,7 @@ from dynamo.kernel.model.formats.entries import (
     holder_of_permission,
     permissions_prefix,
 )
-from dynamo.kernel.model.merged_settings import is_configured
+from dynamo.kernel.model.merged_settings import is_configured, read_settings
 from dynamo.text.phrases import format_names
 
 States = Mapping[str, Bucket]
@@ -49,12 +49,17 @@ class Collision(NamedTuple):
     name: str
 
 
-def has_configuration(states: States, other_states: States) -> bool:
-    """Return True if a store has more than plain buckets, and the credentials of a first start."""
+def has_configuration(states: States, other_states: States, *, is_joint_start: bool) -> bool:
+    """Return True if a store has more than plain buckets, and the credentials of a first start.
+
+    In a joint first start, one client may have given a bucket the same settings in both stores.
+    """
     automatic_names = _list_automatic_credentials(states)
     for name, state in states.items():
         if not state.is_system_entry:
-            is_automatic = state.exists and state.generation == 1 and not is_configured(state)
+            is_twin = is_joint_start and _have_same_settings(state, other_states.get(name))
+            is_plain = is_twin or not is_configured(state)
+            is_automatic = state.exists and state.generation == 1 and is_plain
         elif name.startswith(ACCESS_KEY_PREFIX) and state.deleted:
             is_automatic = (
                 name not in other_states
@@ -103,6 +108,10 @@ def has_policy(state: Bucket) -> bool:
     is_key = state.name.startswith(ACCESS_KEY_PREFIX)
     has_key_policy = is_key and state.properties.entry.startswith(RESTRICTED_KEY)
     return state.exists and (has_key_policy or state.name.startswith(TRUST_PREFIX))
+
+
+def _have_same_settings(bucket: Bucket, other: Bucket | None) -> bool:
+    return other is not None and read_settings(bucket.properties) == read_settings(other.properties)
 
 
 def _list_automatic_credentials(states: States) -> set[str]:

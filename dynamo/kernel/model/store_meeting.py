@@ -65,6 +65,11 @@ class Store:
     is_joining: bool = False
     """True if it was started with that seed in order to join."""
 
+    @property
+    def has_silent_seed(self) -> bool:
+        """True if it was founded minutes ago, while the other store was silent."""
+        return self.founded_s is not None and 0 <= self.founded_s <= EARLY_S
+
 
 class Refusal(NamedTuple):
     collisions: list[Collision]
@@ -121,10 +126,9 @@ def _find_ground(store: Store, other: Store, *, is_junior: bool) -> _Ground:
         return _Ground.RETURNED_EMPTY
     if use is _Use.CONFIGURED:
         return _Ground.NONE
-    has_silent_seed = store.founded_s is not None and 0 <= store.founded_s <= EARLY_S
     # The other store was silent too if its machines have run without their volumes.
     has_its_hosts = bool(other.hosts) and other.hosts < store.hosts and store.age_s <= EARLY_S
-    is_early = (has_silent_seed and (is_junior or other_use < _Use.CONFIGURED)) or (
+    is_early = (store.has_silent_seed and (is_junior or other_use < _Use.CONFIGURED)) or (
         has_its_hosts and is_junior
     )
     if use is _Use.FILES:
@@ -136,7 +140,8 @@ def _find_ground(store: Store, other: Store, *, is_junior: bool) -> _Ground:
 
 def _assess_use(store: Store, other: Store) -> _Use:
     table = store.table
-    if has_configuration(table.states, other.table.states):
+    is_joint_start = store.has_silent_seed and other.has_silent_seed
+    if has_configuration(table.states, other.table.states, is_joint_start=is_joint_start):
         return _Use.CONFIGURED
     has_buckets = not all(state.is_system_entry for state in table.states.values())
     return _Use.FILES if has_buckets and table.used_ids != frozenset() else _Use.BLANK

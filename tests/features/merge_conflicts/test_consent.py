@@ -35,7 +35,7 @@ def describe(kept_states, other_states):
         (create(REAL_MS), play("b", "cd", INTERIM_MS), "n4 has deleted it, but those files may"),
         (play("b", "cp", REAL_MS), create(INTERIM_MS), "exists again, with the files and settings"),
         (play("b", "cp", REAL_MS), play("b", "cp", INTERIM_MS), "both have deleted it."),
-        (create(REAL_MS), create(INTERIM_MS, public="read"), "of n4 are replaced: public."),
+        (create(REAL_MS), create(INTERIM_MS, public="read"), "those of n1 stay: public."),
         (create(REAL_MS, public="read", lifecycle="a"), create(1), "then become public and expire"),
         (create(REAL_MS, conflicts="latest"), create(1), "can then lose their siblings"),
         (create(REAL_MS), create(1, versioning="Enabled"), "versioning is suspended"),
@@ -95,7 +95,7 @@ def test_nothing_changes_before_the_operator_has_agreed(store):
     unconfirmed = store.dynamo("merge --keep n1")
     assert (unconfirmed.exit_code, "add --yes" in unconfirmed.output) == (2, True)
     assert newcomer.buckets.get("docs").properties.public == "read"
-    assert "settings of n4 are replaced: n, public" in store.succeed("merge --keep n1 --yes").output
+    assert "those of n1 stay: n, public" in store.succeed("merge --keep n1 --yes").output
     store.cluster.until(store.cluster.whole, "the stores have merged")
     assert newcomer.buckets.get("docs").properties.public is None
 

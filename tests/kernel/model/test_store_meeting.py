@@ -154,6 +154,18 @@ def test_a_store_with_another_bootstrap_secret_yields_only_if_it_is_blank(has_fi
     assert verdict == (None if has_files else (REAL, Terms.BLANK))
 
 
+@pytest.mark.parametrize(
+    ("public", "founded_s", "yields"),
+    [("read", 1, True), ("list", 1, False), ("read", None, False)],
+)
+def test_equal_settings_are_no_obstacle_if_both_stores_were_founded_without_each_other(
+    public, founded_s, yields
+):
+    other = make_store(OTHER, [create(INTERIM_MS, public=public)], founded_s=1)
+    verdict = judge(real_store(founded_s=founded_s), other)
+    assert verdict == ((REAL, Terms.REPLACEMENT) if yields else None)
+
+
 def test_a_real_store_that_started_without_a_blank_machine_does_not_yield_to_it():
     real = make_store(REAL, first_start(INTERIM_MS), founded_s=1)
     blank = make_store(OTHER, first_start(REAL_MS), has_files=False)
