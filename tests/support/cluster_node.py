@@ -205,8 +205,11 @@ class ScriptedVersions:
 class ScriptedView:
     """A `ClusterView` without gossip. Tests set the ring and the state of the other nodes."""
 
-    def __init__(self, cluster: TestCluster, name: str, transfers: MemoryBudget) -> None:
+    def __init__(
+        self, cluster: TestCluster, name: str, transfers: MemoryBudget, identity: Any
+    ) -> None:
         self._cluster = cluster
+        self._identity = identity
         self.name, self.transfers = name, transfers
         self.ring = cluster.ring
         self.second_ring: Ring | None = None
@@ -227,8 +230,7 @@ class ScriptedView:
 
     @property
     def history(self) -> DirectoryHistory:
-        identity = self._cluster.nodes[self.name].identity
-        return read_history(identity, is_reset=False, was_evicted=False)
+        return read_history(self._identity, is_reset=False, was_evicted=False)
 
     def not_joined_reason(self) -> str:
         return "" if self.joined else "Waiting for the seeds."
@@ -344,7 +346,7 @@ class LinkedCluster(ClusterParts):
     def _build_view(self) -> Any:
         node = self._node
         if not node.cluster.gossips:
-            return ScriptedView(node.cluster, node.name, self.memory.transfers)
+            return ScriptedView(node.cluster, node.name, self.memory.transfers, self.identity)
         view: Any = super()._build_view()
         view.dial = partial(FarPeer, node)
         view.dial_anonymously = partial(FarPeer, node, "")
