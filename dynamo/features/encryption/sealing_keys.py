@@ -5,7 +5,7 @@ One is enough, but keys created concurrently are all kept, because each may alre
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 
 import attrs
@@ -94,14 +94,24 @@ class SealingKeyring:
     async def rewrap(self) -> None:
         """Re-encrypt the sealing keys under the current cluster secret, if needed."""
         is_changed = False
+        for name, key in self._iter_outdated():
+            content = BucketProperties(entry=self._wrap(key))
+            await self.buckets.create_or_update(name, content, change=True)
+            is_changed = True
+        if is_changed:
+            log.info("The access keys are now encrypted under the current cluster secret")
+
+    async def catch_up(self) -> None:
+        """Fetch the result of a `rewrap` that this node has missed. Raises `QuorumNotMet`."""
+        for name, _ in self._iter_outdated():
+            await self.buckets.read_latest(name)
+
+    def _iter_outdated(self) -> Iterator[tuple[str, bytes]]:
+        """Yield the entry name and the key of each sealing key under an earlier secret."""
         for name, wrapped_key in sorted(self._wrapped_keys.items()):
             key_and_secret = unwrap(wrapped_key, [*self.cluster_secrets, *self.former_secrets])
             if key_and_secret is not None and key_and_secret[1] != self._current_secret():
-                content = BucketProperties(entry=self._wrap(key_and_secret[0]))
-                await self.buckets.create_or_update(name, content, change=True)
-                is_changed = True
-        if is_changed:
-            log.info("The access keys are now encrypted under the current cluster secret")
+                yield name, key_and_secret[0]
 
     def _wrap(self, key: bytes) -> bytes:
         return wrap(key, self._current_secret(), self.random_bytes(NONCE_BYTES))

@@ -301,6 +301,9 @@ class SecretRotator:
         change = self.latest
         if change is None or self.local_secrets.obstacle:
             return None
+        if change.step == DROP:
+            with suppress(DynamoError):  # The old secret is rejected even without a majority.
+                await self._sealing.catch_up()
         try:
             self._apply_step(change)
         except DynamoError as error:
