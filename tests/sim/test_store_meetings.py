@@ -199,6 +199,19 @@ def test_all_processes_of_a_refused_host_wait():
 
 
 @long
+def test_an_empty_node_with_a_seed_in_each_store_is_a_member_of_only_one():
+    machines = make_stores()
+    start(machines, (TRIAL,), ())
+    digests = [digest_of(machines, machine) for machine in (1, TRIAL)]
+    machines.start(2, seeds=(1, TRIAL))
+    machines.wait_until(lambda: machines.view(2).meetings.list_refused(), "No refusal")
+    machines.world.run_for(15)
+    assert find_collision(machines, 2)
+    assert sorted(len(machines.view(machine).members()) for machine in (1, TRIAL)) == [1, 2]
+    assert [digest_of(machines, machine) for machine in (1, TRIAL)] == digests
+
+
+@long
 def test_an_empty_node_with_the_same_seeds_does_not_join_the_refused_machine():
     machines = make_stores()
     machines.start(TRIAL, seeds=(1, TRIAL))

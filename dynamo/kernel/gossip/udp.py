@@ -170,6 +170,9 @@ class GossipProtocol(DatagramProtocol):
     def admit_cluster(self, lineage: int, address: str) -> None:
         self._execute(self.swim.admit_cluster(self._clock.seconds(), lineage, address))
 
+    def refuse_node(self, address: str) -> None:
+        self._execute(self.swim.refuse_node(self._clock.seconds(), address))
+
     def announce_stop(self) -> None:
         """Announce a graceful shutdown, then call `GossipHost.gossip_stopped`."""
         self._execute(self.swim.announce_stop(self._clock.seconds()))

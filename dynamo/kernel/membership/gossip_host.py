@@ -182,6 +182,7 @@ class NodeGossipHost:
             view.notify_watchers(member.name)
 
     def cluster_met(self, effect: ClusterMet) -> None:
+        self.foreign_nodes.pop(effect.node.address, None)
         self._view.meetings.handle_contact(effect)
 
     def log_notice(self, effect: OperatorNotice) -> None:

@@ -303,6 +303,7 @@ class StoreMeetings:
                 address=meeting.address,
                 collisions=describe_collisions(refusal.collisions),
             )
+        self._view.gossip.refuse_node(meeting.address)
         meeting.collisions = refusal.collisions
         meeting.must_wait = must_wait(local, remote)
         meeting.must_other_wait = must_wait(remote, local)

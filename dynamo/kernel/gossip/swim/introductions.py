@@ -105,24 +105,10 @@ class MemberVerifier:
         is_former_holder = exchange and is_own_name and not update.member.is_running
         if not (self._lineages.admit_record(update.member) or is_former_holder):
             self._local.increment_counter("other_cluster")
-            self.drop_if_foreign(update.member)
         elif is_own_name:
             self._refutation.handle_own_record(update.member, cause)
         else:
             self._liveness.apply_update(update, cause, exchange=exchange)
-
-    def drop_if_foreign(self, record: MemberRecord) -> None:
-        """Declare a node dead that was met while it was empty, and has joined another cluster."""
-        entry = self._table.get(record.name)
-        if (
-            entry is not None
-            and self._local.me.lineage
-            and not entry.member.lineage
-            and entry.member.identity == record.identity
-            and entry.member.incarnation < record.incarnation
-            and not self._lineages.is_admitted(record.lineage)
-        ):
-            self._liveness.end_incarnation(entry, "it has joined another cluster")
 
     def is_known_member(self, origin: MemberId) -> bool:
         """Return True if a message claims to come from a known member."""

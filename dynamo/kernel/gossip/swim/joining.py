@@ -140,6 +140,12 @@ class Joiner:
         self._admitted_at = address
         self._local.effects.append(StartPushPull(address))
 
+    def refuse_node(self, address: str) -> None:
+        """Declare a node dead that was met while it was empty, and has joined another cluster."""
+        for entry in [entry for entry in self._table if entry.member.address == address]:
+            if not entry.member.layout:
+                self._liveness.end_incarnation(entry, "it has joined another cluster")
+
     def asks_to_join(self, address: str | None) -> bool:
         """Return `State.is_to_seed` for the node at an address."""
         is_empty = not self._local.me.lineage
@@ -218,8 +224,6 @@ class Joiner:
         local = self._local
         sender = remote.sender
         if not self._lineages.admit_state(remote, is_seed=self.is_merge_seed(peer_address)):
-            if sender is not None:
-                self._verifier.drop_if_foreign(sender)
             return False
         self._lineages.is_seeking = False
         if (

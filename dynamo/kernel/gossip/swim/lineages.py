@@ -97,7 +97,7 @@ class LineageAllowlist:
             return True
         is_sought = remote.is_to_seed or remote.is_seeking
         has_reason = is_seed or is_sought or self._is_rebuilt(remote)
-        if local.me.lineage and sender.lineage and (has_reason or self.is_known(sender)):
+        if local.me.lineage and sender.lineage and (has_reason or self._is_known(sender)):
             local.effects.append(ClusterMet(sender, is_seed, is_sought, remote.is_to_seed))
         elif not has_reason and sender.lineage:
             local.effects.append(OperatorNotice("other_lineage", sender.name, sender.address))
@@ -106,7 +106,7 @@ class LineageAllowlist:
             return True
         return False
 
-    def is_known(self, member: MemberRecord) -> bool:
+    def _is_known(self, member: MemberRecord) -> bool:
         """Return True if this node has a record of the same data directory."""
         local_record = self._local.table.find_record(member.name)
         return local_record is not None and local_record.identity == member.identity

@@ -208,6 +208,12 @@ class SwimMachine:
             self._joiner.admit_cluster(lineage, address)
         return self._leave_call()
 
+    def refuse_node(self, now: float, address: str) -> list[Effect]:
+        """Note that the node at an address belongs to a cluster that stays apart."""
+        if self._enter_call(now):
+            self._joiner.refuse_node(address)
+        return self._leave_call()
+
     def receive(self, now: float, sender: str, message: Message) -> list[Effect]:
         """Handle a datagram that came from the address `sender`."""
         if not self._enter_call(now):
