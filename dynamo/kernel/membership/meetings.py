@@ -325,24 +325,27 @@ class StoreMeetings:
         if self.by_address.get(meeting.address) is meeting:
             del self.by_address[meeting.address]
         if is_resolved and self._seeds.refused_at == meeting.address:
-            addresses = (address for address, met in self.by_address.items() if met.must_wait)
-            update_seed_history(self._identity, refused_at=next(addresses, ""))
+            update_seed_history(self._identity, refused_at=self._find_blocking_address())
+
+    def _find_blocking_address(self) -> str:
+        """Return the address of the first store that keeps this node from serving, or ""."""
+        return next((address for address, met in self.by_address.items() if met.must_wait), "")
 
     def _update_hold(self) -> None:
         """Apply the meetings to this node's readiness, and tell its other processes."""
         if self._stopped:
             return
         view = self._view
-        addresses = [address for address, met in self.by_address.items() if met.must_wait]
+        address = self._find_blocking_address()
         self.hold_reason = ""
-        if addresses:
+        if address:
             self.hold_reason = (
-                f"This node has tried to join the store at {addresses[0]}, which collides with its "
+                f"This node has tried to join the store at {address}, which collides with its "
                 "own. `dynamo status` shows the ways out."
             )
         elif self._is_primary_refused:
             self.hold_reason = f"This process waits until {host_of(view.name)} may serve."
-        is_refused = bool(addresses) or (self.is_undecided and not view.readiness.has_started)
+        is_refused = bool(address) or (self.is_undecided and not view.readiness.has_started)
         me = view.gossip.swim.me
         if is_refused != me.is_refused:
             view.update_description(meta=with_refused_flag(me.meta, is_refused))

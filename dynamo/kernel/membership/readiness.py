@@ -90,7 +90,6 @@ class ReadinessTracker:
         self._swim = gossip.swim
         self._node_state = identity.node_state
         self._layouts = layouts
-        layouts.is_join_only = identity.config.cluster.join_only
         self._local_health = local_health
         self._peers = local_health.peers
         self._name = local_health.name

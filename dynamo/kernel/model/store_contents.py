@@ -61,9 +61,8 @@ def has_configuration(states: States, other_states: States, *, is_joint_start: b
             is_plain = is_twin or not is_configured(state)
             is_automatic = state.exists and state.generation == 1 and is_plain
         elif name.startswith(ACCESS_KEY_PREFIX) and state.deleted:
-            is_automatic = (
-                name not in other_states
-            )  # Nodes that race for the first key leave these.
+            # Nodes that race for the first key leave these.
+            is_automatic = name not in other_states
         else:
             is_automatic = name.startswith(_AUTOMATIC_PREFIXES) or (
                 state.exists and name in automatic_names

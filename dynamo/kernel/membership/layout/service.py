@@ -151,8 +151,6 @@ class LayoutService:
     failure_reason = ""
     """Why this node's last proposal under the present layout failed, or ""."""
 
-    is_join_only = False
-    """True if this node neither proposes a first layout nor votes on one (`cluster.join_only`)."""
     started_without_ring = False
     """True if this process allocated an actor id with no layout to tell it of a lost disk."""
     was_evicted = False
@@ -171,6 +169,8 @@ class LayoutService:
         in_thread: Executor,
     ) -> None:
         self.me = me
+        self.is_join_only = identity.config.cluster.join_only
+        """True if this node neither proposes a first layout nor votes on one."""
         self._layout_store = layout_store = identity.layout_store
         self._in_flight = identity.records.in_flight
         self._rng = rng
