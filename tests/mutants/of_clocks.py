@@ -40,7 +40,13 @@ MUTANTS = (
         "dates-stay-ahead",
         "A file's date is its timestamp, which stays in the future after a clock correction.",
         ("I34",),
-        (Edit("dynamo.kernel.model.dates:date_ms_of", "DATE_META not in version.meta", "True"),),
+        (Edit("dynamo.kernel.model.dates:date_ms_of", "DATE_META in version.meta", "False"),),
+    ),
+    Mutant(
+        "overwrites-are-backdated",
+        "An overwrite is dated by the clock, even before the version that it replaces.",
+        ("I34",),
+        (Edit("dynamo.kernel.model.dates:_choose_date_ms", "replaced == NEW_FILE", "True"),),
     ),
 )
 SITUATIONS_OF = {mutant.name: partial(is_passing, mutant, SCRIPT) for mutant in MUTANTS}

@@ -44,7 +44,7 @@ from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.chunk_spans import allow_for_counting_s
 from dynamo.kernel.model.conditions import PermissionGuard, Refusal
-from dynamo.kernel.model.dates import with_date
+from dynamo.kernel.model.dates import latest_dating, with_date
 from dynamo.kernel.model.formats.authors import with_author
 from dynamo.kernel.model.formats.proposals import ACTOR, Proposal
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
@@ -289,10 +289,12 @@ class ConditionalWriter:
         if bucket.bucket_id in replicas.buckets.table.in_doubt_ids:
             draft = isolated_writes.mark_isolated(draft)
         newest_stamp = record.newest_stamp()
+        replaced = latest_dating(record.versions)
         if newest is not None:
+            replaced = latest_dating([newest.version], replaced)
             newest_stamp = max(newest_stamp, newest.stamp, newest.version.stamp)
         stamp = replicas.stamp(after=newest_stamp)
-        draft = with_date(draft, stamp, replicas.wall_ms())
+        draft = with_date(draft, stamp, replicas.wall_ms(), replaced)
         proposal = proposals.propose_version(
             round_.blank_proposal, draft, stamp, record, versioning, newest
         )

@@ -36,6 +36,7 @@ from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import Page, ReadResult, RequestOptions, WriteResult
 from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.dates import NEW_FILE, latest_dating
 from dynamo.kernel.model.folders import AFTER_COLOCATED
 from dynamo.kernel.model.formats.authors import with_author
 from dynamo.kernel.model.formats.versions import (
@@ -88,7 +89,11 @@ class VersionedFiles:
             request = replace(request, attempt=attempt and replace(attempt, first=False))
         raw_key = record_key(key, version_id).encode()
         request = replace(
-            request, key=raw_key, draft=with_history(draft, newest), after=newest_stamp
+            request,
+            key=raw_key,
+            draft=with_history(draft, newest),
+            after=newest_stamp,
+            replaced=NEW_FILE if newest is None else latest_dating([newest.version]),
         )
         return replace(await replicas.write(request), version_id=version_id)
 

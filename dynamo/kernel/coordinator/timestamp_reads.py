@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from dynamo.errors import QuorumNotMet
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replication import ReplicationContext
+from dynamo.kernel.model.dates import NEW_FILE
 from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.wire.peer_messages import StampRead, StampReply
 
@@ -51,7 +52,7 @@ class TimestampQuery:
         )
 
     async def highest_stamp(self) -> StampReply:
-        """Return the highest timestamp, and whether any owner already has this write.
+        """Return the highest timestamp and date, and whether any owner already has this write.
 
         Without a majority, a strict quorum raises `QuorumNotMet`; a sloppy one uses what arrived.
         """
@@ -62,7 +63,9 @@ class TimestampQuery:
             raise QuorumNotMet("write", len(replies), self._needed, reason)
         stamp = 0
         knows_write = False
+        dating = NEW_FILE
         for reply in replies.values():
             stamp = max(stamp, reply.stamp)
             knows_write = knows_write or reply.knows_write
-        return StampReply(stamp, knows_write)
+            dating = max(dating, reply.dating)
+        return StampReply(stamp, knows_write, dating=dating)

@@ -16,6 +16,7 @@ from dynamo.kernel.coordinator.requests import (
     reject_replaced_retry,
 )
 from dynamo.kernel.hosts import format_member
+from dynamo.kernel.model.dates import NEW_FILE, Dating
 from dynamo.kernel.model.record import Context, Record, RecordId, Version
 from dynamo.kernel.ring.preference_list import PreferenceList
 
@@ -37,6 +38,8 @@ class WriteRequest(msgspec.Struct, frozen=True):
     """Returns True once the client has disconnected, in which case the write must be abandoned."""
     after: int = 0
     """A timestamp that the new version's timestamp must exceed."""
+    replaced: Dating = NEW_FILE
+    """The date of the file's current version, if that is stored under another key."""
     is_new_key: bool = False
     """True if the key cannot have been written before, so its timestamps need not be read."""
     author: str = ""

@@ -35,7 +35,7 @@ from dynamo.kernel.coordinator.requests import Attempt, WriteResult
 from dynamo.kernel.coordinator.timestamp_reads import TimestampQuery
 from dynamo.kernel.coordinator.write_request import WriteRequest, require_reachable
 from dynamo.kernel.model import isolated_writes
-from dynamo.kernel.model.dates import with_date
+from dynamo.kernel.model.dates import Dating, latest_dating, with_date
 from dynamo.kernel.model.record import Context, Record, join_contexts
 from dynamo.kernel.model.size_limits import SIBLINGS_LOGGED, VERSIONS_MAX, check_sibling_limits
 from dynamo.kernel.quorum.counting import majority
@@ -85,7 +85,9 @@ class WriteCoordinator:
         stamp = replication.stamps.tick(after=request.after)
         epoch = replication.in_flight.enter()
         self.writes_in_progress += 1
-        write = QuorumWrite(self, replication, request, epoch, stamp, request.may_be_retry)
+        write = QuorumWrite(
+            self, replication, request, epoch, stamp, request.replaced, request.may_be_retry
+        )
         try:
             return await write.run()
         finally:
@@ -106,6 +108,8 @@ class QuorumWrite:
     """The write's reference in `WorkInFlight`, which its replication inherits."""
     stamp: int
     """The new version's timestamp. It rises above each timestamp that the write learns of."""
+    replaced: Dating
+    """The latest date that the write learns of, which its own date must not precede."""
     may_be_stored: bool
     """True until the write has ruled out that a majority has stored an earlier attempt."""
     preference: PreferenceList = attrs.field(init=False)
@@ -305,6 +309,7 @@ class QuorumWrite:
             actor=self.writer.reserver.actor(),
             stamp=self.stamp,
             now_ms=self.replication.stamps.wall_ms(),
+            replaced=self.replaced,
             context=request.context,
             claims=join_contexts(claims, missed_context) if missed_context else claims,
             latest=request.quorum.keeps_latest,
@@ -350,6 +355,7 @@ class QuorumWrite:
             # replicating it would delete them.
             raise OtherAttemptStored
         self.stamp = max(self.stamp, reservation.stamp + 1)
+        self.replaced = max(self.replaced, reservation.dating)
         if request.needs_timestamp_read:
             await self._raise_stamp(issuer)
         require_client(request.client_left)
@@ -399,7 +405,7 @@ class QuorumWrite:
         request = self.request
         now_ms = self.replication.stamps.wall_ms()
         record = reservation.record.put(
-            request.draft and with_date(request.draft, self.stamp, now_ms),
+            request.draft and with_date(request.draft, self.stamp, now_ms, self.replaced),
             actor=reservation.actor,
             counter=reservation.counter,
             stamp=self.stamp,
@@ -443,6 +449,7 @@ class QuorumWrite:
         if reply.knows_write:
             raise OtherAttemptStored  # With a new timestamp, it would overwrite later writes.
         self.stamp = max(self.stamp, reply.stamp + 1)
+        self.replaced = max(self.replaced, reply.dating)
 
     def _order_after(self, record: Record) -> None:
         """Raise `stamp` above the versions of `record`, which must not include this write."""
@@ -450,6 +457,7 @@ class QuorumWrite:
             raise OtherAttemptStored
         for version in record.versions:
             self.stamp = max(self.stamp, version.stamp + 1)
+        self.replaced = latest_dating(record.versions, self.replaced)
 
     # Retries.
 

@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, DynamoError, NotReady, StorageFault, StorageFull
 from dynamo.kernel.model.chunk_spans import slice_chunk_list
+from dynamo.kernel.model.dates import latest_dating
 from dynamo.kernel.model.hybrid_clock import HybridClock
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.quorum.latency import PeerLatency
@@ -237,7 +238,8 @@ class LocalReplica:
             stamp = max(stamp, version.stamp)
         knows_write = bool(op.write) and record.has_write(op.write)
         is_current = not self._read_dependencies.has_missed_writes
-        return peer_messages.StampReply(stamp, knows_write, is_current=is_current)
+        dating = latest_dating(record.versions)
+        return peer_messages.StampReply(stamp, knows_write, is_current=is_current, dating=dating)
 
     def _handle_merge(self, op: peer_messages.Merge) -> Deferred[PeerReply]:
         keeps_latest = self._is_last_write_wins(op)

@@ -10,6 +10,7 @@ import msgspec
 
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.chunk_spans import ChunkList, allow_for_counting_s
+from dynamo.kernel.model.dates import NEW_FILE, Dating
 from dynamo.kernel.model.dead_keys import DeadRule
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.model.size_limits import estimate_record_size
@@ -194,6 +195,9 @@ class ReserveReply(PeerReply, frozen=True, tag=3):
     is_current: bool = False
     """True if the peer awaits no missed writes, so that it counts towards a read quorum."""
 
+    dating: Dating = NEW_FILE
+    """The date of the key's latest version, including those that `record` omits."""
+
     def payload_bytes(self) -> int:
         return estimate_record_size(self.record)
 
@@ -231,6 +235,9 @@ class StampReply(PeerReply, frozen=True, tag=17):
 
     is_current: bool = False
     """True if the peer awaits no missed writes, so that it counts towards a read quorum."""
+
+    dating: Dating = NEW_FILE
+    """The date of the key's latest version."""
 
 
 class StampRead(PeerRequest[StampReply], frozen=True, tag=17):

@@ -182,7 +182,7 @@ INVARIANTS: dict[str, Invariant] = {
     ),
     "I34": Invariant(
         "No lost writes",
-        "After a clock jump, an overwrite wins over the version it replaced, and has today's date.",
+        "After a clock jump, an overwrite wins and is not backdated; a new file has today's date.",
         needs_combined_run=True,
     ),
     "I35": Invariant(

@@ -1,4 +1,4 @@
-"""Dates, preconditions, expiry, locks and restores after all clocks have gone back ten days."""
+"""Dates, preconditions, expiry, locks and restores after all clocks have moved by ten days."""
 
 from __future__ import annotations
 
@@ -6,7 +6,13 @@ import json
 from datetime import datetime
 
 import pytest
+from msgspec.structs import replace
 
+from dynamo.kernel.coordinator import writes
+from dynamo.kernel.model.formats.metadata import DATE_META
+from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.isolated_writes import CLOCK_SKEW_MS
+from dynamo.kernel.storage.records import record_jobs
 from dynamo.rest.conditional_requests import parse_date
 from dynamo.rest.object_response import http_date
 from dynamo.text.quantities import DAY_S
@@ -71,11 +77,27 @@ def test_preconditions_see_each_overwrite_of_a_file_with_a_future_date(s3, bucke
         new = s3.get("early", bucket, if_modified_since=old_date)
         new_date = new.headers["last-modified"]
         assert new.body == node.encode()
-        assert is_now(s3, new_date)
+        assert read_date(new) == read_date(old) + 1
         assert s3.get("early", bucket, if_modified_since=new_date).status == 304
         assert s3.get("early", bucket, if_unmodified_since=old_date).status == 412
         assert s3.get("early", bucket, if_unmodified_since=new_date).status == 200
         old = new
+
+
+@pytest.mark.parametrize("bucket", ["box", "versions"])
+def test_a_conditional_overwrite_follows_a_future_date(s3, bucket) -> None:
+    old = s3.get("early", bucket)
+    s3.cluster.pass_time(1)
+    s3.put("early", b"conditional", bucket, if_match=old.headers["etag"])
+    assert read_date(s3.get("early", bucket)) == read_date(old) + 1
+
+
+@pytest.mark.parametrize("bucket", BUCKETS)
+def test_a_file_from_after_the_correction_keeps_the_right_date_when_overwritten(s3, bucket) -> None:
+    for node in NODES:
+        s3.cluster.pass_time(10)
+        assert s3.ask("PUT", f"/{bucket}/late", node.encode(), at=node).status == 200
+        assert is_now(s3, s3.get("late", bucket).headers["last-modified"])
 
 
 @pytest.mark.parametrize("bucket", ["box", "versions"])
@@ -129,8 +151,32 @@ def list_rest_dates(s3, limit, marker):
     return [version["modified"] for version in page["versions"]], page["next"]
 
 
-def test_sorting_versions_by_date_gives_the_order_of_their_writes() -> None:
+def date_as_release_0_9(draft, stamp, now_ms, replaced):
+    if wall_ms_of(stamp) <= now_ms + CLOCK_SKEW_MS:
+        return draft
+    return replace(draft, meta={**draft.meta, DATE_META: f"{stamp} {now_ms}"})
+
+
+def test_a_clock_that_is_behind_makes_no_version_look_older() -> None:
+    s3 = S3Cluster(1)
+    s3.make_bucket()
+    send_json(s3, "PUT", "box/settings", {"versioning": "on"})
+    s3.put("a")
+    (first_date,) = s3.ask("GET", "/box?versions").texts("Version/LastModified")
+    move_clocks(s3, -JUMP_S)
+    s3.put("a")
+    s3.ask("DELETE", "/box/a")
+    listing = s3.ask("GET", "/box?versions")
+    second_date, listed_first_date = listing.texts("Version/LastModified")
+    assert first_date == listed_first_date < second_date < listing.text("DeleteMarker/LastModified")
+
+
+@pytest.mark.parametrize("is_from_0_9", [False, True])
+def test_sorting_versions_by_date_gives_the_order_of_their_writes(monkeypatch, is_from_0_9) -> None:
     """`mc undo` deletes the first ones in that order."""
+    if is_from_0_9:
+        monkeypatch.setattr(record_jobs, "with_date", date_as_release_0_9)
+        monkeypatch.setattr(writes, "with_date", date_as_release_0_9)
     s3 = S3Cluster(1)
     s3.make_bucket()
     send_json(s3, "PUT", "box/settings", {"versioning": "on"})

@@ -12,6 +12,7 @@ from twisted.internet.task import Clock
 from dynamo.errors import PeerUnreachable, QuorumNotMet
 from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.coordinator.timestamp_reads import TimestampQuery
+from dynamo.kernel.model.dates import Dating, date_ms_of
 from dynamo.kernel.quorum.hedging import JITTER_S
 from dynamo.kernel.quorum.latency import PeerLatency
 from dynamo.kernel.wire.message import PeerReply
@@ -117,4 +118,5 @@ def test_an_owner_answers_for_the_first_of_several_keys() -> None:
     bucket_id = node.buckets.get("b").bucket_id
     question = StampRead(bucket_id, b"first", b"", ((bucket_id, b"second", b""),))
     (version,) = node.owned("first").versions
-    assert cluster.wait(node.local.call(question)) == StampReply(version.stamp, is_current=True)
+    reply = StampReply(version.stamp, is_current=True, dating=Dating(date_ms_of(version)))
+    assert cluster.wait(node.local.call(question)) == reply

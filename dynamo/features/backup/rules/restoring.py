@@ -19,7 +19,7 @@ from dynamo.features.feed.rules.subscriptions import NOTIFICATION, REPLICATION
 from dynamo.features.lifecycle.rules import LIFECYCLE
 from dynamo.features.versioning.rules.file_versions import POSITION_META, null_order_stamp
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
-from dynamo.kernel.model.formats.metadata import DATE_META
+from dynamo.kernel.model.formats.metadata import CLOCK_META, DATE_META
 from dynamo.kernel.model.formats.parts import PARTS_META
 from dynamo.kernel.model.formats.versions import DELETE_MARKER, LOCK, NULL, VERSIONING, stamp_of
 from dynamo.kernel.model.record import Version
@@ -100,7 +100,7 @@ def _visible_fields(version: SavedVersion) -> tuple[object, ...]:
     meta = {
         name: text
         for name, text in version.meta.items()
-        if name not in (PARTS_META, POSITION_META, DATE_META)
+        if name not in (PARTS_META, POSITION_META, DATE_META, CLOCK_META)
     }
     notes = {name: text for name, _, text in version.notes}
     return version.size, version.etag, version.content_type, meta, notes

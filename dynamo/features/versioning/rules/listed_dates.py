@@ -1,8 +1,8 @@
-"""Keeps the dates in a listing of versions in the order of the writes (decision record 26).
+"""Keeps the dates of the versions that release 0.9.0 stored in the order of their writes.
 
-After a clock is set back, a version can have an earlier date than those before it. Clients such as
-`mc undo` sort versions by date, and would then delete the wrong ones. The older versions are
-therefore listed just before it. If a page ends among them, its marker carries the next date.
+That release could date a version before the one that it replaced. Clients such as `mc undo` sort
+versions by date, and would then delete the wrong ones. The older versions are therefore listed
+just before it. If a page ends among them, its marker carries the next date.
 """
 
 from __future__ import annotations
@@ -12,8 +12,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from dynamo.features.versioning.rules.file_versions import FileVersion
-from dynamo.kernel.model.dates import date_ms_of
-from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
+from dynamo.kernel.model.dates import date_ms_of, may_be_backdated
 
 _DATED_MARKER = re.compile(r"(\w+)\.([0-9]{1,15})")
 
@@ -42,9 +41,10 @@ def list_dates(versions: Iterable[FileVersion], marker: VersionMarker) -> list[i
             key = file_version.key
             date_max_ms = None
         date_ms = date_ms_of(file_version.version)
-        if date_max_ms is not None:
-            date_ms = min(date_ms, date_max_ms)
-        if date_ms < file_version.version.stamp >> LOGICAL_BITS:
+        if date_max_ms is not None and date_ms >= date_max_ms:
+            date_ms = date_max_ms
+            date_max_ms = max(date_ms - 1, 0)
+        elif may_be_backdated(file_version.version):
             date_max_ms = max(date_ms - 1, 0)
         dates_ms.append(date_ms)
     return dates_ms

@@ -22,6 +22,9 @@ AUTHOR_META = "::author"
 DATE_META = "::date"
 """`TIMESTAMP DATE_MS` if a version's timestamp is not its date (`dynamo.kernel.model.dates`)."""
 
+CLOCK_META = "::clock"
+"""`TIMESTAMP CLOCK_MS`, which accompanies `DATE_META`. Release 0.9.0 did not write it."""
+
 TAGS_ATTRIBUTE = "tags"
 """The name of a file's tags in `Version.notes`, where they can change without a new version."""
 

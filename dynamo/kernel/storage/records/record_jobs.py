@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from dynamo.kernel.model.dates import with_date
+from dynamo.kernel.model.dates import NEW_FILE, Dating, latest_dating, with_date
 from dynamo.kernel.model.record import DECIDED, EMPTY, Context, Record, Version, make_draft
 from dynamo.kernel.model.size_limits import check_sibling_limits
 from dynamo.kernel.storage.disk.chunks import Chunks
@@ -56,6 +56,7 @@ def write_version(
     latest: bool,
     write_id: bytes,
     author: str = "",
+    replaced: Dating = NEW_FILE,
 ) -> Record:
     """Apply a client's write to `record`, with a new dot, timestamp and date.
 
@@ -64,7 +65,7 @@ def write_version(
     bounds = actor_epochs.next_dot_bounds(txn, actor, record.context, context or {})
     stamp = max([stamp, bounds.stamp + 1, *(v.stamp + 1 for v in record.versions)])
     if draft is not None and now_ms is not None:
-        draft = with_date(draft, stamp, now_ms)
+        draft = with_date(draft, stamp, now_ms, latest_dating(record.versions, replaced))
     new_record = record.put(
         draft,
         actor=bounds.actor,

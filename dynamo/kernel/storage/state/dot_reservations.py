@@ -14,6 +14,7 @@ import attrs
 from twisted.internet.defer import Deferred, succeed
 
 from dynamo.errors import DynamoError, NotReady
+from dynamo.kernel.model.dates import latest_dating
 from dynamo.kernel.model.record import EMPTY, Context, Record, RecordId, join_contexts
 from dynamo.kernel.model.reservations import OPEN_MAX, Reservations
 from dynamo.kernel.storage.disk.engine import Transaction, View
@@ -121,7 +122,7 @@ class DotReserver:
         if not write_id:
             # Owners replace a lost record only with one that has causal history.
             return ReserveReply("", 0, stamp, survivors.merge(Record(dict([dot]))))
-        return ReserveReply(*dot, stamp, survivors)
+        return ReserveReply(*dot, stamp, survivors, dating=latest_dating(known_record.versions))
 
     def _reserve_dot(
         self,
