@@ -321,4 +321,6 @@ def describe_ring_change(change: Json) -> str:
         text += f", {format_count(records, 'record')} left to verify"
     if seconds_left:
         text += f", about {render_duration(seconds_left)}"
+    if reason := change.get("restart_reason"):
+        text += f". The verification started over, because {reason}"
     return text + "."

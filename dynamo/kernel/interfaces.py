@@ -86,6 +86,8 @@ class RingChangeStatus:
     records_verified: int = 0
     """Records of leaving members that the new owners have verified."""
     records_left: int = 0
+    restart_reason: str = ""
+    """Why the verification has last started over, or ""."""
     work_done: int = 0
     """A number that changes while any member makes progress."""
 

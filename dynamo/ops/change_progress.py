@@ -39,5 +39,6 @@ def merge_transfer_reports(reports: Mapping[str, TransferReport]) -> RingChangeS
         seconds_left=max(known_estimates) if known_estimates else None,
         records_verified=sum(drain.records_verified for drain in drains),
         records_left=sum(drain.records_left for drain in drains),
+        restart_reason=max((drain.restart_reason for drain in drains), default=""),
         work_done=sum(report.work_done for report in all_reports),
     )

@@ -510,6 +510,7 @@ def test_the_status_of_a_change_has_its_members_delays_and_transfers() -> None:
         seconds_left=3.5,
         records_verified=70,
         records_left=30,
+        restart_reason="a has restarted",
     )
     told = msgspec.json.decode(msgspec.json.encode(change_json(view, changer, underway)))
     assert told == {
@@ -535,6 +536,7 @@ def test_the_status_of_a_change_has_its_members_delays_and_transfers() -> None:
         "seconds_left": 3.5,
         "records_verified": 70,
         "records_left": 30,
+        "restart_reason": "a has restarted",
     }
     view.layout = Layout(9, 1, new, old, False)
     told = change_json(view, Changer(), RingChangeStatus())

@@ -20,6 +20,7 @@ from dynamo.kernel.rebalance.cleanup import Cleanup
 from dynamo.kernel.rebalance.disk_recovery import DiskRecovery
 from dynamo.kernel.rebalance.hint_transfer import HintTransfer
 from dynamo.kernel.rebalance.journal_inheritance import JournalInheritance
+from dynamo.kernel.rebalance.owner_restarts import OwnerRestarts
 from dynamo.kernel.rebalance.ownership_transfer import OwnershipTransfer
 from dynamo.kernel.rebalance.partition_pull import PartitionPuller
 from dynamo.kernel.redundancy.inventory import Inventory
@@ -131,6 +132,7 @@ class BackgroundTasks:
             replica.read_dependencies,
             isolated_files,
             self.gate,
+            OwnerRestarts(cluster.identity.sightings, view.peers, view.layouts),
         )
         replica.local.handlers[PullAgain] = self.transfer.handle_pull_again
         self.cleanup = Cleanup(context, node_state, clock, self.gate, view.readiness)

@@ -83,6 +83,8 @@ class CopyVerifier:
     """True if this member leaves instead of dropping its copies, and so keeps its quarantine."""
 
     chunks_read: int = attrs.field(default=0, init=False)
+    repaired_owners: set[str] = attrs.field(factory=set, init=False)
+    """The owners that were sent a chunk in place of a missing or corrupt one."""
 
     async def throttle(self) -> None:
         """Pause as throttling requires. Raises `NotReady` if the layout is no longer in use."""
@@ -260,6 +262,7 @@ class CopyVerifier:
                 if self._is_departure:
                     return
                 raise
+            self.repaired_owners.add(target.name)
             await target.write_chunk(digest, data)
         if await find_unverified(target, [digest]):
             raise StorageFault(f"{target.name} cannot read a chunk that it has just stored.")

@@ -23,6 +23,7 @@ from dynamo.kernel.handover.verification import CopyVerifier, VerifiedCopy
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.record import EMPTY, Record, RecordId
 from dynamo.kernel.rebalance.blocked_files import advise_unblocking, describe_file
+from dynamo.kernel.rebalance.owner_restarts import OwnerRestarts
 from dynamo.kernel.rebalance.partition_pull import PartitionPuller
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
 from dynamo.kernel.repair.partition_sync import RepairContext
@@ -55,6 +56,7 @@ class DrainScan:
     gate: HandoverGate
     isolated: IsolatedFiles
     pending_ring: Ring
+    restarts: OwnerRestarts
 
     context: RepairContext = attrs.field(init=False)
     _verifier: CopyVerifier = attrs.field(init=False)
@@ -80,6 +82,7 @@ class DrainScan:
 
     def __attrs_post_init__(self) -> None:
         self.context = self.puller.context
+        self.restarts.begin(member.name for member in self.pending_ring.members)
         self._verifier = self.gate.begin(self.puller.pace, is_departure=True)
         self._retry_verifier = self.gate.begin(self.puller.pace, is_departure=True)
         records = self.context.records
@@ -103,6 +106,8 @@ class DrainScan:
                 self.context.records.buckets, record_id, self.context.view.name
             )
             return f"The file {name} cannot be handed over: {reason.rstrip('.')}. {advice}"
+        if names := self.restarts.list_unproven():
+            return f"{', '.join(hosts_of(names))} must answer after a restart."
         is_scanning = self._is_in_deleted or self._cursors or self._queue
         return "The new owners are verifying their copies." if is_scanning else ""
 
@@ -117,6 +122,11 @@ class DrainScan:
     def work_done(self) -> int:
         """Return a number that rises with each verified record or chunk, but not in retries."""
         return self._records_verified + self._verifier.chunks_read
+
+    async def find_loss(self) -> str:
+        """Return why the verified copies can no longer be relied on, or ""."""
+        repaired_owners = self._verifier.repaired_owners | self._retry_verifier.repaired_owners
+        return await self.restarts.find_loss(repaired_owners)
 
     async def step(self) -> bool:
         """Verify or hand over a batch of records. Return True if there may be more to do now."""

@@ -8,6 +8,7 @@ Once every live member uses the layout with both rings:
 
 The node then reports that it is ready. It starts over after a restart or a new layout, and when a
 member comes up with an older layout, since that member may have written to the current owners only.
+A drain also starts over if a pending owner may have lost its copies (`owner_restarts`).
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from dynamo.kernel.membership.layout.service import LayoutService
 from dynamo.kernel.model.receipts import TransferReceipt
 from dynamo.kernel.rebalance.drain import DrainScan
 from dynamo.kernel.rebalance.hint_transfer import HintTransfer
+from dynamo.kernel.rebalance.owner_restarts import OwnerRestarts
 from dynamo.kernel.rebalance.partition_pull import DISK_FULL_MESSAGE, PartitionPuller
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
@@ -67,12 +69,16 @@ class OwnershipTransfer(Task):
     read_dependencies: ReadDependencies
     isolated: IsolatedFiles
     gate: HandoverGate
+    owner_restarts: OwnerRestarts
 
     _layout: Layout = NONE
     """The layout that this node prepares for."""
 
     _drain: DrainScan | None = None
     """Set on a leaving node once the pending owners have pulled their partitions."""
+
+    _restart_reason: str = attrs.field(default="", init=False)
+    """Why the drain has last started over, or ""."""
 
     _requirements: PullRequirements = NO_PULLS
     _plan_inputs: object = None
@@ -107,6 +113,9 @@ class OwnershipTransfer(Task):
     def __attrs_post_init__(self) -> None:
         self.puller.state.seconds_left = self.seconds_left
         self.puller.pace = self.hint_transfer.pace = self
+        view = self.puller.context.view
+        if view.layout.is_decommissioning(view.name):
+            self._restart_reason = f"{host_of(view.name)} has restarted"
 
     async def step(self) -> bool:
         view = self.puller.context.view
@@ -114,12 +123,13 @@ class OwnershipTransfer(Task):
         pending_ring = view.second_ring
         if layout.stage != "coming" or pending_ring is None:
             if self._layout is not NONE:
-                self._restart_transfer(NONE)
+                self._restart_transfer(NONE, "")
+                self._restart_reason = ""
             self._has_reported = False
             self._set_wait_reason("")
             return False
         if layout != self._layout:
-            self._restart_transfer(layout)
+            self._restart_transfer(layout, "the ring change was modified")
         # Every member's progress report wakes this task, usually without a relevant change.
         inputs = (layout.version, view.revision, self.puller.context.copy_counts())
         if (
@@ -146,7 +156,7 @@ class OwnershipTransfer(Task):
                 reason = str(error)
             else:
                 if self._has_promised_pull:
-                    self._restart_transfer(layout)
+                    self._restart_transfer(layout, "a write was refused for lack of space")
                     return True
                 self._report_ready(receipt)
         self._set_wait_reason(reason if self._ready_version != layout.version else "")
@@ -168,7 +178,7 @@ class OwnershipTransfer(Task):
             self._has_stale_member = True
         is_future_owner = any(member.name == name for member in self._layout.second_members)
         if is_future_owner and self.layouts.synced_layout(name) < self._layout.version:
-            self._drain = None  # It has restarted, maybe without the copies that it has verified.
+            self.owner_restarts.suspect(name)
 
     def wait_reason(self) -> str:
         """Return why the transfer is blocked, or ""."""
@@ -201,7 +211,7 @@ class OwnershipTransfer(Task):
         """Return the progress of the drain, or None if it has not begun."""
         if self._drain is None:
             return None
-        return DrainProgress(*self._drain.progress(), self.seconds_left())
+        return DrainProgress(*self._drain.progress(), self.seconds_left(), self._restart_reason)
 
     def work_done(self) -> int:
         """Return `TransferReport.work_done`."""
@@ -214,16 +224,22 @@ class OwnershipTransfer(Task):
         """Return the partitions that are being copied, `TRANSFERS_MAX` at most."""
         return self.puller.active_pull_progress(now) if self._requirements.pairs else []
 
-    def _restart_transfer(self, layout: Layout) -> None:
+    def _restart_transfer(self, layout: Layout, reason: str) -> None:
         self._layout = layout
         self._has_stale_member = False
         self._requirements = NO_PULLS
         self._plan_inputs = None
-        self._drain = None
+        self._discard_drain(reason)
         self._has_promised_pull = False
         self.puller.restart_log()
         self.hint_transfer.restart()
         self.puller.restart_from_scratch()
+
+    def _discard_drain(self, reason: str) -> None:
+        if reason and self._drain is not None and self._drain.work_done():
+            self._restart_reason = reason
+            log.info("The verification of this node's data starts over, because {why}", why=reason)
+        self._drain = None
 
     def _restart_if_too_early(self) -> str:
         """Restart the transfer if a live member has used an older layout, whose writes may have
@@ -233,7 +249,7 @@ class OwnershipTransfer(Task):
             names = self._layout.names()
             self._lagging_member = next((name for name in names if self._is_lagging(name)), "")
         if self._lagging_member or self._has_stale_member:
-            self._restart_transfer(self._layout)
+            self._restart_transfer(self._layout, "a node may have written by an older layout")
         if not self._lagging_member:
             return ""
         version = self._layout.version
@@ -278,11 +294,18 @@ class OwnershipTransfer(Task):
 
     async def _drain_batch(self, pending_ring: Ring) -> bool:
         """Run a drain step if this node is leaving. Return True if there is more to do now."""
-        if not self._is_leaving() or self._copying_owners(pending_ring):
-            self._drain = None  # An owner may restart without ever counting as down.
+        if not self._is_leaving():
             return False
+        if copying_owners := self._copying_owners(pending_ring):
+            for name in copying_owners:  # An owner may restart without ever counting as down.
+                self.owner_restarts.suspect(name)
+            return False
+        if self._drain is not None and (reason := await self._drain.find_loss()):
+            self._discard_drain(reason)
         if self._drain is None:
-            self._drain = DrainScan(self.puller, self.gate, self.isolated, pending_ring)
+            self._drain = DrainScan(
+                self.puller, self.gate, self.isolated, pending_ring, self.owner_restarts
+            )
         drain = self._drain
         has_more = await drain.step()
         if has_more and self._ready_version != self._layout.version:

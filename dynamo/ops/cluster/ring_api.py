@@ -154,6 +154,9 @@ class RingChangeJson(msgspec.Struct):
     records_left: int
     """An estimate of the records that remain to be verified. 0 until the verification begins."""
 
+    restart_reason: str
+    """Why the verification has last started over. Empty if it has not."""
+
 
 class _MoveJson(msgspec.Struct, rename={"source": "from", "target": "to"}):
     partition: int
@@ -479,6 +482,7 @@ def change_json(
         seconds_left=None if missing_hosts else progress.seconds_left,
         records_verified=progress.records_verified,
         records_left=progress.records_left,
+        restart_reason=progress.restart_reason,
     )
 
 

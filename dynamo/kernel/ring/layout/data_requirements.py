@@ -54,6 +54,8 @@ class DrainProgress(msgspec.Struct, frozen=True):
     """An estimate, which is 0 only at the end."""
 
     seconds_left: float | None
+    restart_reason: str = ""
+    """Why the verification has last started over, or ""."""
 
 
 class TransferReport(msgspec.Struct, frozen=True):
