@@ -48,6 +48,12 @@ def test_the_unit_names_this_installation() -> None:
     assert "Type=notify" in result.stdout.splitlines()
 
 
+def test_the_unit_keeps_trying_after_a_failed_start() -> None:
+    unit_section, service_section = run_command("unit").stdout.split("[Service]")
+    assert "StartLimitIntervalSec=0" in unit_section.splitlines()
+    assert {"Restart=on-failure", "RestartSec=5"} <= set(service_section.splitlines())
+
+
 @pytest.mark.parametrize(
     ("path", "word"),
     [("/a/b", "/a/b"), ("/a b", '"/a b"'), ("/50%$x", "/50%%$$x"), ('/a"b\\c', '"/a\\"b\\\\c"')],

@@ -14,6 +14,7 @@ import pytest
 from tests.deploy.base_images import make_python_image
 from tests.deploy.clone import check_out
 from tests.deploy.machine import Machine
+from tests.deploy.systemd import Server, boot_server
 from tests.support.prerequisites import require
 from tests.support.releases import RELEASES, Release
 
@@ -65,3 +66,9 @@ def new_machine(images, tmp_path_factory) -> Iterator[Callable[[], Machine]]:
 @pytest.fixture
 def machine(new_machine) -> Machine:
     return new_machine()
+
+
+@pytest.fixture
+def server(machine: Machine) -> Iterator[Server]:
+    with boot_server(machine) as server:
+        yield server

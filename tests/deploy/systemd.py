@@ -51,6 +51,10 @@ class Server:
         """Repeat a script until it succeeds, and return its output."""
         return self._machine.until(_enter(script))
 
+    def add_address(self, address: str) -> None:
+        pid = f"$(podman inspect --format '{{{{.State.Pid}}}}' {NAME})"
+        self._machine.run(f"nsenter --target={pid} --net ip address add {address}/32 dev lo")
+
 
 def _enter(script: str, *, has_terminal: bool = False) -> str:
     options = f"--tty={str(has_terminal).lower()} --env HOME=/root --workdir /root"

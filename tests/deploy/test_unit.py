@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 
 import pytest
 
 from tests.deploy.guides import read_blocks
-from tests.deploy.machine import Machine
-from tests.deploy.systemd import Server, boot_server
+from tests.deploy.systemd import Server
 from tests.support.releases import RELEASES
 
 pytestmark = [
@@ -31,12 +29,6 @@ LINK, _ = PREPARE.splitlines()
 (START,) = read_blocks(PAGE, "Starting the service")
 LOG_IN = f"{read_blocks(PAGE, 'Logging in')[0].rstrip()} {OR_WARNING}"
 (REPLACE_UNIT,) = read_blocks(PAGE, "Replacing a unit")
-
-
-@pytest.fixture
-def server(machine: Machine) -> Iterator[Server]:
-    with boot_server(machine) as server:
-        yield server
 
 
 def start_with_old_unit(server: Server) -> None:
@@ -104,6 +96,17 @@ def test_the_guide_yields_a_hardened_service_whose_journal_has_working_commands(
     server.run("sed -i s/:9001/:443/ /etc/dynamo/node.yaml; systemctl restart dynamo")
     server.until("curl -sf 127.0.0.1:443/minio/health/live")
     server.run('systemctl stop dynamo; [ "$(systemctl show -P Result dynamo)" = success ]')
+
+
+def test_a_node_starts_by_itself_once_its_address_exists(server: Server) -> None:
+    address = "192.0.2.7"
+    server.run(f"{PREPARE}{CONFIGURE.rstrip()} --set listen.api={address}:8001")
+    server.fail(START)
+    # By default, systemd gives up after five starts.
+    server.until('[ "$(systemctl show -P NRestarts dynamo)" -gt 5 ]')
+    assert address in server.run("journalctl -u dynamo")
+    server.add_address(address)
+    server.until(f"curl -skf https://{address}:8001/readyz")
 
 
 def test_an_added_disk_works_after_restarts_and_its_faults_are_seen(server: Server) -> None:

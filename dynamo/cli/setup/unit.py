@@ -70,6 +70,8 @@ Description=A node of the dynamo object store
 Wants=network-online.target
 After=network-online.target
 RequiresMountsFor={data_dir}
+# Never give up: an address or a secret file may appear long after the boot.
+StartLimitIntervalSec=0
 
 [Service]
 # The start is complete when the ports are open. `systemctl status` says if the node serves clients.
@@ -81,6 +83,7 @@ EnvironmentFile=-{environment_file}
 TimeoutStartSec=infinity
 TimeoutStopSec=30
 Restart=on-failure
+RestartSec=5
 # A node with several processes starts one again by itself.
 OOMPolicy=continue
 {user}
