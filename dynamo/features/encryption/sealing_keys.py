@@ -29,6 +29,13 @@ ID_BYTES = 8
 log = make_logger()
 
 
+def describe_wrong_secret(node: str) -> str:
+    return (
+        f"{node} cannot decrypt the stored keys, because its cluster secret is wrong or missing. "
+        "Restart it with the secret that the cluster had before."
+    )
+
+
 @attrs.define(eq=False, repr=False)
 class SealingKeyring:
     buckets: BucketCoordinator
@@ -53,6 +60,22 @@ class SealingKeyring:
     def _on_entry(self, entry: Bucket) -> None:
         if entry.name.startswith(SEALING):
             self._wrapped_keys[entry.name] = entry.properties.entry
+
+    @property
+    def is_locked(self) -> bool:
+        """True if none of this node's secrets decrypts one of the stored sealing keys."""
+        return any(self._find_key(wrapped) is None for wrapped in self._wrapped_keys.values())
+
+    @property
+    def needs_second_secret(self) -> bool:
+        """True if this node would be locked after a restart with only its current secret."""
+        secrets = [self._current_secret(), *self.former_secrets]
+        return any(unwrap(wrapped, secrets) is None for wrapped in self._wrapped_keys.values())
+
+    def require_unlocked(self) -> None:
+        """Raise `NotReady` if `is_locked`."""
+        for wrapped_key in self._wrapped_keys.values():
+            self.unwrap(wrapped_key)
 
     async def ensure_key(self) -> bytes:
         """Return the active sealing key, creating it if needed. Raises `QuorumNotMet`."""
@@ -93,6 +116,8 @@ class SealingKeyring:
 
     async def rewrap(self) -> None:
         """Re-encrypt the sealing keys under the current cluster secret, if needed."""
+        if self.is_locked:
+            return  # The current secret may be wrong, and no key must come to depend on it.
         is_changed = False
         for name, key in self._iter_outdated():
             content = BucketProperties(entry=self._wrap(key))
@@ -118,16 +143,18 @@ class SealingKeyring:
 
     def unwrap(self, wrapped_key: bytes) -> bytes:
         """Decrypt a stored sealing key, or raise `NotReady`."""
-        key = self._unwrapped_keys.get(wrapped_key)
+        key = self._find_key(wrapped_key)
         if key is None:
+            raise NotReady(describe_wrong_secret("This node"))
+        return key
+
+    def _find_key(self, wrapped_key: bytes) -> bytes | None:
+        if wrapped_key not in self._unwrapped_keys:
             key_and_secret = unwrap(wrapped_key, [*self.cluster_secrets, *self.former_secrets])
             if key_and_secret is None:
-                raise NotReady(
-                    "This node cannot decrypt access keys and files, because it lacks the "
-                    "cluster's secret. Give cluster.secret the same value as on the other nodes."
-                )
-            key = self._unwrapped_keys[wrapped_key] = key_and_secret[0]
-        return key
+                return None
+            self._unwrapped_keys[wrapped_key] = key_and_secret[0]
+        return self._unwrapped_keys[wrapped_key]
 
     def _current_secret(self) -> str | None:
         return self.cluster_secrets[0] if self.cluster_secrets else None

@@ -7,6 +7,7 @@ See docs/internals/features/secret-rotation.md for the safety argument.
     messages   progress queries and secret delivery
     member     stores and applies this member's secrets
     service    starts a rotation and advances its steps
+    check      reports a secret that does not decrypt the stored keys
     api        `/v1/secret`
     command    `dynamo secret`
 """

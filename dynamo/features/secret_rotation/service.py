@@ -96,6 +96,7 @@ class SecretRotator:
         Raises `OperationRefused`, `NotReady` and `QuorumNotMet`.
         """
         with marking_rejections():
+            self._sealing.require_unlocked()
             previous = _decode_change(await self._buckets.read_latest(SECRET_CHANGE))
         if previous is not None and previous.step != DROP:
             if excluded_hosts:
@@ -330,6 +331,7 @@ class SecretRotator:
         return next((secret for secret in candidates if fingerprint(secret) == change.new), "")
 
     def _apply_step(self, change: SecretChange) -> None:
+        self._sealing.require_unlocked()  # A wrong secret must not replace the stored one.
         current_secrets = self.local_secrets.current
         for_clients = self._unseal(change.sealed_for_clients)
         target_secrets = secrets_for_step(
@@ -400,6 +402,8 @@ class SecretRotator:
 
     def problems(self) -> Iterator[Problem]:
         """Report an unfinished rotation, or a retired secret in the configuration."""
+        if self._sealing.is_locked:
+            return  # `SecretCheck` reports the cause.
         node = host_of(self._view.name)
         change = self.latest
         if change is not None and (change.step != DROP or self.local_secrets.fault):
