@@ -79,6 +79,7 @@ from dynamo.features.scrub.api import ScrubApi
 from dynamo.features.scrub.messages import ScrubSlice
 from dynamo.features.scrub.service import ScrubSliceHandler
 from dynamo.features.secret_rotation.api import SecretApi
+from dynamo.features.secret_rotation.check import SecretCheck
 from dynamo.features.secret_rotation.member import MemberSecrets
 from dynamo.features.secret_rotation.service import SecretRotator
 from dynamo.features.shared_settings.api import SharedSettingsApi
@@ -183,6 +184,9 @@ class FeatureServices:
             kernel, MemberSecrets(kernel, preparation, sealing_keys), sealing_keys
         )
         kernel.replica.local.handlers.update(self.secret.handlers())
+        self.secret_check = SecretCheck(
+            sealing_keys, kernel.env.reactor, requires_keys=self.access.requires_keys
+        )
         obstacles = ObstacleFinder(kernel, preparation, self.access.keys.table)
         kernel.replica.local.handlers[ObstaclesRead] = obstacles.handle_read
         self.settings = SettingsDriftChecker(kernel, preparation, self.access)
@@ -195,7 +199,8 @@ class FeatureServices:
     def startup_sources(self) -> tuple[ProblemSource, ...]:
         """The sources of problems that can fail the readiness check."""
         inherited_access = self.settings.inherited_access
-        return (self.bootstrap,) if inherited_access is None else (self.bootstrap, inherited_access)
+        sources = (self.secret_check, self.bootstrap)
+        return sources if inherited_access is None else (*sources, inherited_access)
 
     @property
     def problem_sources(self) -> tuple[ProblemSource, ...]:
@@ -218,6 +223,7 @@ class FeatureServices:
         self.deliveries.start()
         self.bootstrap.start()
         self.secret.start()
+        self.secret_check.start()
         self.settings.start()
         self.rebuild.start()
         if self._preparation.config.node.process == 0:  # The primary holds the host's secrets.
@@ -231,6 +237,7 @@ class FeatureServices:
         self.access.setup.stop()
         self.bootstrap.stop()
         self.secret.stop()
+        self.secret_check.stop()
         self.settings.stop()
         self.rebuild.stop()
         await self.deliveries.stop()
