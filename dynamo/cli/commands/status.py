@@ -58,6 +58,8 @@ _PROMINENT_CODES = (
 _CAVEAT_CODES = (*REDUNDANCY_CODES, HEALTH_UNKNOWN)
 """Even as notes, these keep the cluster from being called healthy."""
 
+_FAULT_STATES = {"directory_outdated": "outdated", "cluster_secret_wrong": "wrong secret"}
+
 _CUT_OFF_STATES = {
     "secret_differs": "other secret",
     "certificate_differs": "untrusted",
@@ -121,8 +123,9 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     _print_disks(members, cluster.get("evicted", ()), everybody)
     if cluster.get("change"):
         print_text(describe_ring_change(cluster["change"]))
-    # A node that another store has refused answers no question about buckets.
-    is_refused = any(problem["code"] == "store_collision" for problem in problems)
+    # A node answers no question about buckets if another store has refused it, or if it cannot
+    # check the access key.
+    is_refused = any(p["code"] in ("store_collision", "cluster_secret_wrong") for p in problems)
     with suppress(Failure) if is_refused else nullcontext():
         _print_contents(cluster, contents, now, everybody)
     _print_advice(session, messages, worst_problem)
@@ -144,14 +147,14 @@ def _print_contents(cluster: Any, outcomes: Sequence[Any], now: float, everybody
 
 
 def _find_degraded_states(members: list[Any], problems: list[Any]) -> dict[str, str]:
-    """Return the state to show for each node that is unknown, slow, outdated or has a bad disk."""
+    """Return the state to show for each node that is unknown, slow or faulty."""
     slow_states = {p["about"]: SLOW_STATES[p["code"]] for p in problems if p["code"] in SLOW_STATES}
     single_disk_nodes = {member["name"] for member in members if not member.get("disks")}
     disk_problems = (
         p for p in problems if p["code"] in DISK_STATES and p["about"] in single_disk_nodes
     )
-    outdated_states = {
-        p["about"]: "outdated" for p in problems if p["code"] == "directory_outdated"
+    fault_states = {
+        p["about"]: _FAULT_STATES[p["code"]] for p in problems if p["code"] in _FAULT_STATES
     }
     healthy_nodes = {member["name"] for member in members if state_label(member) == "healthy"}
     unknown_states = {
@@ -162,7 +165,7 @@ def _find_degraded_states(members: list[Any], problems: list[Any]) -> dict[str, 
     return (
         unknown_states
         | slow_states
-        | outdated_states
+        | fault_states
         | {p["about"]: DISK_STATES[p["code"]] for p in disk_problems}
     )
 

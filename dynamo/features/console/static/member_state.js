@@ -12,6 +12,7 @@ const missingProcesses = ({processes = []}) => processes.filter(process => proce
 const IMPAIRMENTS = {
   node_slow: "slow", processors_starved: "overloaded", disk_slow: "slow disk", disk_hangs: "disk hung",
   disk_fails: "disk failing", disk_full: "disk full", directory_outdated: "outdated", health_unknown: "unknown",
+  cluster_secret_wrong: "wrong secret",
 };
 
 /** Why a node that is running seems to be down or unresponsive. */
