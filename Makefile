@@ -269,7 +269,7 @@ $(DEPLOY_TOOLS)/.installed:
 	@rm -rf $(DEPLOY_TOOLS)
 	micromamba create --quiet --yes --prefix $(abspath $(DEPLOY_TOOLS)) --channel conda-forge \
 		docker-compose=5.5.1 etcd=3.4.16 kubernetes-helm=4.2.0 \
-		kubernetes-client=1.34.3 kubernetes-server=1.34.3 traefik=3.7.1
+		kubernetes-client=1.34.3 kubernetes-server=1.34.3 traefik=3.7.1 vault=2.0.1
 	@touch $@
 
 $(RECIPES)/.installed: $(NODE_STAMP) tests/recipes/install examples/recipes/django/requirements.txt
