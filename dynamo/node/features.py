@@ -180,10 +180,7 @@ class FeatureServices:
         self.bootstrap = Bootstrapper(
             config.bootstrap, self.access.keys, coordinator, kernel.env.reactor
         )
-        self.secret = SecretRotator(
-            kernel, MemberSecrets(kernel, preparation, sealing_keys), sealing_keys
-        )
-        kernel.replica.local.handlers.update(self.secret.handlers())
+        self.secret = _add_secret_rotation(kernel, preparation, sealing_keys)
         self.secret_check = SecretCheck(
             sealing_keys, kernel.env.reactor, requires_keys=self.access.requires_keys
         )
@@ -327,6 +324,14 @@ def _add_observers(kernel: Kernel) -> RequestObservers:
     handlers[AuditSearch] = lambda query: Deferred.fromCoroutine(observers.audit.search(query))
     handlers[TraceRead] = partial(observers.tracer.read, kernel.limits.running)
     return observers
+
+
+def _add_secret_rotation(
+    kernel: Kernel, preparation: Preparation, sealing_keys: SealingKeyring
+) -> SecretRotator:
+    rotator = SecretRotator(kernel, MemberSecrets(kernel, preparation, sealing_keys), sealing_keys)
+    kernel.replica.local.handlers.update(rotator.handlers())
+    return rotator
 
 
 def _add_scrub(kernel: Kernel, erasure_coding: ErasureCodingService) -> None:
