@@ -21,6 +21,7 @@ from twisted.internet.interfaces import IReactorFromThreads
 from twisted.python.failure import Failure
 
 from dynamo.errors import NotReady
+from dynamo.runtime.blocked_threads import IoWaits, read_io_wait
 from dynamo.runtime.stalls import timed
 
 T = TypeVar("T")
@@ -55,6 +56,8 @@ class WorkerThreads:
         """The number of calls whose results were not delivered yet."""
         self._calls: SimpleQueue[tuple[Deferred[Any], Callable[[], Any]] | None] = SimpleQueue()
         self._results: deque[tuple[Deferred[Any], Any]] = deque()
+        self._running_calls: dict[int, int] = {}
+        """The serial number of the call that each busy thread is in, by its native id."""
         self._is_delivery_scheduled = False
         self._stopped: Deferred[None] | None = None
 
@@ -83,15 +86,28 @@ class WorkerThreads:
         self._stopped.chainDeferred(waiter)
         return waiter
 
+    def read_io_waits(self) -> IoWaits:
+        """Return the running calls that are waiting for I/O."""
+        return {
+            (thread_id, call_number): wakeups
+            for thread_id, call_number in self._running_calls.copy().items()
+            if (wakeups := read_io_wait(thread_id)) is not None
+        }
+
     def _run_calls(self) -> None:
         """Run the queued calls. This is the body of each thread."""
+        thread_id = threading.get_native_id()
+        call_number = 0
         while (job := self._calls.get()) is not None:
             deferred, call = job
             result: Any
+            call_number += 1
+            self._running_calls[thread_id] = call_number
             try:
                 result = call()
             except BaseException:
                 result = Failure()
+            del self._running_calls[thread_id]
             self._results.append((deferred, result))
             # Do not retain the call's data while the thread is idle.
             del job, deferred, call, result

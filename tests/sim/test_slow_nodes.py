@@ -76,6 +76,20 @@ def test_a_slow_disk_is_reported_with_its_directory() -> None:
     ]
 
 
+def test_syncs_that_stalls_have_inflated_blame_no_disk_afterwards() -> None:
+    cluster = Cluster(3, cluster=SETTINGS)
+    health = cluster.world.node("n3").kernel.storage.disk.health
+    syncs = health.sync_times["/data/store"] = SyncLatencyTracker(lambda: cluster.time)
+    for _ in range(20):
+        cluster.pause("n3")
+        syncs.measure(lambda: cluster.run(1.5))
+        cluster.resume("n3")
+        cluster.run(0.5)
+    for _ in range(12):
+        assert ("disk_slow", "n3") not in slow_nodes(cluster, "n3")
+        cluster.run(5)
+
+
 def test_healthy_busy_cluster_reports_no_slow_node_in_15_minutes() -> None:
     cluster = Cluster(3, cluster=SETTINGS)
     end = cluster.time + 15 * 60

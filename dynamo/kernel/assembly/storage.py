@@ -51,6 +51,7 @@ class StorageParts:
             call_soon=partial(env.reactor.callLater, 0),
             call_later=env.reactor.callLater,
             is_hanging=partial(disk.health.is_stalled, "store", COMMIT_STALL_S),
+            check_disk_blocked=disk.health.check_blocked,
         )
         self.hybrid = HybridClock()
         self.node_state = NodeState(self.engine, self.committer)

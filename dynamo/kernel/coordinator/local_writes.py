@@ -18,23 +18,15 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from dynamo.errors import StorageFault
 from dynamo.kernel.coordinator.replication import ReplicaFanOut
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.engine import Transaction
-from dynamo.kernel.storage.disk.health import UNRESPONSIVE_MESSAGE
+from dynamo.kernel.storage.disk.health import DiskStalled
 from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
 
 STALL_S = 0.5
 """Seconds without a completed commit after which the local disk counts as stalled."""
-
-
-class DiskStalled(StorageFault):
-    """The local disk is stalled, and this write is guaranteed not to be committed on it."""
-
-    def __init__(self, reason: str = UNRESPONSIVE_MESSAGE) -> None:
-        super().__init__(reason)
 
 
 @attrs.define(eq=False, repr=False)

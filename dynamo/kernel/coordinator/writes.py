@@ -27,7 +27,7 @@ from dynamo.kernel.coordinator.catch_up_reads import read_and_merge
 from dynamo.kernel.coordinator.client_disconnects import require_client
 from dynamo.kernel.coordinator.client_retries import OtherAttemptStored, RetryDeduplicator
 from dynamo.kernel.coordinator.issuer_affinity import IssuerAffinity, KeyInFlight
-from dynamo.kernel.coordinator.local_writes import DiskStalled, LocalWrite, LocalWrites
+from dynamo.kernel.coordinator.local_writes import LocalWrite, LocalWrites
 from dynamo.kernel.coordinator.older_members import FirstReleaseCompat
 from dynamo.kernel.coordinator.reads import ReadCoordinator, ReplicaResponses
 from dynamo.kernel.coordinator.replication import ReplicaFanOut, ReplicationContext
@@ -40,6 +40,7 @@ from dynamo.kernel.model.record import Context, Record, join_contexts
 from dynamo.kernel.model.size_limits import SIBLINGS_LOGGED, VERSIONS_MAX, check_sibling_limits
 from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.ring.preference_list import PreferenceList
+from dynamo.kernel.storage.disk.health import DiskStalled
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
 from dynamo.kernel.wire.peer_messages import Reserve, ReserveReply, StampRead
 from dynamo.kernel.wire.protocol import NEW_WRITE_CHECKS

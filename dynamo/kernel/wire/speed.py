@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import msgspec
 
+OVERLOADS = ("starved", "throttled", "backlog")
+"""The values of `SpeedReport.stalls` that mean more work than capacity."""
+
 
 class SpeedReport(msgspec.Struct, frozen=True, omit_defaults=True):
     """Scheduling delays and disk latency of a process over the last 30 seconds."""
 
     stalls: str = ""
-    """The cause of significant stalls: `paused`, `starved` or `throttled`. Empty if none."""
+    """The cause of significant stalls: `paused`, `starved`, `throttled`, or `backlog` for work
+    that queues for a responsive disk. Empty if none."""
 
     is_slow: bool = False
     """True if the stalls have lasted long enough to need an operator's attention."""

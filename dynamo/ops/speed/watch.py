@@ -14,8 +14,9 @@ from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.cluster_clock import RECOMPUTE_S, TOLERATED_S
 from dynamo.kernel.membership.peer_table import PeerState
 from dynamo.kernel.metrics import Gauge
-from dynamo.kernel.wire.speed import SpeedReport
+from dynamo.kernel.wire.speed import OVERLOADS, SpeedReport
 from dynamo.ops.problems.rules.speed_rules import SLOW_RESPONSE_S
+from dynamo.ops.speed.disk_check import DiskCheck
 from dynamo.ops.speed.rules import LATE_S, OUTLIER_SYNC_S, StallMeter, TimerSample, is_sync_slow
 from dynamo.runtime.cpu_times import CpuTimes
 
@@ -43,13 +44,19 @@ class SlownessMonitor:
     """Monitors this member's latency, and publishes it in `NodeIdentity.speed`."""
 
     kernel: Kernel
+    disk_check: DiskCheck = attrs.field(init=False)
 
     _meter: StallMeter = attrs.field(factory=StallMeter)
     _timer: Any = None
     _phase: float = 0.0
     _lost_s: float = 0.0
+    _was_stalling: bool = False
+    _host_starved_s: float = 0.0
     _round_trips: dict[str, tuple[tuple[float, float], ...]] = attrs.field(factory=dict)
     """The (sent, received) times of the last requests to each member."""
+
+    def __attrs_post_init__(self) -> None:
+        self.disk_check = DiskCheck(self.kernel.storage.disk, self.kernel.env.reactor)
 
     @property
     def report(self) -> SpeedReport:
@@ -86,6 +93,12 @@ class SlownessMonitor:
             )
             for name in (*suspects[:PROBES_MAX], *baseline[:2]):
                 view.poll_member(name)
+
+    def record_host_starvation(self, starved_s: float) -> None:
+        """Report on behalf of another process of this host that it lacks CPU time. 0 ends that."""
+        if starved_s != self._host_starved_s:
+            self._host_starved_s = starved_s
+            self._update_report()
 
     def _probe_clocks(self) -> None:
         """Read the clocks again that seem wrong, so that their correction is noticed."""
@@ -179,6 +192,10 @@ class SlownessMonitor:
         cluster = self.kernel.cluster
         report = self._meter.assess_stalls()
         syncs = self.kernel.storage.disk.health.sync_times.items()
+        if self._was_stalling and not report.stalls:
+            for _, times in syncs:
+                times.discard_samples()  # They include the stalls, and would outlive them.
+        self._was_stalling = bool(report.stalls)
         latencies = [
             (seconds, folder)
             for folder, times in syncs
@@ -196,4 +213,11 @@ class SlownessMonitor:
                 seconds, [sync_s for sync_s in peer_syncs if sync_s is not None]
             )
             report = replace(report, sync=round(seconds, 5), slow_disk=folder if is_slow else "")
+        if self._host_starved_s and not (report.is_slow or report.stalls in OVERLOADS):
+            report = replace(report, stalls="starved", delay=self._host_starved_s)
+        backlog_s = self.disk_check.backlog_s()
+        if backlog_s and not report.slow_disk:
+            if not report.stalls:
+                report = replace(report, stalls="backlog", delay=round(backlog_s, 3))
+            report = replace(report, is_slow=True)
         cluster.identity.speed = report

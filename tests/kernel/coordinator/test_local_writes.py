@@ -7,9 +7,10 @@ from types import SimpleNamespace
 import pytest
 
 from dynamo.errors import StorageFault
-from dynamo.kernel.coordinator.local_writes import DiskStalled, LocalWrite, LocalWrites
+from dynamo.kernel.coordinator.local_writes import LocalWrite, LocalWrites
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.engine import Transaction
+from dynamo.kernel.storage.disk.health import DiskStalled
 from dynamo.kernel.storage.records import actor_epochs
 from tests.support.cluster import TestCluster
 from tests.support.hanging_sync import HangingSync
@@ -47,6 +48,17 @@ def test_writes_continue_without_a_disk_that_hangs_and_make_one_version_each(
         assert len(cluster.nodes["n1"].held(key).versions) == 1
     cluster.put("n1", "third", b"3")
     assert cluster.nodes["n2"].held("third").context == {"n1": 1}
+
+
+def test_a_write_that_fails_over_from_a_late_commit_is_no_disk_error(cluster: TestCluster) -> None:
+    """The commit thread may lack a CPU, or be completing a huge multipart upload."""
+    node = cluster.nodes["n1"]
+    disk = node.kernel.storage.disk
+    node.records.committer._run = disk.health.watch("store", disk.run)
+    node.drive.hangs = True
+    cluster.put("n1", "key", b"body")
+    wake(cluster)
+    assert (disk.health.recent_errors, disk.health.faults) == ((), {})
 
 
 def test_the_only_owner_of_a_file_waits_for_its_slow_disk() -> None:

@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
-from dynamo.errors import NotReady, StorageFault
+from dynamo.errors import NotReady, Overloaded, StorageFault
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.health import HANG_TIMEOUT_S, DiskHealthTracker
 from dynamo.sim.world.memory_engine import MemoryEngine
@@ -66,3 +66,22 @@ def test_jobs_are_rejected_while_a_commit_hangs() -> None:
     threads.calls[0].callback(None)
     threads.calls[1].callback(None)
     assert now(waiting) == 2
+
+
+def test_late_calls_are_rejected_as_overload_while_no_thread_is_blocked() -> None:
+    threads = Threads()
+    health = DiskHealthTracker(threads.clock.seconds, check_blocked=lambda: False)
+    run = health.guard("chunks", threads.run, 1)
+    committer = GroupCommitter(
+        MemoryEngine(),
+        health.watch("store", threads.run),
+        is_hanging=partial(health.is_stalled, "store", 60),
+        check_disk_blocked=health.check_blocked,
+    )
+    run(int)
+    committer.submit(lambda txn: 1)
+    threads.clock.advance(60)
+    with pytest.raises(Overloaded):
+        now(run(int))
+    with pytest.raises(Overloaded):
+        now(committer.submit(lambda txn: 2))

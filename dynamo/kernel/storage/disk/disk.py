@@ -29,6 +29,7 @@ from dynamo.kernel.storage.disk.quarantine import find_quarantined_data
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.disk.warm_chunks import WarmChunkReader
 from dynamo.kernel.wire.node_info import DiskSpace
+from dynamo.runtime.blocked_threads import BlockedThreadDetector, IoWaits
 from dynamo.runtime.node_reactor import INodeReactor
 from dynamo.runtime.paths import is_dir
 from dynamo.runtime.worker_threads import Executor, WorkerThreads
@@ -116,7 +117,8 @@ class LocalDisk:
             on_damage=on_damage,
         )
         self._seconds = reactor.seconds
-        self.health = DiskHealthTracker(reactor.seconds)
+        detector = BlockedThreadDetector(reactor.seconds, self._read_io_waits)
+        self.health = DiskHealthTracker(reactor.seconds, detector.check_blocked)
         self.run: Executor = self.health.watch("store", self._writer.run)
         self.preloader = Preloader(self._readers.run)
         self.health.space = self._measure_space()
@@ -151,6 +153,9 @@ class LocalDisk:
         check = self._writer.run(self._check_store)
         check.addBoth(lambda fault: self._chunk_threads.run(partial(self._check_chunks, fault)))
         return check.addCallbacks(self._check_passed, self._check_failed, (started_at,))
+
+    def _read_io_waits(self) -> IoWaits:
+        return {**self._writer.read_io_waits(), **self._chunk_threads.read_io_waits()}
 
     def _check_store(self) -> None:
         self.engine.check()

@@ -1,8 +1,8 @@
 """Group commit: jobs that arrive during a commit share the next one, and its sync.
 
 - Jobs are committed in submission order, and each caller gets its result once that is durable.
-- Beyond `queue_max` waiting jobs, new ones fail with `Overloaded`. While the disk hangs, they fail
-  with `StorageFault`.
+- New jobs fail with `Overloaded` beyond `queue_max` waiting ones, or while a commit hangs. If the
+  disk causes the hang, they fail with `StorageFault`.
 - Cancelling a Deferred does not cancel its job, which may be on disk already. The job's `settle`
   callback still runs, so that in-memory state matches the disk.
 
@@ -67,6 +67,7 @@ class GroupCommitter:
     _call_soon: Callable[[Callable[[], None]], object] = lambda start: start()
     _call_later: Callable[[float, Callable[[], None]], object] | None = None
     _is_hanging: Callable[[], bool] = lambda: False
+    _check_disk_blocked: Callable[[], bool] = lambda: True
     commits: int = attrs.field(default=0, init=False)
     last_job: Job | None = attrs.field(default=None, init=False)
     """A job appended to every commit. Its result is discarded."""
@@ -100,7 +101,9 @@ class GroupCommitter:
         if len(self._queue) >= self._queue_max:
             return fail(Overloaded("commit queue"))
         if self._state is CommitState.COMMITTING and self._is_hanging():
-            return fail(StorageFault(UNRESPONSIVE_MESSAGE))
+            if self._check_disk_blocked():
+                return fail(StorageFault(UNRESPONSIVE_MESSAGE))
+            return fail(Overloaded("commit queue"))
         deferred: Deferred[Any] = Deferred()
         self._queue.append((job, deferred, settle, writes))
         if self._state is CommitState.IDLE:

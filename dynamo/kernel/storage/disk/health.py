@@ -13,14 +13,11 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
-from dynamo.errors import Corrupt, MissingChunks, NotReady, StorageFault, StorageFull
+from dynamo.errors import Corrupt, MissingChunks, NotReady, Overloaded, StorageFault, StorageFull
 from dynamo.kernel.storage.disk.quarantined_data import QuarantinedData
 from dynamo.kernel.storage.disk.sync_latency import SyncLatencyTracker
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.runtime.worker_threads import Executor
-
-_DAMAGE_ERRORS = (Corrupt, MissingChunks)
-"""Errors that `dynamo.kernel.repair.corruption_repair` handles. They are not disk faults."""
 
 T = TypeVar("T")
 
@@ -28,7 +25,7 @@ FAULT_REPORTED_S = 30.0
 """Seconds for which a disk error is still reported after its last occurrence."""
 
 HANG_TIMEOUT_S = 10.0
-"""A disk counts as hung after this many seconds without progress."""
+"""Seconds without progress after which a disk counts as hung, if a thread is blocked on it."""
 
 UNRESPONSIVE_MESSAGE = "The disk of this node is unresponsive."
 
@@ -36,11 +33,29 @@ RESTORE_REPORTED_S = 3600.0
 """How long recreated directories are reported."""
 
 
-class DiskHealthTracker:
-    """The errors and free space of one disk. `seconds` is a monotonic clock."""
+class DiskStalled(StorageFault):
+    """Local commits are late, and this write is guaranteed not to be among them."""
 
-    def __init__(self, seconds: Callable[[], float]) -> None:
+    def __init__(self) -> None:
+        super().__init__("This node is slow to commit. It is overloaded, or waits for its disk.")
+
+
+_NOT_DISK_FAULTS = (Corrupt, MissingChunks, DiskStalled)
+"""`dynamo.kernel.repair.corruption_repair` handles damage, and a late commit is no disk error."""
+
+
+class DiskHealthTracker:
+    """The errors and free space of one disk. `seconds` is a monotonic clock.
+
+    `check_blocked` returns True if a thread is blocked on the disk. By default, any delay is
+    attributed to the disk.
+    """
+
+    def __init__(
+        self, seconds: Callable[[], float], check_blocked: Callable[[], bool] = lambda: True
+    ) -> None:
         self._seconds = seconds
+        self.check_blocked = check_blocked
         self._last_faults: dict[str, tuple[float, str]] = {}
         self._in_flight: Counter[str] = Counter()
         """Calls in flight, by component."""
@@ -77,7 +92,7 @@ class DiskHealthTracker:
         return run_watched
 
     def guard(self, component: str, run: Executor, threads: int) -> Executor:
-        """Like `watch`, but fail new calls with `NotReady` while all `threads` hang.
+        """Like `watch`, but reject new calls while all `threads` make no progress.
 
         Queued calls would otherwise hold their data in memory indefinitely.
         """
@@ -85,7 +100,9 @@ class DiskHealthTracker:
 
         def run_guarded(call: Callable[[], T], /) -> Deferred[T]:
             if self._in_flight[component] >= threads and self.is_stalled(component, HANG_TIMEOUT_S):
-                return fail(NotReady(UNRESPONSIVE_MESSAGE))
+                if self.check_blocked():
+                    return fail(NotReady(UNRESPONSIVE_MESSAGE))
+                return fail(Overloaded("disk queue"))
             return run_watched(call)
 
         return run_guarded
@@ -175,7 +192,7 @@ class DiskHealthTracker:
         if isinstance(result, Failure):
             outcomes = (result.value,)
         for outcome in outcomes:
-            if isinstance(outcome, StorageFault) and not isinstance(outcome, _DAMAGE_ERRORS):
+            if isinstance(outcome, StorageFault) and not isinstance(outcome, _NOT_DISK_FAULTS):
                 self.record_fault(component, outcome)
                 break  # The jobs of one commit fail together, so they count as one fault.
         return result

@@ -40,6 +40,9 @@ class SyncLatencyTracker:
         latencies = sorted(self._recent_latencies())
         return latencies[len(latencies) // 4] if len(latencies) >= SAMPLES_MIN else None
 
+    def discard_samples(self) -> None:
+        self._samples = ()
+
     @property
     def is_suspected_slow(self) -> bool:
         """True if the disk seems slow, and should be probed even while idle."""
