@@ -143,6 +143,21 @@ def test_a_disk_that_fails_or_hangs_makes_a_node_not_ready(monkeypatch: Any) -> 
     assert "disk_hangs" not in told(world, "n1")
 
 
+def test_a_late_disk_check_is_overload_until_a_thread_is_blocked(monkeypatch: Any) -> None:
+    world = world_of()
+    node = world.node("n1")
+    disk = node.kernel.storage.disk
+    monkeypatch.setattr(disk, "check", Deferred)
+    disk.health.check_blocked = lambda: False
+    world.run_for(2 * CHECK_INTERVAL_S + HANG_TIMEOUT_S)
+    assert list(told(world, "n1")) == ["node_slow"]
+    assert "overloaded" in told(world, "n1")["node_slow"].says
+    assert node.self_check.readiness_problem() is None
+    assert not node.self_check.is_disk_hung()
+    disk.health.check_blocked = lambda: True
+    assert "disk_hangs" in told(world, "n1")
+
+
 @pytest.mark.parametrize(
     ("code", "advice"),
     [

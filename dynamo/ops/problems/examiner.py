@@ -22,7 +22,6 @@ from dynamo.kernel.redundancy.reachability import assess_reachability
 from dynamo.kernel.redundancy.rules.availability import ClusterAvailability
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
-from dynamo.kernel.storage.disk.health import HANG_TIMEOUT_S
 from dynamo.log import last_write_error
 from dynamo.ops.capacity.rules import DAY_S, seconds_until_full
 from dynamo.ops.capacity.store import UsageHistoryStore, usable_bytes
@@ -96,8 +95,6 @@ class HealthSnapshotter:
         self._change_work_done = 0
         self._had_address = False
         """True once this process has found its advertised address on this machine."""
-        self._disk_check_started_at: float | None = None
-        """The start time of the disk check in progress, or None."""
 
     def snapshot(self, availability: ClusterAvailability) -> HealthSnapshot:
         """Return the present state of this node and its peers, from which problems are derived."""
@@ -168,21 +165,6 @@ class HealthSnapshotter:
         unreadable = len(availability.unreadable)
         return Partitions(ring.partitions - degraded - unreadable, degraded, unreadable)
 
-    def check_disk(self) -> None:
-        """Start a disk check, unless one is still running."""
-        if self._disk_check_started_at is None:
-            self._disk_check_started_at = self._clock.seconds()
-            self._disk.check().addCallback(self._finish_disk_check)
-
-    def _finish_disk_check(self, _: None) -> None:
-        self._disk_check_started_at = None
-
-    def disk_silence_s(self) -> float:
-        """Return how long the disk check has been hanging, or 0 if it is not."""
-        started_at = self._disk_check_started_at
-        waited_s = 0.0 if started_at is None else self._clock.seconds() - started_at
-        return waited_s if waited_s >= HANG_TIMEOUT_S else 0.0
-
     def disk_state(self) -> DiskState:
         health = self._disk.health
         corruption_repair = self._background.corruption_repair
@@ -195,7 +177,7 @@ class HealthSnapshotter:
             path=str(node.data_dir),
             is_listed=is_listed,
             faults=health.recent_errors,
-            silent_s=self.disk_silence_s(),
+            silent_s=self.speed.disk_check.silence_s(),
             full=health.is_full,
             reserve=RESERVE_BYTES,
             full_in_s=seconds_until_full(free_bytes, growth.bytes_per_day) if growth else None,

@@ -180,7 +180,7 @@ class SelfCheck(MemberHealthProvider):
         return not (has_fault or self.is_stopping)
 
     def is_disk_hung(self) -> bool:
-        return bool(self.examiner.disk_silence_s())
+        return bool(self.examiner.speed.disk_check.silence_s())
 
     def speed_report(self) -> SpeedReport:
         return self.examiner.speed.report
@@ -267,7 +267,7 @@ class SelfCheck(MemberHealthProvider):
             # This detects the end of startup even without readiness probes.
             "processes": self._check_awaited_processes,
             "lost datagrams": self.view.gossip.count_lost_datagrams,
-            "disk probe": self.examiner.check_disk,
+            "disk probe": self.examiner.speed.disk_check.poll,
             "disk state": self._publish_disk_state,
         }
         for name, poll in polls.items():
