@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+import attrs
 import pytest
 
 from dynamo.kernel.ring.layout.host_disks import SANDBOX_FAULT, HostDisk
+from dynamo.kernel.wire.speed import SpeedReport
 from dynamo.ops.problems.rules.cluster_rules import find_problems
 from dynamo.ops.problems.rules.snapshot import DiskState, HealthSnapshot, PeerSnapshot
 
@@ -22,6 +24,20 @@ def test_other_nodes_name_a_dead_disk_by_its_directory(fault: str, words: str) -
     (problem,) = find_problems(look(disks={"n1/2": HostDisk(1, 9, 1, "/mnt/my disk", fault=fault)}))
     assert (problem.code, problem.says) == ("disk_away", f"The disk /mnt/my disk of n1 {words}.")
     assert problem.do[1].command == "dynamo disk replace n1 '/mnt/my disk' --node a:1"
+
+
+@pytest.mark.parametrize(("fault", "code"), [("", "process_away"), ("is missing", "disk_away")])
+def test_under_overload_only_a_fault_blames_the_disk(fault: str, code: str) -> None:
+    disks = {"n1/2": HostDisk(1, 9, 1, "/mnt/a", fault=fault)}
+    problems = find_problems(look(disks=disks, speed=SpeedReport("throttled", True, 0.5)))
+    assert [problem.code for problem in problems] == ["processors_starved", code]
+
+
+def test_other_nodes_blame_no_disk_for_a_process_that_its_host_sees_starving() -> None:
+    snapshot = look(disks={"n1/2": HostDisk(1, 9, 1, "/mnt/a")})
+    primary = PeerSnapshot(name="n1", speed=SpeedReport("starved", False, 2.0))
+    problems = find_problems(attrs.evolve(snapshot, peers=(primary, snapshot.peers[1])))
+    assert [problem.code for problem in problems] == ["processors_starved", "process_away"]
 
 
 def test_retired_disk_is_no_longer_a_problem() -> None:

@@ -18,6 +18,7 @@ from dynamo.features.disks.rules.disk_list import DiskList, DiskProbeResult, Lab
 from dynamo.kernel.storage.disk.files import disk_space, drop_cache
 from dynamo.kernel.storage.disk.label import read_label
 from dynamo.runtime.atomic_file import is_leftover_temp_file, replace_file
+from dynamo.runtime.blocked_threads import read_io_wait
 from dynamo.runtime.systemd_sandbox import DYNAMIC_USER_IDS, find_protecting_unit
 
 LABEL = "disk.json"
@@ -37,6 +38,8 @@ class DiskFileOperations(Protocol):
     def probe_in_thread(
         self, folder: str, on_result: Callable[[DiskProbeResult], object]
     ) -> None: ...
+
+    def is_probe_starved(self, folder: str) -> bool: ...
 
     def write_label(self, folder: str, label: Label) -> None: ...
 
@@ -84,9 +87,16 @@ def probe_in_thread(
     """Probe a directory in a daemon thread, and pass the result to `on_result`."""
     threading.Thread(
         target=lambda: on_result(probe_folder(folder, is_suspect=is_suspect)),
-        name="disk",
+        name=f"disk {folder}",
         daemon=True,
     ).start()
+
+
+def is_probe_starved(folder: str) -> bool:
+    """Return True if a directory's unfinished probes wait for a CPU, and not for the disk."""
+    threads = [thread for thread in threading.enumerate() if thread.name == f"disk {folder}"]
+    waits = [thread.native_id and read_io_wait(thread.native_id) for thread in threads]
+    return set(waits) == {None}
 
 
 def _read_label(folder: Path) -> Label | None:

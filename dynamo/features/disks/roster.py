@@ -37,13 +37,11 @@ from dynamo.runtime.worker_threads import Executor
 
 POLL_S = 1.0
 UNRESPONSIVE_POLLS = 10
-"""Polls after which a disk with an unfinished probe counts as unresponsive."""
+"""Polls after which a disk counts as unresponsive if its probe still waits for it."""
 
-OPENING_POLLS = 30
-"""Polls after which a disk whose process has not started counts as down."""
-
-STALLED_POLLS = 5
-"""Polls after which a disk with a stalled process counts as unresponsive."""
+OPENING_S = 30.0
+"""Time after which a disk whose process has not started counts as down. Waiting for a CPU does not
+count."""
 
 LANES_MIN = 24
 """The minimum number of client lanes, which leaves some for disks that are added later."""
@@ -59,7 +57,7 @@ log = make_logger()
 class DiskRoster(WorkerRoster):
     """Decides which processes a multi-disk node runs. `probes` has the disk probes from startup."""
 
-    stall_timeout_s = 15.0  # Short, because a stall is most likely a disk fault.
+    stall_timeout_s = 15.0  # Only for a process that is blocked on its disk.
 
     def __init__(
         self,
@@ -80,13 +78,13 @@ class DiskRoster(WorkerRoster):
         self._poll_loop.clock = reactor
         self._pending_probes: dict[str, int] = {}
         """The age of each unfinished probe, in polls."""
-        self._opening_polls: dict[int, int] = {}
-        """How many polls each starting process has taken so far."""
-        self._stalled_polls: dict[int, int] = {}
-        """For how many polls each stalled process has been stalled."""
+        self._opening_s: dict[int, float] = {}
+        """How long each starting process has taken so far."""
+        self._blocked_indexes: set[int] = set()
+        """The stalled processes that are blocked on their disks."""
         self._process_faults: dict[int, str] = {}
         """The latest fault reported by each disk's process."""
-        self._running_indexes: set[int] = set()
+        self._children: dict[int, WorkerProcess] = {}
         self._primary_status: ProcessStatus | None = None
         self._emptied_ids: set[str] = set()
         """The ids of the disks whose members have left."""
@@ -140,16 +138,12 @@ class DiskRoster(WorkerRoster):
         )
 
     def observe(self, children: Mapping[int, WorkerProcess]) -> None:
-        self._running_indexes = set(children)
+        self._children = dict(children)
         opening_indexes = (
             i for i, child in children.items() if child.was_started and child.status is None
         )
-        self._opening_polls = {
-            index: self._opening_polls.get(index, 0) for index in opening_indexes
-        }
-        self._stalled_polls = {
-            i: self._stalled_polls.get(i, 0) for i, child in children.items() if child.is_stalled
-        }
+        self._opening_s = {index: self._opening_s.get(index, 0.0) for index in opening_indexes}
+        self._blocked_indexes &= {index for index, child in children.items() if child.is_stalled}
         for index, child in children.items():
             if child.left_report is not None:
                 self._process_faults.pop(index, None)  # Its disk stays listed until it is emptied.
@@ -177,7 +171,7 @@ class DiskRoster(WorkerRoster):
         is_given_up = disk.state == "lost" or (disk.state == "leaves" and probe.is_read_only)
         if is_given_up and self._is_out_of_ring(disk) and self._find_fault(disk):
             return False
-        if disk.index in self._running_indexes:
+        if disk.index in self._children:
             return probe is TIMED_OUT_PROBE or has_label_of(disk, probe)
         return has_label_of(disk, probe) and not probe.is_read_only
 
@@ -190,14 +184,17 @@ class DiskRoster(WorkerRoster):
             return ""  # Newly listed, and not probed yet.
         if fault := find_fault(disk, self.node.name, self._probes.get(disk.folder)):
             return fault
-        if self._stalled_polls.get(disk.index, 0) >= STALLED_POLLS:
+        if disk.index in self._blocked_indexes:
             return TIMED_OUT_PROBE.fault
-        is_slow = self._opening_polls.get(disk.index, 0) >= OPENING_POLLS
+        is_slow = self._opening_s.get(disk.index, 0.0) >= OPENING_S
         return "takes long to open" if is_slow else self._process_faults.get(disk.index, "")
 
     def _poll(self) -> None:
-        self._opening_polls = {index: polls + 1 for index, polls in self._opening_polls.items()}
-        self._stalled_polls = {index: polls + 1 for index, polls in self._stalled_polls.items()}
+        for index in self._opening_s:
+            self._opening_s[index] += POLL_S - self._children[index].measure_cpu_wait_s()
+        self._blocked_indexes = {
+            i for i, child in self._children.items() if child.is_stalled and child.check_blocked()
+        }
         paths = {*map(str, self.node.disks), *(d.folder for d in self._disk_list.disks if d.folder)}
         self._probes = {folder: probe for folder, probe in self._probes.items() if folder in paths}
         for folder in sorted(paths):
@@ -210,7 +207,7 @@ class DiskRoster(WorkerRoster):
                 folders.probe_in_thread(folder, on_result, is_suspect=not is_known)
             elif self._pending_probes[folder] < UNRESPONSIVE_POLLS:
                 self._pending_probes[folder] += 1
-            else:
+            elif not folders.is_probe_starved(folder):
                 self._probes[folder] = TIMED_OUT_PROBE
         if not self._is_updating:
             self._is_updating = True
@@ -242,7 +239,7 @@ class DiskRoster(WorkerRoster):
             return False
         if not disk.index:
             return bool(primary.ring_disks) and all(d.index for d in primary.ring_disks)
-        if disk.index in primary.in_ring or disk.index in self._running_indexes:
+        if disk.index in primary.in_ring or disk.index in self._children:
             return False
         is_broken = bool(self._find_fault(disk)) or not self._needs_process(disk)
         return is_broken or disk.id in self._emptied_ids

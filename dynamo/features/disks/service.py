@@ -258,7 +258,13 @@ class DiskService:
         reactor = self.kernel.env.reactor
         probe = Deferred[DiskProbeResult]()
         self.folders.probe_in_thread(folder, partial(reactor.callFromThread, probe.callback))
-        return probe.addTimeout(PROBE_TIMEOUT_S, reactor, lambda *_: TIMED_OUT_PROBE)
+
+        def on_timeout(*_: object) -> DiskProbeResult:
+            if self.folders.is_probe_starved(folder):
+                raise NotReady(f"This node is too overloaded to examine {folder}. Try again later.")
+            return TIMED_OUT_PROBE
+
+        return probe.addTimeout(PROBE_TIMEOUT_S, reactor, on_timeout)
 
 
 class _PendingChange:

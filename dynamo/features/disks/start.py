@@ -40,6 +40,9 @@ from dynamo.runtime.paths import exists, lexists
 PROBE_TIMEOUT_S = 5.0
 """The timeout for probing disks, in seconds."""
 
+PROBE_WAITS_MAX = 12
+"""How often the timeout starts while a probe waits for a CPU."""
+
 
 @attrs.frozen
 class StartupDisks:
@@ -192,7 +195,10 @@ def _probe_all(paths: Iterable[str]) -> dict[str, DiskProbeResult]:
     probes = {path: Future[DiskProbeResult]() for path in paths}
     for path, probe in probes.items():
         folders.probe_in_thread(path, probe.set_result)
-    wait(probes.values(), PROBE_TIMEOUT_S)
+    for _ in range(PROBE_WAITS_MAX):
+        wait(probes.values(), PROBE_TIMEOUT_S)
+        if not any(folders.is_probe_starved(path) for path in probes if not probes[path].done()):
+            break
     return {
         path: probe.result() if probe.done() else TIMED_OUT_PROBE for path, probe in probes.items()
     }

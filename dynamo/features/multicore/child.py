@@ -7,17 +7,20 @@ import signal
 import sys
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import attrs
 from twisted.internet.error import ProcessExitedAlready
-from twisted.internet.interfaces import IReactorProcess
 from twisted.internet.protocol import ProcessProtocol
 from twisted.python.failure import Failure
 
 import dynamo
 from dynamo.features.multicore import supervisor_codec, supervisor_messages
 from dynamo.features.multicore.log_relay import LogRelay
+from dynamo.runtime.blocked_threads import BlockedThreadDetector, read_process_io_waits
+from dynamo.runtime.cpu_times import is_runnable, read_queued_s
+from dynamo.runtime.node_reactor import IRealReactor
 
 STALLED_HEARTBEATS = 3
 """Missed heartbeats after which a worker counts as stalled."""
@@ -56,9 +59,11 @@ class WorkerProcess(ProcessProtocol):
 
     _frames: supervisor_codec.FrameReader = attrs.field(factory=supervisor_codec.FrameReader)
     _process: Any = None
+    _detector: BlockedThreadDetector | None = None
+    _queued_s: float = 0.0
     _accepts_commands: bool = True
 
-    def spawn(self, reactor: IReactorProcess, handles: Iterable[int]) -> None:
+    def spawn(self, reactor: IRealReactor, handles: Iterable[int]) -> None:
         """Spawn the worker with these inherited descriptors. It then waits for `Start`."""
         package_root = os.path.dirname(os.path.dirname(os.path.abspath(dynamo.__file__)))
         path = sys.path if package_root in sys.path else [package_root, *sys.path]
@@ -75,6 +80,22 @@ class WorkerProcess(ProcessProtocol):
             supervisor_messages.REPORTS: "r",
         }
         self._process = reactor.spawnProcess(self, argv[0], argv, environment, childFDs=pipes)
+        read_waits = partial(read_process_io_waits, self._process.pid)
+        self._detector = BlockedThreadDetector(reactor.seconds, read_waits)
+
+    def check_blocked(self) -> bool:
+        """Return True if one of the process's threads is blocked on I/O. Call this periodically."""
+        return self._detector is not None and self._detector.check_blocked()
+
+    def check_runnable(self) -> bool:
+        """Return True if the process is running, or waiting for a CPU."""
+        return is_runnable(self._process.pid)
+
+    def measure_cpu_wait_s(self) -> float:
+        """Return how long the process has waited for a CPU since the last call."""
+        previous_s = self._queued_s
+        self._queued_s = max(read_queued_s(self._process.pid), previous_s)
+        return self._queued_s - previous_s
 
     @property
     def is_stalled(self) -> bool:

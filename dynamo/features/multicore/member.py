@@ -137,6 +137,7 @@ class SupervisedMember:
             logging.record_relay_error(command.why)
         elif isinstance(command, supervisor_messages.RollCall):
             self._link.report(supervisor_messages.Present())
+            self._node.self_check.examiner.speed.record_host_starvation(command.starved_s)
         elif isinstance(command, supervisor_messages.Stop):
             self._may_stop.callback(None)
         elif isinstance(command, supervisor_messages.DiskNews):

@@ -50,6 +50,9 @@ UNSERVED_HEARTBEATS = 6
 """Heartbeat intervals without any worker after which connections are refused, so clients fail
 over."""
 
+STARVED_HEARTBEATS = 60
+"""Heartbeat intervals for which all workers are told that one has lacked CPU time."""
+
 STOP_S = 15.0
 """Shutdown timeout, in addition to `limits.shutdown_delay` and `shutdown_grace`."""
 
@@ -86,6 +89,9 @@ class HostSupervisor(Service):
         self._lanes = ports.SharedListeners(roster.count_lanes())
         self._heartbeats = self._last_served = 0
         """The heartbeat count, and its value when a started worker was last seen."""
+        self._starved_s = 0.0
+        self._starved_until = 0
+        """The heartbeat count at which the last worker's starvation is forgotten."""
         self._token = secrets.token_hex(8)
         self._has_started = self._is_startup_wait_over = False
         self._stopped: Deferred[None] | None = None
@@ -347,13 +353,14 @@ class HostSupervisor(Service):
 
     async def _send_heartbeats(self) -> float:
         self._heartbeats += 1
+        self._check_starvation()
         for child in list(self._children.values()):
             if child.status is None:
                 continue  # Startup has no timeout, since rebuilding a large store is slow.
             self._last_served = self._heartbeats
             child.send_command(supervisor_messages.LogFault(logging.last_write_error()))
             if not child.missed_heartbeats:
-                child.send_command(supervisor_messages.RollCall(self._heartbeats))
+                child.send_command(supervisor_messages.RollCall(self._heartbeats, self._starved_s))
             child.missed_heartbeats += 1
             if child.missed_heartbeats == STALLED_HEARTBEATS:
                 self._reconcile()
@@ -363,12 +370,23 @@ class HostSupervisor(Service):
             self._lanes.refuse_connections()
         return HEARTBEAT_S
 
+    def _check_starvation(self) -> None:
+        """Notice a worker that is stalled although it can run. It cannot report that itself."""
+        if self._heartbeats >= self._starved_until:
+            self._starved_s = 0.0
+        for child in self._children.values():
+            if child.is_stalled and child.check_runnable():
+                self._starved_s = child.missed_heartbeats * HEARTBEAT_S
+                self._starved_until = self._heartbeats + STARVED_HEARTBEATS
+
     def _kill_if_hung(self, child: WorkerProcess) -> None:
-        """Kill a hung worker. Per-disk workers time out sooner if another can take their
-        clients."""
+        """Kill a hung worker. One that its own disk blocks times out sooner, if another can take
+        its clients."""
         stalled_s = child.missed_heartbeats * HEARTBEAT_S
         if stalled_s == WorkerRoster.stall_timeout_s or (
-            stalled_s == self._roster.stall_timeout_s and self._client_workers()
+            stalled_s == self._roster.stall_timeout_s
+            and self._client_workers()
+            and child.check_blocked()
         ):
             message = "{process} has hung for {seconds:g} s, so it is killed."
             log.error(message, process=self._roster.describe(child.index), seconds=stalled_s)

@@ -77,6 +77,9 @@ class RollCall:
 
     number: int
 
+    starved_s: float = 0.0
+    """How long a worker of this host has recently been stalled for lack of CPU time, or 0."""
+
 
 @attrs.frozen
 class LogFault:

@@ -17,7 +17,7 @@ from dynamo.features.rebuild.rules.decision import EvictionPollResult, Outage, c
 from dynamo.features.rebuild.rules.fit import ReturnForecast, ReturningSpace
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.gossip.swim.member import Liveness
-from dynamo.kernel.hosts import is_first, matches_member_or_host
+from dynamo.kernel.hosts import host_of, is_first, matches_member_or_host
 from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.quorum.counting import majority
@@ -26,6 +26,7 @@ from dynamo.kernel.ring.layout.host_disks import list_faulty_members
 from dynamo.kernel.ring.layout.layout import without_members
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.wire.protocol import EVICTIONS
+from dynamo.kernel.wire.speed import OVERLOADS
 from dynamo.ops.capacity.store import usable_bytes
 from dynamo.runtime.outcomes import gather_results
 
@@ -47,6 +48,7 @@ def observe_outage(view: Membership) -> Outage:
     faulty_disks = set(filterfalse(is_first, list_faulty_members(disks)))
     running_evicted = filter(view.layouts.progress.is_running, view.layout.list_fully_evicted())
     is_mixed = not view.protocol.all_support(EVICTIONS)
+    silent_members = frozenset(names).difference(running_peers, [view.name], faulty_disks)
     return Outage(
         layout=view.layout,
         ring=view.ring,
@@ -56,11 +58,22 @@ def observe_outage(view: Membership) -> Outage:
             for bucket_id, bucket in sorted(identity.buckets.by_id.items())
             if bucket.properties.n == 1
         ),
-        down=frozenset(names).difference(running_peers, [view.name]).union(faulty_disks),
+        down=silent_members | faulty_disks,
+        overloaded=frozenset(name for name in silent_members if _is_host_overloaded(view, name)),
         recovering=frozenset(recovering_members),
         waiting=frozenset(running_evicted) - faulty_disks,
         older=frozenset(view.protocol.members_before(EVICTIONS) if is_mixed else ()),
     )
+
+
+def _is_host_overloaded(view: Membership, name: str) -> bool:
+    """Return True if a running process on the host of a member reports overload."""
+    names = view.layout.members_of(host_of(name))
+    peers = filter(None, map(view.peers.by_name.get, names))
+    speeds = [peer.info.speed for peer in peers if peer.is_running and peer.info]
+    if view.name in names:
+        speeds.append(view.identity.speed)
+    return any(speed.stalls in OVERLOADS for speed in speeds)
 
 
 @attrs.frozen

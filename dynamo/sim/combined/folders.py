@@ -36,6 +36,9 @@ class SimulatedFolders:
     def write_label(self, folder: str, label: Label) -> None:
         self._labels[folder] = label
 
+    def is_probe_starved(self, folder: str) -> bool:
+        return False
+
     def probe_in_thread(self, folder: str, on_result: Callable[[DiskProbeResult], object]) -> None:
         label = self._labels.get(folder)
         size = AMPLE_BYTES

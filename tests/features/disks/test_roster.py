@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import threading
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -14,11 +15,12 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from dynamo.features.disks import folders
-from dynamo.features.disks.roster import UNRESPONSIVE_POLLS, DiskRoster
-from dynamo.features.disks.rules.disk_list import DiskList
+from dynamo.features.disks.folders import probe_in_thread
+from dynamo.features.disks.roster import OPENING_S, UNRESPONSIVE_POLLS, DiskRoster
+from dynamo.features.disks.rules.disk_list import DiskList, DiskProbeResult
 from dynamo.features.multicore.child import WorkerProcess
 from dynamo.features.multicore.directories import mark_handed_over
-from dynamo.features.multicore.supervisor import HostSupervisor
+from dynamo.features.multicore.supervisor import STARVED_HEARTBEATS, HostSupervisor
 from dynamo.features.multicore.supervisor_messages import ProcessStatus
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.runtime.worker_threads import run_inline
@@ -50,7 +52,10 @@ class Host:
                 for i in (0, *running)
             }
         )
-        self._clock.pump([1] * (UNRESPONSIVE_POLLS + 2))
+        self.pass_time(UNRESPONSIVE_POLLS + 2)
+
+    def pass_time(self, seconds: int) -> None:
+        self._clock.pump([1] * seconds)
 
     def set_state(self, state: str) -> None:
         """Let an operator remove the disk `a`."""
@@ -102,6 +107,69 @@ def test_a_disk_whose_process_stalls_is_reported(host: Host) -> None:
     host.still = ()
     host.run()
     assert host.faults() == {1: "", 2: ""}
+
+
+def test_a_stalled_process_that_is_not_blocked_is_neither_blamed_nor_killed(host: Host) -> None:
+    status = ProcessStatus(None, True, 7001, frozenset((0, 1, 2)), ())
+    child = Mock(index=1, status=status, left_report=None, is_stalled=True, missed_heartbeats=30)
+    child.check_blocked.return_value = False
+    supervisor = HostSupervisor(Mock(), host.roster, Clock(), Mock(), run_inline)
+    supervisor._children[2] = Mock(is_serving=True)
+    host.roster.on_change = lambda: None
+    for is_blocked, fault in ((False, ""), (True, "does not answer")):
+        child.check_blocked.return_value = is_blocked
+        host.roster.observe({1: child})
+        host.pass_time(15)
+        supervisor._kill_if_hung(child)
+        assert (host.faults()[1], child.signal.called) == (fault, is_blocked)
+
+
+@pytest.mark.parametrize(("is_runnable", "starved_s"), [(True, 2.0), (False, 0.0)])
+def test_the_other_processes_learn_for_a_while_that_one_is_starved(
+    host: Host, is_runnable: bool, starved_s: float
+) -> None:
+    supervisor = HostSupervisor(Mock(), host.roster, Clock(), Mock(), run_inline)
+    primary = Mock(is_stalled=False)
+    starved = Mock(is_stalled=True, missed_heartbeats=4, check_runnable=lambda: is_runnable)
+    supervisor._children = {0: primary, 1: starved}
+    reported_s = []
+    for _ in range(STARVED_HEARTBEATS + 1):
+        primary.missed_heartbeats = 0
+        Deferred.fromCoroutine(supervisor._send_heartbeats())
+        reported_s.append(primary.send_command.call_args.args[0].starved_s)
+        starved.is_stalled = False
+    assert reported_s == [starved_s] * STARVED_HEARTBEATS + [0.0]
+
+
+@pytest.mark.parametrize(("cpu_wait_s", "fault"), [(0.0, "takes long to open"), (0.9, "")])
+def test_waiting_for_a_cpu_is_not_time_spent_opening_a_disk(
+    host: Host, cpu_wait_s: float, fault: str
+) -> None:
+    child = Mock(status=None, left_report=None, is_stalled=False)
+    child.measure_cpu_wait_s.return_value = cpu_wait_s
+    host.roster.observe({1: child})
+    host.pass_time(int(OPENING_S))
+    assert host.faults()[1] == fault
+
+
+@pytest.mark.parametrize(("wakeups", "fault"), [(None, ""), (3, "does not answer")])
+def test_a_late_probe_blames_the_disk_only_if_it_waits_for_it(
+    host: Host, monkeypatch: pytest.MonkeyPatch, wakeups: int | None, fault: str
+) -> None:
+    may_end = threading.Event()
+    monkeypatch.setattr(folders, "probe_in_thread", probe_in_thread)
+    monkeypatch.setattr(
+        folders, "probe_folder", lambda *_, **__: may_end.wait() and DiskProbeResult()
+    )
+    monkeypatch.setattr(folders, "read_io_wait", lambda thread_id: wakeups)
+    host.run()
+    faults = host.faults()
+    host.roster.stop()
+    may_end.set()
+    for thread in threading.enumerate():
+        if thread.name.startswith("disk /"):
+            thread.join()
+    assert faults == {1: fault, 2: fault}
 
 
 def test_a_read_only_disk_is_released_when_it_is_out_of_the_ring(host: Host, monkeypatch) -> None:

@@ -31,6 +31,7 @@ from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.kernel.wire.protocol import EVICTIONS
+from dynamo.kernel.wire.speed import SpeedReport
 from dynamo.runtime.worker_threads import run_inline
 from tests.support.stub_members import PARTITIONS, REFILL, StubView, hang
 
@@ -152,6 +153,18 @@ def test_a_faulty_disk_is_down_unless_it_has_the_primary_process():
     view.identity.disks.entries = disks
     view.add_peer("n2", disks=disks)
     assert observe_outage(view).down == {"n1/2", "n2/2"}
+
+
+@pytest.mark.parametrize(
+    ("stalls", "fault", "overloaded"),
+    [("starved", "", {"n2/2"}), ("starved", "does not answer", set()), ("paused", "", set())],
+)
+def test_overload_explains_only_a_silent_disk_without_a_fault(stalls, fault, overloaded):
+    view = ObserverView("n1", "n2", "n2/2", "n3")
+    view.add_peer("n2", disks=(HostDisk(1, 1, 1, fault=fault),), speed=SpeedReport(stalls))
+    view.mark_down("n2/2")
+    outage = observe_outage(view)
+    assert (outage.down, outage.overloaded) == ({"n2/2"}, overloaded)
 
 
 def test_an_outage_lists_the_members_that_lack_data_or_evictions(view):

@@ -186,3 +186,10 @@ def test_a_flapping_member_is_evicted_only_a_few_times():
             downtimes.reset("n1")
     assert downtimes.history.without_expired(HISTORY_MS).count("n1") == 3
     assert downtimes.history.without_expired(2 * HISTORY_MS).count("n1") == 0
+
+
+@pytest.mark.parametrize("down", [("n4/2",), ("n4/2", "n4/3")])
+def test_the_silent_disks_of_an_overloaded_host_are_not_evicted(down):
+    layout = layout_with_disks(4)
+    assert reason_for(layout, *down) == ""
+    assert "overload of n4" in reason_for(layout, *down, overloaded=frozenset(down))

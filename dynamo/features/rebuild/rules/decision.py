@@ -43,6 +43,9 @@ class Outage:
     down: frozenset[str]
     """The members that are dead or stopped, or whose disk has a fault."""
 
+    overloaded: frozenset[str] = frozenset()
+    """Those of `down` whose host is up and overloaded, and finds no fault with their disks."""
+
     recovering: frozenset[str] = frozenset()
     """The members that are up, but lack data."""
 
@@ -129,6 +132,11 @@ def _check_outage(outage: Outage, units: Collection[str]) -> Iterator[str]:
     copies = max(outage.copy_counts)
     if not outage.has_majority:
         yield "Fewer than a majority of the nodes are up."
+    if hosts := hosts_of(n for n in outage.overloaded if n in units or host_of(n) in units):
+        yield (
+            f"The overload of {format_names(hosts)} may explain the silence, and no disk fault is "
+            "known there. Reduce the load, or add CPUs."
+        )
     if outage.older:
         yield f"It needs release 0.7.0 or later on {format_names(hosts_of(outage.older))}."
     if layout.stage == "going":

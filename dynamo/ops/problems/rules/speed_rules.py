@@ -11,9 +11,10 @@ from collections.abc import Iterator
 from statistics import median
 
 import attrs
+from msgspec.structs import replace
 
-from dynamo.kernel.hosts import host_of
-from dynamo.kernel.wire.speed import SpeedReport
+from dynamo.kernel.hosts import host_of, hosts_of
+from dynamo.kernel.wire.speed import OVERLOADS, SpeedReport
 from dynamo.ops.problems.rules.snapshot import HealthSnapshot, PeerSnapshot, Problem, Remedy
 from dynamo.text.phrases import render_latency
 
@@ -25,6 +26,16 @@ OUTLIER_FACTOR = 5
 
 DOWN_GRACE_S = 20.0
 """A slow member that was marked down less than this long ago is assumed to be still running."""
+
+MISTAKEN_DOWNTIME_S_MAX = 300.0
+"""This node's overload does not explain why a member has been down for longer."""
+
+_SILENCE_CODES = (
+    *("quorum_lost", "partitions_unreadable", "buckets_unavailable", "copies_missing"),
+    *("node_away", "process_away", "fragments_missing"),
+    *("redundancy_degraded", "redundancy_unknown"),
+)
+"""The problems that follow from members that do not answer in time."""
 
 _EFFECT = "Requests that need this node are slow, and some may fail. Nothing is lost."
 
@@ -48,10 +59,27 @@ def extract_slowness_problems(snapshot: HealthSnapshot) -> tuple[list[Problem], 
         for peer in snapshot.peers
     )
     unreached_by = tuple(name for name in snapshot.unreached_by if not is_explained(name))
+    # The silence of a disk's process then says nothing about the disk.
+    disks = {
+        name: disk
+        for name, disk in snapshot.disks.items()
+        if disk.fault or disk.state == "lost" or not is_explained(name)
+    }
     reduced_snapshot = attrs.evolve(
-        snapshot, slow=slow_hosts, peers=tuple(peers), unreached_by=unreached_by
+        snapshot, slow=slow_hosts, peers=tuple(peers), unreached_by=unreached_by, disks=disks
     )
     return list(problems.values()), reduced_snapshot
+
+
+def mention_own_overload(problem: Problem, snapshot: HealthSnapshot) -> Problem:
+    """Qualify a problem that an overloaded node may see only because it misses responses."""
+    if problem.code not in _SILENCE_CODES or snapshot.name not in snapshot.slow:
+        return problem
+    if not _may_miss_responses(snapshot):
+        return problem
+    caveat = f"{snapshot.name} is overloaded, so members that seem down to it may be running."
+    remedies = tuple(dict.fromkeys((slowness_remedy(snapshot), *problem.do)))
+    return replace(problem, means=f"{caveat} {problem.means}", do=remedies)
 
 
 def slowness_remedy(snapshot: HealthSnapshot) -> Remedy:
@@ -66,14 +94,34 @@ def _speed_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     is_hindered = not (snapshot.joined or snapshot.directory_fault) or any(
         _has_timeouts(snapshot, peer) for peer in snapshot.peers if not peer.downtime_s
     )
+    is_hindered |= _may_miss_responses(snapshot)
     yield from _self_reported_problems(snapshot.name, snapshot.speed, is_hindered)
+    absent_processes = _list_unexplained_absences(snapshot).intersection(snapshot.silent_processes)
+    degraded_hosts = hosts_of(absent_processes)
     for peer in snapshot.peers:
         if (peer.is_running or 0 < peer.downtime_s < DOWN_GRACE_S) and peer.liveness != "left":
-            yield from _self_reported_problems(
-                host_of(peer.name), peer.speed, _has_timeouts(snapshot, peer)
-            )
+            host = host_of(peer.name)
+            lacks_process = peer.speed.stalls in OVERLOADS and host in degraded_hosts
+            has_timeouts = lacks_process or _has_timeouts(snapshot, peer)
+            yield from _self_reported_problems(host, peer.speed, has_timeouts)
     if not snapshot.speed.stalls:  # Otherwise this node's own measurements are wrong.
         yield from _round_trip_problems(snapshot)
+
+
+def _may_miss_responses(snapshot: HealthSnapshot) -> bool:
+    """Return True if this node is overloaded, and members seem down to it for no known reason."""
+    return snapshot.speed.stalls in OVERLOADS and bool(_list_unexplained_absences(snapshot))
+
+
+def _list_unexplained_absences(snapshot: HealthSnapshot) -> set[str]:
+    silent_names = {*snapshot.silent, *snapshot.silent_processes}
+    silent_names.update(peer.name for peer in snapshot.peers if peer.downtime_s)
+    silent_names -= {name for name, disk in snapshot.disks.items() if disk.fault}
+    return silent_names - {peer.name for peer in snapshot.peers if _is_surely_down(peer)}
+
+
+def _is_surely_down(peer: PeerSnapshot) -> bool:
+    return peer.liveness == "left" or peer.downtime_s >= MISTAKEN_DOWNTIME_S_MAX
 
 
 def _has_timeouts(snapshot: HealthSnapshot, peer: PeerSnapshot) -> bool:
@@ -105,6 +153,11 @@ def _self_reported_problems(node: str, speed: SpeedReport, has_timeouts: bool) -
 
 
 def _stall_problem(node: str, speed: SpeedReport) -> Problem:
+    if speed.stalls == "backlog":
+        message = f"{node} is slow, because it is overloaded with reads and writes."
+        impact = f"Its disk responds, but work waits {speed.delay:.0f} s or more. {_EFFECT}"
+        remedy = Remedy("Reduce the request rate, or add disks or nodes.")
+        return Problem("node_slow", "warn", node, message, impact, (remedy,))
     impact = (
         f"Its event loop is often delayed, by {render_latency(speed.delay)} on average. {_EFFECT}"
     )
