@@ -118,6 +118,23 @@ def test_a_starved_node_that_cannot_join_or_reach_a_quorum_blames_no_firewall() 
     assert told(alone) == [("quorum_lost", "n1"), ("processors_starved", "n1")]
 
 
+@pytest.mark.parametrize(
+    ("liveness", "downtime_s", "is_doubtful"),
+    [("dead", 3.0, True), ("left", 3.0, False), ("dead", 3000.0, False)],
+)
+def test_an_overloaded_node_qualifies_its_reports_of_down_members(
+    liveness: str, downtime_s: float, is_doubtful: bool
+) -> None:
+    peers = tuple(
+        attrs.evolve(peer, liveness=liveness, downtime_s=downtime_s) for peer in WELL.peers
+    )
+    problems = found(speed=STARVING, peers=peers, alive=1, silent=("n2", "n3"))
+    assert (("processors_starved", "n1") in told(problems)) == is_doubtful
+    outages = [problem for problem in problems if problem.code in ("quorum_lost", "node_away")]
+    assert [p.means.startswith("n1 is overloaded") for p in outages] == [is_doubtful] * 3
+    assert ["slowness of n1" in p.do[0].text for p in outages] == [is_doubtful] * 3
+
+
 def test_a_member_that_takes_connections_has_no_closed_port() -> None:
     assert told(neighbour(tcp_blocked=True, accepts_connections=True)) == [("node_slow", "n2")]
 

@@ -44,6 +44,7 @@ from dynamo.ops.problems.rules.speed_rules import (
     DOWN_GRACE_S,
     SLOWNESS_CODES,
     extract_slowness_problems,
+    mention_own_overload,
     slowness_remedy,
 )
 from dynamo.ops.problems.rules.task_rules import task_problems
@@ -123,6 +124,7 @@ def find_problems(
         for p in feature_problems
         if not (is_reported and p.code == "partitions_unreadable")
     )
+    problems = [mention_own_overload(problem, snapshot) for problem in problems]
     return sorted(
         (_add_node_to_commands(problem, snapshot) for problem in problems), key=urgency_key
     )
