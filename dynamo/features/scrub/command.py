@@ -47,8 +47,8 @@ PROGRESS_INTERVAL_S = 10.0
 _ADVICE = {
     "lost": "Lost files: run `dynamo disk salvage` on a removed disk, restore them with "
     "`dynamo backup restore`, upload them again, or delete them.",
-    "unavailable": "Unavailable files may be intact. Start the nodes that are down, fix the read "
-    "errors, and scrub again.",
+    "unavailable": "Unavailable files may be intact. Bring back the nodes and disks that are "
+    "down, fix the read errors, and scrub again.",
     "degraded": "Degraded files can be read, and their repair continues. `dynamo doctor` shows "
     "what delays it.",
 }

@@ -7,11 +7,12 @@ to the cluster until an operator removes it. `dynamo.client.roster` is the count
 from __future__ import annotations
 
 from dynamo.errors import NoSuchMember, OperationRefused
-from dynamo.kernel.hosts import host_of, hosts_of
+from dynamo.kernel.hosts import host_of, hosts_of, member_name
 from dynamo.kernel.interfaces import ClusterView, MemberStatus
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.membership.peer_table import member_status
 from dynamo.kernel.peers.peer_link import SECRET_NOT_PROVEN
+from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.text.phrases import format_names
 
@@ -66,7 +67,22 @@ def require_running(view: Membership, name: str) -> None:
     if not view.layout.may_hold_data(name):
         raise NoSuchMember(name)
     message = f"{name} {describe_absence(view, name)}. Start it, and try again."
+    if disk := _find_disk(view, name):
+        message = (
+            f"The disk {disk.folder or name} of {host_of(name)} {disk.fault or 'is down'}. "
+            "`dynamo doctor` says what to do."
+        )
     raise OperationRefused("not_alive", describe_obstacle(view, name) or message)
+
+
+def _find_disk(view: Membership, name: str) -> HostDisk | None:
+    """Return the disk of a member whose node is running, or None."""
+    host = host_of(name)
+    peer = view.peers.by_name.get(host)
+    disks = peer.info.disks if peer and peer.is_running and peer.info else ()
+    if host == host_of(view.name):
+        disks = view.identity.disks.entries
+    return next((disk for disk in disks if member_name(host, disk.index) == name), None)
 
 
 def describe_obstacle(view: Membership, name: str) -> str:
