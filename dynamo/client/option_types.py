@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import click
@@ -55,6 +56,16 @@ def _read_timeout(text: str) -> float:
     return float(text) if text.lower() in ("inf", "infinity") else quantities.read_seconds(text)
 
 
+def _read_bytes(read: Callable[[str], int], text: str) -> int:
+    """Read a size or a rate, and warn if its point may have been meant to separate thousands."""
+    amount = read(text)
+    try:
+        quantities.refuse_ambiguous_point(text)
+    except quantities.AmbiguousPoint as error:
+        click.echo(f"Warning: {text!r} is read with a decimal point, but {error}.", err=True)
+    return amount
+
+
 def _read_count(text: str) -> int:
     with suppress(quantities.NoQuantity):
         if (count := quantities.read_integer(text)) >= 1:
@@ -62,8 +73,8 @@ def _read_count(text: str) -> int:
     raise ValueError("is not a replica count; write it like 3")
 
 
-SIZE = QuantityType("size", quantities.read_size)
-RATE = QuantityType("rate", quantities.read_rate)
+SIZE = QuantityType("size", partial(_read_bytes, quantities.read_size))
+RATE = QuantityType("rate", partial(_read_bytes, quantities.read_rate))
 COUNT = QuantityType("count", _read_count)
 DURATION = QuantityType("time", _read_duration)
 """Whole seconds. The text must have a unit."""

@@ -28,7 +28,7 @@ from dynamo.config.validation import (
 from dynamo.config.variables import Template, as_template, expand_text, find_templates
 from dynamo.config.yaml_text import SettingLocation
 from dynamo.text.decoding import has_unexpanded_variable
-from dynamo.text.quantities import refuse_ambiguous_minutes
+from dynamo.text.quantities import AmbiguousPoint, refuse_ambiguous_minutes, refuse_ambiguous_point
 
 _TEXT_TYPOS = (
     (r"^[“”„‘’«»]|[“”‘’«»]$", "has curly quotes, which become part of it; leave them out"),
@@ -103,6 +103,9 @@ def find_ambiguous_values(
             text = expand_text(key, value, environ) if isinstance(value, Template) else value
             try:
                 refuse_ambiguous_minutes(text)
+                refuse_ambiguous_point(text)
+            except AmbiguousPoint as error:
+                yield ConfigError(key, f"{describe_value(text)} is read as a fraction, but {error}")
             except ValueError as error:
                 problem = f"{describe_value(text)} deletes data after minutes, but {error}"
                 yield ConfigError(key, problem)

@@ -48,11 +48,33 @@ _PART_OF_TIME = re.compile(rf"({_NUMBER}) ?([a-z]+) ?", re.IGNORECASE | re.ASCII
 _ISO_TIME = re.compile(r"P((?:[0-9.]+[YWD])*)(?:T((?:[0-9.]+[HMS])+))?")
 _GROUPS = re.compile(r"[+-]?[1-9][0-9]{0,2}([ ,.'])[0-9]{3}(\1[0-9]{3})*")
 _PLAIN = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)(e[+-]?[0-9]{1,2})?")
+_POINT_GROUP = re.compile(r"(?<![0-9.,_'])([1-9][0-9]{0,2}\.[0-9]{3})(?![0-9.,]|e) ?([a-z]*)", re.I)
+_PRINTED_DAYS = re.compile(r"[1-9][0-9]{0,2},[0-9]{3} days")
 _PER_SECOND = re.compile(r" ?(/ ?s(ec(ond)?)?|per second|(?<=b)ps)$", re.IGNORECASE)
 
 
 class NoQuantity(ValueError):
     """The input does not resemble a quantity at all, so the caller may have a better message."""
+
+
+class AmbiguousNumber(ValueError):
+    """The point or comma of `number`, a part of `text`, may separate thousands or decimals."""
+
+    def __init__(self, text: str, number: str, *, allows_fraction: bool = True) -> None:
+        decimal = number.replace(",", ".").rstrip("0").removesuffix(".")
+        if _GROUPS.fullmatch(decimal):
+            decimal += "0"
+        self.text = text
+        self.number = number
+        self.as_decimal = text.replace(number, decimal, 1)
+        spellings = [text.replace(number, re.sub("[.,]", "", number), 1)]
+        if allows_fraction or "." not in decimal:
+            spellings.append(self.as_decimal)
+        super().__init__(f"is ambiguous; write {' or '.join(spellings)}")
+
+
+class AmbiguousPoint(AmbiguousNumber):
+    """The point in a number with a unit. A node's configuration reads it as a decimal point."""
 
 
 def read_number(text: str) -> float:
@@ -78,7 +100,10 @@ def read_integer(text: str) -> int:
 def read_size(text: str) -> int:
     """Parse a size such as "500MB", "1.5 tb" or "10GiB" into bytes. A kB is 1000 bytes."""
     refusal = "is not a size; write it like 500MB or 1.5TiB"
-    return round(_read_number_with_unit(_require_unsigned(text), _BYTES, refusal, is_integer=True))
+    text = _require_unsigned(text)
+    size = _read_number_with_unit(text, _BYTES, refusal, is_integer=True)
+    _refuse_round_thousands(text)
+    return round(size)
 
 
 def read_rate(text: str) -> int:
@@ -89,24 +114,41 @@ def read_rate(text: str) -> int:
         raise ValueError(f"may mean bits or bytes; write {size}it/s or {size[:-1]}B/s")
     bits = re.search(r"(?i:bits?)$" if "ps" not in text[-2:] else r"b$", size)
     refusal = "is not a rate; write it like 10MB/s or 80Mbit/s"
-    amount = _read_number_with_unit(
-        size[: bits.start()] if bits else size, _BYTES, refusal, is_integer=True
-    )
+    try:
+        amount = _read_number_with_unit(
+            size[: bits.start()] if bits else size, _BYTES, refusal, is_integer=True
+        )
+    except AmbiguousNumber as error:
+        raise AmbiguousNumber(text, error.number) from None
+    _refuse_round_thousands(text)
     return round(amount / 8 if bits else amount)
 
 
-def read_duration(text: str, bare_unit_s: int | None = None) -> float:
+def read_duration(text: str, bare_unit_s: int | None = None, *, is_precise: bool = False) -> float:
     """Parse a duration such as "90d", "1h30m", "2 days", "0.5 s" or "PT5M" into seconds.
 
     A bare number is multiplied by `bare_unit_s`. Pass that only if the field's name states the
-    unit: a retention of "30" does not mean seconds.
+    unit: a retention of "30" does not mean seconds. Set `is_precise` if milliseconds matter, so
+    that "1.500s" has a decimal point.
     """
     text = _require_unsigned(text)
+    seconds = _sum_duration(text, bare_unit_s)
+    for group in () if _ISO_TIME.fullmatch(text) else _POINT_GROUP.finditer(text):
+        if not is_precise or _SECONDS.get(group[2].lower(), 1) > 1:
+            raise AmbiguousPoint(text, group[1])
+    return seconds
+
+
+def _sum_duration(text: str, bare_unit_s: int | None) -> float:
     refusal = "is not a duration; write it like 30s, 12h, 90d or 1h30m"
+    if _PRINTED_DAYS.fullmatch(text):  # As the commands and the console print it.
+        text = text.replace(",", "")
     if (number_match := _WITH_UNIT.fullmatch(text)) and not number_match["unit"]:
-        if bare_unit_s is None:
-            raise ValueError(f"has no unit; write {text}s, {text}min, {text}h or {text}d")
-        return float(_read_localized_number(text, refusal) * bare_unit_s)
+        if bare_unit_s is not None:
+            return float(_read_localized_number(text, text, refusal) * bare_unit_s)
+        count = re.sub("[.,]", "", text) if _GROUPS.fullmatch(text) else text
+        _read_localized_number(count, text, refusal)  # It may be a date.
+        raise ValueError(f"has no unit; write {count}s, {count}min, {count}h or {count}d")
     if iso := _ISO_TIME.fullmatch(text):
         text = "".join(iso.groups("")).lower()
     seconds = Fraction(0)
@@ -116,7 +158,7 @@ def read_duration(text: str, bare_unit_s: int | None = None) -> float:
             raise ValueError(f"may mean months, which differ in length; {_suggest_unit(part[1])}")
         if part[2].lower() not in _SECONDS:
             raise ValueError(refusal)
-        seconds += _read_localized_number(part[1], refusal) * _SECONDS[part[2].lower()]
+        seconds += _read_localized_number(part[1], text, refusal) * _SECONDS[part[2].lower()]
         end = part.end()
     if not 0 < end == len(text):
         raise NoQuantity(refusal)
@@ -137,6 +179,18 @@ def refuse_ambiguous_minutes(text: str) -> None:
             raise ValueError(f"may mean minutes or months; {_suggest_unit(count)}")
 
 
+def refuse_ambiguous_point(text: str) -> None:
+    """Raise `AmbiguousPoint` if a point may separate thousands, as in "1.500GB"."""
+    if group := _POINT_GROUP.search(text):
+        raise AmbiguousPoint(text, group[1])
+
+
+def _refuse_round_thousands(text: str) -> None:
+    """Refuse "1.000GB". Programs write sizes such as "1.125GB", and a small one deletes nothing."""
+    if (group := _POINT_GROUP.search(text)) and group[1].endswith(".000"):
+        raise AmbiguousPoint(text, group[1])
+
+
 def _suggest_unit(count: str) -> str:
     if count.isdecimal() and len(count) < 10:
         return f"write {count}min for minutes, or {int(count) * 30}d for {count} x 30 days"
@@ -145,13 +199,16 @@ def _suggest_unit(count: str) -> str:
 
 def read_seconds(text: str) -> float:
     """Parse a duration whose default unit is seconds."""
-    return read_duration(text, 1)
+    return read_duration(text, 1, is_precise=True)
 
 
 def read_days(text: str) -> int:
     """Parse a duration into whole days, which are also the default unit."""
     refuse_ambiguous_minutes(text)
-    days, remainder = divmod(read_duration(text, DAY_S), DAY_S)
+    try:
+        days, remainder = divmod(read_duration(text, DAY_S), DAY_S)
+    except AmbiguousNumber as error:
+        raise type(error)(error.text, error.number, allows_fraction=False) from None
     if remainder:
         raise ValueError(f"is not a whole number of days; write {days + 1:.0f}d")
     return int(days)
@@ -176,7 +233,7 @@ def _normalize(text: str) -> str:
 
 
 def _require_unsigned(text: str) -> str:
-    text = _normalize(text)
+    text = _normalize(text).removeprefix("~")  # The mark of an estimate in the output.
     if re.match(r"[-−] ?[0-9.]", text):
         raise ValueError("is negative; leave out the minus")
     return text
@@ -186,33 +243,29 @@ def _read_number_with_unit(
     text: str, units: Mapping[str, int | Fraction], refusal: str, *, is_integer: bool = False
 ) -> Fraction:
     """Parse a number and multiply it by its unit. Set `is_integer` for counts, such as bytes."""
-    match = _WITH_UNIT.fullmatch(_normalize(text))
+    text = _normalize(text)
+    match = _WITH_UNIT.fullmatch(text)
     if match is None:
         raise NoQuantity(refusal)
     unit = units.get(match["unit"].lower())
     if unit is None:
         raise ValueError(refusal)
-    return (
-        _read_localized_number(match["number"], refusal, is_integer=is_integer and unit == 1) * unit
-    )
+    is_count = is_integer and unit == 1
+    return _read_localized_number(match["number"], text, refusal, is_integer=is_count) * unit
 
 
-def _read_localized_number(text: str, refusal: str, *, is_integer: bool = False) -> Fraction:
-    """Parse a number that may contain a decimal comma or thousands separators."""
-    text = text.lower().replace("_", "")
-    if groups := _GROUPS.fullmatch(text):
+def _read_localized_number(
+    number: str, text: str, refusal: str, *, is_integer: bool = False
+) -> Fraction:
+    """Parse a number in `text` that may contain a decimal comma or thousands separators."""
+    digits = number.lower().replace("_", "")
+    if groups := _GROUPS.fullmatch(digits):
         is_grouped = groups[2] or groups[1] in " '" or (groups[1] == "," and is_integer)
         if is_grouped:
-            return Fraction(text.replace(groups[1], ""))
+            return Fraction(digits.replace(groups[1], ""))
         if groups[1] == "," or is_integer:
-            raise _ambiguous_number_error(
-                text, text.replace(",", ".").rstrip("0").removesuffix(".")
-            )
-    text = text.replace(",", ".")
-    if not _PLAIN.fullmatch(text):
+            raise AmbiguousNumber(text, number, allows_fraction=not is_integer)
+    digits = digits.replace(",", ".")
+    if not _PLAIN.fullmatch(digits):
         raise NoQuantity(refusal)
-    return Fraction(text)
-
-
-def _ambiguous_number_error(text: str, decimal: str) -> ValueError:
-    return ValueError(f"is ambiguous; write {re.sub('[.,]', '', text)} or {decimal}")
+    return Fraction(digits)

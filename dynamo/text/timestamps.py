@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
+import time
+from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from functools import lru_cache
 
-from dynamo.text.quantities import CHARS_MAX, DAY_S, NoQuantity, read_duration
+from dynamo.text.quantities import CHARS_MAX, DAY_S, AmbiguousNumber, NoQuantity, read_duration
 
 YEARS_MAX = 1000
 TIMESTAMP_MAX_MS = 253_402_300_799_999
@@ -17,7 +19,11 @@ _MONTHS = "january february march april may june july august september october n
 
 _EPOCH = re.compile(r"@?([0-9]{10}(?:\.[0-9]+)?)|([0-9]{13})")
 _WEEKDAY = re.compile(r"^(mon|tue|wed|thu|fri|sat|sun)[a-z]*,? ")
-_ZONE = re.compile(r" ?(?:z|utc|gmt|(?:utc|gmt)? ?([+-][0-9]{2}):?([0-9]{2})?(?: utc)?)$")
+_ZONE = re.compile(
+    r" ?(?:z|utc|gmt|(?:utc|gmt)? ?([+-](?:[0-9]{2}|(?<=[ct][+-])[0-9])):?([0-9]{2})?(?: utc)?)$"
+)
+_DISTANCE = re.compile(r" \([^()]+ (?:from now|ago)\)$")
+_NUMERIC_DATE = re.compile(r"([0-9]{1,4})([./-]) ?([0-9]{1,2})\2 ?([0-9]{1,4})\.?(?:,? (.+))?")
 _CLOCK = re.compile(
     r"(?:^|,? (?:at )?|t)([0-9]{1,2}):([0-9]{2})(?::([0-9]{2})(?:[.,]([0-9]+))?)?(?: ?([ap])m)?$"
 )
@@ -35,7 +41,7 @@ def read_timestamp_range(text: str, now: float, *, is_local: bool) -> tuple[int,
     """
     if len(text) > CHARS_MAX:
         raise NoQuantity(_REFUSAL)
-    original_text = " ".join(text.split()).strip("\"'")
+    original_text = _DISTANCE.sub("", " ".join(text.split()).strip("\"'"))
     text = original_text.lower()
     if epoch := _EPOCH.fullmatch(text):
         ms = int(epoch[2] or round(float(epoch[1]) * 1000))
@@ -48,12 +54,31 @@ def read_timestamp_range(text: str, now: float, *, is_local: bool) -> tuple[int,
         return _read_calendar(_BASIC.sub(r"\1t\2:\3:\4", text), now, is_local)
     except (OverflowError, OSError):
         raise NoQuantity(_REFUSAL) from None
+    except NoQuantity:
+        _refuse_numeric_date(original_text, is_local=is_local)
+        raise
+
+
+def read_timestamp_span(text: str, now: float, *, is_local: bool) -> tuple[int, int]:
+    """Like `read_timestamp_range`, but a minute or a date covers all of it."""
+    first_ms, last_ms = read_timestamp_range(text, now, is_local=is_local)
+    if last_ms > first_ms:
+        return first_ms, last_ms
+    if re.search(r"(?<![0-9:+-])[0-9]{1,2}:[0-9]{2}(?![0-9:])", text):
+        return first_ms, first_ms + 59_999
+    with suppress(ValueError, OverflowError):  # It is no date.
+        day = _read_day(_WEEKDAY.sub("", text.strip().lower()), datetime.fromtimestamp(now).date())
+        next_day = datetime.combine(day + timedelta(days=1), datetime.min.time())
+        return first_ms, round(next_day.timestamp() * 1000) - 1
+    return first_ms, last_ms
 
 
 def read_deadline(text: str, now: float, *, is_local: bool) -> int:
     """Parse an expiry into Unix milliseconds: a time, or a duration from `now` such as "90d"."""
     try:
-        seconds = read_duration(re.sub(r"(?i)^\s*(in |\+)", "", text))
+        seconds = read_duration(re.sub(r"(?i)^\s*(in |\+)| from now\s*$", "", text))
+    except AmbiguousNumber:
+        raise
     except ValueError as error:
         try:
             ms = read_timestamp_range(text, now, is_local=is_local)[0]
@@ -69,6 +94,24 @@ def read_deadline(text: str, now: float, *, is_local: bool) -> int:
     return int((now + seconds) * 1000)
 
 
+def _refuse_numeric_date(text: str, *, is_local: bool) -> None:
+    """Raise `ValueError` with the ISO form of each day that a date such as 01/02/2027 may mean."""
+    if not (match := _NUMERIC_DATE.fullmatch(text)):
+        return
+    first, _, second, third, clock = match.groups("")
+    orders = [(third, second, first), (third, first, second)]
+    days = []
+    for year, month, day in [(first, second, third)] if len(first) == 4 else orders:
+        with suppress(ValueError):
+            days.append(date.fromisoformat(f"{year}-{month:0>2}-{day:0>2}"))
+    if not days or (clock and not _CLOCK.fullmatch(clock.lower())):
+        return
+    if not is_local:
+        clock = f"{clock or '00:00'}Z"
+    spellings = (f"'{day} {clock}'" if clock else str(day) for day in dict.fromkeys(days))
+    raise ValueError(f"is not a time in the form YYYY-MM-DD; write {' or '.join(spellings)}")
+
+
 def _has_day(text: str) -> bool:
     day_match = _NAMED_DAY.fullmatch(text)
     return bool(_BASIC.match(text) or (day_match and _find_month(day_match[2] or "")))
@@ -76,13 +119,15 @@ def _has_day(text: str) -> bool:
 
 def _read_age(text: str) -> float:
     try:
-        return read_duration(text)
+        return read_duration(text, is_precise=True)
     except NoQuantity:
         raise NoQuantity(_REFUSAL) from None
 
 
 def _read_calendar(text: str, now: float, is_local: bool) -> tuple[int, int]:
     text = _WEEKDAY.sub("", text)
+    if is_local:  # The console names the browser's zone.
+        text = _replace_local_zone(text)
     zone = _ZONE.search(text) if ":" in text else None
     text = text[: zone.start()] if zone else text
     clock = _CLOCK.search(text)
@@ -91,7 +136,7 @@ def _read_calendar(text: str, now: float, is_local: bool) -> tuple[int, int]:
     if meridiem and not 1 <= int(hour) <= 12:
         raise NoQuantity(_REFUSAL)
     hours = int(hour) % 12 + 12 * (meridiem == "p") if meridiem else int(hour)
-    offset = (f"{zone[1]}:{zone[2] or '00'}" if zone[1] else "Z") if zone else ""
+    offset = (f"{zone[1].zfill(3)}:{zone[2] or '00'}" if zone[1] else "Z") if zone else ""
     try:
         day = _read_day(text[: clock.start()] or "today" if clock else text, today)
         moment = datetime.fromisoformat(f"{day}T{hours:02}:{minute:0>2}:{second or '00'}{offset}")
@@ -112,6 +157,16 @@ def _read_calendar(text: str, now: float, is_local: bool) -> tuple[int, int]:
         )
     ms = seconds[0] * 1000 + int(fraction[:3].ljust(3, "0"))
     return ms, ms + (999 if second and not fraction else 0)
+
+
+def _replace_local_zone(text: str) -> str:
+    """Replace an abbreviation of the local time zone, such as "cet", by its offset."""
+    moment, _, word = text.rpartition(" ")
+    for name, west_s in zip(time.tzname, (time.timezone, time.altzone), strict=True):
+        if word == name.lower() and word.isalpha() and word not in ("utc", "gmt"):
+            hours, minutes = divmod(abs(west_s) // 60, 60)
+            return f"{moment} {'-' if west_s > 0 else '+'}{hours:02}:{minutes:02}"
+    return text
 
 
 def _read_day(text: str, today: date) -> date:

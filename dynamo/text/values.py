@@ -8,7 +8,7 @@ A field's annotation gives its unit:
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 from msgspec import Meta, inspect
@@ -48,14 +48,18 @@ class MalformedQuantity(ValueError):
         self.value = value
 
 
-def coerce_strings(value: object, field_type: inspect.Type, path: str = "") -> Any:
+def coerce_strings(
+    value: object, field_type: inspect.Type, path: str = "", *, has_decimal_points: bool = False
+) -> Any:
     """Recursively convert strings to the numbers, booleans and literals that `field_type` expects.
 
     A malformed quantity raises `MalformedQuantity`. Other mismatches are left to `msgspec.convert`.
+    With `has_decimal_points`, "1.000d" is one day: a node must not fail to start because of it.
     """
+    coerce = partial(coerce_strings, has_decimal_points=has_decimal_points)
     choices = list_field_types(field_type)
     if isinstance(value, str):
-        return _read_text(value, choices, path)
+        return _read_text(value, choices, path, has_decimal_points=has_decimal_points)
     for choice, _ in choices:
         match value, choice:
             case float(), inspect.IntType() if value.is_integer() and abs(value) <= _EXACT_MAX:
@@ -63,15 +67,13 @@ def coerce_strings(value: object, field_type: inspect.Type, path: str = "") -> A
             case list(), inspect.ListType() | inspect.VarTupleType():
                 item_type = choice.item_type
                 return [
-                    coerce_strings(element, item_type, f"{path}[{index}]")
+                    coerce(element, item_type, f"{path}[{index}]")
                     for index, element in enumerate(value)
                 ]
             case Mapping(), inspect.StructType():
                 field_types = {field.encode_name: field.type for field in choice.fields}
                 return {
-                    name: coerce_strings(
-                        field_value, field_types[name], join_field_path(path, name)
-                    )
+                    name: coerce(field_value, field_types[name], join_field_path(path, name))
                     if name in field_types
                     else field_value
                     for name, field_value in value.items()
@@ -97,7 +99,9 @@ def join_field_path(path: str, name: str) -> str:
     return f"{path}.{name}" if path else name
 
 
-def _read_text(text: str, choices: list[tuple[inspect.Type, str]], path: str) -> object:
+def _read_text(
+    text: str, choices: list[tuple[inspect.Type, str]], path: str, *, has_decimal_points: bool
+) -> object:
     if any(isinstance(choice, inspect.StrType) for choice, _ in choices):
         return text
     for choice, _ in choices:
@@ -107,9 +111,14 @@ def _read_text(text: str, choices: list[tuple[inspect.Type, str]], path: str) ->
     for choice, unit in choices:
         if type(choice) in _READERS:
             try:
-                return coerce_strings(_READERS[unit or type(choice)](text), choice)
+                quantity = _READERS[unit or type(choice)](text)
+                if unit == "seconds" and isinstance(choice, inspect.IntType):
+                    quantities.refuse_ambiguous_point(text)
+                return coerce_strings(quantity, choice)
             except quantities.NoQuantity:
                 continue
             except ValueError as error:
+                if has_decimal_points and isinstance(error, quantities.AmbiguousPoint):
+                    return _read_text(error.as_decimal, choices, path, has_decimal_points=True)
                 raise MalformedQuantity(path, text, str(error)) from None
     return text

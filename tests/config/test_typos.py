@@ -49,6 +49,7 @@ DOUBTS = [
     ("limits:\n  deleted_bucket_grace: 6m", 5, "may mean minutes or months"),
     ("events:\n  keep_seconds: '6m'", 5, "may mean minutes or months"),
     ("events:\n  keep_seconds: ${KEEP:-6m}", 5, "may mean minutes or months"),
+    ("events:\n  keep_seconds: 1.000d", 5, "is ambiguous; write 1000d or 1d"),
     ("node:\n  name: “n1”", 5, "'“n1”' has curly quotes"),
     ("node:\n  zone: z1,", 5, "'z1,' ends with a comma"),
     ("node:\n  zone: z1\n    weight 2", 5, "continues on line 6"),

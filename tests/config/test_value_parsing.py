@@ -36,6 +36,8 @@ def start(folder: Path, text: str, **environ: str) -> Config:
     [
         ("limits.max_object_bytes", "5 GiB", 5 << 30),
         ("limits.memory_bytes", "1gb", 10**9),
+        ("limits.memory_bytes", "1.000GB", 10**9),
+        ("limits.deleted_bucket_grace", "1.125d", 97_200),
         ("limits.settings_bytes", "5e7", 5 * 10**7),
         ("limits.request_timeout", "500ms", 0.5),
         ("limits.key_share", "80%", 0.8),

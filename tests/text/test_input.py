@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from dynamo.client import option_types
 from dynamo.errors import BadRequest
 from dynamo.rest.json_body import decode_body
 from dynamo.text import phrases
@@ -25,7 +26,7 @@ from dynamo.text.quantities import (
     read_size,
 )
 from dynamo.text.timestamps import read_deadline
-from dynamo.text.values import DAYS, RATE, SIZE
+from dynamo.text.values import DAYS, RATE, SECONDS, SIZE
 from dynamo.text.xml_tree import parse_xml_tree
 
 ENCODINGS = ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32")
@@ -63,7 +64,7 @@ def test_all_spellings_of_a_quantity_mean_the_same(read):
 @pytest.mark.parametrize(
     ("read", "text", "cause"),
     [
-        (read_size, "1,500 GB", "is ambiguous; write 1500 or 1.5"),
+        (read_size, "1,500 GB", "is ambiguous; write 1500 GB or 1.5 GB"),
         (read_size, "-5GB", "is negative"),
         (read_size, "10MB/s", "is not a size"),
         (read_size, "${QUOTA}", "is an unexpanded variable"),
@@ -85,6 +86,41 @@ def test_unparsable_input_is_rejected_with_its_cause(read, text, cause):
         read(text)
 
 
+@pytest.mark.parametrize(
+    ("read", "text", "meanings"),
+    [
+        (read_days, "1.000d", {"1000d": 1000, "1d": 1}),
+        (read_days, "1.000", {"1000": 1000, "1": 1}),
+        (read_days, "1.095 days", {"1095 days": 1095}),
+        (read_duration, "1,125h", {"1125h": 1125 * 3600, "1.1250h": 4050}),
+        (read_duration, "1d 3.600s", {"1d 3600s": 90_000, "1d 3.6s": 86_403.6}),
+        (read_seconds, "1.440min", {"1440min": 86_400, "1.44min": 86.4}),
+        (read_size, "2.000 GB", {"2000 GB": 2 * 10**12, "2 GB": 2 * 10**9}),
+        (read_size, "1.500", {"1500": 1500}),
+        (read_rate, "1,500 kbit/s", {"1500 kbit/s": 187_500, "1.5 kbit/s": 188}),
+        (read_rate, "1.000MB/s", {"1000MB/s": 10**9, "1MB/s": 10**6}),
+        (read_integer, "10.500", {"10500": 10_500}),
+    ],
+)
+def test_the_advice_for_an_ambiguous_number_works(read, text, meanings):
+    with pytest.raises(ValueError, match="is ambiguous") as refused:
+        read(text)
+    spellings = str(refused.value).partition("; write ")[2].split(" or ")
+    assert {spelling: read(spelling) for spelling in spellings} == meanings
+
+
+def test_a_point_that_separates_no_thousands_keeps_its_meaning():
+    assert read_duration("1.5d") == read_duration("1.50d") == read_duration("P1.500D") == 129_600
+    assert read_duration("0.125d") == 10_800
+    assert read_seconds("1.500") == read_seconds("1.500s") == 1.5
+    assert (read_size("0.125GB"), read_size("1.125 GB")) == (125 * 10**6, 1125 * 10**6)
+
+
+def test_an_option_warns_if_the_point_of_a_size_may_separate_thousands(capsys):
+    assert option_types.SIZE.convert("1.500GB", None, None) == 1_500_000_000
+    assert "write 1500GB or 1.5GB" in capsys.readouterr().err
+
+
 @given(st.integers(1, 10**17))
 def test_printed_values_can_be_parsed(count):
     for printed in (phrases.render_size(count), phrases.format_size(count)):
@@ -92,6 +128,9 @@ def test_printed_values_can_be_parsed(count):
     for printed in (phrases.render_duration(count), phrases.format_seconds(count)):
         assert read_duration(printed) == pytest.approx(count, rel=0.26)
     assert read_integer(phrases.render_number(count)) == count
+    assert read_size(f"~{phrases.format_count(count, 'byte')}") == count
+    days = count % 40_000
+    assert read_days(phrases.format_count(days, "day")) == days
 
 
 @given(st.text("0123456789.,_' -+eEkKMiBbsdhPT/%$²٣", max_size=12))
@@ -120,6 +159,7 @@ class Body(msgspec.Struct, forbid_unknown_fields=True):
     max_bytes: Annotated[int, SIZE] | None = None
     limit: Annotated[int, RATE] = 0
     rules: list[Rule] = []
+    overlap: Annotated[int, SECONDS] = 0
 
 
 @pytest.mark.parametrize("encoding", ENCODINGS)
@@ -143,6 +183,8 @@ def test_a_body_takes_quantities_in_quotes_and_leaves_texts_alone():
     ("body", "says"),
     [
         (b'{"max_bytes": "1,500 GB"}', 'max_bytes: "1,500 GB" is ambiguous'),
+        (b'{"rules": [{"days": "1.000d"}]}', '"1.000d" is ambiguous'),
+        (b'{"overlap": "1.000"}', '"1.000" is ambiguous'),
         (b'{"rules": [{"days": 1}, {"days": "0d"}]}', "rules[1].days cannot be 0. Give a whole"),
         (b'{"rules": [{"day": 1}]}', 'no field "rules[0].day". Did you mean days?'),
         (b'{"rules": [{}]}', "The field rules[0].days is missing."),
@@ -191,7 +233,11 @@ def test_a_rejected_credential_is_explained_and_not_repeated(text, why):
 
 
 @pytest.mark.parametrize(
-    "text", ["90d", "in 90 days", "2027-04-15T08:00:00Z", "2027-04-15 10:00 +02:00", "1807776000"]
+    "text",
+    [
+        *("90d", "in 90 days", "90 days from now", "1807776000", "2027-04-15T08:00:00Z"),
+        *("2027-04-15 10:00 +02:00", "2027-04-15 08:00 UTC (90 days from now)"),
+    ],
 )
 def test_expiry_is_absolute_or_relative(text):
     assert read_deadline(text, 1_800_000_000, is_local=False) == 1_807_776_000_000
@@ -201,6 +247,11 @@ def test_expiry_is_absolute_or_relative(text):
     ("text", "why"),
     [
         ("90", "has no unit"),
+        ("1.000", "has no unit; write 1000s"),
+        ("1.000d", "is ambiguous; write 1000d or 1d"),
+        ("3.600s", "is ambiguous; write 3600s or 3.6s"),
+        ("31.01.2090", "write '2090-01-31 00:00Z'$"),
+        ("31.02.2090", "is not a time; write it like 90d"),
         ("2027-04-15", "no time zone"),
         ("soon", "is not a time"),
         ("9999-12-31T23:00:00-12:00", "1970 to 9999"),

@@ -11,7 +11,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.text.phrases import render_local_time
-from dynamo.text.timestamps import read_timestamp_range, timestamp
+from dynamo.text.timestamps import (
+    read_deadline,
+    read_timestamp_range,
+    read_timestamp_span,
+    timestamp,
+)
 
 NOW = datetime.fromisoformat("2026-12-25T12:00:00Z").timestamp()
 
@@ -48,6 +53,11 @@ def in_central_europe() -> Iterator[None]:
         ("Tue, 01 Dec 2026 18:00:00 GMT", "2026-12-01T18:00", 999),
         ("20261201T180000Z", "2026-12-01T18:00", 999),
         ("1 Dec 2026, 18:00:00", "2026-12-01T17:00", 999),
+        ("1 Dec 2026, 18:00:00 CET", "2026-12-01T17:00", 999),
+        ("1 Jul 2026, 18:00:00 CEST", "2026-07-01T16:00", 999),
+        ("1 Dec 2026, 18:00:00 GMT-5", "2026-12-01T23:00", 999),
+        ("1 Dec 2026, 18:00:00 GMT+5:30", "2026-12-01T12:30", 999),
+        ("1.500s ago", "2026-12-25T11:59:58.500", 0),
         ("1 Sept 18:00:00", "2026-09-01T16:00", 999),
         ("31 Dec", "2025-12-30T23:00", 0),
         ("1796148000123", "2026-12-01T18:00:00.123", 0),
@@ -66,6 +76,7 @@ def test_timestamp_is_parsed(text: str, utc: str, span_ms: int) -> None:
             (text, "is not a time")
             for text in ("", "30", "2026", "25:00", "30 Feb", "1/2/2026", "-2h")
         ),
+        ("1.000d", "is ambiguous"),
         ("3M", "may mean months"),
         ("2026-03-29 02:30", "was skipped"),
         ("2026-10-25 02:30", r"occurred twice.*02:30:00\+02:00 or .*02:30:00\+01:00"),
@@ -74,6 +85,39 @@ def test_timestamp_is_parsed(text: str, utc: str, span_ms: int) -> None:
 def test_invalid_or_ambiguous_timestamp_is_rejected(text: str, says: str) -> None:
     with pytest.raises(ValueError, match=says):
         read_timestamp_range(text, NOW, is_local=True)
+
+
+@pytest.mark.parametrize(
+    ("text", "advice"),
+    [
+        ("31.01.2090", "2090-01-31"),
+        ("1/31/2090", "2090-01-31"),
+        ("2090/1/2", "2090-01-02"),
+        ("2.2.2090", "2090-02-02"),
+        ("01-02-2090", "2090-02-01 or 2090-01-02"),
+        ("31. 1. 2090, 14:30", "'2090-01-31 14:30'"),
+    ],
+)
+def test_a_date_in_a_national_order_gets_advice_that_works(text: str, advice: str) -> None:
+    for read in (read_timestamp_range, read_deadline):
+        with pytest.raises(ValueError, match=f"; write {advice}$"):
+            read(text, NOW, is_local=True)
+        assert all(read(spelling, NOW, is_local=True) for spelling in advice.split(" or "))
+
+
+@pytest.mark.parametrize(
+    ("text", "span_s"),
+    [
+        *((text, 86_400) for text in ("2026-12-01", "yesterday", "1 Dec")),
+        ("2026-10-25", 25 * 3600),
+        *((text, 60) for text in ("9:05", "2026-12-01T18:00+02:00")),
+        *((text, 1) for text in ("9:05:07", "2026-12-01T18:00:00+02:00", "1801120100")),
+        *((text, 0.001) for text in ("2h", "9 days", "2026-12-01T18:00:00.000+02:00")),
+    ],
+)
+def test_a_span_covers_the_last_unit_that_was_written(text: str, span_s: float) -> None:
+    first_ms, last_ms = read_timestamp_span(text, NOW, is_local=True)
+    assert last_ms + 1 - first_ms == span_s * 1000
 
 
 def test_node_requires_a_time_zone() -> None:

@@ -1,6 +1,6 @@
 // Form fields for a bucket's replication factor, quorums and conflict resolution.
 import {html, nothing} from "./vendor/lit-html.js";
-import {wholeField} from "./number_fields.js";
+import {wholeField, wholeOf} from "./number_fields.js";
 
 /** Return the fields for a bucket's properties. An empty number means the cluster's default. */
 export function propertyFields({n, r, w, conflicts, quorum}, {onlyNumbers = false} = {}) {
@@ -24,7 +24,7 @@ export function propertyFields({n, r, w, conflicts, quorum}, {onlyNumbers = fals
 
 /** Return only the changed properties, so that concurrent changes to others are preserved. */
 export function properties(bucket, {n, r, w, conflicts, quorum}) {
-  const number = text => (text === "quorum" ? text : text ? Number(text) : null);
+  const number = text => (text === "quorum" ? text : wholeOf(text));
   const changed = {n: number(n), r: number(r), w: number(w), conflicts, quorum: quorum || null};
   return Object.fromEntries(Object.entries(changed).filter(([name, value]) => value !== (bucket[name] ?? null)));
 }

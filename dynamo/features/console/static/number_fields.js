@@ -6,11 +6,11 @@ const SIZE = /^([0-9]+(?:[.,][0-9]+)?) ?(?:([kmgtp])(i?)b?|(b))$/i;
 
 /** Return a field that only takes a whole number above 0. */
 export const wholeField = (name, value, placeholder = "", isRequired = false) => html`<input name=${name}
-  inputmode="numeric" pattern=" *0*[1-9][0-9]{0,8} *" title="Write a whole number above 0, without a unit."
+  inputmode="numeric" pattern=" *(0*[1-9][0-9]{0,8}|[1-9][0-9]{0,2}(,[0-9]{3}){1,2}) *" title="Write a whole number above 0, without a unit or a point."
   autocomplete="off" placeholder=${placeholder} ?required=${isRequired} .value=${value ?? ""}>`;
 
-/** Return the number in a `wholeField`, or null if it has none. */
-export const wholeOf = text => (/^ *[0-9]+ *$/.test(text ?? "") && Number(text)) || null;
+/** Return the number in a `wholeField`, or null if it has none. The pages print 1095 as 1,095. */
+export const wholeOf = text => (/^ *([0-9]+|[1-9][0-9]{0,2}(,[0-9]{3})+) *$/.test(text ?? "") && Number(text.replaceAll(",", ""))) || null;
 
 /** Normalize a typed size for the API, or return null if empty. The default unit is GB. */
 export const sizeText = text => text.trim().replace(/^[0-9 .,]+$/, "$& GB") || null;
@@ -18,6 +18,6 @@ export const sizeText = text => text.trim().replace(/^[0-9 .,]+$/, "$& GB") || n
 /** Return the bytes of a `sizeText` for a preview, or NaN. Only the node reads all spellings. */
 export function guessBytes(text) {
   const [, number, letter = "", isBinary] = SIZE.exec(text) ?? [];
-  if (!number || /^[1-9][0-9]{0,2},[0-9]{3}$/.test(number)) return NaN;
+  if (!number || /^[1-9][0-9]{0,2}(,[0-9]{3}|\.000)$/.test(number)) return NaN;
   return Number(number.replace(",", ".")) * (isBinary ? 1024 : 1000) ** (letter ? "kmgtp".indexOf(letter.toLowerCase()) + 1 : 0);
 }
