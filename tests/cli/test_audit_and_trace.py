@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
+
+import pytest
 
 from tests.support.scripted_node import Reply, ScriptedNode, problem, run_command
 
@@ -36,7 +39,8 @@ RUNNING = {
 
 
 def page(*entries: Any, **more: Any) -> Reply:
-    return Reply(200, {"entries": entries, "next": None, "silent": [], "dropped": [], **more})
+    lists: Any = {"silent": [], "dropped": [], "logs": [], "gaps": []}
+    return Reply(200, {"entries": entries, "next": None, **lists, **more})
 
 
 def trace(*requests: Any, **more: Any) -> Reply:
@@ -61,6 +65,50 @@ def test_audit_reads_all_pages_and_says_what_is_missing(store: ScriptedNode) -> 
         "The entries of n3 are missing (n3: is away).",
     ]
     assert result.exit_code == 75
+
+
+def test_audit_warns_of_permanent_gaps_and_succeeds(store: ScriptedNode) -> None:
+    logs = [{"node": "n1", "since": TIME}, {"node": "n2", "since": None}]
+    gaps = [{"node": "n3", "cause": "left", "before": TIME}]
+    warning = (
+        "Warning: n3 has left the cluster. Its entries from before today 07:59:19 are missing."
+    )
+    store.prepare("GET /v1/audit", *[page(logs=logs, gaps=gaps)] * 2)
+    result = run_command("audit", "--limit", "1,000", url=store.url)
+    assert result.stderr.splitlines() == [
+        "No matching entries.",
+        "It is unknown since when n2 recorded entries.",
+        "Recording began today 07:59 on n1.",
+        warning,
+    ]
+    as_json = run_command("audit", "--json", url=store.url)
+    assert (json.loads(as_json.stdout)["gaps"], as_json.stderr) == (gaps, f"{warning}\n")
+    assert result.exit_code == as_json.exit_code == 0
+
+
+def test_audit_claims_nothing_for_a_node_of_an_older_release(store: ScriptedNode) -> None:
+    old_page = {"entries": [DELETE], "next": None, "silent": [], "dropped": []}
+    store.prepare("GET /v1/audit", Reply(200, old_page))
+    result = run_command("audit", url=store.url)
+    assert result.stderr.startswith("It is unknown when the logs begin")
+    assert result.exit_code == 0
+
+
+@pytest.mark.parametrize(
+    ("since", "until", "warning"),
+    [
+        ("2027-01-02", "2027-01-01", "Swap them."),
+        ("2027-01-01", "2027-01-02", "To include the day, write '2027-01-02 23:59:59'."),
+        ("2027-01-01", "2027-01-01", "No matching entries."),
+    ],
+)
+def test_audit_explains_limits_that_exclude_more_than_they_seem(
+    store: ScriptedNode, since: str, until: str, warning: str
+) -> None:
+    store.prepare("GET /v1/audit", page())
+    result = run_command("audit", "--since", since, "--until", until, url=store.url)
+    assert result.stderr.splitlines()[0].endswith(warning)
+    assert result.exit_code == 0
 
 
 def test_trace_shows_a_request_while_it_runs_and_once_when_it_has_ended(

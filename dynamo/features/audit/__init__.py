@@ -2,12 +2,16 @@
 
 Each process logs its own requests through the `Audit` extension point. Searches query all members.
 
-    rules      entries, queries, and merging results into pages
-    requests   builds the entries for a request
-    values     limits the size of old and new values
-    recorder   buffers and writes entries
-    segments   the log files and their size limit
-    messages   the peer search request
-    api        `GET /v1/audit`
-    command    `dynamo audit`
+    rules             entries, queries, and merging results into pages
+    wording           the words for an entry's action and client
+    filters           reads filters, also in the forms that the output has
+    requests          builds the entries for a request
+    values            limits the size of old and new values
+    recorder          buffers and writes entries
+    segments          the log files and their size limit
+    coverage          when a log began, and which entries are lost for good
+    coverage_tracker  derives that from the kernel's state
+    messages          the peer search request
+    api               `GET /v1/audit`
+    command           `dynamo audit`
 """

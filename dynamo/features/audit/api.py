@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from operator import attrgetter
 from typing import Literal
 
 import attrs
 import msgspec
 
 from dynamo.errors import BadRequest
-from dynamo.features.audit.messages import AuditSearch
+from dynamo.features.audit.filters import BadTime, normalize_path, read_period
+from dynamo.features.audit.messages import AuditReply, AuditSearch
 from dynamo.features.audit.rules import (
     DELETE_KINDS,
     NUMBER_MAX,
@@ -20,15 +22,17 @@ from dynamo.features.audit.rules import (
     SortKey,
     merge_entries,
 )
+from dynamo.features.audit.wording import describe_action
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.hosts import host_of
+from dynamo.kernel.hosts import host_of, hosts_of, is_first
+from dynamo.kernel.wire.protocol import RELEASE_0_10
 from dynamo.ops.cluster.survey import SilentNode, estimate_reply_count, query_all_members
 from dynamo.rest.parameters import PAGE_LIMIT, Timestamp, parse_bounded_int, read_query
-from dynamo.text.timestamps import read_timestamp_range, timestamp
+from dynamo.text.timestamps import timestamp
 
 PAGE_MAX = 1000
 ENTRIES_MAX = 10_000
@@ -75,6 +79,26 @@ class _DroppedJson(msgspec.Struct):
     before: Timestamp
 
 
+class _LogJson(msgspec.Struct):
+    """The log of a node that has responded."""
+
+    node: str
+    since: Timestamp | None
+    """When the log begins. None if that is unknown, as for a node of an older release."""
+
+
+class _GapJson(msgspec.Struct):
+    """Entries of a node that may be lost for good."""
+
+    node: str
+    cause: str
+    """The node has `left`, its data directory was `emptied` or `restored`, its log was `disabled`,
+    or writing has `failed`."""
+
+    before: Timestamp
+    """Later entries are not affected."""
+
+
 class _AuditPageJson(msgspec.Struct):
     """Entries of the audit log, the newest first."""
 
@@ -84,6 +108,9 @@ class _AuditPageJson(msgspec.Struct):
 
     silent: list[SilentNode]
     dropped: list[_DroppedJson]
+    logs: list[_LogJson]
+    gaps: list[_GapJson]
+    """The permanent gaps that can affect the searched period."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -104,15 +131,17 @@ class AuditApi:
         query = _read_search(params, cursor[0], coordinator.wall_ms() / 1000)
         # Request one extra, because a member's first entry may repeat the previous page.
         member_limit = max(min(limit, ENTRIES_MAX // estimate_reply_count(coordinator.view)), 1) + 1
+        is_mixed = not coordinator.view.protocol.all_support(RELEASE_0_10)
         replies, silent_nodes = await query_all_members(
             coordinator.view,
             coordinator.clock,
-            AuditSearch(query, member_limit),
+            AuditSearch(query.without_printed_forms() if is_mixed else query, member_limit),
             REPLY_TIMEOUT_S,
         )
         silent_nodes = [member for member in silent_nodes if host_of(member.node) not in replies]
         member_entries = {name: reply.entries for name, reply in replies.items()}
         entries, next_cursor = merge_entries(member_entries, member_limit, cursor, limit)
+        entries = [_add_wording(entry) for entry in entries if query.matches(entry)]
         if issuer := params.get("issuer"):
             url = self.find_issuer_url(issuer)
             entries = [entry for entry in entries if entry.has_issuer(issuer, url)]
@@ -128,32 +157,61 @@ class AuditApi:
                 next_cursor and f"{next_cursor[0]}-{next_cursor[1]}",
                 silent_nodes,
                 evictions,
+                _list_logs(replies),
+                _list_gaps(replies, silent_nodes, query.least),
             )
         )
 
 
+def _add_wording(entry: AuditEntry) -> AuditEntry:
+    action, target = describe_action(msgspec.to_builtins(entry))
+    return msgspec.structs.replace(entry, action_text=action, target_text=target)
+
+
+def _list_logs(replies: Mapping[str, AuditReply]) -> list[_LogJson]:
+    return [
+        _LogJson(name, timestamp(reply.coverage.since // 1000) if reply.coverage else None)
+        for name, reply in sorted(replies.items())
+        if is_first(name)
+    ]
+
+
+def _list_gaps(
+    replies: Mapping[str, AuditReply], silent_nodes: list[SilentNode], min_number: int
+) -> list[_GapJson]:
+    """Merge the gaps that the nodes know. Each has noticed a departure at another time."""
+    members = hosts_of([*replies, *(member.node for member in silent_nodes)])
+    gaps = [gap for reply in replies.values() if reply.coverage for gap in reply.coverage.gaps]
+    last_numbers = {
+        (gap.node, gap.cause): gap.before
+        for gap in sorted(gaps, key=attrgetter("before"))
+        if gap.before > min_number and not (gap.cause == "left" and gap.node in members)
+    }
+    return [
+        _GapJson(node, cause, timestamp(number // 1000))
+        for (node, cause), number in sorted(last_numbers.items())
+    ]
+
+
 def read_file_filter(params: Mapping[str, str]) -> str:
     """Parse the `file` parameter. A name without a slash means a whole bucket."""
-    file = params.get("file", "")
+    file = normalize_path(params.get("file", ""))
     return f"{file}/" if file and "/" not in file else file
 
 
 def _read_search(params: Mapping[str, str], max_number: int, now: float) -> AuditQuery:
     if (kinds := _KINDS.get(params.get("only"))) is None:
         raise BadRequest("bad_parameter", "only must be deletes, changes or refusals.")
-    min_number = _read_time(params, "since", now)[0] * 1000 if "since" in params else 0
-    if "until" in params:
-        max_number = min(max_number, _read_time(params, "until", now)[1] * 1000 + 999)
+    try:
+        period = read_period(params, now, is_local=False)
+    except BadTime as error:
+        raise BadRequest("bad_parameter", f"{error.name} {error}.") from None
+    if "until" in period:
+        max_number = min(max_number, period["until"] * 1000 + 999)
+    min_number = period.get("since", 0) * 1000
     return AuditQuery(
         read_file_filter(params), params.get("key", ""), kinds, min_number, max_number
     )
-
-
-def _read_time(params: Mapping[str, str], name: str, now: float) -> tuple[int, int]:
-    try:
-        return read_timestamp_range(params[name], now, is_local=False)
-    except ValueError as error:
-        raise BadRequest("bad_parameter", f"{name} {error}.") from None
 
 
 def _read_cursor(text: str | None) -> SortKey:

@@ -4,41 +4,52 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping
+from operator import itemgetter
 from typing import Any
 
 import click
 
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_TEMPFAIL, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeAnswer
+from dynamo.client.option_types import QuantityType
 from dynamo.client.paging import paginate
 from dynamo.client.paths import STORED_PATH, parse_path
 from dynamo.client.session import Session, warn, with_cluster
 from dynamo.client.terminal import print_table
+from dynamo.features.audit.filters import BadTime, normalize_path, read_period
+from dynamo.features.audit.wording import describe_action, describe_client
 from dynamo.text.phrases import (
     MISSING,
     escape_control_chars,
-    format_access_key,
     format_count,
     render_local_time,
     render_names,
 )
-from dynamo.text.timestamps import read_timestamp_range, timestamp
+from dynamo.text.quantities import read_integer
+from dynamo.text.timestamps import read_timestamp_span, timestamp
 
 PAGE_SIZE = 1000
 COLUMNS = ("TIME", "BY", "ACTION", "TARGET", "FROM", "NODE")
 
-ID_CHARS = 8
-"""Key ID characters to show, enough to distinguish keys with the same name."""
-
-_BUCKET_ACTIONS = {
-    ("PUT /v1/buckets/<bucket>", 201): "create bucket",
-    ("POST /create/bucket/", 200): "create bucket",
-    ("PUT /v1/buckets/<bucket>", 200): "change bucket",
-    ("POST /v1/deleted-buckets/<bucket>/undelete", 204): "undelete bucket",
-    ("POST /v1/deleted-buckets/<bucket>/purge", 204): "purge bucket",
-}
 _OUTCOMES = {"refused": ": refused", "unknown": ": outcome unknown"}
-_KINDS = {"expiry": "expiries"}
+_KINDS = {"expiry": "expiries", "request": "requests and new or extended locks"}
+_GAPS = {
+    "left": "has left the cluster. Its entries from before {} are missing.",
+    "emptied": "has started with an empty log. Its entries from before {} are missing.",
+    "restored": "has started from an older data directory. It may lack entries from before {}.",
+    "disabled": "has run without a log. It may lack entries from before {}.",
+    "failed": "could not write its log. It lacks some entries from before {}.",
+}
+"""What has happened to a node, by the `cause` of a gap. The console has the same sentences."""
+
+_UNKNOWN_GAP = "may lack entries from before {}."
+BEGINNINGS_MAX = 5
+
+
+def _read_limit(text: str) -> int:
+    if (limit := read_integer(text)) < 1:
+        raise ValueError("is less than 1; give a higher number")
+    return limit
 
 
 @click.command()
@@ -51,7 +62,7 @@ _KINDS = {"expiry": "expiries"}
 @click.option("--values", is_flag=True, help="Show the old and new values below each change.")
 @click.option(
     "--limit",
-    type=click.IntRange(1),
+    type=QuantityType("count", _read_limit),
     default=100,
     show_default=True,
     metavar="COUNT",
@@ -71,12 +82,13 @@ def command(
     """Show who deleted or changed what, and when.
 
     Searches the audit logs of all nodes, newest entry first. A PATH that ends in / is a prefix. The
-    exit status is 75 if a node's entries are missing.
+    exit status is 75 if a node's entries are missing for now. Those that are lost for good cause
+    only a warning.
     """
     client = session.client()
     now = session.timing.wall()
-    target = None if path is None else parse_path(path)
-    query = {name: _read_time(name, text, now) for name, text in times.items() if text is not None}
+    target = None if path is None else parse_path(normalize_path(path))
+    query = _read_times({name: text for name, text in times.items() if text is not None}, now)
     query |= {"file": f"{target.bucket}/{target.key}"} if target else {}
     query |= ({"key": key} if key else {}) | ({"only": "deletes"} if deletes else {})
     query |= {"issuer": issuer} if issuer else {}
@@ -98,6 +110,7 @@ def command(
         silent_nodes |= {member["node"]: member["why"] for member in page["silent"]}
         if len(entries) >= limit:
             break
+    shown_since = entries[-1]["time"] if page["next"] and entries else query.get("since", "")
     if not session.as_json:
         if entries:
             _print_entries(entries, now, with_values=values)
@@ -106,8 +119,13 @@ def command(
                 target and not target.is_folder
             )
             click.echo(f"No matching entries.{advice}", err=True)
-        for warning in _list_warnings(entries, page, now):
-            click.echo(warning, err=True)
+        for note in _list_notes(entries, page, shown_since, now):
+            click.echo(note, err=True)
+    for gap in page.get("gaps", ()):
+        if gap["before"] > shown_since:
+            time_text = render_local_time(gap["before"], now, with_seconds=True)
+            consequence = _GAPS.get(gap["cause"], _UNKNOWN_GAP).format(time_text)
+            warn(f"{escape_control_chars(gap['node'])} {consequence}")
     _report_silent_nodes(session, silent_nodes, query.get("since", ""))
 
 
@@ -142,11 +160,20 @@ def _describe_missing_nodes(silent_nodes: dict[str, str]) -> str:
     return f"{message} ({escape_control_chars(reasons)})."
 
 
-def _read_time(option: str, text: str, now: float) -> str:
+def _read_times(times: Mapping[str, str], now: float) -> dict[str, str]:
+    """Return `since` and `until` for the node. Warn of limits that exclude more than they seem."""
     try:
-        return timestamp(read_timestamp_range(text, now, is_local=True)[option == "until"])
-    except ValueError as error:
-        raise Failure(f"--{option} {text!r} {error}.", EXIT_USAGE) from None
+        period = read_period(times, now, is_local=True)
+    except BadTime as error:
+        raise Failure(f"--{error.name} {times[error.name]!r} {error}.", EXIT_USAGE) from None
+    if "until" in period and period.get("since", 0) > period["until"]:
+        warn("--since is later than --until, so nothing can match. Swap them.")
+    elif "until" in period:
+        last_ms = read_timestamp_span(times["until"], now, is_local=True)[1]
+        if last_ms - period["until"] > 60_000:
+            end = render_local_time(timestamp(last_ms), now, with_seconds=True)
+            warn(f"--until means the start of that day. To include the day, write '{end}'.")
+    return {name: timestamp(ms) for name, ms in period.items()}
 
 
 def _print_entries(entries: Iterable[Mapping[str, Any]], now: float, *, with_values: bool) -> None:
@@ -172,62 +199,28 @@ def _format_value(value: Any) -> str:
 
 
 def _format_row(entry: Mapping[str, Any], now: float) -> tuple[str, ...]:
-    action = entry["action"]
-    target = entry.get("file") or entry["target"]
-    if bucket_action := _BUCKET_ACTIONS.get((action, entry["status"])):
-        action = bucket_action
-    elif action == "PUT /v1/buckets/<bucket>/settings":
-        settings = ", ".join(change["setting"] for change in entry.get("changes", ()))
-        action = f"change {settings or 'settings'}"
-    elif entry["kind"] in ("delete", "expiry"):
-        is_bucket = not target.partition("/")[2]
-        action = (
-            "delete bucket" if is_bucket else "delete version" if "version" in entry else "delete"
-        )
-    elif " " in action:  # A REST action: method and route.
-        action = action.partition(" ")[0]
-        target = entry["target"]
-        if not target.startswith("/"):
-            target = f"{entry['action'].partition(' ')[2].partition('/<')[0]}: {target}"
+    action, target = describe_action(entry)
     if "version" in entry:
         target = f"{target} ({entry['version']})"
     if entry["outcome"] != "done":
         action += _OUTCOMES.get(entry["outcome"], f": failed with {entry['status']}")
-    key = entry["key"]
-    name = entry.get("name", "")
-    if name not in ("", key) and len(key) > 2 * ID_CHARS:
-        key = f"{key[:ID_CHARS]}…"
     time_text = render_local_time(entry["time"], now, with_seconds=True)
-    client = format_access_key(key, name)
-    if "subject" in entry:
-        client = f"{_format_holder(entry)} as {client}"
-    return (
-        time_text,
-        client,
-        action,
-        target,
-        entry["address"] or MISSING,
-        entry["node"],
-    )
+    client = describe_client(entry)
+    return time_text, client, action, target, entry["address"] or MISSING, entry["node"]
 
 
-def _format_holder(entry: Mapping[str, Any]) -> str:
-    issuer = f" at {entry['issuer_name']}" if "issuer_name" in entry else ""
-    display_name = f" ({entry['display_name']})" if "display_name" in entry else ""
-    return f"{entry['subject']}{issuer}{display_name}"
-
-
-def _list_warnings(entries: list[Any], page: Mapping[str, Any], now: float) -> Iterable[str]:
-    """Yield warnings about entries that may be missing from the output."""
+def _list_notes(
+    entries: list[Any], page: Mapping[str, Any], shown_since: str, now: float
+) -> Iterable[str]:
+    """Yield notes about entries that may be missing from the output."""
     if page["next"] is not None:
         yield "There may be older entries. --limit shows more."
     if dropped_count := sum(entry.get("left_out", 0) for entry in entries):
         count = format_count(dropped_count, "entry", "entries")
         yield f"{count} in this period could not be recorded, for example due to rate limiting."
-    oldest_time = entries[-1]["time"] if page["next"] and entries else ""
     evictions_by_kind: dict[str, list[Any]] = {}
     for eviction in page["dropped"]:
-        if eviction["before"] > oldest_time:
+        if eviction["before"] > shown_since:
             evictions_by_kind.setdefault(
                 _KINDS.get(eviction["kind"], eviction["kind"] + "s"), []
             ).append(eviction)
@@ -238,3 +231,24 @@ def _list_warnings(entries: list[Any], page: Mapping[str, Any], now: float) -> I
             f"The log of {nodes} was full, and lacks {kind} from before "
             f"{render_local_time(cutoff, now)}."
         )
+    yield from _describe_beginnings(page.get("logs"), shown_since, now)
+
+
+def _describe_beginnings(logs: list[Any] | None, shown_since: str, now: float) -> Iterable[str]:
+    """Yield when the logs begin that do not cover the whole period."""
+    if logs is None:
+        yield "It is unknown when the logs begin, because this node runs an older release."
+        return
+    if unknown_nodes := [log["node"] for log in logs if log["since"] is None]:
+        yield f"It is unknown since when {render_names(unknown_nodes)} recorded entries."
+    late_logs = [log for log in logs if (log["since"] or "") > shown_since]
+    nodes_by_time: dict[str, list[str]] = {}
+    for log in sorted(late_logs, key=itemgetter("since"), reverse=True):
+        nodes_by_time.setdefault(render_local_time(log["since"], now), []).append(log["node"])
+    beginnings = [
+        f"{time} on {render_names(sorted(nodes))}" for time, nodes in nodes_by_time.items()
+    ]
+    if len(beginnings) > BEGINNINGS_MAX:
+        beginnings[BEGINNINGS_MAX:] = ["earlier on the others"]
+    if beginnings:
+        yield f"Recording began {'; '.join(beginnings)}."

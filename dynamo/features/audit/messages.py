@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dynamo.features.audit.coverage import LogCoverage
 from dynamo.features.audit.rules import AuditEntry, AuditQuery, Kind
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
 from dynamo.kernel.wire.protocol import AUDITS_AND_TRACES
@@ -13,6 +14,9 @@ class AuditReply(PeerReply, frozen=True, tag=120):
 
     beginnings: dict[Kind, int]
     """The lowest retained sequence number, for each kind whose older entries were evicted."""
+
+    coverage: LogCoverage | None = None
+    """None from a secondary process, and from releases before 0.10.0."""
 
 
 class AuditSearch(PeerRequest[AuditReply], frozen=True, tag=120):

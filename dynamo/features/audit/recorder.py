@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
+from functools import partial
 
 import attrs
 import msgspec
@@ -16,6 +17,8 @@ from twisted.internet.interfaces import IDelayedCall
 
 from dynamo.config import Config, ConfigError
 from dynamo.errors import StorageFault
+from dynamo.features.audit.coverage import LogCoverage
+from dynamo.features.audit.coverage_tracker import CoverageTracker
 from dynamo.features.audit.messages import AuditReply, AuditSearch
 from dynamo.features.audit.requests import entries_of, is_audit_worthy
 from dynamo.features.audit.rules import AuditEntry, Kind
@@ -48,6 +51,7 @@ class AuditLog:
     config: Config
     env: Environment
 
+    coverage: CoverageTracker = attrs.field(init=False)
     _segments: AuditSegmentStore = attrs.field(init=False)
     _external_file: LogFile | None = attrs.field(init=False)
     """The optional file `log.audit`, for external log collectors."""
@@ -64,12 +68,15 @@ class AuditLog:
     _fault: str = ""
     """The last write error, or ""."""
 
+    _has_unmarked_loss: bool = False
+
     def __attrs_post_init__(self) -> None:
         log = self.config.log
         node = self.config.node
         self._segments = AuditSegmentStore(
             self.env.audit_folder, log.audit_bytes, node.name, node.processes
         )
+        self.coverage = CoverageTracker(node.name, self.env, has_log=bool(log.audit_bytes))
         try:
             self._external_file = None if log.audit is None else LogFile(str(log.audit))
         except OSError as error:
@@ -126,14 +133,14 @@ class AuditLog:
         if not segments.limit:
             raise StorageFault("keeps no audit log, because its log.audit_bytes is 0")
 
-        def search_segments() -> AuditReply:
-            return AuditReply(
-                segments.search(request.query, request.limit), segments.first_retained_numbers()
-            )
+        def search_segments(coverage: LogCoverage | None) -> AuditReply:
+            entries = segments.search(request.query, request.limit)
+            return AuditReply(entries, segments.first_retained_numbers(), coverage)
 
         await self.flush()
         try:
-            return await self._search_lock.run(self.env.in_thread, search_segments)
+            work = partial(search_segments, await self.coverage.read())
+            return await self._search_lock.run(self.env.in_thread, work)
         except OSError as error:
             raise StorageFault(f"cannot read its audit log ({error.strerror})") from error
 
@@ -162,6 +169,7 @@ class AuditLog:
         if len(self._buffer) >= BUFFERED_MAX:
             self._dropped_count = self._dropped_count + 1
             self._fault = "its disk does not keep up"
+            self._has_unmarked_loss = True
             return
         self._last_number = (
             self._last_number + 1 if 0 <= self._last_number - now_us < _US_PER_S else now_us
@@ -190,6 +198,10 @@ class AuditLog:
         except OSError as error:
             self._dropped_count += sum(1 + entry.left_out for entry in entries)
             self._fault = error.strerror or type(error).__name__
+            self._has_unmarked_loss = True
+        if self._has_unmarked_loss and self._segments.limit:
+            self._has_unmarked_loss = False
+            await self.coverage.record_failure()
 
     def _store(self, entries: list[AuditEntry]) -> None:
         if self._external_file is not None:

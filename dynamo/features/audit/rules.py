@@ -7,6 +7,12 @@ from typing import Literal
 
 import msgspec
 
+from dynamo.features.audit.filters import (
+    find_literal_start,
+    is_printed_client,
+    list_printed_paths,
+    matches_printed_client,
+)
 from dynamo.text.setting_changes import SettingChange
 
 Kind = Literal["delete", "change", "refusal", "expiry", "request"]
@@ -91,15 +97,23 @@ class AuditEntry(msgspec.Struct, omit_defaults=True, kw_only=True):
 
     warnings: tuple[str, ...] = ()
 
+    action_text: str = ""
+    """The action in the words of `dynamo audit`, such as `delete`. Set only in search results."""
+
+    target_text: str = ""
+    """What `action_text` was done to."""
+
     @property
     def share(self) -> Kind:
         """The kind whose capacity the entry uses.
 
-        Backup programs renew the lock of every file, which must not evict changes of settings.
+        Backup programs renew the lock of every file, which must not evict changes of settings, or
+        the release of a lock.
         """
-        return (
-            "request" if self.kind == "change" and self.action in _FILE_LOCK_ACTIONS else self.kind
-        )
+        is_lock_change = self.kind == "change" and self.action in _FILE_LOCK_ACTIONS
+        if is_lock_change and not any(map(_weakens_lock, self.changes)):
+            return "request"
+        return self.kind
 
     def has_issuer(self, issuer: str, url: str | None) -> bool:
         """Match an issuer's name or URL. Release 0.6.0 recorded only `url`."""
@@ -119,7 +133,7 @@ class AuditQuery(msgspec.Struct, frozen=True):
     """A file, or a prefix ending in a slash. The deletion of its bucket also matches."""
 
     key: str = ""
-    """The id or the name of an access key, or a subject."""
+    """The id or the name of an access key, or a subject. Like `file`, it may be as printed."""
 
     kinds: tuple[Kind, ...] = tuple(SHARES)
     least: int = 0
@@ -134,20 +148,44 @@ class AuditQuery(msgspec.Struct, frozen=True):
     def matches(self, entry: AuditEntry) -> bool:
         if entry.kind not in self.kinds or not self.least <= entry.number <= self.most:
             return False
-        if self.key and self.key not in (entry.key, entry.name) and not entry.has_subject(self.key):
-            return False
-        is_bucket_deletion = entry.kind == "delete" and entry.file == self._bucket
-        return matches_file_filter(entry.file, self.file) or is_bucket_deletion
+        return self._matches_client(entry) and self._matches_file(entry)
+
+    def without_printed_forms(self) -> AuditQuery:
+        """Return a query that finds at least as much on releases before 0.10.0."""
+        key = "" if is_printed_client(self.key) else self.key
+        file = self.file if self._literal_path == self.file else self._bucket
+        return msgspec.structs.replace(self, key=key, file=file)
 
     def prefilters(self) -> list[list[bytes]]:
         """Return substrings for prefiltering: a matching line contains one from each list."""
         spellings = [_json_string(self.key), _json_string(f"({self.key})")[1:]]
         if self.key.endswith(")"):  # NAME (SUBJECT)
             spellings.append(_json_string(self.key[:-1].rpartition(" (")[2])[1:])
+        if is_printed_client(self.key):
+            spellings.append(_json_string(self.key.partition(" ")[0].rstrip("…."))[:-1])
         filters = [spellings] if self.key else []
         if self.file:
-            filters.append([_json_string(self.file)[:-1], _json_string(self._bucket)])
+            filters.append([_json_string(self._literal_path)[:-1], _json_string(self._bucket)])
         return filters
+
+    def _matches_client(self, entry: AuditEntry) -> bool:
+        if self.key in ("", entry.key, entry.name) or entry.has_subject(self.key):
+            return True
+        return is_printed_client(self.key) and matches_printed_client(
+            msgspec.to_builtins(entry), self.key
+        )
+
+    def _matches_file(self, entry: AuditEntry) -> bool:
+        if matches_file_filter(entry.file, self.file):
+            return True
+        if entry.kind == "delete" and entry.file == self._bucket:
+            return True
+        paths = list_printed_paths(entry.file, entry.version)
+        return any(matches_file_filter(path, self.file) for path in paths)
+
+    @property
+    def _literal_path(self) -> str:
+        return find_literal_start(self.file)
 
     @property
     def _bucket(self) -> str:
@@ -196,6 +234,14 @@ def merge_entries(
     )
     page = [msgspec.structs.replace(entries_by_key[key], node=key[1]) for key in keys[:limit]]
     return page, keys[limit - 1] if len(keys) > limit else page_end
+
+
+def _weakens_lock(change: SettingChange) -> bool:
+    """Return True unless a change sets a hold or a retention, or only extends a retention."""
+    if isinstance(change.old, dict) and isinstance(change.new, dict):
+        is_shorter = change.new.get("until", "") < change.old.get("until", "")
+        return bool(is_shorter or change.new.get("mode") != change.old.get("mode"))
+    return bool(change.old) and change.new != change.old
 
 
 def _sort_key(entry: AuditEntry, sender: str) -> SortKey:

@@ -192,6 +192,9 @@ def test_log_failure_is_reported_and_does_not_block_deletes(
     assert "log_fails" in [problem.code for problem, _ in check.problems()]
     store.app("DELETE", "/box/f")
     assert store.told("only=deletes", "file", "left_out") == [("box/f", 1)]
+    assert [(gap["node"], gap["cause"]) for gap in store.search("file=box/lost")["gaps"]] == [
+        ("n1", "failed")
+    ]
     assert "log_fails" not in [problem.code for problem, _ in check.problems()]
 
 

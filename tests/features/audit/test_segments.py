@@ -6,9 +6,13 @@ import random
 from pathlib import Path
 from typing import Any
 
+import pytest
+from msgspec.structs import replace
+
 from dynamo.features.audit.rules import NUMBER_MAX, AuditEntry, AuditQuery, SortKey, merge_entries
 from dynamo.features.audit.segments import AuditSegmentStore
 from dynamo.runtime.folder import DiskFolder, MemoryFolder
+from dynamo.text.setting_changes import SettingChange
 
 LIMIT = 400_000
 
@@ -71,6 +75,30 @@ def test_file_is_found_by_key_prefix_and_bucket_deletion() -> None:
     assert numbers(log, file="b/d/f") == [5, 1]
     assert numbers(log, file="b/d/") == [5, 2, 1]
     assert numbers(log, file="b/") == [6, 5, 3, 2, 1]
+
+
+def retention(mode: str, year: int) -> dict[str, str]:
+    return {"mode": mode, "until": f"{year}-01-01T00:00:00.000Z"}
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "is_kept"),
+    [
+        (True, False, True),
+        (retention("GOVERNANCE", 2031), None, True),
+        (retention("GOVERNANCE", 2031), retention("GOVERNANCE", 2030), True),
+        (retention("GOVERNANCE", 2031), retention("COMPLIANCE", 2031), True),
+        (retention("GOVERNANCE", 2030), retention("GOVERNANCE", 2031), False),
+        (None, retention("COMPLIANCE", 2031), False),
+        (False, True, False),
+    ],
+)
+def test_reads_do_not_evict_the_release_of_a_lock(old: Any, new: Any, is_kept: bool) -> None:
+    log = AuditSegmentStore(MemoryFolder(), LIMIT)
+    changes = (SettingChange("lock", old, new),)
+    log.append([replace(entry(1, "change"), action="PutObjectRetention", changes=changes)])
+    log.append(entry(number, "request") for number in range(2, 1000))
+    assert numbers(log, kinds=("change",)) == [1] * is_kept
 
 
 def test_log_size_is_bounded_and_floods_evict_only_their_own_category() -> None:

@@ -14,9 +14,9 @@ export function auditEntry(entry) {
   return html`<li>
     <time class="dim" datetime=${entry.time} title=${exactTime(entry.time)}>${time(entry.time)}</time>
     <div>${client(entry)} <p class="dim">${entry.address ? html`from ${name(entry.address)} ` : nothing}on ${entry.node}</p></div>
-    <div><p><b>${name(entry.file || entry.target)}</b>
+    <div><p><b>${name(entry.target_text || entry.file || entry.target)}</b>
         ${outcome === "done" ? nothing : html`<span class="badge">${OUTCOMES[outcome] ?? outcome}${status ? ` (${status})` : ""}</span>`}</p>
-      <p class="dim">${withSigns(entry.action)}${version ? html`, version ${name(version)}` : nothing}</p>
+      <p class="dim">${withSigns(entry.action_text || entry.action)}${version ? html`, version ${name(version)}` : nothing}</p>
       ${changes.map(change)}
       ${warnings.map(text => html`<p class="warn">${withSigns(text)}</p>`)}</div>
   </li>`;
