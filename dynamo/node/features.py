@@ -321,6 +321,7 @@ def _add_observers(kernel: Kernel) -> RequestObservers:
     observers = kernel.extensions.audit
     handlers = kernel.replica.local.handlers
     assert isinstance(observers, RequestObservers)
+    observers.audit.coverage.follow(kernel.cluster.view, kernel.storage.node_state)
     handlers[AuditSearch] = lambda query: Deferred.fromCoroutine(observers.audit.search(query))
     handlers[TraceRead] = partial(observers.tracer.read, kernel.limits.running)
     return observers
