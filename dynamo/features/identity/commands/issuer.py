@@ -185,8 +185,8 @@ def _warn_of_unknown_subject(client: NodeClient, name: str, subject: str) -> Non
     subjects = {entry.get("subject", "") for entry in page["entries"]}
     if any(text == subject or text.endswith(f" ({subject})") for text in subjects):
         return
-    if page["silent"]:
-        nodes = render_names([member["node"] for member in page["silent"]])
+    if losses := [*page["silent"], *page.get("gaps", ())]:
+        nodes = render_names(sorted({loss["node"] for loss in losses}))
         warn(
             f"It is unknown whether {subject!r} has ever logged in, because the audit entries of "
             f"{nodes} are missing. The logout holds on all nodes. {advice}"
