@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import time
 from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from functools import lru_cache
@@ -127,7 +126,7 @@ def _read_age(text: str) -> float:
 def _read_calendar(text: str, now: float, is_local: bool) -> tuple[int, int]:
     text = _WEEKDAY.sub("", text)
     if is_local:  # The console names the browser's zone.
-        text = _replace_local_zone(text)
+        text = _replace_local_zone(text, now)
     zone = _ZONE.search(text) if ":" in text else None
     text = text[: zone.start()] if zone else text
     clock = _CLOCK.search(text)
@@ -159,13 +158,14 @@ def _read_calendar(text: str, now: float, is_local: bool) -> tuple[int, int]:
     return ms, ms + (999 if second and not fraction else 0)
 
 
-def _replace_local_zone(text: str) -> str:
+def _replace_local_zone(text: str, now: float) -> str:
     """Replace an abbreviation of the local time zone, such as "cet", by its offset."""
     moment, _, word = text.rpartition(" ")
-    for name, west_s in zip(time.tzname, (time.timezone, time.altzone), strict=True):
-        if word == name.lower() and word.isalpha() and word not in ("utc", "gmt"):
-            hours, minutes = divmod(abs(west_s) // 60, 60)
-            return f"{moment} {'-' if west_s > 0 else '+'}{hours:02}:{minutes:02}"
+    if word.isalpha() and word not in ("utc", "gmt"):
+        for quarter in range(4):
+            local_time = datetime.fromtimestamp(now + quarter * 91 * DAY_S).astimezone()
+            if word == f"{local_time:%Z}".lower():
+                return f"{moment} {local_time:%z}"
     return text
 
 

@@ -265,10 +265,10 @@ def test_the_audit_log_is_paged_and_names_a_node_whose_entries_are_missing(show:
     page.wait_for_text("b/file-0.txt")
     assert page.text(".audit ol").count("b/file-") == 3
     assert page.text(".audit ol").count("\ndelete") == 3
-    assert "Recording began" in page.text(".audit")
     fill(page, file="s3://b/file-1.txt ")
     page.click_button("Search")
     page.wait(f"{ENTRIES}.length === 1")
+    assert "The log begins" in page.text(".audit")
     fill(page, since="2020-01-02T00:00", until="2020-01-01T00:00")
     page.click_button("Search")
     page.wait_for_text("Swap them.")

@@ -77,8 +77,8 @@ def test_audit_warns_of_permanent_gaps_and_succeeds(store: ScriptedNode) -> None
     result = run_command("audit", "--limit", "1,000", url=store.url)
     assert result.stderr.splitlines() == [
         "No matching entries.",
-        "It is unknown since when n2 recorded entries.",
-        "Recording began today 07:59 on n1.",
+        "It is unknown when the log of n2 begins.",
+        "The log begins today 07:59 on n1.",
         warning,
     ]
     as_json = run_command("audit", "--json", url=store.url)

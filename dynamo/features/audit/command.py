@@ -240,7 +240,7 @@ def _describe_beginnings(logs: list[Any] | None, shown_since: str, now: float) -
         yield "It is unknown when the logs begin, because this node runs an older release."
         return
     if unknown_nodes := [log["node"] for log in logs if log["since"] is None]:
-        yield f"It is unknown since when {render_names(unknown_nodes)} recorded entries."
+        yield f"It is unknown when the log of {render_names(unknown_nodes)} begins."
     late_logs = [log for log in logs if (log["since"] or "") > shown_since]
     nodes_by_time: dict[str, list[str]] = {}
     for log in sorted(late_logs, key=itemgetter("since"), reverse=True):
@@ -251,4 +251,4 @@ def _describe_beginnings(logs: list[Any] | None, shown_since: str, now: float) -
     if len(beginnings) > BEGINNINGS_MAX:
         beginnings[BEGINNINGS_MAX:] = ["earlier on the others"]
     if beginnings:
-        yield f"Recording began {'; '.join(beginnings)}."
+        yield f"The log begins {'; '.join(beginnings)}."

@@ -92,8 +92,8 @@ function describeBeginnings(search) {
   const beginnings = [...nodesByTime].map(([when, nodes]) => `${when} on ${names(nodes)}`);
   if (beginnings.length > BEGINNINGS_MAX) beginnings.splice(BEGINNINGS_MAX, Infinity, "earlier on the others");
   return [
-    unknown.length && `It is unknown since when ${names(unknown)} recorded entries.`,
-    beginnings.length && `Recording began ${beginnings.join("; ")}.`,
+    unknown.length && `It is unknown when the log of ${names(unknown)} begins.`,
+    beginnings.length && `The log begins ${beginnings.join("; ")}.`,
   ].filter(Boolean);
 }
 
