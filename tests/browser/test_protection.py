@@ -249,6 +249,13 @@ async def test_a_key_without_the_permissions_is_told_so_and_changes_nothing(node
     page.close()
 
 
+def test_a_number_field_takes_a_printed_count_but_no_point(show: Open) -> None:
+    page = show(ServedCluster(1), "audit")
+    page.js("""import(new URL("number_fields.js", document.querySelector("script[src]").src))
+        .then(({wholeOf}) => window.numbers = ["1,095", "1.095", "1,5"].map(wholeOf))""")
+    assert page.wait("window.numbers") == [1095, None, None]
+
+
 def test_the_audit_log_is_paged_and_names_a_node_whose_entries_are_missing(show: Open) -> None:
     cluster = ServedCluster(3)
     for number in range(3):

@@ -175,7 +175,7 @@ RESULTS = {
         "down": (75, "(n4: is down)"),
         "evicted": (75, "(n4: is evicted and down)"),
         "outdated": (75, "The entries of n4 are missing"),
-        "removed": (0, "No matching entries."),
+        "removed": (0, "Warning: n4 has left the cluster."),
         "locked out": (75, "The entries of n4 are missing"),
     },
     "connect haproxy": {
@@ -252,7 +252,8 @@ def test_each_command_knows_the_state(state):
         status, output = run(cluster, line)
         is_running = state not in ("down", "evicted")
         has_wrong_advice = is_running and ("Start n4" in output or "Start it" in output)
-        is_haunted = state == "removed" and "n4" not in line and "n4" in output
+        other_output = output.replace(expected_text, "")
+        is_haunted = state == "removed" and "n4" not in line and "n4" in other_output
         if (
             status != expected_status
             or expected_text not in output

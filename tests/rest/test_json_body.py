@@ -48,4 +48,4 @@ def test_a_rejection_names_the_cause(body: bytes, why: str) -> None:
 
 def test_ambiguous_quantity_is_rejected_with_both_meanings() -> None:
     told = ask(S3Cluster(1), "PUT", "buckets/b", b'{"max_bytes": "1,500 GB"}')
-    assert told["detail"] == 'max_bytes: "1,500 GB" is ambiguous; write 1500 or 1.5.'
+    assert told["detail"] == 'max_bytes: "1,500 GB" is ambiguous; write 1500 GB or 1.5 GB.'
