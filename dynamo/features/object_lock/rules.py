@@ -10,6 +10,7 @@ from typing import Literal, get_args
 
 import attrs
 
+from dynamo.features.object_lock.years import count_days, day_range
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD, RETENTION
@@ -20,6 +21,11 @@ from dynamo.text.timestamps import timestamp
 Mode = Literal["GOVERNANCE", "COMPLIANCE"]
 MODES: tuple[Mode, ...] = get_args(Mode)
 
+EARLIER_CONFIG = "earlier-lock"
+"""An attribute of an unfinished upload: the bucket's lock configuration when it began.
+
+It also says that the client has not chosen the upload's retention, which is then only a minimum.
+"""
 
 _DAY_MS = 24 * 60 * 60 * 1000
 _END_OF_9999_MS = 253_402_300_799_999
@@ -39,6 +45,10 @@ class Retention:
     def encode(self) -> str:
         return f"{self.mode} {self.until_ms}"
 
+    def covers(self, other: Retention) -> bool:
+        """Return True if this lasts at least as long as `other`, in a mode that is no weaker."""
+        return self.until_ms >= other.until_ms and self.mode in (other.mode, "COMPLIANCE")
+
 
 @attrs.frozen
 class DefaultRetention:
@@ -53,8 +63,16 @@ class DefaultRetention:
 
     def retention_from(self, now_ms: int) -> Retention:
         """Return the retention of an object that is written now."""
-        days = self.count * (365 if self.unit == "Years" else 1)
+        days = count_days(now_ms, self.count) if self.unit == "Years" else self.count
         return Retention(self.mode, now_ms + days * _DAY_MS)
+
+    def can_end_before(self, other: DefaultRetention) -> bool:
+        """Return True if this period is shorter than `other` for the uploads of some day."""
+        if self.unit == other.unit:
+            return self.count < other.count
+        if self.unit == "Days":
+            return self.count < max(day_range(other.count))
+        return min(day_range(self.count)) < other.count
 
 
 def encode_lock_config(default: DefaultRetention | None) -> str:
@@ -64,7 +82,11 @@ def encode_lock_config(default: DefaultRetention | None) -> str:
 
 def default_retention(properties: BucketProperties) -> DefaultRetention | None:
     """Return the retention that new objects of the bucket get, or None."""
-    mode, _, period = properties.document(LOCK).partition(" ")
+    return decode_lock_config(properties.document(LOCK))
+
+
+def decode_lock_config(text: str) -> DefaultRetention | None:
+    mode, _, period = text.partition(" ")
     unit, _, count = period.partition(" ")
     if not count:
         return None

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 import attrs
 
 from dynamo.features.object_lock.rules import (
+    EARLIER_CONFIG,
     MODES,
     DefaultRetention,
     Mode,
@@ -42,7 +43,12 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD, RETENTION
-from dynamo.kernel.model.formats.versions import LOCK, VERSIONING, supports_object_lock
+from dynamo.kernel.model.formats.versions import (
+    LOCK,
+    LOCK_WITHOUT_DEFAULT,
+    VERSIONING,
+    supports_object_lock,
+)
 from dynamo.kernel.model.record import Version
 from dynamo.rest.parameters import read_idempotent_attempt
 
@@ -171,19 +177,17 @@ class LockHeaderHooks:
             raise invalid_argument("Unknown wormMode directive.")
         if legal_hold not in (None, "ON", "OFF"):
             raise invalid_argument("Legal Hold must be either of 'ON' or 'OFF'")
-        now_ms = self.coordinator.wall_ms()
         notes = {}
-        default = default_retention(properties)
         if mode is not None:
             retention = Retention(
                 _read_mode(mode), read_date(retain_until or "", "InvalidArgument")
             )
-            if retention.until_ms <= now_ms:
+            if retention.until_ms <= self.coordinator.wall_ms():
                 raise RetentionInPast
             authorize_upload_action(call, "PutObjectRetention")
             notes[RETENTION] = retention.encode()
-        elif default is not None:
-            notes[RETENTION] = default.retention_from(now_ms).encode()
+        elif (config := properties.document(LOCK)) != LOCK_WITHOUT_DEFAULT:
+            notes[EARLIER_CONFIG] = config
         if legal_hold is not None:
             authorize_upload_action(call, "PutObjectLegalHold")
             notes[LEGAL_HOLD] = legal_hold
