@@ -31,9 +31,9 @@ from dynamo.features.mirrors.rules.offers import (
     make_attributes,
     needs_confirmation,
 )
+from dynamo.features.object_lock.buckets import LockedBucketGuard
 from dynamo.features.object_lock.rules import (
     can_change_retention,
-    default_retention,
     lock_reason,
     retention_of,
 )
@@ -50,9 +50,9 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult, Upload
 from dynamo.kernel.coordinator.version_import import VersionImport
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.documents import Document, Documents, join_documents
+from dynamo.kernel.model.documents import join_documents
 from dynamo.kernel.model.formats.authors import MIRROR, Author, decode_author, encode_author
-from dynamo.kernel.model.formats.merge_attributes import LOCKS, RETENTION
+from dynamo.kernel.model.formats.merge_attributes import LOCKS
 from dynamo.kernel.model.formats.metadata import AUTHOR_META, KEY_META
 from dynamo.kernel.model.formats.versions import (
     DELETE_MARKER,
@@ -224,7 +224,6 @@ class OfferReceiver:
         notes = make_attributes(offer, self.request.site, stamp, self._next_stamp())
         if not offer.is_deleted:
             await self._require_quota(offer)
-            notes = join_documents(self._default_lock(offer), notes)
         if offer.content_key:
             meta[KEY_META] = await self.encryption.wrap(offer.content_key, CLUSTER_KEY)
         elif KEY_META in meta:
@@ -234,7 +233,7 @@ class OfferReceiver:
             if offer.is_deleted and local is not None and stamp == local.stamp:
                 # A removal takes effect only if it carries the version's object locks.
                 draft = local.removal(draft.write, self._next_stamp())
-            return replace(
+            version = replace(
                 draft,
                 stamp=stamp,
                 etag=offer.etag,
@@ -243,6 +242,10 @@ class OfferReceiver:
                 meta=meta,
                 notes=join_documents(draft.notes, notes),
             )
+            if offer.is_deleted or DELETE_MARKER in offer.meta:
+                return version
+            now_ms = self.coordinator.wall_ms()
+            return LockedBucketGuard().apply_default(self.bucket, offer.key, version, now_ms)
 
         await self._write_version(offer, body, finish)
 
@@ -268,16 +271,6 @@ class OfferReceiver:
             and await quotas.bytes_over_quota(self.bucket, added_bytes) > 0
         ):
             raise BucketFull(self.bucket.name, limit)
-
-    def _default_lock(self, offer: Offer) -> Documents:
-        """Return the bucket's default retention if the offered version has no retention."""
-        default = default_retention(self.bucket.properties)
-        has_retention = any(note.name == RETENTION for note in offer.notes)
-        if default is None or has_retention or DELETE_MARKER in offer.meta:
-            return ()
-        return (
-            Document(RETENTION, 0, default.retention_from(self.coordinator.wall_ms()).encode()),
-        )
 
     def _open_uploads(self, offer: Offer) -> ImportUploads:
         return ImportUploads(self.coordinator, self.bucket, offer.key, STRICT)

@@ -21,11 +21,12 @@ from dynamo.features.access.rules.acl import (
 )
 from dynamo.features.access.rules.bucket_rules import ACL, rules_of
 from dynamo.features.access.rules.operation import Arguments, ObjectPermissions
-from dynamo.features.object_lock.rules import default_retention, retention_of
+from dynamo.features.object_lock.rules import EARLIER_CONFIG, default_retention, retention_of
 from dynamo.features.tags.rules import TAGS
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD, RETENTION
+from dynamo.kernel.model.formats.versions import LOCK
 from dynamo.kernel.model.record import Version
 
 RemarkCode = Literal[
@@ -87,12 +88,10 @@ class RestoreMetadataBuilder:
 
     def _keep_locks(self, now_ms: int) -> None:
         retention = retention_of(self.old_version)
-        default = default_retention(self.bucket.properties)
-        if default is not None:
-            self.notes[RETENTION] = default.retention_from(now_ms).encode()
         is_active = retention is not None and retention.until_ms > now_ms
-        if is_active or default is None:
-            self._keep_lock(RETENTION, "Retention", is_active)
+        self._keep_lock(RETENTION, "Retention", is_active)
+        if default_retention(self.bucket.properties):
+            self.notes[EARLIER_CONFIG] = self.bucket.properties.document(LOCK)
         self._keep_lock(
             LEGAL_HOLD, "LegalHold", text_of(self.old_version.notes, LEGAL_HOLD) == "ON"
         )

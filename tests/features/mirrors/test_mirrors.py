@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from base64 import b64encode
 from contextlib import suppress
+from datetime import datetime
 from hashlib import md5
 from random import Random
 
@@ -443,3 +444,18 @@ def test_only_the_admin_names_a_remote_and_its_secret_is_never_shown():
     assert here.call("GET", "/v1/mirrors", **others) == {"mirrors": []}
     here.call("POST", "/v1/buckets/box/mirrors", {"remote": "far"}, 403, **others)
     assert there.ask("POST", "/box?dynamo-mirror", b"x").status == 403
+
+
+def test_a_copy_without_a_retention_gets_the_default_of_its_target():
+    here, there = make_sites(1, 1)
+    there.ask("DELETE", "/box")
+    there.ask("PUT", "/box", headers={"x-amz-bucket-object-lock-enabled": "true"})
+    coordinator = next(iter(there.cluster.nodes.values())).coordinator
+    lock = {"object-lock": "COMPLIANCE Years 4"}
+    there.cluster.run(coordinator.change_documents("box", lambda _: lock))
+    here.put("file")
+    here.mirror_to(there)
+    settle(here)
+    until = there.get("file").headers["x-amz-object-lock-retain-until-date"]
+    remaining_s = datetime.fromisoformat(until).timestamp() - there.cluster.wall_ms() / 1000
+    assert round(remaining_s / 86_400) == 1461
