@@ -144,7 +144,7 @@ def _find_lock_changes(
 def _is_weaker(new: DefaultRetention | None, old: DefaultRetention) -> bool:
     if new is None or old.mode == "COMPLIANCE" != new.mode:
         return True
-    return new.retention_from(0).until_ms < old.retention_from(0).until_ms
+    return new.can_end_before(old)
 
 
 def _describe_default(retention: DefaultRetention | None) -> str:
