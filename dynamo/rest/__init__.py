@@ -17,6 +17,7 @@ These modules are shared with S3 and other features:
     digests                 verifies request bodies
     conditional_requests    `If-Match` and other preconditions
     contexts                causal context tokens
+    listed_locks            object locks in listings
     siblings                siblings as JSON or multipart/mixed
     object_response, ranges GET and HEAD responses
 """

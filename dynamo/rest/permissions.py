@@ -17,6 +17,7 @@ from typing import cast
 from dynamo.http.request import EVERYBODY, Identity, Request
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.conditions import PermissionGuard
+from dynamo.kernel.model.documents import Documents
 from dynamo.kernel.model.record import Version
 
 
@@ -61,6 +62,12 @@ class ClientPermissions(Identity):
 
     async def require_readable(self, bucket: str, key: str, version_id: str = "") -> None:
         """Require permission to read a file that the route does not read itself."""
+
+    def is_allowed_on_version(
+        self, action: str, bucket: str, key: str, version_id: str | None, notes: Documents
+    ) -> bool:
+        """Return whether an S3 action is allowed on a version with the ACL and tags in `notes`."""
+        return True
 
     def try_authorize_tags(self, bucket: str, key: str, tags: str) -> bool:
         """Authorize storing a file with these tags, given as a query string, or return False.

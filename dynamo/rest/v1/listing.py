@@ -14,6 +14,7 @@ from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ListEntry
 from dynamo.kernel.model.names import decode_bucket
+from dynamo.rest.listed_locks import ListedLocks, LockViewer
 from dynamo.rest.parameters import (
     PAGE_LIMIT,
     PREFIX_PARAMETER,
@@ -23,6 +24,7 @@ from dynamo.rest.parameters import (
     read_query,
     read_request_options,
 )
+from dynamo.rest.permissions import permissions_of
 from dynamo.text.timestamps import timestamp
 
 _LIST_PARAMETERS: ParameterTypes = {
@@ -48,6 +50,9 @@ class _ListedFileJson(msgspec.Struct, omit_defaults=True):
 
     versions: int = 1
     """The number of siblings."""
+
+    locks: ListedLocks | None = None
+    """The object locks that protect the file, if any."""
 
 
 class _FilePageJson(msgspec.Struct):
@@ -83,13 +88,15 @@ class ListingApi:
             options=read_request_options(params),
             bounded=limit > 1,  # Clients use limit=1 to test whether any file exists.
         )
-        objects = [_entry_json(entry) for entry in page.objects]
+        viewer = LockViewer(permissions_of(request), bucket_name, self.coordinator.wall_ms())
+        objects = [_entry_json(entry, viewer) for entry in page.objects]
         return json_response(_FilePageJson(objects, page.prefixes, page.next))
 
 
-def _entry_json(entry: ListEntry) -> _ListedFileJson:
+def _entry_json(entry: ListEntry, viewer: LockViewer) -> _ListedFileJson:
     modified = timestamp(entry.modified_ms)
     is_unreadable = not entry.is_readable
+    locks = viewer.describe_active(entry.key, entry.notes) if entry.notes else None
     return _ListedFileJson(
-        entry.key, entry.size, entry.etag, modified, is_unreadable, entry.versions
+        entry.key, entry.size, entry.etag, modified, is_unreadable, entry.versions, locks
     )
