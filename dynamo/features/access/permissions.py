@@ -23,7 +23,7 @@ from dynamo.features.access.rules.statements import Scope
 from dynamo.features.tags.rules import TAGS, decode_tags, tags_of
 from dynamo.http.query import Parameters
 from dynamo.http.request import EVERYBODY, Request
-from dynamo.kernel.model.documents import text_of
+from dynamo.kernel.model.documents import Documents, text_of
 from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD, RETENTION
 from dynamo.kernel.model.record import Version
 from dynamo.rest.permissions import ClientPermissions
@@ -106,6 +106,12 @@ class RequestAccess(ClientPermissions):
         `permissions` has the ACL and tags of an existing file.
         """
         return True
+
+    def is_allowed_on_version(
+        self, action: str, bucket: str, key: str, version_id: str | None, notes: Documents
+    ) -> bool:
+        permissions = object_permissions(Version("", 0, 0, b"", 0, "", notes=notes))
+        return self.is_allowed(action, bucket, key, permissions, Arguments(version_id=version_id))
 
     def is_guest_writer(self, bucket: str, key: str) -> bool:
         """Return True if write permission depends on who owns the existing file."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 import attrs
@@ -20,8 +21,9 @@ from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.formats.authors import Author, author_of
-from dynamo.kernel.model.formats.versions import is_version_id
+from dynamo.kernel.model.formats.versions import is_version_id, supports_object_lock
 from dynamo.kernel.model.names import check_bucket, check_key, decode_path
+from dynamo.rest.listed_locks import ListedLocks, LockViewer
 from dynamo.rest.parameters import (
     NEXT_PAGE,
     PAGE_LIMIT,
@@ -31,6 +33,7 @@ from dynamo.rest.parameters import (
     read_page_limit,
     read_query,
 )
+from dynamo.rest.permissions import permissions_of
 from dynamo.text.timestamps import timestamp
 
 PAGE_SIZE = 1000
@@ -48,7 +51,7 @@ _DELETED_QUERY: ParameterTypes = {
 }
 
 
-class _VersionJson(msgspec.Struct):
+class _VersionJson(msgspec.Struct, kw_only=True):
     id: str
     modified: Timestamp
     latest: bool
@@ -60,6 +63,9 @@ class _VersionJson(msgspec.Struct):
     author: Author | None
     """Who wrote the version, or None if unknown."""
 
+    locks: ListedLocks | msgspec.UnsetType = msgspec.UNSET
+    """Only in a bucket with object lock, and for a version with content."""
+
 
 class _VersionPage(msgspec.Struct):
     """Versions of a file, the newest first."""
@@ -70,7 +76,7 @@ class _VersionPage(msgspec.Struct):
     """The `start_after` for the next page, None on the last one."""
 
 
-class _ListedVersion(_VersionJson):
+class _ListedVersion(_VersionJson, kw_only=True):
     key: str
 
 
@@ -144,6 +150,7 @@ class VersionsApi:
             versions=list(map(_version_json, versions[:limit], dates_ms)),
             next=next_marker,
         )
+        await self._add_locks(request, name, content.versions, versions)
         return json_response(content)
 
     @app.route("/v1/buckets/<bucket>/versions", methods=["GET"])
@@ -176,6 +183,7 @@ class VersionsApi:
             _ListedVersion(key=file.key, **msgspec.structs.asdict(_version_json(file, date_ms)))
             for file, date_ms in zip(page.versions, dates_ms, strict=False)
         ]
+        await self._add_locks(request, decode_bucket_name(bucket), versions, page.versions)
         next_marker = None
         if page.next is not None:
             key, version_id = page.next
@@ -212,6 +220,20 @@ class VersionsApi:
                 break
             start_after = page.next
         return json_response(page)
+
+    async def _add_locks(
+        self,
+        request: Request,
+        name: str,
+        entries: Iterable[_VersionJson],
+        files: Iterable[FileVersion],
+    ) -> None:
+        if not supports_object_lock((await self.coordinator.find_bucket(name)).properties):
+            return
+        viewer = LockViewer(permissions_of(request), name, self.coordinator.wall_ms())
+        for entry, file in zip(entries, files, strict=False):
+            if entry.size is not None:
+                entry.locks = viewer.describe(file.key, file.id, file.version.notes)
 
     async def _find_deleted(
         self, name: str, state: Versioning, prefix: str, start_after: str
