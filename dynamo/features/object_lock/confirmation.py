@@ -34,15 +34,15 @@ def confirm_retention(file: StoredPath, retention: Json, now: float, *, yes: boo
     """Raise unless the user agrees, if a version gets a retention in COMPLIANCE mode."""
     if retention["mode"] == "COMPLIANCE":
         period = f"until {format_end(retention['until'], now)}"
-        confirm(f"{_describe_compliance(f'this version of {file}', period)} Continue?", yes)
+        confirm(f"{describe_compliance(f'this version of {file}', period)} Continue?", yes)
 
 
 def describe_compliance_default(bucket: str, default: Json) -> str:
     subject = f"a new version in bucket {escape_control_chars(bucket)}"
-    return _describe_compliance(subject, f"for {format_period(default)}")
+    return describe_compliance(subject, f"for {format_period(default)}")
 
 
-def _describe_compliance(subject: str, period: str) -> str:
+def describe_compliance(subject: str, period: str) -> str:
     return (
         f"COMPLIANCE mode cannot be undone. Nobody, not even the admin, can delete {subject} "
         f"{period}, or shorten that period."

@@ -22,10 +22,11 @@ def test_the_commands_of_the_guide_work(node, owner) -> None:
     endings = [
         *["Object lock is on. Default retention: GOVERNANCE for 7 years."] * 2,
         *("no retention.", "UTC (10 years from now).", "no retention.", "legal hold on."),
+        *("contract.pdf  no retention", "contract.pdf  no retention", "Already held: 1 version."),
     ]
     for line, ending in zip(lines, endings, strict=True):
         result = node.dynamo(line, key=owner)
-        assert result.stdout.strip().endswith(ending), result.output
+        assert (result.stdout or result.stderr).strip().endswith(ending), result.output
     removed = node.succeed("bucket lock records --no-default --json")
     assert json.loads(removed.stdout) == {"locks": True, "default_retention": None}
 
@@ -68,6 +69,11 @@ def test_an_upload_during_the_question_is_not_locked(node, bucket, owner, monkey
         ("retention b/a --mode governance --until 1d --remove", "either"),
         ("retention b/a --bypass-governance", "needs --mode"),
         ("legal-hold b on", "does not name a file"),
+        ("legal-hold b on", "add -r"),
+        ("legal-hold b/a on --dry-run", "need -r"),
+        ("legal-hold -r b --dry-run", "needs a change"),
+        ("legal-hold -r b on --unlocked", "only lists"),
+        ("retention -r b/a --version null", "either"),
         ("bucket policy b -", "policy"),
     ],
 )

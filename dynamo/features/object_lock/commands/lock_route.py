@@ -8,16 +8,29 @@ import click
 
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient, quote_segment
-from dynamo.client.paths import StoredPath
+from dynamo.client.paths import StoredPath, parse_file_path
+
+LockName = Literal["retention", "legal-hold"]
 
 with_version_option = click.option(
     "--version", metavar="ID", help="A version from `dynamo versions`, instead of the current one."
 )
 
+_FOLDER_ADVICE = "For a folder or a bucket, add -r."
+
+
+def parse_locked_file(text: str) -> StoredPath:
+    """Parse BUCKET/KEY. A key that ends with a slash names a file too."""
+    try:
+        return parse_file_path(text)
+    except Failure as failure:
+        failure.add_advice(_FOLDER_ADVICE)
+        raise
+
 
 class LockRoute(NamedTuple):
     client: NodeClient
-    lock: Literal["retention", "legal-hold"]
+    lock: LockName
     file: StoredPath
     version_id: str | None
 
@@ -29,10 +42,14 @@ class LockRoute(NamedTuple):
                 method, f"/v1/buckets/{bucket}/{self.lock}/{key}", query, body=body
             )
         except Failure as failure:
+            if failure.code == "no_such_file" and self.version_id is None:
+                failure.add_advice(_FOLDER_ADVICE)
             if failure.code != "no_such_route":
                 raise
             raise Failure(
-                "This node's release has locks only in its S3 API. Upgrade it, or use an S3 client."
+                "This node's release has locks only in its S3 API. Upgrade it, or use an S3 "
+                "client.",
+                ends_all=True,
             ) from None
 
     def pin_version(self) -> LockRoute:

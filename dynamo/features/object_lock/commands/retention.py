@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import click
 
-from dynamo.client.paths import STORED_PATH, parse_file_path
+from dynamo.client.paths import STORED_PATH, parse_path
 from dynamo.client.session import Session, with_cluster, with_yes_option
-from dynamo.features.object_lock.commands.lock_route import LockRoute, with_version_option
+from dynamo.features.object_lock.commands.folder_job import (
+    FolderJob,
+    FolderOptions,
+    with_folder_options,
+)
+from dynamo.features.object_lock.commands.lock_changes import RetentionChange, describe_lock
+from dynamo.features.object_lock.commands.lock_route import (
+    LockRoute,
+    parse_locked_file,
+    with_version_option,
+)
 from dynamo.features.object_lock.confirmation import confirm_retention, with_mode_option
-from dynamo.features.object_lock.periods import format_end
-from dynamo.text.quantities import refuse_ambiguous_minutes
-from dynamo.text.timestamps import read_deadline, timestamp
+from dynamo.features.object_lock.periods import read_end
+from dynamo.text.timestamps import timestamp
 
 
 @click.command()
@@ -27,6 +34,7 @@ from dynamo.text.timestamps import read_deadline, timestamp
     is_flag=True,
     help="Shorten or remove a governance retention, or change its mode. Bucket owners may do this.",
 )
+@with_folder_options
 @with_yes_option
 @with_cluster
 def command(
@@ -35,32 +43,38 @@ def command(
     version: str | None,
     mode: str | None,
     until: str | None,
+    remove: bool,
+    bypass: bool,
     **flags: bool,
 ) -> None:
     """Show or set the retention of a file.
 
-    A version cannot be deleted until its retention ends. Its bucket needs object lock.
+    A version cannot be deleted until its retention ends. Its bucket needs object lock. With -r, the
+    command takes a folder, and asks before it changes anything.
     """
     now = session.timing.wall()
     retention = _read_retention(mode, until, now)
-    if retention and flags["remove"]:
+    if retention and remove:
         raise click.UsageError("Give either --mode and --until, or --remove.")
-    route = LockRoute(session.client(), "retention", parse_file_path(file), version)
+    change = RetentionChange(retention, bypass, now) if retention or remove else None
+    if bypass and change is None:
+        raise click.UsageError("--bypass-governance needs --mode and --until, or --remove.")
+    options = FolderOptions(**flags)
+    options.check(version, is_change=change is not None)
+    if options.recursive:
+        FolderJob(session, parse_path(file), "retention", options).run(change)
+        return
+    route = LockRoute(session.client(), "retention", parse_locked_file(file), version)
     if retention:
         route = route.pin_version()
-        confirm_retention(route.file, retention, now, yes=flags["yes"])
-    if retention or flags["remove"]:
-        change = {"retention": retention, "bypass_governance": flags["bypass"]}
-        response = route.request("PUT", change)
-    elif flags["bypass"]:
-        raise click.UsageError("--bypass-governance needs --mode and --until, or --remove.")
-    else:
-        response = route.request("GET")
+        confirm_retention(route.file, retention, now, yes=options.yes)
+    response = route.request("GET") if change is None else route.request("PUT", change.body)
     if session.as_json:
         session.print_response(response)
         return
-    result = response.json()
-    click.echo(f"Version {result['version']}: {_describe_retention(result['retention'], now)}.")
+    state = response.json()
+    description = describe_lock("retention", state["retention"], now)
+    click.echo(f"Version {state['version']}: {description}.")
 
 
 def _read_retention(mode: str | None, until: str | None, now: float) -> dict[str, str] | None:
@@ -69,17 +83,9 @@ def _read_retention(mode: str | None, until: str | None, now: float) -> dict[str
     if mode is None or until is None:
         raise click.UsageError("A retention needs both --mode and --until.")
     try:
-        refuse_ambiguous_minutes(until)
-        until_ms = read_deadline(until, now, is_local=True)
+        until_ms = read_end(until, now)
     except ValueError as error:
         raise click.UsageError(f"--until {until[:60]!r} {error}.") from None
     if until_ms <= now * 1000:
         raise click.UsageError(f"--until {until!r} is not in the future.")
     return {"mode": mode, "until": timestamp(until_ms)}
-
-
-def _describe_retention(retention: dict[str, Any] | None, now: float) -> str:
-    if retention is None:
-        return "no retention"
-    state = "until" if retention["active"] else "ended"
-    return f"{retention['mode']} retention {state} {format_end(retention['until'], now)}"
