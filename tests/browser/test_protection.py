@@ -25,6 +25,7 @@ FILE = quote(f"{HOSTILE}.txt")
 DIALOGS = "document.querySelectorAll('dialog')"
 TOP_DIALOG = "dialog:last-of-type"
 ENTRIES = "document.querySelectorAll('.audit li')"
+LOCK_MARKS = "[...document.querySelectorAll('%s .lock')].map(mark => mark.ariaLabel).join()"
 SMALL_PAGES = """(real => window.fetch = (path, options) =>
   real(path.replace("limit=100", "limit=2"), options))(fetch)"""
 
@@ -198,6 +199,8 @@ async def test_retention_and_hold_change_on_the_version_that_is_shown(node, brow
     fill(page, until="2100-01-31T12:00")
     answer(page, "Save")
     expect(page, "Governance, until 31 Jan 2100")
+    for place in ".history", ".file-table":
+        page.wait(f"{LOCK_MARKS % place}.match(/retention until 31 Jan 2100.*Legal hold/)")
 
     press(page, "[aria-label^='Retention: Change']")
     press(page, "[value=COMPLIANCE]")
@@ -212,11 +215,14 @@ async def test_retention_and_hold_change_on_the_version_that_is_shown(node, brow
     assert (await read(node, f"vault/retention/{FILE}"))["retention"] is None
 
     page.leave_by("location.reload()")
+    page.wait(f"{LOCK_MARKS % '.history'}.match(/retention until 31 Jan 2100.*Legal hold/)")
+    assert page.js(LOCK_MARKS % ":is(.current, .file-table)") == ""
     press(page, "[aria-label^='Open the version']")
     expect(page, "Compliance, until 31 Jan 2100")
     press(page, ".history [aria-label^='Legal hold: Remove']")
     answer(page, "Remove the hold")
     assert (await read(node, f"vault/legal-hold/{FILE}?version={version}"))["legal_hold"] is False
+    page.wait(f"{LOCK_MARKS % '.history'}.match(/^Locked: Compliance [^.]*$/)")
     page.close()
 
 

@@ -9,7 +9,6 @@ import {copyAndRenameButtons} from "./file_copies.js";
 import {copies, followReplicas} from "./file_replicas.js";
 import {currentAuthor, currentLock, fileHistory, readHistory, wasDeleted} from "./file_history.js";
 import {listing, load} from "./file_listing.js";
-import {fileLock} from "./file_lock.js";
 import {linkTo, nameOnDisk, readable, shortName} from "./file_names.js";
 import {kindOf, preview, readText} from "./file_preview.js";
 import {fileTags, readTags} from "./file_tags.js";
@@ -142,7 +141,7 @@ function one(file) {
     </div>
     ${preview(file)}
     <p class="dim wrap">${size(file.size)}, changed ${day(file.modified)} ${byAuthor(currentAuthor(), false)}</p>
-    ${fileLock(currentLock())}
+    ${currentLock()}
     ${fileTags(bucket, key)}`;
 }
 

@@ -4,7 +4,8 @@ import {get, pathOf, send} from "./api.js";
 import {byAuthor} from "./authors.js";
 import {keepFocus, openDialog} from "./dialog.js";
 import {redraw} from "./drawing.js";
-import {fileLock, readLock} from "./file_lock.js";
+import {load} from "./file_listing.js";
+import {describeLocks, fileLock, lockMark, readLock} from "./file_lock.js";
 import {nameOnDisk, readable} from "./file_names.js";
 import {preview, readText} from "./file_preview.js";
 import {size, time} from "./format.js";
@@ -25,8 +26,16 @@ export const wasDeleted = () => past.versions[0]?.deleted ?? false;
 /** Return who has stored the open file, if that is known. */
 export const currentAuthor = () => past.author;
 
-/** Return the locks of the current version, or null. */
-export const currentLock = () => past.lock;
+/** Render the locks of the current version. */
+export const currentLock = () => lockPanel(past.lock);
+
+/** Render the locks of a version, and keep its marks up to date without reading the history again. */
+const lockPanel = lock => fileLock(lock, () => {
+  const version = lock.bucket === past.bucket && lock.key === past.key && past.versions.find(({id}) => id === lock.version);
+  const {retention} = lock.retention;
+  if (version) version.locks = {retention: retention?.active ? retention : null, legal_hold: lock.hold.legal_hold};
+  load();
+});
 
 async function readCurrentLock(bucket, key) {
   const lock = await readLock(bucket, key);
@@ -63,6 +72,7 @@ export function fileHistory(read, changed) {
 function historyRow(version, read, changed) {
   const {bucket, key, shown, isBusy} = past;
   const when = time(version.modified);
+  const locks = describeLocks(version.locks);
   const isOld = !version.latest && !version.deleted;
   const isShown = isOld && shown?.id === version.id;
   return html`<li class=${version.deleted ? "removed" : version.latest ? "current" : ""}>
@@ -75,6 +85,7 @@ function historyRow(version, read, changed) {
       ${isOld && may("write", bucket, key) ? html`<button aria-label="Restore the version of ${when}" ?disabled=${isBusy}
         @click=${() => restore(version, changed)}>Restore</button>` : nothing}
     </div>
+    ${locks ? html`<div class="dim version-locks">${lockMark(version.locks)}<span aria-hidden="true">${locks}</span></div>` : nothing}
     ${version.author ? html`<span class="dim wrap author">${byAuthor(version.author)}</span>` : nothing}
     <div class="row version-id">
       <code class="dim wrap" title="Version id">${version.id}</code>
@@ -88,7 +99,7 @@ function historyRow(version, read, changed) {
 function opened({file, lock, error}, key) {
   if (error) return html`<p class="notice bad" role="alert">${error}</p>`;
   if (!file) return html`<p class="dim">Reading…</p>`;
-  return html`${preview(file)}<p><a href=${file.link} download=${nameOnDisk(key)}>Download this version</a></p>${fileLock(lock)}`;
+  return html`${preview(file)}<p><a href=${file.link} download=${nameOnDisk(key)}>Download this version</a></p>${lockPanel(lock)}`;
 }
 
 async function toggle(version, read) {

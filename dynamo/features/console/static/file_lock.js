@@ -30,17 +30,31 @@ export async function readLock(bucket, key, version = "") {
   return [lock.retention, lock.hold].every(({error}) => error?.status === 403) ? null : lock;
 }
 
-async function putLock(lock, part, change) {
+async function putLock(lock, part, change, changed) {
   try {
     await post(pathTo(lock, part), change, "PUT");
   } finally {
     Object.assign(lock, await readLock(lock.bucket, lock.key, lock.version));
     redraw();
+    changed();
   }
 }
 
-/** Render a result of `readLock`. */
-export function fileLock(lock) {
+/** Return what the `locks` of a listed file or version say, or "" if none protects it. */
+export function describeLocks(locks) {
+  const {retention, legal_hold: isHeld} = locks ?? {};
+  return [retention && `${MODES[retention.mode][0]} retention until ${exactTime(retention.until)}`, isHeld && "Legal hold"].filter(Boolean).join(". ");
+}
+
+/** Render a padlock, if a listed file or version is locked. */
+export function lockMark(locks) {
+  const text = describeLocks(locks);
+  return text ? html`<svg class="icon lock" viewBox="0 0 16 16" width="16" height="16" role="img" aria-label="Locked: ${text}">
+    <title>${text}</title><path d="M3.5 7h9v6.5h-9zM5.5 7V5a2.5 2.5 0 0 1 5 0v2"></path></svg>` : nothing;
+}
+
+/** Render a result of `readLock`. `changed()` is called after an attempt to change a lock. */
+export function fileLock(lock, changed) {
   if (!lock) return nothing;
   const {retention} = lock.retention;
   const isHeld = lock.hold.legal_hold;
@@ -48,7 +62,7 @@ export function fileLock(lock) {
     <p><b class="setting-state ${isOn ? "on" : ""}">${name}</b><br>
       <span class="dim">${error ? (error.status === 403 ? "Your key may not see this." : `This cannot be read. ${error.message}`) : text}</span></p>
     ${!error && may("write", lock.bucket, lock.key)
-      ? html`<button class="quiet" aria-label="${name}: ${button}" @click=${() => open(lock)}>${button}</button>` : nothing}</div>`;
+      ? html`<button class="quiet" aria-label="${name}: ${button}" @click=${() => open(lock, changed)}>${button}</button>` : nothing}</div>`;
   const period = retention ? `${MODES[retention.mode][0]}, ${retention.active ? "until" : "ended"} ${exactTime(retention.until)}` : "None";
   return html`<div class="file-lock">
     ${row("Retention", lock.retention, retention?.active, period, retention?.active ? "Change…" : "Set…", editRetention)}
@@ -65,7 +79,7 @@ function describeEnd(until) {
   return `${exactTime(until)} (${seconds > 2 * DAY_S ? days(Math.round(seconds / DAY_S)) : duration(seconds)}${years} from now)`;
 }
 
-function editRetention(lock) {
+function editRetention(lock, changed) {
   const old = lock.retention.retention?.active ? lock.retention.retention : null;
   const first = {mode: old?.mode ?? "GOVERNANCE", until: old ? localValue(old.until) : ""};
   const isCompliance = old?.mode === "COMPLIANCE";
@@ -91,12 +105,12 @@ function editRetention(lock) {
         await confirmWarnings([{kind: "irreversible", message: "COMPLIANCE mode cannot be undone. Nobody, not even the admin, can delete "
           + `this version of ${lock.bucket}/${lock.key} until ${describeEnd(retention.until)}, or shorten that period.`}]);
       }
-      await putLock(lock, "retention", {retention, bypass_governance: Boolean(bypass)});
+      await putLock(lock, "retention", {retention, bypass_governance: Boolean(bypass)}, changed);
     },
   });
 }
 
-function toggleHold(lock) {
+function toggleHold(lock, changed) {
   const isHeld = lock.hold.legal_hold;
   openDialog({
     title: html`${isHeld ? "Remove the legal hold from" : "Place a legal hold on"} <bdi>${readable(lock.key)}</bdi>?`,
@@ -104,6 +118,6 @@ function toggleHold(lock) {
     isDangerous: isHeld,
     content: () => html`<p>${isHeld ? "Clients and lifecycle rules can then delete this version, unless a retention protects it."
       : "Nobody can delete this version until the hold is removed. Any key that may place a hold may also remove it."}</p>`,
-    act: () => putLock(lock, "legal-hold", {legal_hold: !isHeld}),
+    act: () => putLock(lock, "legal-hold", {legal_hold: !isHeld}, changed),
   });
 }

@@ -5,6 +5,7 @@ import {redraw} from "./drawing.js";
 import {openDialog} from "./dialog.js";
 import {copyAndRenameButtons} from "./file_copies.js";
 import {find, listing, load, nextPage, previousPage, select, selectAll, sortBy} from "./file_listing.js";
+import {lockMark} from "./file_lock.js";
 import {linkTo, oneLine, readable, shortName} from "./file_names.js";
 import {isByName, nextOrder} from "./file_order.js";
 import {kindOf} from "./file_preview.js";
@@ -131,6 +132,7 @@ function tableRow(row, isOpen, folder) {
     <td class="box"><input type="checkbox" aria-label="Select ${name}" .checked=${isSelected} @click=${choose}></td>
     <td><div class="name"><a href=${link} aria-current=${isOpen ? "true" : "false"}>${picture(row)}${oneLine(name)}</a>
       ${row.versions > 1 ? html`<a class="badge" href=${link}>${row.versions} siblings${isMine(row) ? ": choose" : ""}</a>` : nothing}
+      ${lockMark(row.locks)}
       ${row.unreadable ? html`<span class="badge">cannot be read now</span>` : nothing}</div></td>
     <td class="number">${isKnown ? size(row.size) : ""}</td>
     <td class="number changed dim">${isKnown ? day(row.modified) : ""}</td>
