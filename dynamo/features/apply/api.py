@@ -10,11 +10,11 @@ from twisted.internet.task import deferLater
 
 from dynamo.errors import CallersFault
 from dynamo.features.access.keys import AccessKeyManager
-from dynamo.features.access.rules.bucket_rules import OWNERSHIP, rules_of
+from dynamo.features.access.rules.bucket_rules import ACL, rules_of
 from dynamo.features.apply.rehearsal import PlannedStep, Rehearsal
 from dynamo.features.apply.rules.survey import CHECK_BYTES_MAX, AccessSurvey
+from dynamo.features.encryption.service import BLOCKED_ENCRYPTION
 from dynamo.features.erasure_coding.api import ErasureCodingApi
-from dynamo.features.feed.rules.subscriptions import NOTIFICATION, REPLICATION
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
@@ -22,11 +22,11 @@ from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.entries import BOOTSTRAP_PREFIX
+from dynamo.kernel.model.formats.settings import SETTINGS, label_of
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 
 _STEPS_PER_TURN = 50
-_OTHER_DOCUMENTS = {OWNERSHIP: "object ownership", NOTIFICATION: "webhooks", REPLICATION: "mirrors"}
 
 
 class _PlannedStepsJson(msgspec.Struct, forbid_unknown_fields=True):
@@ -108,8 +108,12 @@ class ApplyApi:
 
 
 def _list_other_settings(bucket: Bucket) -> Iterator[str]:
-    if not rules_of(bucket).acl.is_private:
-        yield "ACL"
-    for document, label in _OTHER_DOCUMENTS.items():
-        if bucket.properties.document(document):
-            yield label
+    """Yield the labels of the settings that are in effect, and that no file can declare."""
+    is_like_default = {
+        ACL: rules_of(bucket).acl.is_private,
+        BLOCKED_ENCRYPTION: bucket.properties.document(BLOCKED_ENCRYPTION) == "NONE",
+    }
+    for name, setting in SETTINGS.items():
+        is_set = bucket.properties.document(name) and not is_like_default.get(name)
+        if is_set and setting.has_effect and not setting.in_apply:
+            yield label_of(name)

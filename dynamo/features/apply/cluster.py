@@ -19,6 +19,7 @@ from dynamo.features.apply.rules.key_plan import is_covered
 from dynamo.features.apply.rules.state import Json, State, list_grants
 from dynamo.features.apply.rules.steps import WHOLE_FILE, Note, Plan, Step, make_path
 from dynamo.features.apply.rules.survey import CHECK_BYTES_MAX, AccessSurvey
+from dynamo.text.phrases import escape_control_chars
 
 
 def read_state(client: NodeClient, declaration: Declaration, now: float) -> State:
@@ -105,7 +106,7 @@ def send_step(client: NodeClient, step: Step) -> None:
     try:
         client.request(step.method, step.path, blocks=lambda: (content,), headers=headers)
     except Failure as failure:
-        message = note_refusal(step, failure.message).message
+        message = escape_control_chars(note_refusal(step, failure.message).message)
         if failure.is_refusal:  # The token was accepted, so a setting forbids the change.
             raise Failure(message, code=failure.code) from None
         raise Failure(message, failure.exit_code, failure.code) from None

@@ -229,15 +229,17 @@ class _Run:
     def _report(self, step: Step) -> None:
         subject = step.entry.subject
         for change in step.changes:
-            record = {"subject": subject, "change": change}
-            if summary := step.summaries.get(change):
-                record["summary"] = summary
+            record = {"subject": subject, "change": "\n".join([change.title, *change.rules])}
+            details = change.rules
+            if change.summary is not None:
+                details = tuple(map(escape_control_chars, change.summary))
+                record["summary"] = "\n".join([change.title, *details])
             self.changes.append(record)
-            lines = f"{subject}: {summary or change}".split("\n")
-            if not self.dry_run and all(line.startswith("  + ") for line in lines[1:]):
-                del lines[1:]  # The user has just written these rules, and they replace none.
-            for line in () if self.session.as_json else lines:
-                click.echo(escape_control_chars(line))
+            if not self.dry_run and all(line.startswith("  + ") for line in details):
+                details = ()  # The user has just written these rules, and they replace none.
+            if not self.session.as_json:
+                for line in (f"{subject}: {change.title}", *details):
+                    click.echo(escape_control_chars(line))
 
     def _print_warnings(self) -> None:
         for text in self._format(note for note, is_done in self.warnings.items() if not is_done):

@@ -40,14 +40,14 @@ from dynamo.features.backup.table_reader import read_table
 from dynamo.features.encryption.rules.sealing import SEALING_KEY_BYTES
 from dynamo.features.encryption.sealing_keys import SealingKeyring
 from dynamo.features.feed.rules.changes import Feed
-from dynamo.features.feed.rules.subscriptions import LISTENED, NOTIFICATION, REPLICATION
+from dynamo.features.feed.rules.subscriptions import NOTIFICATION, REPLICATION
 from dynamo.features.identity.rules.trust import IDENTITY_PREFIXES
 from dynamo.features.mirrors.rules.configuration import MirrorRule, Remote, replace_mirrors
 from dynamo.features.webhooks.registry import StoredWebhook
 from dynamo.features.webhooks.rules.notification import Notification, WebhookStart
 from dynamo.kernel.coordinator.buckets.bucket_totals import VersionedTotal
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.model.bucket import CLOSING, DELETION, ENTRY_PREFIX, Bucket, BucketProperties
+from dynamo.kernel.model.bucket import ENTRY_PREFIX, Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import (
     ADMIN,
     FIRST_KEY_ENTRY,
@@ -57,7 +57,7 @@ from dynamo.kernel.model.formats.entries import (
     WEBHOOK_PREFIX,
     bucket_id_of_permission,
 )
-from dynamo.kernel.model.merged_settings import CONFLICT, IMPORTS
+from dynamo.kernel.model.formats.settings import BOOKKEEPING
 from dynamo.kernel.model.names import check_bucket
 from dynamo.kernel.wire.protocol import BACKUP_RESTORES
 
@@ -70,7 +70,9 @@ _TARGET_TYPES: dict[str, type[Remote | StoredWebhook]] = {
 }
 """The entry types that contain a `bucket_id`, by name prefix."""
 
-_LOCAL_DOCUMENTS = (CLOSING, CONFLICT, DELETION, IMPORTS, LISTENED, RESTORED)
+_LOCAL_DOCUMENTS = tuple(name for name in BOOKKEEPING if name != RESTORING)
+"""The entries that no backup has. Its client must see that a restore is unfinished."""
+
 _PROPERTIES = [f for f in fields(BucketProperties) if f.name not in ("documents", "entry")]
 
 

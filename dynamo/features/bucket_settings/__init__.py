@@ -2,6 +2,7 @@
 
 rules/          validation, warnings and values of a change
 review          applies these rules to every change by a client
+permissions     who may read and change each field
 api             `/v1/buckets/{bucket}/settings`
 quotas, usage   enforce quotas
 """

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from dynamo.features.access.rules.entries import key_id_of, parse_grant_entry_name
-from dynamo.features.merge_conflicts.rules import LABELS
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.entries import FIRST_KEY_ENTRY, FORMER_ADMIN, TRUST_PREFIX
+from dynamo.kernel.model.formats.settings import SETTINGS, label_of
 from dynamo.kernel.model.formats.versions import LOCK, VERSIONING
 from dynamo.kernel.model.merged_settings import (
     list_differing,
@@ -17,15 +17,6 @@ from dynamo.kernel.model.merged_settings import (
 from dynamo.kernel.model.store_contents import list_collisions
 from dynamo.kernel.model.table_merge import Merge, TableMergePlan
 from dynamo.text.phrases import format_names
-
-_RISKS = {
-    "lifecycle": "expire",
-    "public": "become public",
-    "policy": "be opened to others by the policy",
-    "acl": "be opened to others by the ACL",
-    "replication": "be mirrored",
-}
-"""What a kept setting can do to the other store's files."""
 
 
 def list_effects(merge: Merge, plan: TableMergePlan, kept: str, other: str) -> Iterator[str]:
@@ -79,12 +70,10 @@ def _describe_bucket(bucket: Bucket, replaced: Bucket, kept: str, other: str) ->
     settings = read_settings(bucket.properties)
     old_settings = read_settings(replaced.properties)
     if names := list_differing(settings, old_settings):
-        labels = ", ".join(LABELS.get(name, name) for name in names)
+        labels = ", ".join(map(label_of, names))
         yield f"These settings differ, and those of {kept} stay: {labels}."
-    risks = [_RISKS[name] for name in names if name in _RISKS and name in settings]
-    if "conflicts" in names and "conflicts" in settings:
-        risks.append("lose their siblings")
-    if risks:
+    kept_settings = [SETTINGS[name] for name in names if name in SETTINGS and name in settings]
+    if risks := [setting.risk for setting in kept_settings if setting.risk]:
         yield f"The files of {other} can then {format_names(risks)}."
     lasting_settings = list_lasting_settings(settings, old_settings)
     if LOCK in lasting_settings:

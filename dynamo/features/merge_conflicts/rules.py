@@ -6,9 +6,10 @@ from shlex import quote
 from typing import Literal
 
 from dynamo.features.access.rules.bucket_rules import POLICY
-from dynamo.features.feed.rules.subscriptions import NOTIFICATION, REPLICATION
+from dynamo.features.feed.rules.subscriptions import REPLICATION
 from dynamo.features.mirrors.rules.configuration import mirrors_of, replace_mirrors
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.formats.settings import CONFLICT, label_of
 from dynamo.kernel.model.formats.versions import LOCK, VERSIONING
 from dynamo.kernel.model.merge_conflicts import (
     GRANTS,
@@ -17,13 +18,11 @@ from dynamo.kernel.model.merge_conflicts import (
     list_open_differences,
     read_conflict,
 )
-from dynamo.kernel.model.merged_settings import CONFLICT, LEAST_VALUES, Settings, Value
+from dynamo.kernel.model.merged_settings import LEAST_VALUES, Settings, Value
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.text.timestamps import timestamp
 
 Choice = Literal["older", "younger", "current"]
-
-LABELS = {REPLICATION: "mirrors", NOTIFICATION: "webhooks", "code": "erasure code"}
 
 _QUOTED = ("n", "r", "w", "conflicts", "quorum", "public", "max_bytes", VERSIONING, LOCK)
 """The settings whose values are short, and name no key or file."""
@@ -91,7 +90,7 @@ def _describe_difference(difference: SettingDifference) -> str:
         labels[difference.older] = "set"
     labels[None] = "siblings" if name == "conflicts" else "unset"
     older, younger, current = (labels.get(value, value) for value in values)
-    return f"{LABELS.get(name, name)} (older: {older}, younger: {younger}, now: {current})"
+    return f"{label_of(name)} (older: {older}, younger: {younger}, now: {current})"
 
 
 def _format_command(bucket: str, *options: str) -> str:

@@ -16,8 +16,8 @@ import msgspec
 from msgspec.structs import replace
 
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.formats.settings import CONFLICT
 from dynamo.kernel.model.merged_settings import (
-    CONFLICT,
     HARMLESS,
     PROPERTY_DEFAULTS,
     Settings,

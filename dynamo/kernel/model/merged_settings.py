@@ -1,8 +1,7 @@
 """Chooses bucket settings that are safe for the files of two clusters.
 
-A setting is a property or a configuration document. If the clusters disagree about one that has no
-rule here, it is *withheld*: it gets its default, which deletes, shares and sends nothing. A new
-setting needs a rule only if its absence can harm a file.
+`dynamo.kernel.model.formats.settings` declares the rule of each setting. One that is *withheld*
+gets its default, which deletes, shares and sends nothing.
 """
 
 from __future__ import annotations
@@ -15,8 +14,8 @@ from typing import Any
 
 from msgspec.structs import asdict, replace
 
-from dynamo.kernel.model.bucket import CLOSING, DELETION, Bucket, BucketProperties
-from dynamo.kernel.model.formats.encryption import ENCRYPTION
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.formats.settings import BOOKKEEPING, SETTINGS
 from dynamo.kernel.model.formats.versions import LOCK, LOCK_WITHOUT_DEFAULT, VERSIONING
 
 Value = str | int | None
@@ -24,16 +23,8 @@ Value = str | int | None
 
 Settings = Mapping[str, Value]
 
-IMPORTS = "imports"
-"""The configuration entry that lists the former bucket ids whose files belong to this bucket."""
-
-CONFLICT = "merge-conflict"
-"""The configuration entry that records in which settings two merged buckets differed."""
-
-HARMLESS = frozenset(("tags", "transition size"))
+HARMLESS = frozenset(name for name in SETTINGS if SETTINGS[name].merge == "older silently")
 """The settings that affect no stored file. The older cluster's stay, and are not reported."""
-
-_BOOKKEEPING = (CLOSING, DELETION, IMPORTS, CONFLICT, "listened", "restored", "restoring")
 
 LEAST_VALUES = {VERSIONING: "Suspended", LOCK: LOCK_WITHOUT_DEFAULT, "code": "off"}
 """What replaces the settings that cannot be removed, because stored files depend on them."""
@@ -78,7 +69,7 @@ def read_settings(properties: BucketProperties) -> dict[str, Value]:
     } | {
         document.name: document.text
         for document in properties.documents
-        if document.text and document.name not in _BOOKKEEPING
+        if document.text and document.name not in BOOKKEEPING
     }
 
 
@@ -108,9 +99,16 @@ def choose_safe_value(name: str, older: Value, younger: Value, default_n: int) -
     """Return the value of a setting that harms the files of neither cluster."""
     if older == younger:
         return older
+    rule = SETTINGS[name].merge if name in SETTINGS else "withhold"
+    if rule == "withhold":
+        return None
+    if rule == "either":
+        return older or younger
+    if rule != "combine":
+        return older
     if name == "n":
         return max(older, younger, key=lambda n: n or default_n)
-    return _RULES[name](older, younger) if name in _RULES else None
+    return _COMBINERS[name](older, younger)
 
 
 def list_lasting_settings(kept: Settings, replaced: Settings) -> dict[str, Value]:
@@ -119,14 +117,6 @@ def list_lasting_settings(kept: Settings, replaced: Settings) -> dict[str, Value
         name: LEAST_VALUES[name] for name in (LEAST_VALUES.keys() & replaced) - kept.keys()
     }
     return values | {VERSIONING: "Enabled"} if LOCK in values else values
-
-
-def _keep_older(older: Value, younger: Value) -> Value:
-    return older
-
-
-def _keep_either(older: Value, younger: Value) -> Value:
-    return older or younger
 
 
 def _prefer(safest: str, older: Value, younger: Value) -> Value:
@@ -176,9 +166,7 @@ def _list_statements(policy: dict[str, Any]) -> list[dict[str, Any]]:
     return statements if isinstance(statements, list) else [statements]
 
 
-_RULES: Mapping[str, Callable[[Any, Any], Value]] = {
-    **dict.fromkeys((*HARMLESS, "max_bytes", "r", "w", "owner", "cors"), _keep_older),
-    **dict.fromkeys((ENCRYPTION, "blocked encryption", "mfa delete", "code"), _keep_either),
+_COMBINERS: Mapping[str, Callable[[Any, Any], Value]] = {
     "quorum": _keep_stricter_quorum,
     VERSIONING: partial(_prefer, "Enabled"),
     LOCK: _keep_lock_enabled,

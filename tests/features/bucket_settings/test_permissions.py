@@ -9,6 +9,7 @@ import pytest
 from dynamo.errors import AccessDenied
 from dynamo.features.access.limited_access import EnforcedRequestAccess
 from dynamo.features.bucket_settings.rules.request import SettingsChange
+from tests.support.cluster import API_PORT
 from tests.support.s3_commands import CommandedS3Cluster
 
 PATH = "/v1/buckets/box/settings"
@@ -43,6 +44,18 @@ OPTIONAL_READS = {
     "acl_grants": "GetBucketAcl",
     "ownership": "GetBucketOwnershipControls",
 }
+READS = {
+    **{action: {field} for field, action in OPTIONAL_READS.items()},
+    "GetBucketPublicAccessBlock": {"public_access_block", "public_blocked"},
+    "GetBucketPolicyStatus": {"public_by_policy"},
+    "GetBucketVersioning": {"versioning"},
+    "GetBucketObjectLockConfiguration": {"locks", "default_retention"},
+    "GetLifecycleConfiguration": {"lifecycle", "old_versions", "expiry", "other_rules"},
+    "GetEncryptionConfiguration": {"encryption"},
+    "GetBucketCORS": {"cors"},
+    "GetBucketWebsite": {"website"},
+}
+ALL_FIELDS = {"replication", "default_n"}.union(*READS.values())
 
 
 @pytest.fixture
@@ -108,6 +121,53 @@ def test_a_read_omits_what_the_client_may_not_see(node):
     for name, action in OPTIONAL_READS.items():
         answer = node.rest("GET", PATH, None, make_key(node, *BASIC_READS, action))
         assert json.loads(answer.body).keys() & OPTIONAL_READS.keys() == {name}
+
+
+def read_fields(node, key: str, query: str = "") -> set[str] | int:
+    answer = node.rest("GET", PATH + query, None, key)
+    return set(json.loads(answer.body)) if answer.status == 200 else answer.status
+
+
+def test_a_selected_field_needs_exactly_its_own_permission(node):
+    for action, fields in READS.items():
+        query = f"?only={','.join(fields)}"
+        key = make_key(node, action)
+        assert read_fields(node, key, query) == read_fields(node, key, "?only=readable") == fields
+        other_key = make_key(node, "*", denied=action)
+        assert (
+            f"needs s3:{action}." in node.rest("GET", PATH + query, None, other_key).body.decode()
+        )
+        assert read_fields(node, other_key, "?only=readable") == ALL_FIELDS - fields
+
+
+def test_the_basic_permissions_show_the_lock_unless_it_is_denied(node):
+    assert read_fields(node, make_key(node, *BASIC_READS)) == ALL_FIELDS - OPTIONAL_READS.keys()
+    for action in (
+        "BucketObjectLockConfiguration",
+        "BucketPolicyStatus",
+        "BucketPublicAccessBlock",
+    ):
+        key = make_key(node, "*", denied=f"Get{action}")
+        assert read_fields(node, key) == ALL_FIELDS - READS[f"Get{action}"]
+
+
+def test_whoever_may_see_a_bucket_may_read_its_effective_replication(node):
+    key = make_key(node, "ListBucket")
+    assert read_fields(node, key, "?only=readable") == {"replication", "default_n"}
+
+
+def test_a_client_without_any_permission_learns_nothing(node):
+    key = make_key(node, "PutBucketTagging")
+    for path in (PATH, f"{PATH}?only=readable", "/v1/buckets/absent/settings?only=readable"):
+        assert json.loads(node.rest("GET", path, None, key).body)["code"] == "access_denied"
+        assert json.loads(node.ask("GET", path, port=API_PORT).body)["code"] == "no_credentials"
+    assert node.rest("GET", "/v1/buckets/absent/settings").status == 404
+
+
+def test_an_unknown_field_is_refused_with_the_choices(node):
+    for only in ("", "lock", "tags,", "warnings"):
+        answer = node.rest("GET", f"{PATH}?only={only}")
+        assert (answer.status, b"versioning, locks" in answer.body) == (400, True)
 
 
 def test_the_admin_can_read_and_remove_a_policy_that_denies_everything(node):

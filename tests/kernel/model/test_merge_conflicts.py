@@ -10,10 +10,10 @@ from msgspec.structs import astuple, replace
 from dynamo.kernel.model import merge_conflicts, retention
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import permissions_prefix
+from dynamo.kernel.model.formats.settings import CONFLICT
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.merge_conflicts import encode_settled, list_open_differences, read_conflict
 from dynamo.kernel.model.merged_settings import (
-    CONFLICT,
     HARMLESS,
     Terms,
     read_settings,

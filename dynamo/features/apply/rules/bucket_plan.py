@@ -9,13 +9,14 @@ from typing import Any
 import attrs
 
 from dynamo.errors import CallersFault
-from dynamo.features.apply.rules.declaration import Entry
-from dynamo.features.apply.rules.descriptions import describe_change, summarize_lifecycle_change
+from dynamo.features.apply.rules.declaration import BUCKET_SETTINGS, Entry
+from dynamo.features.apply.rules.descriptions import describe_change
 from dynamo.features.apply.rules.documents import encode_policy, normalize_policy
 from dynamo.features.apply.rules.leftovers import review_public_access
 from dynamo.features.apply.rules.mappings import BLOCK_FLAGS
 from dynamo.features.apply.rules.state import Json, State, has_public_policy
 from dynamo.features.apply.rules.steps import (
+    Change,
     Note,
     Phase,
     Plan,
@@ -26,6 +27,8 @@ from dynamo.features.apply.rules.steps import (
 )
 from dynamo.features.bucket_settings.rules.preview import preview_change
 from dynamo.features.lifecycle.retention import list_earlier_expiries
+from dynamo.kernel.model.formats.settings import APPLY_FIELDS
+from dynamo.kernel.model.merged_settings import PROPERTY_DEFAULTS
 from dynamo.text.bucket_kinds import (
     S3_NAME_RULE,
     S3_PROPERTIES,
@@ -34,16 +37,14 @@ from dynamo.text.bucket_kinds import (
 )
 
 _BLOCK = "public_access_block"
-_PROPERTIES = ("n", "r", "w", "conflicts", "quorum", "max")
-_SETTINGS = ("versioning", "object_lock", "keep_old", "encryption", "cors", "lifecycle", "tags")
+_WITH_OWN_STEPS = ("public", "default_retention", "website", "policy", _BLOCK, "code", "code_after")
+"""The settings whose place in a plan matters. All others change in two requests."""
+
+_PLAIN = [name for name in BUCKET_SETTINGS if name not in _WITH_OWN_STEPS]
+_PROPERTIES = [name for name in _PLAIN if APPLY_FIELDS[name] in PROPERTY_DEFAULTS]
+_SETTINGS = [name for name in _PLAIN if name not in _PROPERTIES]
 _SINCE_0_9 = ("object_lock", "default_retention", "website", "tags", _BLOCK)
-_API_NAMES = {
-    "max": "max_bytes",
-    "keep_old": "old_versions",
-    "code_after": "after_s",
-    "object_lock": "locks",
-}
-_FILE_NAMES = {field: name for name, field in _API_NAMES.items()}
+_FILE_NAMES = {field: name for name, field in APPLY_FIELDS.items()}
 _PUBLIC_LEVELS = (None, "read", "list")
 
 
@@ -93,7 +94,7 @@ class _BucketPlanner:
         if is_new:
             changes, body = self._compare(*_PROPERTIES)
             yield self._make_step(
-                Phase.BUCKETS, "", ["create", *changes], {**S3_PROPERTIES, **body}
+                Phase.BUCKETS, "", [Change("create"), *changes], {**S3_PROPERTIES, **body}
             )
         else:
             yield from self.change(Phase.BUCKETS, "", *_PROPERTIES)
@@ -145,12 +146,12 @@ class _BucketPlanner:
     def is_changed(self, name: str) -> bool:
         return bool(self._compare(name)[0])
 
-    def _compare(self, *names: str) -> tuple[list[str], dict[str, Any]]:
+    def _compare(self, *names: str) -> tuple[list[Change], dict[str, Any]]:
         """Return the descriptions and the request body for the settings that differ."""
         changes = []
         body = {}
         for name in (name for name in names if name in self.bucket.settings):
-            field = _API_NAMES.get(name, name)
+            field = APPLY_FIELDS[name]
             old = self.current.get(field)
             new = self.bucket.settings[name]
             value = _encode_value(name, new)
@@ -163,13 +164,10 @@ class _BucketPlanner:
                 body[field] = value
         return changes, body
 
-    def _make_step(self, phase: Phase, route: str, changes: list[str], body: Json) -> Step:
+    def _make_step(self, phase: Phase, route: str, changes: list[Change], body: Json) -> Step:
         path = f"{make_path('buckets', self.bucket.name)}/{route}".removesuffix("/")
         probe = {"bucket": self.bucket.name, route or "properties": body}
-        summaries: dict[str, str] = {}
-        if "lifecycle" in body:
-            summaries = summarize_lifecycle_change(self.current["lifecycle"], body["lifecycle"])
-        return Step(phase, self.bucket, changes, "PUT", path, body, probe, summaries)
+        return Step(phase, self.bucket, changes, "PUT", path, body, probe)
 
 
 def _encode_value(name: str, value: Any) -> Any:

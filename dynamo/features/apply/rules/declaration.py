@@ -152,6 +152,11 @@ _BUCKET_OPTIONS: dict[str, _Option] = {
     "code": ({"off": "off"}, lambda text: parse_code_setting(text.replace(" ", ""), 0).code),
     "code_after": ({"0": 0}, _read_code_age),
 }
+_BUCKET_DOCUMENTS = ("cors", "lifecycle", "policy")
+
+BUCKET_SETTINGS = (*_BUCKET_OPTIONS, *_BUCKET_DOCUMENTS, *READERS)
+"""The names in a bucket's entry, in the order of a plan."""
+
 _KEY_OPTIONS: dict[str, _Option] = {
     "name": ({}, _read_name),
     "create_buckets": (SWITCH, None),
@@ -188,9 +193,7 @@ def _read_bucket(bucket: Value, read_file: FileReader) -> Entry:
         "lifecycle": documents.parse_lifecycle,
         "policy": parse_policy,
     }
-    fields = bucket.fields(
-        [*_BUCKET_OPTIONS, *READERS, *parsers, *(f"{name}_file" for name in parsers)]
-    )
+    fields = bucket.fields([*BUCKET_SETTINGS, *(f"{name}_file" for name in _BUCKET_DOCUMENTS)])
     settings = _read_options(fields, _BUCKET_OPTIONS)
     settings |= _read_documents(fields, parsers, read_file)
     settings |= {name: _read_mapping(bucket, fields[name]) for name in READERS if name in fields}

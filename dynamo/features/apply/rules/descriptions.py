@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from typing import Any
 
 from dynamo.features.apply.rules.mappings import BLOCK_FLAGS
 from dynamo.features.apply.rules.state import Json
+from dynamo.features.apply.rules.steps import Change
 from dynamo.features.object_lock.periods import format_default_retention
+from dynamo.text.json_text import format_json
 
 _UNSET_WORDS = {
     "public": "no",
@@ -28,25 +29,18 @@ _LIFECYCLE_VALUES = {
 """The label and the format of each value in the actions of a lifecycle rule."""
 
 
-def describe_change(name: str, old: Any, new: Any) -> str:
+def describe_change(name: str, old: Any, new: Any) -> Change:
     """Describe a change. For a document, add a line for each rule that differs."""
     if name not in ("cors", "lifecycle", "policy"):
-        return f"{name} {_describe_value(name, old)} -> {_describe_value(name, new)}"
+        return Change(f"{name} {_describe_value(name, old)} -> {_describe_value(name, new)}")
     old_rules, new_rules = (
-        [json.dumps(rule, ensure_ascii=False) for rule in _list_rules(document)]
-        for document in (old, new)
+        [format_json(rule) for rule in _list_rules(document)] for document in (old, new)
     )
-    lines = [f"{'set' if new_rules else 'remove'} {name}"]
+    lines = []
     for sign, rules, others in (("-", old_rules, {*new_rules}), ("+", new_rules, {*old_rules})):
         lines += [f"  {sign} {rule}" for rule in rules if rule not in others]
-    return "\n".join(lines)
-
-
-def summarize_lifecycle_change(old: Json, new: Json) -> dict[str, str]:
-    """Map the description of a lifecycle change to one with values instead of whole rules."""
-    change = describe_change("lifecycle", old, new)
-    title = change.partition("\n")[0]
-    return {change: "\n".join([title, *_compare_lifecycles(old, new)])}
+    summary = tuple(_compare_lifecycles(old, new)) if name == "lifecycle" else None
+    return Change(f"{'set' if new_rules else 'remove'} {name}", tuple(lines), summary)
 
 
 def _compare_lifecycles(old: Json, new: Json) -> Iterator[str]:
@@ -69,9 +63,9 @@ def _compare_lifecycles(old: Json, new: Json) -> Iterator[str]:
 def _summarize_rule(rule: Json) -> dict[str, str]:
     conditions = rule.get("Filter", {"Prefix": rule.get("Prefix")})
     conditions = {name: value for name, value in conditions.items() if value not in ("", None)}
-    scope = json.dumps(conditions, ensure_ascii=False) if conditions else "all files"
+    scope = format_json(conditions) if conditions else "all files"
     if "Prefix" in conditions:
-        scope = f"prefix {json.dumps(conditions['Prefix'], ensure_ascii=False)}"
+        scope = f"prefix {format_json(conditions['Prefix'])}"
     summary = {"scope": scope if rule["Status"] == "Enabled" else f"{scope}, disabled"}
     for action in (action for action in rule.values() if isinstance(action, dict)):
         for name, (label, template) in _LIFECYCLE_VALUES.items():
@@ -98,5 +92,5 @@ def _describe_value(name: str, value: Any) -> str:
         labels = [label for label, flag in BLOCK_FLAGS.items() if value[flag]]
         return "on" if all(value.values()) else ", ".join(labels) or "off"
     if isinstance(value, dict):
-        return json.dumps(value, ensure_ascii=False)
+        return format_json(value)
     return f"{value}{ {'max': ' bytes', 'code_after': 's'}.get(name, '') }"

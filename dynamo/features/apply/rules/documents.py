@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 import msgspec
@@ -18,9 +18,11 @@ from dynamo.features.access.rules.bucket_policy import (
 )
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.apply.rules.yaml_tree import FileError, Value, parse_tree
+from dynamo.features.bucket_settings.rules.request import NewCorsRule
 from dynamo.features.lifecycle.aws_format import rules_from_json
 from dynamo.features.lifecycle.rules import LifecycleRule
 from dynamo.text.decoding import parse_json
+from dynamo.text.json_text import compact_json
 
 T = TypeVar("T")
 
@@ -45,8 +47,8 @@ def read_document(value: Value, parse: Callable[[Any], T], source: str = "") -> 
 
     `source` names the file from which the text was read.
     """
-    if isinstance(value.content, dict) and value.content.keys() == {"Policy"}:
-        value = value.content["Policy"]  # The AWS CLI prints a policy as text in this field.
+    if isinstance(value.content, dict) and value.content.keys() in ({"Policy"}, {"policy"}):
+        [value] = value.content.values()  # The AWS CLI and `--json` print a policy's text so.
     if not isinstance(value.content, str):
         return _parse_tree(value, parse)
     text = value.text()
@@ -65,11 +67,23 @@ def read_document(value: Value, parse: Callable[[Any], T], source: str = "") -> 
 def parse_cors(document: Any) -> list[Any]:
     """Convert CORS rules to the form of the REST API. S3's console shows them as a bare list."""
     try:
+        if _has_rest_form(document):
+            return _encode_cors(msgspec.convert(document, list[NewCorsRule], strict=False))
         wrapped = {"CORSRules": document} if isinstance(document, list) else document
         aws_rules = msgspec.convert(wrapped, _AwsCors, strict=False).rules
     except msgspec.ValidationError as error:
         raise BadRequest("bad_settings", f"Invalid CORS rules: {error}.") from None
-    rules = [cors.CorsRule(*msgspec.structs.astuple(rule)) for rule in aws_rules]
+    return _encode_cors([cors.CorsRule(*msgspec.structs.astuple(rule)) for rule in aws_rules])
+
+
+def _has_rest_form(document: Any) -> bool:
+    """Return True for rules as a plan and `dynamo bucket show --json` print them."""
+    return isinstance(document, list) and any(
+        isinstance(rule, dict) and "origins" in rule for rule in document
+    )
+
+
+def _encode_cors(rules: Sequence[cors.CorsRule]) -> list[Any]:
     return list(json.loads(cors.encode_json_rules(rules))) if rules else []
 
 
@@ -93,9 +107,7 @@ def parse_key_policy(document: Any) -> Any:
 
 def encode_policy(document: Any) -> str:
     text = json.dumps(document, ensure_ascii=False)
-    if len(text.encode()) > POLICY_BYTES_MAX:
-        return json.dumps(document, ensure_ascii=False, separators=(",", ":"))
-    return text
+    return compact_json(document) if len(text.encode()) > POLICY_BYTES_MAX else text
 
 
 def normalize_policy(policy: Any) -> dict[str, Any] | None:

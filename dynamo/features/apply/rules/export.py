@@ -24,8 +24,9 @@ from dynamo.features.apply.rules.state import (
     read_key_policy,
 )
 from dynamo.features.apply.rules.yaml_tree import FileError
+from dynamo.kernel.model.formats.settings import APPLY_FIELDS
 from dynamo.text.bucket_kinds import S3_PROPERTIES, is_s3_bucket_name
-from dynamo.text.phrases import render_names
+from dynamo.text.phrases import escape_control_chars, render_names
 
 _LINE_CHARS = 100
 
@@ -128,8 +129,7 @@ def _format_bucket(name: str, bucket: Json) -> Json:
     }
     block = bucket.get("public_access_block")
     is_coded = bucket["code"] != "off"
-    fields |= {
-        **{setting: bucket[setting] for setting in ("n", "r", "w", "public", "encryption")},
+    converted_fields = {
         "max": None if bucket["max_bytes"] is None else _format_size(bucket["max_bytes"]),
         "versioning": {"on": True, "paused": "paused"}.get(bucket["versioning"]),
         "object_lock": bucket["locks"],
@@ -142,8 +142,12 @@ def _format_bucket(name: str, bucket: Json) -> Json:
         "cors": bucket["cors"] and format_cors(bucket["cors"]),
         "lifecycle": bucket["lifecycle"]["Rules"] and bucket["lifecycle"],
         "policy": normalize_policy(bucket["policy"]),
+        "keep_old": None,  # It is one of the lifecycle rules.
     }
-    return _drop_empty(fields)
+    for setting, field in APPLY_FIELDS.items():
+        if setting not in S3_PROPERTIES and setting not in converted_fields:
+            fields[setting] = bucket.get(field)
+    return _drop_empty(fields | converted_fields)
 
 
 def _format_key(key: Json) -> Json:
@@ -197,6 +201,8 @@ class _Dumper(yaml.SafeDumper):
 
 
 def _dump(document: Json) -> str:
-    return yaml.dump(
+    text = yaml.dump(
         document, None, _Dumper, sort_keys=False, allow_unicode=True, width=_LINE_CHARS
     )
+    # PyYAML escapes only some unprintable characters. The others are in double quotes too.
+    return "\n".join(map(escape_control_chars, text.split("\n")))

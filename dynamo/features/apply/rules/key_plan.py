@@ -25,7 +25,15 @@ from dynamo.features.apply.rules.state import (
     list_grants,
     read_key_policy,
 )
-from dynamo.features.apply.rules.steps import Note, Phase, Plan, Step, make_path, note_outdated_node
+from dynamo.features.apply.rules.steps import (
+    Change,
+    Note,
+    Phase,
+    Plan,
+    Step,
+    make_path,
+    note_outdated_node,
+)
 
 
 @attrs.frozen
@@ -43,7 +51,7 @@ class KeyPlanner:
         line = key.source.line
         if key.is_revoked:
             if exists:
-                plan.steps.append(_make_step(Phase.REVOCATIONS, key, ["revoke"], "DELETE"))
+                plan.steps.append(_make_step(Phase.REVOCATIONS, key, [Change("revoke")], "DELETE"))
             return
         for grant in key.grants:
             is_known = grant.bucket in self.new_buckets or grant.bucket in self.state.buckets
@@ -207,7 +215,7 @@ def _review_policy(key: Entry, existing: Json) -> Iterator[Note]:
 def _make_step(
     phase: Phase,
     key: Entry,
-    changes: list[str],
+    changes: list[Change],
     method: str,
     *segments: str,
     body: Json | None = None,
@@ -217,7 +225,7 @@ def _make_step(
     return Step(phase, key, changes, method, path, body, probe)
 
 
-def _set_policy(phase: Phase, key: Entry, changes: list[str], policy: Json | None) -> Step:
+def _set_policy(phase: Phase, key: Entry, changes: list[Change], policy: Json | None) -> Step:
     method = "PUT" if policy else "DELETE"
     return _make_step(phase, key, changes, method, "policy", body=policy, probe=_probe(policy))
 
@@ -226,7 +234,7 @@ def _probe(policy: Json | None) -> Json | None:
     return policy and {"key_policy": encode_policy(policy)}
 
 
-def _create_key(key: Entry, policy: Json | None, changes: list[str]) -> Step:
+def _create_key(key: Entry, policy: Json | None, changes: list[Change]) -> Step:
     body = {
         "id": key.name,
         "name": key.settings.get("name", key.name),
@@ -236,7 +244,8 @@ def _create_key(key: Entry, policy: Json | None, changes: list[str]) -> Step:
         "policy": policy and encode_policy(policy),
         "reuse_id": False,
     }
-    lines = ["create, with permission to create buckets" if body["create_buckets"] else "create"]
+    title = "create, with permission to create buckets" if body["create_buckets"] else "create"
+    lines = [Change(title)]
     if body["expires"]:
         lines.append(describe_change("expires", None, body["expires"]))
     return Step(Phase.RESTRICTIONS, key, lines + changes, "POST", "/v1/keys", body, _probe(policy))
@@ -249,7 +258,7 @@ def _change_grant(phase: Phase, key: Entry, action: str, grant: Grant) -> Step:
     if grant.bucket != ALL_BUCKETS:
         path = make_path("buckets", grant.bucket, "keys", key.name)
         probe["bucket"] = grant.bucket
-    changes = [f"{action} {grant}"]
+    changes = [Change(f"{action} {grant}")]
     if action == "allow":
         return Step(phase, key, changes, "PUT", path, fields, probe)
     query = parse.urlencode(fields, quote_via=parse.quote)

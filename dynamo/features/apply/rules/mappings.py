@@ -34,6 +34,7 @@ def _read_default_retention(value: Value) -> dict[str, Any] | None:
     if _is_none(value, "{mode: governance, days: 30}"):
         return None
     fields = value.fields(("mode", "days", "years"))
+    fields = {name: field for name, field in fields.items() if not field.is_blank}
     if "mode" not in fields or len(fields) != 2:
         raise value.error("default_retention needs a mode, and either days or years.")
     mode = read_keyword(fields["mode"], {"governance": "GOVERNANCE", "compliance": "COMPLIANCE"})
@@ -48,10 +49,13 @@ def _read_block(value: Value) -> dict[str, bool] | None:
     if not isinstance(value.content, dict):
         is_closed = read_keyword(value, SWITCH | {"none": False})
         return msgspec.structs.asdict(CLOSED) if is_closed else None
-    fields = value.fields(BLOCK_FLAGS)
+    if value.content and value.content.keys() <= {*BLOCK_FLAGS.values()}:  # As `--json` prints it.
+        names = {flag: flag for flag in BLOCK_FLAGS.values()}
+    else:
+        names = BLOCK_FLAGS
+    fields = value.fields(names)
     return {
-        flag: name in fields and read_keyword(fields[name], SWITCH)
-        for name, flag in BLOCK_FLAGS.items()
+        flag: name in fields and read_keyword(fields[name], SWITCH) for name, flag in names.items()
     }
 
 

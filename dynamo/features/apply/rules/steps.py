@@ -38,21 +38,29 @@ class Phase(IntEnum):
     """These come last, because release 0.8.0 cannot foresee whether a scheme needs --force."""
 
 
+class Change(NamedTuple):
+    """The description of a change. Each text is one line, whatever characters it contains."""
+
+    title: str
+    rules: tuple[str, ...] = ()
+    """The rules of a document that are removed (-) and added (+)."""
+
+    summary: tuple[str, ...] | None = None
+    """More readable lines, to print instead of `rules`."""
+
+
 @attrs.frozen
 class Step:
     """A request, and the description of its effect. Interim steps have none."""
 
     phase: Phase
     entry: Entry
-    changes: list[str]
+    changes: list[Change]
     method: str
     path: str
     body: Json | None = attrs.field(default=None, repr=False)
     probe: Json | None = None
     """The step in the form of `POST /v1/apply/check`, if a limit of the cluster may refuse it."""
-
-    summaries: dict[str, str] = attrs.field(factory=dict)
-    """A more readable text for some of the `changes`."""
 
 
 class Note(NamedTuple):

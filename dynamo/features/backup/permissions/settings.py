@@ -26,8 +26,9 @@ from dynamo.features.backup.permissions.stored import (
     Settings,
 )
 from dynamo.features.backup.rules.manifest import SavedBucket, SavedVersion
+from dynamo.kernel.model.formats.settings import list_restored
 
-DOCUMENTS = (POLICY, ACL, BLOCK, OWNERSHIP)
+DOCUMENTS = tuple(name for name in list_restored("access") if name != PUBLIC)
 
 _PUBLIC_LEVELS = ("", "read", "list")
 _WITHOUT_ACLS = "BucketOwnerEnforced"

@@ -16,23 +16,19 @@ from dynamo.features.backup.rules.manifest import (
     from_saved_documents,
 )
 from dynamo.features.feed.rules.subscriptions import NOTIFICATION, REPLICATION
-from dynamo.features.lifecycle.rules import LIFECYCLE
 from dynamo.features.versioning.rules.file_versions import POSITION_META, null_order_stamp
-from dynamo.kernel.model.formats.encryption import ENCRYPTION
 from dynamo.kernel.model.formats.metadata import CLOCK_META, DATE_META
 from dynamo.kernel.model.formats.parts import PARTS_META
+from dynamo.kernel.model.formats.settings import list_restored
 from dynamo.kernel.model.formats.versions import DELETE_MARKER, LOCK, NULL, VERSIONING, stamp_of
 from dynamo.kernel.model.record import Version
 
 RESTORING = "restoring"
 """Configuration key that marks a bucket whose restore is unfinished."""
 
-ACTIVE_DOCUMENTS = (LIFECYCLE, NOTIFICATION, REPLICATION)
+ACTIVE_DOCUMENTS = list_restored("after files")
 """Configuration applied only after all files are restored. Otherwise lifecycle rules would act on
 partial version histories, and webhooks would fire for every file."""
-
-_STORAGE_SETTINGS = (VERSIONING, LOCK, ENCRYPTION, "blocked encryption")
-"""Configuration kept when restoring under a new name, besides the access settings."""
 
 
 class CurrentFile(NamedTuple):
@@ -114,13 +110,15 @@ def with_explicit_owner(bucket: SavedBucket, first_key: str) -> SavedBucket:
 
 
 def rename_bucket(bucket: SavedBucket, name: str) -> SavedBucket:
-    """Return a bucket under another name, without access settings, rules and web site."""
+    """Return a bucket under another name, with only the settings that its files need."""
     if name == bucket.name:
         return bucket
+    kept_names = list_restored("always")
     return replace(
-        with_settings(bucket, {}),
+        bucket,
         name=name,
-        documents=tuple(doc for doc in bucket.documents if doc[0] in _STORAGE_SETTINGS),
+        properties={key: value for key, value in bucket.properties.items() if key in kept_names},
+        documents=tuple(doc for doc in bucket.documents if doc[0] in kept_names),
         entries=(),
     )
 

@@ -48,15 +48,10 @@ Json = Mapping[str, Any]
 
 _VERSIONING_TEXTS = {state: text for text, state in STATES.items()}
 _PROPERTIES = [name for name in BucketChangeJson.__struct_fields__ if name in PROPERTY_DEFAULTS]
-_REVERSIBLE_SETTINGS = (
-    "policy",
-    "encryption",
-    "locks",
-    "default_retention",
-    "public_access_block",
-    "tags",
-)
-"""The settings for which a request can contain every stored value."""
+_LOSSY_FIELDS = ("versioning", "old_versions", "expiry", "lifecycle", "cors", "website")
+"""The fields with which a request cannot reproduce every stored value."""
+
+_REVERSIBLE_FIELDS = [f for f in SettingsChange.__struct_fields__ if f not in _LOSSY_FIELDS]
 
 
 @attrs.frozen
@@ -102,7 +97,7 @@ def preview_change(
 
 def _read_state(name: str, current: Json) -> BucketProperties:
     properties = BucketProperties(**{f: current[f] for f in _PROPERTIES if f in current})
-    settings = {field: current[field] for field in _REVERSIBLE_SETTINGS if field in current}
+    settings = {field: current[field] for field in _REVERSIBLE_FIELDS if field in current}
     if current.get("public_blocked"):  # Release 0.8.0 reports only this part of the block.
         settings.setdefault("public_access_block", {"restrict_public_buckets": True})
     documents = msgspec.convert(settings, SettingsChange).documents(properties)

@@ -62,7 +62,7 @@ _XmlText = Annotated[
 ]
 
 
-class _NewCorsRule(cors.CorsRule, frozen=True, forbid_unknown_fields=True):
+class NewCorsRule(cors.CorsRule, frozen=True, forbid_unknown_fields=True):
     """A CORS rule. Unknown fields are rejected."""
 
 
@@ -127,7 +127,7 @@ class SettingsChange(msgspec.Struct, forbid_unknown_fields=True):
     versioning: Literal["on", "paused", "off"] | UnsetType = UNSET
     old_versions: NewOldVersions | UnsetType | None = UNSET
     expiry: NewExpiry | UnsetType = UNSET
-    cors: Annotated[list[_NewCorsRule], Meta(description=_CORS_DESCRIPTION)] | UnsetType = UNSET
+    cors: Annotated[list[NewCorsRule], Meta(description=_CORS_DESCRIPTION)] | UnsetType = UNSET
     encryption: bool | UnsetType = UNSET
     website: _NewSite | UnsetType | None = UNSET
     lifecycle: dict[str, Any] | UnsetType = UNSET
@@ -146,6 +146,10 @@ class SettingsChange(msgspec.Struct, forbid_unknown_fields=True):
     tags: dict[str, str] | UnsetType = UNSET
     dry_run: bool = False
     """True to get the response or the refusal, but change nothing."""
+
+    def list_given_fields(self) -> list[str]:
+        values = msgspec.structs.asdict(self)
+        return [name for name in values if name != "dry_run" and values[name] is not UNSET]
 
     def documents(self, properties: BucketProperties) -> dict[str, str]:
         """Return the configuration entries to write, or raise `CallersFault`."""

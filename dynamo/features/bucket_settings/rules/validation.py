@@ -21,6 +21,7 @@ from dynamo.features.website.rules import (
     decode_site,
 )
 from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.formats.settings import SETTINGS
 from dynamo.kernel.model.formats.versions import (
     LOCK,
     VERSIONING,
@@ -35,6 +36,8 @@ def check_documents(name: str, old: BucketProperties, documents: Mapping[str, st
 
     Other entries are not checked, so that one of them cannot block every change.
     """
+    if undeclared_names := sorted(documents.keys() - SETTINGS.keys()):
+        raise LookupError(f"Declare {undeclared_names} in dynamo.kernel.model.formats.settings.")
     new = overlay_documents(old, documents)
     if VERSIONING in documents:
         _check_versioning(name, new)

@@ -42,6 +42,7 @@ from dynamo.features.website.rules import (
 )
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
+from dynamo.kernel.model.formats.settings import SETTINGS
 from dynamo.kernel.model.formats.versions import (
     LOCK,
     VERSIONING,
@@ -49,9 +50,6 @@ from dynamo.kernel.model.formats.versions import (
 )
 from dynamo.kernel.model.merged_settings import PROPERTY_DEFAULTS, list_differing, read_settings
 from dynamo.text.setting_changes import ChangeWarning, SettingChange
-
-_ECHOED = ("transition size", "mfa delete", "bucket key")
-"""Entries without effect, which are stored only because S3 clients read them back."""
 
 
 class _DefaultRetention(msgspec.Struct):
@@ -72,7 +70,7 @@ class Replication(msgspec.Struct):
 
 
 class Settings(msgspec.Struct):
-    """The settings of a bucket. The response to a PUT contains only the settings that were sent."""
+    """The settings of a bucket that the client may read. After a PUT, only those that it sent."""
 
     versioning: Versioning | UnsetType = UNSET
     old_versions: KeptVersions | UnsetType | None = UNSET
@@ -94,7 +92,7 @@ class Settings(msgspec.Struct):
     """All lifecycle rules, in AWS's JSON form."""
 
     policy: str | UnsetType | None = UNSET
-    """The bucket policy as JSON text. Absent if the client may not read it."""
+    """The bucket policy as JSON text."""
 
     default_retention: _DefaultRetention | UnsetType | None = UNSET
     replication: Replication | UnsetType = UNSET
@@ -102,16 +100,12 @@ class Settings(msgspec.Struct):
     """The cluster's replication factor."""
 
     public_access_block: PublicAccessBlock | UnsetType | None = UNSET
-    """Absent if the client may not read it."""
-
     tags: dict[str, str] | UnsetType = UNSET
-    """Absent if the client may not read them."""
-
     acl_grants: bool | UnsetType = UNSET
-    """True if the bucket's ACL is not private. Absent if the client may not read it."""
+    """True if the bucket's ACL is not private."""
 
     ownership: str | UnsetType | None = UNSET
-    """S3's Object Ownership. Absent if the client may not read it."""
+    """S3's Object Ownership."""
 
     warnings: list[ChangeWarning] | UnsetType = UNSET
     """Present only in the response to a change that has any."""
@@ -179,8 +173,10 @@ def _describe_entry(name: str, properties: BucketProperties) -> dict[str, Any]:
         return {"versioning": versioning_state(properties)}
     if name == ENCRYPTION:
         return {"encryption": bool(text)}
+    if name in SETTINGS and not SETTINGS[name].has_effect:
+        return {}
     setting, decode = _DECODERS.get(name, (name, str))
-    return {} if name in _ECHOED else {setting: decode(text) if text else None}
+    return {setting: decode(text) if text else None}
 
 
 def _decode_mirrors(text: str) -> list[dict[str, Any]]:
