@@ -130,7 +130,12 @@ SHARING = re.compile(
     r"|(PUT|POST|DELETE) /v1/buckets/box/(mirrors|webhooks|keys/).*"
 )
 DELETING_BUCKETS = ("DELETE /v1/buckets/box", "POST /delete/bucket/")
-CHECKED_BY_HANDLER = (*DELETING_BUCKETS, "PUT /v1/buckets/box/settings", "POST /box?dynamo-mirror")
+CHECKED_BY_HANDLER = (
+    *DELETING_BUCKETS,
+    "GET /v1/buckets/box/settings",
+    "PUT /v1/buckets/box/settings",
+    "POST /box?dynamo-mirror",
+)
 """Routes whose declaration does not show that they need permission to configure the bucket."""
 
 
