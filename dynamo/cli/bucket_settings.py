@@ -8,6 +8,7 @@ from typing import Any
 
 from dynamo.features.lifecycle.retention import list_earlier_expiries
 from dynamo.text.bucket_kinds import S3_PROPERTIES
+from dynamo.text.json_text import format_json
 from dynamo.text.phrases import format_count, render_size
 
 Json = Mapping[str, Any]
@@ -15,7 +16,7 @@ Row = tuple[str, str]
 
 
 def describe_settings(bucket: Json, settings: Json) -> Iterator[Row]:
-    """Yield (label, value) pairs. Older releases report fewer settings."""
+    """Yield (label, value) pairs. `settings` has only those that the client may read."""
     replication = settings.get("replication", {})
     effective_values = {**bucket, **replication}
     if effective_values["conflicts"] == "siblings" or effective_values["quorum"]:
@@ -27,12 +28,14 @@ def describe_settings(bucket: Json, settings: Json) -> Iterator[Row]:
         yield name, str(effective) if effective == configured else f"{effective} ({configured})"
     yield "public", bucket.get("public") or "no"
     yield "max", "none" if bucket.get("max_bytes") is None else render_size(bucket["max_bytes"])
-    if settings:
+    if "versioning" in settings:
         yield "versioning", settings["versioning"]
+    if "old_versions" in settings:
         yield "keep-old", _describe_retention(settings)
         yield from _list_rows("lifecycle", _describe_lifecycle(settings))
+    if "cors" in settings:
         yield from _list_rows("cors", [_describe_cors_rule(rule) for rule in settings["cors"]])
-        yield from _describe_protection(settings)
+    yield from _describe_protection(settings)
 
 
 def _list_rows(label: str, values: Sequence[str]) -> Iterator[Row]:
@@ -52,7 +55,7 @@ def _describe_retention(settings: Json) -> str:
 
 def _describe_lifecycle(settings: Json) -> list[str]:
     if "lifecycle" in settings:
-        return [json.dumps(rule, ensure_ascii=False) for rule in settings["lifecycle"]["Rules"]]
+        return [format_json(rule) for rule in settings["lifecycle"]["Rules"]]
     expiries = [f"expire {rule['prefix']}* after {rule['days']}d" for rule in settings["expiry"]]
     return expiries + [f"rule {rule_id}" for rule_id in settings["other_rules"]]
 
@@ -71,16 +74,22 @@ def _describe_protection(settings: Json) -> Iterator[Row]:
     if "policy" in settings:
         statements = json.loads(settings["policy"] or "{}").get("Statement", [])
         statements = statements if isinstance(statements, list) else [statements]
-        yield from _list_rows("policy", [json.dumps(s, ensure_ascii=False) for s in statements])
+        yield from _list_rows("policy", [format_json(s) for s in statements])
     if settings.get("public_blocked"):
         yield "public access", "a public policy is blocked"
     elif settings.get("public_by_policy"):
         yield "public access", "allowed by the policy or an ACL"
-    yield "encryption", "on" if settings.get("encryption") else "off"
-    lock = "on" if settings.get("locks") else "off"
+    if "encryption" in settings:
+        yield "encryption", "on" if settings["encryption"] else "off"
+    if "locks" in settings:
+        yield "object lock", _describe_lock(settings)
+    if "website" in settings:
+        yield "website", format_json(settings["website"]) if settings["website"] else "off"
+
+
+def _describe_lock(settings: Json) -> str:
+    lock = "on" if settings["locks"] else "off"
     if default := settings.get("default_retention"):
         unit = "day" if default["days"] else "year"
         lock += f", by default {default['mode']} for {format_count(default[unit + 's'], unit)}"
-    yield "object lock", lock
-    website = settings.get("website")
-    yield "website", json.dumps(website, ensure_ascii=False) if website else "off"
+    return lock

@@ -7,6 +7,7 @@ from typing import Any, BinaryIO
 
 import click
 
+from dynamo.cli.bucket_requests import fetch_settings
 from dynamo.client.change_warnings import print_warnings
 from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.client.node_client import NodeClient, quote_segment
@@ -27,6 +28,8 @@ from dynamo.features.object_lock.periods import format_default_retention, read_p
 from dynamo.text.phrases import escape_control_chars, format_access_key
 
 Json = dict[str, Any]
+
+_LOCK_FIELDS = ("locks", "default_retention")
 
 
 @click.command("lock")
@@ -56,40 +59,59 @@ def lock(session: Session, name: str, mode: str | None, period: Json | None, **f
     if period or flags["no_default"]:
         change["default_retention"] = period and {"mode": mode, **period}
     client = session.client()
-    settings = client.request("GET", _bucket_route(name, "settings")).json()
-    if "default_retention" not in settings:
+    settings = fetch_settings(
+        client, _bucket_path(name), ",".join(_LOCK_FIELDS), is_needed=not change
+    )
+    if settings and "default_retention" not in settings:
         raise _older_release_failure("show a bucket's default retention")
     if change:
         settings |= _change_lock(client, name, settings, change, yes=flags["yes"])
     if session.as_json:
-        click.echo(json.dumps({field: settings[field] for field in ("locks", "default_retention")}))
-    elif settings["locks"]:
-        default = format_default_retention(settings["default_retention"])
-        click.echo(f"Object lock is on. Default retention: {default}.")
+        click.echo(json.dumps({f: settings[f] for f in _LOCK_FIELDS if f in settings}))
     else:
-        click.echo("Object lock is off.")
+        click.echo(_describe_lock(settings))
+
+
+def _describe_lock(settings: Json) -> str:
+    """Describe what the client has read or changed."""
+    if settings.get("locks") is False:
+        return "Object lock is off."
+    sentences = ["Object lock is on."] if "locks" in settings else []
+    if "default_retention" in settings:
+        default = format_default_retention(settings["default_retention"])
+        sentences.append(f"Default retention: {default}.")
+    return " ".join(sentences)
 
 
 def _change_lock(client: NodeClient, name: str, settings: Json, change: Json, *, yes: bool) -> Any:
     """Preview a change, ask about what cannot be undone, and return the changed settings."""
     path = _bucket_route(name, "settings")
-    if "locks" in change and settings["versioning"] != "on":
-        change = change | {"versioning": "on"}
     try:
-        preview = client.request("PUT", path, body=change | {"dry_run": True}).json()
+        preview = _preview_lock(client, path, change)
     except Failure as failure:
-        if failure.code != "bad_body":
+        if failure.code != "bad_settings" or "locks" not in change:
             raise
-        raise _older_release_failure("set object lock, except through S3") from None
+        # Versioning has a permission of its own, so it is sent only if the lock needs it.
+        change = change | {"versioning": "on"}
+        preview = _preview_lock(client, path, change)
     for warning in preview.get("warnings", ()):
         message = escape_control_chars(warning["message"])
         if warning["kind"] != "irreversible":
             warn(message)
         elif warning["setting"] != "default_retention":  # That one has its own question below.
             confirm_or_warn(message, yes)
-    old_default = settings["default_retention"]
+    old_default = settings.get("default_retention")
     confirm_default_retention(name, old_default, change.get("default_retention"), yes=yes)
     return client.request("PUT", path, body=change).json()
+
+
+def _preview_lock(client: NodeClient, path: str, change: Json) -> Any:
+    try:
+        return client.request("PUT", path, body=change | {"dry_run": True}).json()
+    except Failure as failure:
+        if failure.code != "bad_body":
+            raise
+        raise _older_release_failure("set object lock, except through S3") from None
 
 
 @click.command("policy")
@@ -107,7 +129,7 @@ def policy(session: Session, name: str, file: BinaryIO | None, remove: bool) -> 
     client = session.client()
     path = _bucket_route(name, "settings")
     if file is None and not remove:
-        _print_policy(client.request("GET", path).json(), as_json=session.as_json)
+        _print_policy(fetch_settings(client, _bucket_path(name), "policy"), as_json=session.as_json)
         return
     text = None if file is None else read_policy_file(file)
     response = client.request("PUT", path, body={"policy": text})
@@ -118,7 +140,7 @@ def policy(session: Session, name: str, file: BinaryIO | None, remove: bool) -> 
 
 
 def _print_policy(settings: Json, *, as_json: bool) -> None:
-    if "lifecycle" not in settings:
+    if "policy" not in settings and "lifecycle" not in settings:
         raise _older_release_failure("show a bucket's policy")
     if "policy" not in settings:
         raise Failure(
@@ -159,8 +181,12 @@ def access(session: Session, name: str) -> None:
         print_text(note)
 
 
+def _bucket_path(name: str) -> str:
+    return f"/v1/buckets/{quote_segment(name)}"
+
+
 def _bucket_route(name: str, route: str) -> str:
-    return f"/v1/buckets/{quote_segment(name)}/{route}"
+    return f"{_bucket_path(name)}/{route}"
 
 
 def _older_release_failure(activity: str) -> Failure:
