@@ -8,7 +8,7 @@ from typing import Any, BinaryIO
 import click
 
 from dynamo.client.failure import EXIT_USAGE, Failure
-from dynamo.client.node_client import quote_segment
+from dynamo.client.node_client import NodeClient, quote_segment
 from dynamo.client.paths import parse_path
 from dynamo.client.session import Session, warn, with_cluster
 from dynamo.features.access.commands.key_lookup import Json, describe_grants, find_key, warn_if_open
@@ -16,7 +16,11 @@ from dynamo.features.access.rules.bucket_policy import POLICY_BYTES_MAX, parse_d
 from dynamo.features.access.rules.policy_changes import list_key_policy_warnings
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.text.decoding import BadText, decode_text
+from dynamo.text.json_text import compact_json
 from dynamo.text.phrases import escape_control_chars
+
+_FILE_BYTES_MAX = 50 * POLICY_BYTES_MAX
+"""A printed policy is much larger than the stored one, because it is indented."""
 
 
 @click.command("policy")
@@ -42,7 +46,7 @@ def policy(session: Session, key: str, file: BinaryIO | None, remove: bool) -> N
     if file is None:
         client.request("DELETE", path)
     else:
-        client.request("PUT", path, body=parse_document(read_policy_file(file)))
+        _send_policy(client, path, read_policy_file(file))
         warn_if_open(client)
     stored_policy = find_key(client, access_key["id"])["policy"]
     if session.as_json:
@@ -67,18 +71,42 @@ def policy(session: Session, key: str, file: BinaryIO | None, remove: bool) -> N
 
 
 def read_policy_file(file: BinaryIO) -> str:
-    """Return the text of a policy. Raise `Failure` unless it is a JSON object."""
-    data = file.read(POLICY_BYTES_MAX + 1)
-    if len(data) > POLICY_BYTES_MAX:
-        raise Failure(f"A policy has at most {POLICY_BYTES_MAX} bytes.", EXIT_USAGE)
+    """Return the text of a policy, compacted if need be. Raise `Failure` unless it is an object."""
+    too_large = Failure(f"A policy has at most {POLICY_BYTES_MAX} bytes.", EXIT_USAGE)
+    data = file.read(_FILE_BYTES_MAX + 1)
+    if len(data) > _FILE_BYTES_MAX:
+        raise too_large
     try:
         text = decode_text(data)
+        text = _unwrap_policy(parse_document(text)) or text
+        text = text.encode(errors="backslashreplace").decode()  # It may have lone surrogates.
         parse_document(text)
     except BadText as error:
         raise Failure(f"The policy {error}.", EXIT_USAGE) from None
     except PolicyError as error:
         raise Failure(str(error), EXIT_USAGE) from None
+    if len(text.encode()) > POLICY_BYTES_MAX:
+        text = compact_json(json.loads(text))
+    if len(text.encode()) > POLICY_BYTES_MAX:
+        raise too_large
     return text
+
+
+def _unwrap_policy(document: Json) -> str | None:
+    """Return the policy in what `--json` has printed for a bucket or a key, if it is that."""
+    if document["Statement"] or document.get("session") or document.get("minio_user"):
+        return None
+    texts = document.get("documents")
+    text = texts.get("") if isinstance(texts, dict) and len(texts) == 1 else document.get("policy")
+    return text if isinstance(text, str) else None
+
+
+def _send_policy(client: NodeClient, path: str, text: str) -> None:
+    content = json.dumps(parse_document(text), ensure_ascii=False).encode(errors="backslashreplace")
+    if len(content) > POLICY_BYTES_MAX:
+        content = text.encode()
+    headers = {"Content-Type": "application/json", "Content-Length": str(len(content))}
+    client.request("PUT", path, blocks=lambda: (content,), headers=headers)
 
 
 def _print_warnings(key_policy: Json | None) -> None:
