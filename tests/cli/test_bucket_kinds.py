@@ -144,5 +144,6 @@ def test_show_resolves_the_default_quorum_and_works_for_a_reader(cluster) -> Non
     assert re.search(r"quorum +sloppy \(default\)", cluster.succeed("bucket show shared").stdout)
     key = cluster.succeed("key make reader --read shared").stdout.strip()
     result = cluster.dynamo("bucket show shared", key=key)
-    assert (result.exit_code, "versioning" in result.stdout) == (0, False)
-    assert "owners can see its other settings" in result.stderr
+    assert (result.exit_code, "lifecycle" in result.stdout) == (0, False)
+    assert re.search(r"versioning +off", result.stdout)  # S3 tells a reader that too.
+    assert "may not read the bucket's other settings" in result.stderr

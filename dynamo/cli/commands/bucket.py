@@ -12,6 +12,7 @@ from typing import Any
 import click
 
 from dynamo.cli import deleted_buckets
+from dynamo.cli.bucket_requests import change_properties, fetch_properties, fetch_settings
 from dynamo.cli.bucket_settings import describe_settings
 from dynamo.client.change_warnings import print_warnings
 from dynamo.client.command_aliases import AliasGroup
@@ -124,9 +125,9 @@ def with_versioning_options(subcommand: Callable[..., Any]) -> Callable[..., Any
         ),
         click.option(
             "--versioning",
-            type=click.Choice(["on", "off"], case_sensitive=False),
-            help="Keep the old version when a file is replaced or deleted. `off` leaves existing "
-            "old versions in place.",
+            type=click.Choice(["on", "off", "paused"], case_sensitive=False),
+            help="Keep the old version when a file is replaced or deleted. `off` and `paused` "
+            "leave existing old versions in place.",
         ),
     ):
         subcommand = option(subcommand)
@@ -209,10 +210,9 @@ def update_bucket(session: Session, name: str, yes: bool, **properties: Any) -> 
     changes = _properties_body(properties)
     if not (changes or settings or code):
         raise click.UsageError("Specify what to change, such as --n 3.")
-    # Older releases reset every property that a request omits.
-    bucket = client.request("GET", path).json()
+    bucket = fetch_properties(client, path, is_changing=bool(changes))
     old_properties = {key: bucket[key] for key in PROPERTIES if bucket.get(key) is not None}
-    if settings.get("versioning") == "on" and (old_properties | changes)["conflicts"] != "latest":
+    if settings.get("versioning") == "on" and (bucket | changes).get("conflicts") == "siblings":
         raise Failure(escape_control_chars(advise_versioning(bucket["name"], "siblings")))
     if changes.get("conflicts") == "latest" != bucket["conflicts"]:
         confirm_or_warn(
@@ -221,13 +221,14 @@ def update_bucket(session: Session, name: str, yes: bool, **properties: Any) -> 
             yes,
         )
     if changes:
-        response = client.request("PUT", path, body=old_properties | changes)
+        response = change_properties(client, path, old_properties, changes)
         print_warnings(response, except_for=["conflicts"])
     if settings:
         response = client.request("PUT", f"{path}/settings", body=settings)
         print_warnings(response)
     if "old_versions" in settings:
-        _warn_of_earlier_expiries(client.request("GET", f"{path}/settings", accept=(403,)).json())
+        fields = "lifecycle,old_versions,other_rules"
+        _warn_of_earlier_expiries(fetch_settings(client, path, fields, is_needed=False))
     message = f"Bucket {escape_control_chars(name)} updated."
     if code:
         partial_outcome = (
@@ -280,12 +281,14 @@ def show_bucket(session: Session, name: str) -> None:
     client = session.client()
     path = _bucket_path(name)
     bucket = client.request("GET", path).json()
-    # Only the bucket's owners may read the settings, and the oldest releases have none.
+    # Not every client may read all settings, and the oldest releases have none.
     settings_response = client.request("GET", f"{path}/settings", accept=(401, 403, 404))
     settings = settings_response.json() if settings_response.status == 200 else None
     if session.as_json:
         click.echo(json.dumps(bucket | {"settings": settings}, ensure_ascii=False))
         return
+    if settings_response.status == 403:
+        settings = fetch_settings(client, path, "readable", is_needed=False)
     code_response = client.request("GET", f"{path}/code", accept=(404,))
     code = code_response.json() if code_response.status == 200 else None
     rows = [
@@ -297,7 +300,7 @@ def show_bucket(session: Session, name: str) -> None:
     ]
     print_table(("BUCKET", bucket["name"]), rows, wrapped=bucket["name"])
     if settings_response.status in (401, 403):
-        click.echo("Only the admin and the bucket's owners can see its other settings.", err=True)
+        click.echo("You may not read the bucket's other settings.", err=True)
     if code:
         print_text(" ".join(codes.describe_coding_status(code)))
 
@@ -330,16 +333,16 @@ def remove_bucket(session: Session, name: str, purge: bool, yes: bool) -> None:
     path = _bucket_path(name)
     name = name.removesuffix("/")
     deleted_namesakes = deleted_buckets.fetch_deleted(client, name) if purge else []
-    bucket_response = client.request(
-        "GET", path, accept=(404,) if purge and deleted_namesakes else ()
-    )
-    if bucket_response.status == 404:
+    try:
+        bucket = fetch_properties(client, path)
+    except Failure as failure:
+        if failure.code != "no_such_bucket" or not deleted_namesakes:
+            raise
         _purge_deleted(session, name, None, yes)
         return
     action = "Permanently delete" if purge else "Delete"
     confirm(
-        f"{action} bucket {escape_control_chars(name)} and "
-        f"{_describe_contents(bucket_response.json())}?",
+        f"{action} bucket {escape_control_chars(name)} and {_describe_contents(bucket)}?",
         yes,
     )
     # Older releases always purge, and reject the parameter.
