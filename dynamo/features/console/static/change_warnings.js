@@ -59,11 +59,17 @@ async function confirmAndPut(path, buildChange) {
   await putAndWarn(path, await buildChange(), warnings);
 }
 
+/** Get the settings that `only` names. An older node does not know the parameter, and returns all. */
+export function getSettings(name, only) {
+  const path = `${pathOf(name)}/settings`;
+  return get(`${path}?only=${only}`).catch(error => (error.status === 400 ? get(path) : Promise.reject(error)));
+}
+
 export const putSettings = (bucket, settings) => confirmAndPut(`${pathOf(bucket.name)}/settings`, () => settings);
 export const putProperties = (bucket, properties) => confirmAndPut(pathOf(bucket.name), () => properties);
 
 /** Edit a list of rules. It is read again after the confirmation, to preserve concurrent changes. */
 export function editRules(bucket, name, edit) {
   const path = `${pathOf(bucket.name)}/settings`;
-  return confirmAndPut(path, async () => ({[name]: edit((await get(path))[name])}));
+  return confirmAndPut(path, async () => ({[name]: edit((await getSettings(bucket.name, name))[name])}));
 }

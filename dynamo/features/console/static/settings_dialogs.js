@@ -40,6 +40,7 @@ export const filesOf = prefix => (prefix ? html`Files that begin with “<bdi>${
 
 export function versioning(bucket, changed) {
   const {versioning: state, old_versions: old, conflicts, locks} = bucket;
+  const canReadRule = old !== undefined;
   const first = {state: "on", days: old?.days ?? (state === "off" ? 30 : ""), kept: old?.kept ?? ""};
   ask(changed, {
     title: "Old versions",
@@ -47,9 +48,9 @@ export function versioning(bucket, changed) {
     form: fields => html`
       ${choice("state", "on", "on", "Keep old versions", "What is replaced or deleted can be restored. Old versions use disk space.")}
       ${state === "off" || locks ? nothing : choice("state", "paused", "on", "Pause", "New writes are lost permanently when they are replaced or deleted.")}
-      <label>Remove an old version after this many days ${wholeField("days", first.days, "never")}</label>
+      ${canReadRule ? html`<label>Remove an old version after this many days ${wholeField("days", first.days, "never")}</label>
       <label ?hidden=${!fields.days}>But always keep this many old versions of each file
-        ${wholeField("kept", first.kept, "none")}</label>`,
+        ${wholeField("kept", first.kept, "none")}</label>` : nothing}`,
     effect: fields => [
       state === "off" ? "Each file becomes its own first version. What was deleted before does not come back." : "The files stay as they are.",
       fields.state === "paused" ? "The next change of a file also replaces the version that it had before versioning was on." : "",
@@ -60,7 +61,9 @@ export function versioning(bucket, changed) {
     save: async fields => {
       if (fields.state === "on" && conflicts !== "latest") await putProperties(bucket, {conflicts: "latest"});
       const rule = fields.days ? {days: wholeOf(fields.days), kept: wholeOf(fields.kept)} : null;
-      await putSettings(bucket, {versioning: fields.state, old_versions: rule});
+      // Each of the two has its own permission, so only what changes is sent.
+      const isNewRule = canReadRule && (rule?.days !== old?.days || (rule?.kept ?? null) !== (old?.kept ?? null));
+      await putSettings(bucket, {...((fields.state !== state || !isNewRule) && {versioning: fields.state}), ...(isNewRule && {old_versions: rule})});
     },
   });
 }
@@ -80,7 +83,7 @@ export function objectLock(bucket, changed) {
     effect: () => (locks ? "They keep the retention that they have."
       : "They are not locked until you give them a retention or a legal hold. Object lock and versioning stay on permanently."),
     save: ({mode, period, unit}) => putSettings(bucket, {
-      ...(bucket.versioning !== "on" && {versioning: "on"}), locks: true, default_retention: mode ? {mode, [unit]: wholeOf(period)} : null}),
+      ...(!locks && bucket.versioning !== "on" && {versioning: "on"}), locks: true, default_retention: mode ? {mode, [unit]: wholeOf(period)} : null}),
   });
 }
 
