@@ -3,6 +3,7 @@ import {html, nothing} from "./vendor/lit-html.js";
 import {get, pathOf} from "./api.js";
 import {accessReport, readAccess} from "./bucket_access.js";
 import {showPermissions} from "./bucket_permissions.js";
+import {getSettings} from "./change_warnings.js";
 import {s3Address} from "./client_examples.js";
 import {askAgain, deliveriesOf} from "./deliveries.js";
 import {keepFocus} from "./dialog.js";
@@ -31,8 +32,8 @@ async function read() {
     const path = pathOf(mine.name);
     // A policy may deny the owner the webhooks. The other settings are still shown.
     const [properties, settings, webhooks, {mirrors}, code] = await Promise.all([
-      get(path), get(`${path}/settings`), get(`${path}/webhooks`).catch(() => null), get("v1/mirrors"), readCode(mine)]);
-    Object.assign(mine, {bucket: {...properties, ...settings, code, webhooks, mirrors: mirrors.filter(({bucket}) => bucket === mine.name)}, error: ""});
+      get(path), getSettings(mine.name, "readable"), get(`${path}/webhooks`).catch(() => null), readMirrors(), readCode(mine)]);
+    Object.assign(mine, {bucket: {...properties, ...settings, code, webhooks, mirrors: mirrors?.filter(({bucket}) => bucket === mine.name)}, error: ""});
     askAgain();
     readClients(mine);
   } catch (error) {
@@ -42,6 +43,8 @@ async function read() {
   redraw();
   keepFocus();
 }
+
+const readMirrors = () => get("v1/mirrors").catch(error => (error.code === "access_denied" ? {} : Promise.reject(error)));
 
 /** Load who can use the bucket. With many keys that takes a while, so the settings do not wait for it. */
 async function readClients(mine) {
@@ -79,9 +82,25 @@ export function show([name = ""]) {
     ${error ? html`<p class="notice bad" role="alert">${error} <button @click=${read}>Try again</button></p>` : nothing}
     ${error && isDenied && owns(name) ? html`<p class="empty">If the bucket's policy has locked you out, you can still remove it.<br>
       <button @click=${() => change.removePolicy({name}, read)}>Remove the policy…</button></p>` : nothing}
-    ${bucket ? html`<div class="card">${[versions, objectLock, expiry, quota, openness, policy, clients, website, sites, encryption, copies, erasureCode, webhooks, mirrors].map(part => part(bucket))}</div>`
+    ${bucket ? html`<div class="card">${[versions, objectLock, expiry, quota, openness, policy, clients, website, sites, encryption, copies, erasureCode, webhooks, mirrors].map(part => showIfReadable(part, bucket))}</div>`
       : error ? nothing : html`<p class="card empty late dim" role="status">Loading the settings…</p>`}
   </div>`;
+}
+
+/** For the parts that need a permission: the field that shows it, the heading and the S3 action. */
+const NEEDS = new Map([
+  [versions, ["versioning", "Old versions", "GetBucketVersioning"]],
+  [objectLock, ["locks", "Object lock", "GetBucketObjectLockConfiguration"]],
+  [expiry, ["expiry", "Expiry", "GetLifecycleConfiguration"]],
+  [website, ["website", "Web site", "GetBucketWebsite"]],
+  [sites, ["cors", "Other web sites", "GetBucketCORS"]],
+  [encryption, ["encryption", "Encryption", "GetEncryptionConfiguration"]],
+]);
+
+function showIfReadable(part, bucket) {
+  const [field, name, action] = NEEDS.get(part) ?? [];
+  if (!field || field in bucket) return part(bucket);
+  return setting({name, state: "Not shown"}, explained(`Reading this setting needs the permission s3:${action}.`));
 }
 
 /** Return one setting. `term` is what S3 calls it, and `open` opens its dialog. */
@@ -100,7 +119,7 @@ const rule = (text, label, remove, what = "the rule for") => html`<li class="row
 
 function versions({versioning, old_versions: old, other_rules: others}) {
   const stay = old ? `Old versions are removed after ${days(old.days)}${old.kept ? `, except the newest ${count(old.kept)} of each file` : ""}.`
-    : `Old versions stay${others.length ? ", unless a lifecycle rule removes them" : " for ever"}.`;
+    : !others ? "" : `Old versions stay${others.length ? ", unless a lifecycle rule removes them" : " for ever"}.`;
   const [state, text] = {
     off: ["Off", "Overwritten and deleted files cannot be restored."],
     on: ["On", `What is replaced or deleted can be restored. ${stay}`],
@@ -203,10 +222,11 @@ function sites(bucket) {
     ${explained("This applies to browser scripts that use the S3 endpoint. Links and pictures need no rule.")}`);
 }
 
-const encryption = ({encryption: isOn}) => setting(
-  {name: "Encryption", term: "At rest", state: isOn ? "On" : "Off", isOn, button: isOn ? "Switch off…" : "Switch on…", open: change.encryption},
-  explained(isOn ? "New files are encrypted with the cluster's key. Existing files are unchanged."
-    : "New files are only encrypted if the program that writes them asks for it."));
+function encryption({encryption: isOn}) {
+  return setting({name: "Encryption", term: "At rest", state: isOn ? "On" : "Off", isOn, button: isOn ? "Switch off…" : "Switch on…", open: change.encryption},
+    explained(isOn ? "New files are encrypted with the cluster's key. Existing files are unchanged."
+      : "New files are only encrypted if the program that writes them asks for it."));
+}
 
 const copies = ({n, conflicts}) => setting(
   {name: "Replicas", term: "Replication factor", state: n ? `${n === 1 ? "One replica" : `${n} replicas`} of each file` : "Cluster default", isOn: n, open: change.copies},
@@ -242,9 +262,10 @@ function webhooks(bucket) {
 
 function mirrors(bucket) {
   const {mirrors: all} = bucket;
+  if (!all) return nothing;
   const where = ({url, remote}) => readable(url ?? remote);
   const deletes = each => (!each.enabled ? "switched off" : each.deletes ? "with deletes" : each.markers ? "with delete markers" : "without deletes");
-  return setting({name: "Mirrors", term: "Replication", state: all.length ? "Mirrored to another store" : "No mirrors",
+  return setting({name: "Mirrors", term: "Replication", state: all.length ? "Mirrored to another store" : owns(bucket.name) ? "No mirrors" : "None that you may see",
     isOn: all.length, button: "Add…", open: addMirror}, html`
     <ul>${all.map(each => rule(html`<bdi>${where(each)}</bdi><br><span class="dim">${change.filesOf(each.prefix)}, ${deletes(each)}</span>`,
       where(each), () => removeMirror(bucket, each, read), "the mirror in"))}</ul>
