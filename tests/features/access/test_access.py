@@ -94,7 +94,6 @@ ROWS: dict[str, frozenset[str]] = {
     "POST /v1/buckets/<bucket>/zip": frozenset(("read", "owner")),
     "GET /v1/buckets/<bucket>/zip/link": frozenset(("read", "owner")),
     "POST /v1/buckets/<bucket>/restore": ANY_KEY,
-    "GET /v1/buckets/<bucket>/settings": frozenset(("owner", "admin")),
     "GET /v1/buckets/<bucket>/deliveries": frozenset(("owner", "admin")),
     "GET /v1/codes": ANY_KEY,
     "GET /v1/buckets/<bucket>/code": frozenset(("read", "write", "owner", "admin")),
@@ -217,6 +216,7 @@ IN_HANDLERS = {
         "read/file",
     )
 } | {
+    "GET /v1/buckets/<bucket>/settings",
     "PUT /v1/buckets/<bucket>/parts/<rest:key>",
     *(
         f"POST /v1/buckets/<bucket>/{what}/<rest:key>"
