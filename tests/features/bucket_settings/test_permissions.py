@@ -164,6 +164,13 @@ def test_a_client_without_any_permission_learns_nothing(node):
     assert node.rest("GET", "/v1/buckets/absent/settings").status == 404
 
 
+def test_of_all_grants_only_ownership_shows_all_settings(node):
+    node.s3("PUT", "/other")
+    for grant in ("--read box", "--write box", "--owner other", "--owner box"):
+        key = node.succeed(f"key make user {grant}").stdout.strip()
+        assert read_fields(node, key) == (ALL_FIELDS if grant == "--owner box" else 403), grant
+
+
 def test_an_unknown_field_is_refused_with_the_choices(node):
     for only in ("", "lock", "tags,", "warnings"):
         answer = node.rest("GET", f"{PATH}?only={only}")
