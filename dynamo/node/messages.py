@@ -12,6 +12,7 @@ from dynamo.features.erasure_coding import messages as codes
 from dynamo.features.feed import messages as feed
 from dynamo.features.first_release import messages as first_release
 from dynamo.features.first_release.substitutes import SUBSTITUTES
+from dynamo.features.key_usage import messages as key_usage
 from dynamo.features.multicore import messages as multicore
 from dynamo.features.rebuild import messages as rebuild
 from dynamo.features.rollback import messages as rollback
@@ -33,6 +34,7 @@ PEER_MESSAGES = MessageDecoderTable(
     feed.MESSAGES,
     first_release.MESSAGES,
     health.MESSAGES,
+    key_usage.MESSAGES,
     multicore.MESSAGES,
     rebuild.MESSAGES,
     rollback.MESSAGES,

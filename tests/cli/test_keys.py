@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import re
 import stat
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -118,6 +120,26 @@ def test_keys_are_listed_with_their_permissions(store: ScriptedNode) -> None:
     lines = run_command("key", "list", url=store.url).stdout.splitlines()
     assert lines[1].split("  ")[-1] == "owner photos/, write logs/web/, create buckets"
     assert lines[2].split() == ["old", "DK3", "never", "none"]
+
+
+def test_keys_are_listed_with_what_is_proven_about_their_last_use(store: ScriptedNode) -> None:
+    hour = datetime(2026, 3, 4, 15).astimezone().isoformat()
+    since = datetime(2026, 5, 6, 7, 8).astimezone().isoformat()
+    uses = {
+        "2026-03-04 15:00-16:00": ("used", hour, since),
+        "never": ("never", None, since),
+        "not since 2026-05-06 07:08": ("not_since", None, since),
+        "not since 2026-05-06 07:08 (used 2026-03-04 15:00-16:00)": ("not_since", hour, since),
+        "unknown": ("unknown", None, None),
+    }
+    fields = ("status", "hour", "unused_since")
+    keys = [key("a", "DK", last_use=dict(zip(fields, use, strict=True))) for use in uses.values()]
+    silent = [{"node": name, "why": "is down"} for name in ("n2", "n3")]
+    store.prepare("GET /v1/keys", Reply(200, {"keys": keys, "silent": silent}))
+    result = run_command("key", "ls", url=store.url)
+    assert [re.split("  +", line)[3] for line in result.stdout.splitlines()] == ["LAST USED", *uses]
+    assert result.stderr == "Warning: The uses of keys through n2 and n3 are unknown (is down).\n"
+    assert result.exit_code == 0
 
 
 def test_a_presigned_url_is_printed_alone_on_stdout(store: ScriptedNode) -> None:

@@ -114,6 +114,7 @@ async def test_the_admin_makes_a_key_that_works_and_revokes_it(
     page.js("document.querySelector('[aria-label=\"Write photos\"]').click()")
     page.wait("!/writes/.test(document.querySelector('.key-list').innerText)", SOON_S)
     assert page.text("h2") == "<b>laptop"
+    page.wait(r"/Last used\s+\w+ \d\d:\d\d.\d\d:\d\d/.test(document.body.innerText)", SOON_S)
     page.click_button("Set policy", ".details", SOON_S)
     page.wait("document.activeElement.name === 'policy'")
     page.write('{"Statement": {"Sid": "<i>", "Effect": "Deny", "Action": "*", "Resource": "*"}}')

@@ -33,6 +33,7 @@ from dynamo.features.access.rules.signature_v4 import (
     read_signature,
     signing_key,
 )
+from dynamo.features.key_usage.recorder import KeyUseListener
 from dynamo.http.request import Request
 from dynamo.text.credentials import diagnose_credential
 from dynamo.text.keys import ID_BYTES_MAX, SESSION_ID, decode_credential
@@ -143,6 +144,8 @@ class Credentials:
     initial_admin_token: str | None = None
     """The token that this node is about to give its new cluster. It is valid until that has one."""
 
+    usage: KeyUseListener = attrs.field(factory=KeyUseListener)
+
     def identify(self, request: Request, host_bucket: str | None = None) -> Principal:
         """Authenticate a request. Raise `AccessDenied` if its credential is invalid.
 
@@ -172,9 +175,11 @@ class Credentials:
                 client = self.open_session(signature.key_id, _session_token_of(request))
                 if not signature.is_signed_with(client.secret, line):
                     raise WrongSignature(signature, line)
+                self.usage.record_use(client.key_id, now)
                 return msgspec.structs.replace(client, signature=signature)
             for secret in self.keys.secrets_of(signature.key_id, now):
                 if signature.is_signed_with(secret, line):
+                    self.usage.record_use(signature.key_id, now)
                     return Principal("key", signature.key_id, signature, secret)
             raise WrongSignature(signature, line)
         scheme, _, credential = head.fields.get(b"authorization", b"").partition(b" ")
@@ -225,6 +230,7 @@ class Credentials:
             candidates = [Principal("key", signature.key_id, secret=secret) for secret in secrets]
         for client in candidates:
             if hmac.compare_digest(signature.compute(client.secret), signature.value):
+                self.usage.record_use(client.key_id, self.wall_clock())
                 return msgspec.structs.replace(client, signature=signature)
         raise AccessDenied(
             "wrong_signature",
@@ -247,6 +253,7 @@ class Credentials:
         client = self.open_session(session_id, token or _session_token_of(request))
         if not _secrets_match(secret, client.secret):
             raise _wrong_secret(session_id)
+        self.usage.record_use(client.key_id, self.wall_clock())
         return client
 
     def _authenticate_bearer(self, token: str, request: Request) -> Principal:
@@ -311,12 +318,12 @@ class Credentials:
         return None
 
     def _authenticate_key(self, key_id: str, secret: str) -> Principal:
-        if not any(
-            _secrets_match(secret, valid_secret)
-            for valid_secret in self.keys.secrets_of(key_id, self.wall_clock())
-        ):
-            raise _wrong_secret(key_id)
-        return Principal("key", key_id, secret=secret)
+        now = self.wall_clock()
+        for valid_secret in self.keys.secrets_of(key_id, now):
+            if _secrets_match(secret, valid_secret):
+                self.usage.record_use(key_id, now)
+                return Principal("key", key_id, secret=secret)
+        raise _wrong_secret(key_id)
 
 
 def _candidate_splits(credential: str, separator: str) -> Iterator[tuple[str, str]]:

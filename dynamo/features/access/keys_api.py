@@ -30,11 +30,13 @@ from dynamo.features.access.rules.entries import (
     KeyPolicy,
     Right,
     RightName,
+    key_entry_name,
 )
 from dynamo.features.access.rules.grant_review import list_grant_warnings
 from dynamo.features.access.rules.identity_policy import list_policy_warnings
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.access.token_delivery import deliver_token
+from dynamo.features.key_usage.survey import LastUseJson, survey_key_use
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import (
@@ -57,6 +59,7 @@ from dynamo.kernel.model.names import (
     encode_segment,
 )
 from dynamo.kernel.wire.protocol import ADMIN_TOKEN_ROTATION
+from dynamo.ops.cluster.survey import SilentNode
 from dynamo.rest.json_body import BODY_BYTES_MAX, read_json
 from dynamo.rest.parameters import (
     IDEMPOTENCY_HEADER,
@@ -205,8 +208,11 @@ class KeyJson(msgspec.Struct):
     rotated_by: KeyAuthor | None
     """The author of the latest rotation."""
 
+    last_use: LastUseJson | UnsetType = UNSET
+    """Present in the list of keys."""
 
-class _MadeKeyJson(KeyJson):
+
+class _MadeKeyJson(KeyJson, kw_only=True):
     """An access key with its new secret."""
 
     secret: str
@@ -217,6 +223,8 @@ class _KeysJson(msgspec.Struct):
     """All access keys, sorted by name."""
 
     keys: list[KeyJson]
+    silent: list[SilentNode]
+    """The nodes that cannot say which keys they have seen in use."""
 
 
 class _RevokedKeyJson(msgspec.Struct):
@@ -360,17 +368,20 @@ class KeysApi:
 
     @app.route("/v1/keys", methods=["GET"])
     @describe("Keys", responses={200: _KeysJson})
-    def list_keys(self, request: Request) -> HttpResponse:
+    async def list_keys(self, request: Request) -> HttpResponse:
         """List the access keys, without their secrets."""
         read_query(request, NO_PARAMETERS)
+        survey = await survey_key_use(self._coordinator)
         keys = self._keys.table.keys
         key_ids = sorted(keys, key=lambda key_id: (keys[key_id].name, key_id))
         owned_buckets = defaultdict(list)
         for bucket in self._keys.buckets.table.live.values():
             owned_buckets[self._keys.table.owner_of(bucket)].append(bucket)
-        return json_response(
-            _KeysJson([self.describe(key_id, owned_buckets[key_id]) for key_id in key_ids])
-        )
+        descriptions = [self.describe(key_id, owned_buckets[key_id]) for key_id in key_ids]
+        for key in descriptions:
+            entry = self._keys.buckets.table.get(key_entry_name(key.id))
+            key.last_use = survey.describe(key.id, entry, is_imported=key.imported)
+        return json_response(_KeysJson(descriptions, survey.silent_nodes))
 
     @app.route("/v1/keys/<key_id>", methods=["DELETE"])
     @describe(

@@ -17,6 +17,7 @@ from dynamo.features.access.policies_api import PoliciesApi
 from dynamo.features.access.policy_problems import PolicyProblemSource
 from dynamo.features.access.setup import AccessBootstrapTask
 from dynamo.features.encryption.sealing_keys import SealingKeyring
+from dynamo.features.key_usage.recorder import KeyUseRecorder
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of
@@ -57,6 +58,7 @@ class AccessControl:
             trusts_network=not config.tls.required,
             initial_admin_token=(preparation.starts_cluster and preparation.shared_admin_token)
             or None,
+            usage=KeyUseRecorder(kernel, requires_keys=self.requires_keys),
         )
         gate = AccessGate(
             self.credentials, kernel.storage.buckets, view, config.limits.key_share, coordinator

@@ -127,6 +127,7 @@ JUDGED_MEETINGS = RELEASE_0_10  # Stores that collide stay apart, and a merge ha
 LARGE_CHUNKS = RELEASE_0_10  # Members reserve memory and disk space for chunks of 4 MiB.
 WIDE_SEARCHES = RELEASE_0_10  # A search for fragments can cover more chunks.
 VERSION_LEASES = RELEASE_0_10  # The request `VersionKeep`.
+KEY_USE_RECORDS = RELEASE_0_10  # The request `KeyUseRead`.
 
 SPEAKS = (FIRST_RELEASE, RELEASE_0_10)
 """The oldest and newest protocol version that this release supports."""

@@ -33,6 +33,7 @@ from dynamo.features.access.rules.grant_review import list_grant_warnings
 from dynamo.text.keys import join_id_and_secret
 from dynamo.text.phrases import (
     escape_control_chars,
+    iso_to_epoch_seconds,
     render_duration,
     render_local_time,
     render_names,
@@ -319,26 +320,54 @@ def revoke(session: Session, key: str, yes: bool) -> None:
 @command.command("ls")
 @with_cluster
 def list_keys(session: Session) -> None:
-    """List all keys and their permissions."""
+    """List all keys, with their permissions and the hour of their last use.
+
+    "not since" means that earlier records are incomplete, for example because a node has crashed
+    or left. "unknown" means that a node's record is missing now.
+    """
     response = session.client().request("GET", "/v1/keys")
     if session.as_json:
         session.print_response(response)
         return
-    keys = response.json()["keys"]
+    listing = response.json()
+    keys = listing["keys"]
     if not keys:
         click.echo("There are no keys. Create one with `dynamo key make NAME`.", err=True)
         return
     now = session.timing.wall()
+    has_last_use = "last_use" in keys[0]  # An older node reports none.
     rows = [
         (
             key["name"],
             key["id"],
             "never" if key["expires"] is None else render_local_time(key["expires"], now),
+            *([_describe_last_use(key["last_use"], now)] if has_last_use else []),
             _summarize_permissions(key),
         )
         for key in keys
     ]
-    print_table(("NAME", "ID", "EXPIRES", "PERMISSIONS"), rows)
+    last_use_heading = ["LAST USED"] if has_last_use else []
+    print_table(("NAME", "ID", "EXPIRES", *last_use_heading, "PERMISSIONS"), rows)
+    reasons = {member["node"]: member["why"] for member in listing.get("silent", ())}
+    for reason in dict.fromkeys(reasons.values()):
+        nodes = render_names([node for node in reasons if reasons[node] == reason])
+        warn(escape_control_chars(f"The uses of keys through {nodes} are unknown ({reason})."))
+
+
+def _describe_last_use(last_use: Json, now: float) -> str:
+    """Return a text such as "today 15:00-16:00", or "not since today 15:37"."""
+    hour = ""
+    if (start := iso_to_epoch_seconds(last_use["hour"])) is not None:
+        end = datetime.fromtimestamp(start + 3600)
+        hour = f"{render_local_time(last_use['hour'], now)}-{end:%H:%M}"
+    if last_use["status"] == "used":
+        return hour
+    if last_use["status"] == "never":
+        return "never"
+    text = "unknown"
+    if last_use["status"] == "not_since":
+        text = f"not since {render_local_time(last_use['unused_since'], now)}"
+    return f"{text} (used {hour})" if hour else text
 
 
 def _summarize_permissions(key: Json) -> str:

@@ -12,7 +12,7 @@ const ASK_MS = 10000;
 let timer = 0;
 
 /** The keys and the bucket names, null until loaded. */
-const known = {keys: null, buckets: null, error: "", told: ""};
+const known = {keys: null, buckets: null, silent: [], error: "", told: ""};
 
 export function enter() {
   read();
@@ -26,8 +26,8 @@ export function leave() {
 
 async function read() {
   try {
-    const [{keys}, {buckets}] = await Promise.all([get("v1/keys"), get("v1/buckets")]);
-    Object.assign(known, {keys, buckets: buckets.map(({name}) => name), error: ""});
+    const [{keys, silent = []}, {buckets}] = await Promise.all([get("v1/keys"), get("v1/buckets")]);
+    Object.assign(known, {keys, silent, buckets: buckets.map(({name}) => name), error: ""});
   } catch (error) {
     known.error = error.message;
   }
@@ -36,12 +36,13 @@ async function read() {
 
 /** Render the page, with the details of the key selected in the URL. */
 export function show([open]) {
-  const {keys, error, told} = known;
+  const {keys, silent, error, told} = known;
   const chosen = keys?.find(key => key.id === open);
   return html`<div class="title"><h1 tabindex="-1">Keys</h1><button class="main" ?disabled=${!known.buckets} @click=${() => makeKey(known.buckets, known.keys, read)}>New key</button></div>
     ${error ? html`<p class="card notice bad" role="alert">${error}</p>` : nothing}
     <p class="card notice well" role="status" ?hidden=${!told}>${told}</p>
     ${keys || error ? nothing : html`<p class="card empty late dim" role="status">Loading the keys…</p>`}
+    ${keys?.length && silent.length ? html`<p class="card notice" role="status">${describeSilence(silent)}</p>` : nothing}
     ${keys?.length === 0 ? empty() : nothing}
     ${keys?.length ? html`<div class="keys-page">
       <section class="card" aria-label="All keys">${table(keys, open)}</section>
@@ -49,19 +50,39 @@ export function show([open]) {
     </div>` : nothing}`;
 }
 
+const describeSilence = silent =>
+  `The uses of keys through ${names(silent.map(({node}) => node))} are unknown (${names([...new Set(silent.map(({why}) => why))], 3)}).`;
+
 const empty = () => html`<section class="card empty"><p><b>There are no keys yet.</b></p>
   <p class="dim">People and programs need one to store and read files. Each key can access only the buckets that you choose.</p></section>`;
 
 const table = (keys, open) => html`<table class="key-list">
-  <thead><tr><th>Name</th><th>Permissions</th><th class="wide">Expires</th></tr></thead>
+  <thead><tr><th>Name</th><th>Permissions</th><th>Last used</th><th class="wide">Expires</th></tr></thead>
   <tbody>${keys.map(key => html`<tr class=${key.id === open ? "chosen" : ""}>
     <th scope="row"><a href=${`#/keys/${encodeURIComponent(key.id)}`}>${key.name || "(no name)"}</a><code class="dim">${key.id}</code></th>
-    <td>${sumUp(key)}</td><td class="wide ${isOver(key) ? "warn" : "dim"}">${ends(key)}</td></tr>`)}</tbody>
+    <td>${sumUp(key)}</td><td>${lastUse(key)}</td><td class="wide ${isOver(key) ? "warn" : "dim"}">${ends(key)}</td></tr>`)}</tbody>
 </table>`;
 
 const isOver = ({expires}) => expires !== null && Date.parse(expires) < Date.now();
 
 const ends = key => (key.expires === null ? "never" : isOver(key) ? `expired ${day(key.expires)}` : day(key.expires));
+
+const clock = date => date.toLocaleTimeString("en-GB", {hour: "2-digit", minute: "2-digit"});
+
+/** Return a day with its time, such as "today 15:37" or "12 Dec 15:37". */
+function moment(iso) {
+  const time = clock(new Date(iso));
+  return day(iso).endsWith(time) ? day(iso) : `${day(iso)} ${time}`;
+}
+
+/** Return what is proven about a key's last use. An older node reports nothing. */
+function lastUse({last_use: {status, hour, unused_since: since} = {}}) {
+  const span = hour && `${moment(hour)}–${clock(new Date(Date.parse(hour) + 3600000))}`;
+  if (status === "used") return span;
+  if (status === "never") return "never";
+  const text = status === "not_since" ? `not since ${moment(since)}` : "unknown";
+  return span ? html`${text} <span class="dim">(used ${span})</span>` : text;
+}
 
 /** Return what a key may do, in a few words. */
 function sumUp({rights, in_all_buckets: everywhere, create_buckets: makes, policy, disabled}) {
@@ -92,7 +113,8 @@ function details(key) {
       <a class="button quiet close" href="#/keys" aria-label="Close the key">✕</a></div>
     <dl class="facts"><div><dt>Key</dt><dd><code>${key.id}</code></dd></div>
       <div><dt>Creates buckets</dt><dd>${key.create_buckets ? "yes, and owns them" : key.policy ? "if its policy allows it" : "no"}</dd></div>
-      <div><dt>Expires</dt><dd>${ends(key)}</dd></div></dl>
+      <div><dt>Expires</dt><dd>${ends(key)}</dd></div>
+      <div><dt>Last used</dt><dd>${lastUse(key)}</dd></div></dl>
     ${keyPermissions(key, known.buckets ?? [], read)}
     ${keyPolicy(key, read)}
     <div class="links"><button @click=${() => askToRotate(key)}>New secret…</button><button @click=${() => askToRevoke(key, revoked)}>Revoke…</button></div>

@@ -1,0 +1,26 @@
+"""Peer messages for reading a member's record of the keys in use."""
+
+from __future__ import annotations
+
+from dynamo.features.key_usage.rules import KeyUseRecord
+from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
+from dynamo.kernel.wire.protocol import KEY_USE_RECORDS
+
+
+class KeyUseReply(PeerReply, frozen=True, tag=207):
+    record: KeyUseRecord
+    now_ms: int
+    """The time by the clock that has dated the record."""
+
+    doubt: str = ""
+    """Why the record may lack recent uses, or ""."""
+
+
+class KeyUseRead(PeerRequest[KeyUseReply], frozen=True, tag=207):
+    """Ask a member when it last authenticated each access key."""
+
+    lane = RELAYS
+    since = KEY_USE_RECORDS
+
+
+MESSAGES = (KeyUseRead, KeyUseReply)
