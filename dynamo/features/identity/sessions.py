@@ -133,6 +133,7 @@ class SessionManager:
                 f"The session token would have {len(token)} characters, but the limit is "
                 f"{TOKEN_CHARS_MAX}. Shorten the policy.",
             )
+        self._credentials.usage.record_use(login.key_id, now)
         return TemporaryCredentials(session.id, secret, token, expires_s)
 
     def _may_use_claims(self, session_policy: str) -> bool:
