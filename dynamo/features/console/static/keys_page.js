@@ -42,10 +42,11 @@ export function show([open]) {
     ${error ? html`<p class="card notice bad" role="alert">${error}</p>` : nothing}
     <p class="card notice well" role="status" ?hidden=${!told}>${told}</p>
     ${keys || error ? nothing : html`<p class="card empty late dim" role="status">Loading the keys…</p>`}
-    ${keys?.length && silent.length ? html`<p class="card notice" role="status">${describeSilence(silent)}</p>` : nothing}
     ${keys?.length === 0 ? empty() : nothing}
     ${keys?.length ? html`<div class="keys-page">
-      <section class="card" aria-label="All keys">${table(keys, open)}</section>
+      <section class="card" aria-label="All keys">
+        ${silent.length ? html`<p class="warn" role="status">${describeSilence(silent)}</p>` : nothing}
+        ${table(keys, open)}</section>
       ${chosen ? details(chosen) : nothing}
     </div>` : nothing}`;
 }
