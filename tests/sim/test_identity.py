@@ -116,6 +116,49 @@ def test_a_replacement_takes_the_name_although_all_peers_have_just_restarted(mac
     assert (machines.is_serving(3), machines.is_serving(4)) == (False, True)
 
 
+def replace_n3_twice(machines):
+    """Leave n3 on machine 5, with an incarnation that exceeds the first by two takeovers."""
+    for old, new in ((3, 4), (4, 5)):
+        machines.kill(old)
+        machines.start(new, "n3", [1, 2])
+        machines.await_health((1, 2, new))
+    machines.world.run_for(5)
+
+
+def test_a_directory_that_was_replaced_twice_is_fenced_while_its_successor_is_down(machines):
+    replace_n3_twice(machines)
+    machines.kill(5)
+    machines.world.run_for(10)
+    machines.start(3)
+    machines.world.run_for(10)
+    assert list(problems(machines, 3)) == ["directory_replaced"]
+
+
+def test_a_replacement_that_claimed_its_name_too_early_is_told_how_to_get_it(machines):
+    """n2 has not heard of the holder since its start, so the newcomer thinks the name is free."""
+    replace_n3_twice(machines)
+    machines.kill(2)
+    machines.isolate(2, 20, 1, 5)
+    machines.start(2)
+    machines.world.run_for(0.1)
+    machines.start(6, "n3", [1, 2])
+    machines.world.run_for(0.1)
+    assert machines.view(6).gossip.swim.me.incarnation == 1
+    machines.kill(5)
+    machines.world.run_for(30)
+    machines.kill(6)
+    machines.start(6)
+    machines.world.run_for(10)
+    assert not machines.is_serving(6)
+    assert f"touch /disk/{RECLAIM_NAME}" in problems(machines, 6)["directory_replaced"]["says"]
+
+    machines.kill(6)
+    machines.touch(6, RECLAIM_NAME)
+    machines.start(6)
+    machines.await_health((1, 2, 6))
+    assert served(machines, 6) == PATHS
+
+
 def test_a_volume_that_was_unmounted_for_one_start_loses_nothing(machines):
     paths = fill_single(machines)
     volume = machines.snapshot(3)

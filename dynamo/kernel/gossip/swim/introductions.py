@@ -155,17 +155,10 @@ class MemberVerifier:
                 return True
         if record.is_running:
             self._start_challenge(update, cause, from_member=from_member, may_use_tcp=may_use_tcp)
-        # A dead or stopped member cannot confirm, so trust the node that was queried. A new node
-        # needs its predecessor's incarnation too, which every replacement has raised.
-        # So does a restored directory that had taken its name back since the snapshot, and a
-        # volume that was missing for several starts.
-        is_rival_claim = (
-            local_record is self._local.me
-            and self._local.has_claimed_name
-            and record.identity != local_record.identity
-            and record.address != local_record.address
-        )
-        return is_response and not record.is_running and not is_rival_claim
+        # A dead or stopped member cannot confirm, so trust the node that was queried. That includes
+        # a holder of this node's name, however many takeovers have raised its incarnation. Peers
+        # ignore this node until it outranks that record.
+        return is_response and not record.is_running
 
     def handle_ack(self, origin: MemberId, number: int) -> bool:
         """Handle an ack. Return False if it matches no pending challenge."""
