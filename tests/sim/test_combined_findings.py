@@ -6,12 +6,14 @@ from random import Random
 import attrs
 import pytest
 
+from dynamo.kernel.membership.layout.host_processes import GATHER_S
 from dynamo.kernel.storage.records import purge, purge_journal
 from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
 from dynamo.kernel.wire.protocol import RETAINED_BUCKETS
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
 from dynamo.sim.clients.http_client import request_bytes
+from dynamo.sim.combined.cluster import OperatedCluster
 from dynamo.sim.combined.plan import draw
 from dynamo.sim.run import run
 from dynamo.sim.world.plan import PlannedFault
@@ -430,3 +432,45 @@ def test_only_the_clocks_of_a_majority_end_the_grace_period_of_a_deleted_bucket(
     outcome = run(attrs.evolve(plan, faults=steps, seconds=35))
     assert outcome.tally.violations == []
     assert bool(outcome.faults["undelete"]) != is_majority
+
+
+def start_operated_cluster(size, **options):
+    """Start a cluster with a secret, and a supervisor that follows its disk lists."""
+    settings = {"cluster": CLUSTER, "tls": {"required": False}, "access": "open"}
+    cluster = OperatedCluster(World(1, size, settings=settings, **options), CHUNK_BYTES)
+    cluster.start()
+    assert cluster.world.run_until(lambda: not cluster.describe_unfinished_change(), 0.5, 30)
+    return cluster
+
+
+def rotate_secret(cluster):
+    cluster.world.run_for(2)
+    assert cluster.request("n1", "POST", "/v1/secret/rotate", {}).status == 200
+    assert cluster.world.run_until(lambda: len(cluster.configured_secrets) == 2, 0.5, 30)
+
+
+def read_problems(cluster, host):
+    return {p["code"]: p for p in cluster.get_json(host, "/v1/problems")["problems"]}
+
+
+def test_a_disk_whose_process_has_missed_a_rotation_is_used_after_the_advised_restart():
+    disks = {"n1": (0, 2**30)}
+    cluster = start_operated_cluster(1, processes={"n1": 2}, processes_max=3, disks=disks)
+    world = cluster.world
+    change = {"node": "n1", "add": "/mnt/new", "size": 2**30}
+    assert cluster.request("n1", "POST", "/v1/disks", change).status == 202
+    cluster.supervise()
+    world.hosts["n1/3"].machine.pause()  # It has read the secret, and is slow to start.
+    rotate_secret(cluster)
+    world.hosts["n1/3"].machine.resume()
+    world.run_for(GATHER_S + 5)
+    assert not cluster.layout.has_member("n1/3")
+    assert read_problems(cluster, "n1")["processes_unused"]["says"] == (
+        "n1 does not use its disk /mnt/new yet, because the process for it is not ready. The log "
+        "of n1 says why. If the process started during a secret rotation, restart n1."
+    )
+
+    for name in world.running():
+        cluster.kill(name)
+    assert world.run_until(lambda: not cluster.describe_unfinished_change(), 0.5, 60)
+    assert cluster.layout.in_ring("n1/3")

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 import attrs
 
 from dynamo.kernel.hosts import host_of
+from dynamo.kernel.membership.layout.host_processes import MISSED_ROTATION
 from dynamo.kernel.model.merge_conflicts import read_conflict
 from dynamo.kernel.storage.directory.decisions import KEEP_RECORDS, RECLAIM_NAME
 from dynamo.sim.combined.access_check import AccessCheck
@@ -272,6 +273,9 @@ class SimulatedOperator:
         yield BlockingFault("merge_conflict", self._settle_conflicts)
         yield BlockingFault("orphans discard", self._discard_orphans)
         yield BlockingFault(r"secret_differs|has another cluster\.secret", self._distribute_secret)
+        for host in cluster.running_hosts():
+            advice = re.escape(MISSED_ROTATION.format(host=host))
+            yield BlockingFault(advice, partial(self._restart_after_rotation, host))
         for name in cluster.members():
             node = cluster.world.hosts[name].node
             if node is None or node.view.readiness.stop_reason:
@@ -290,6 +294,16 @@ class SimulatedOperator:
             host.data_folder.append(RECLAIM_NAME, b"")
         self.cluster.kill(name)
         return False
+
+    def _restart_after_rotation(self, host: str) -> bool:
+        """Restart a host if one of its processes has other secrets than the primary."""
+        cluster = self.cluster
+        names = [name for name in cluster.world.running() if host_of(name) == host]
+        if len({cluster.directory_of(name).secrets.secrets for name in names}) == 1:
+            return False
+        for name in names:
+            cluster.kill(name)
+        return True
 
     def _keep_records(self, name: str) -> None:
         (drive,) = self.checks.inspector.intact_contents({name: self.cluster.drives[name]})

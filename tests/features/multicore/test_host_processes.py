@@ -86,7 +86,8 @@ def test_missing_process_delays_its_host_only_temporarily() -> None:
     settle(cluster, *names(n1=1, n2=2), seconds=GATHER_S + 10)
     cluster.pass_time(GATHER_S)
     assert first.view.layout_host.process_shortfall_reason() == (
-        "n2 uses 2 of its 3 processes, because n2/3 is not ready. The log of n2 says why."
+        "n2 uses 2 of its 3 processes, because n2/3 is not ready. The log of n2 says why. "
+        "If the process started during a secret rotation, restart n2."
     )
     cluster.start("n2/3", "n2", node={"processes": 3})
     settle(cluster, *names(n1=1, n2=3))

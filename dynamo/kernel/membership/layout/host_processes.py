@@ -29,6 +29,8 @@ from dynamo.text.phrases import format_names
 GATHER_S = 15.0
 """How long a ring change waits for another process of a host before it starts without it."""
 
+MISSED_ROTATION = "If the process started during a secret rotation, restart {host}."
+
 
 @attrs.frozen
 class ReadmissionApproval:
@@ -205,7 +207,7 @@ class HostMembers:
         ready_count = len(self._ready_members(self.me, self.count, layout))
         if ready_count < self.count and self._check_gathering_done(ready_count, self.count):
             unready_name = member_name(name, ready_count)
-            return f"{usage}, because {unready_name} is not ready. The log of {name} says why."
+            return f"{usage}, because {unready_name} is not ready. {self._advise_on(unready_name)}"
         return ""
 
     def _disk_shortfall_reason(self, layout: Layout) -> str:
@@ -220,11 +222,23 @@ class HostMembers:
         if unready_disks and self._check_gathering_done(
             len(ready_members), len(ready_members) + len(unready_disks)
         ):
+            disk = unready_disks[0]
             return (
-                f"{name} does not use its disk {unready_disks[0].folder} yet, because the "
-                f"process for it is not ready. The log of {name} says why."
+                f"{name} does not use its disk {disk.folder} yet, because the process for it is "
+                f"not ready. {self._advise_on(member_name(name, disk.index))}"
             )
         return ""
+
+    def _advise_on(self, unready_name: str) -> str:
+        """Return the advice for a process of this host that is not ready.
+
+        A process reads the host's secrets once, and no rotation waits for it until it gossips.
+        """
+        advice = f"The log of {self.me.name} says why."
+        record = self.peers.record(unready_name)
+        if record is not None and record.is_running:
+            return advice
+        return f"{advice} {MISSED_ROTATION.format(host=self.me.name)}"
 
     def _older_members(self, layout: Layout, version: int = MULTI_PROCESS_HOSTS) -> list[str]:
         """Return the members too old for multi-process or multi-disk hosts; they would misplace
