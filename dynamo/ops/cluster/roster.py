@@ -134,6 +134,14 @@ def list_locking_hosts(view: Membership) -> list[str]:
     return rejecting_hosts if len(rejecting_hosts) > len(accepting_hosts) else []
 
 
+def list_rejecting_seeds(view: Membership) -> list[str]:
+    """If this host is a cluster by itself, return the seeds that reject its secret."""
+    if list(view.layout.hosts) != [view.name]:
+        return []
+    member_addresses = {peer.member.address for peer in view.peers.by_name.values()}
+    return sorted(set(view.tcp_fallback.mismatched_addresses) - member_addresses)
+
+
 def describe_isolation(view: Membership) -> str:
     """Return why this node takes the others for down although they may be up, or ""."""
     if view.admission.is_displaced:
