@@ -26,7 +26,12 @@ from dynamo.log import last_write_error
 from dynamo.ops.capacity.rules import DAY_S, seconds_until_full
 from dynamo.ops.capacity.store import UsageHistoryStore, usable_bytes
 from dynamo.ops.change_progress import change_progress
-from dynamo.ops.cluster.roster import list_locking_hosts, list_rejecting_hosts, list_unproven_hosts
+from dynamo.ops.cluster.roster import (
+    list_locking_hosts,
+    list_rejecting_hosts,
+    list_rejecting_seeds,
+    list_unproven_hosts,
+)
 from dynamo.ops.problems.collision_problems import list_collision_problems
 from dynamo.ops.problems.rules.cluster_rules import serving_problems
 from dynamo.ops.problems.rules.snapshot import (
@@ -124,6 +129,7 @@ class HealthSnapshotter:
             next_hosts=tuple(members_by_host(member.name for member in next_members)),
             rejecting=tuple(list_rejecting_hosts(self._view)),
             locked_out_by=tuple(list_locking_hosts(self._view)),
+            rejecting_seeds=tuple(list_rejecting_seeds(self._view)),
             has_own_ca=config.cluster.tls.cert is not None,
             unproven=tuple(list_unproven_hosts(self._view)),
             is_recovering=not self._view.identity.node_state.has_all_data,

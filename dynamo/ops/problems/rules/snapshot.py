@@ -271,6 +271,9 @@ class HealthSnapshot:
     locked_out_by: tuple[str, ...] = ()
     """If it is this node's secret that is wrong, the nodes or seeds that reject it."""
 
+    rejecting_seeds: tuple[str, ...] = ()
+    """If this node is a cluster by itself, its seeds that are running with another secret."""
+
     has_own_ca: bool = False
     """True if `cluster.tls.cert` is set."""
 
