@@ -63,3 +63,11 @@ def test_a_rotation_claims_no_lockout_where_certificates_admit_the_nodes():
     state = {"configured": [], "without": ["n4"], "next_ca": None}
     assert "Before n4 can rejoin" in _explain_completion(state)
     assert "NOT lock out n4" in _explain_completion(state | {"has_own_ca": True})
+
+
+def test_a_lone_node_blames_the_certificate_or_the_secret_of_its_seeds():
+    seeds = ("10.0.0.2:7001",)
+    [problem] = found(has_own_ca=True, rejecting_seeds=seeds)
+    assert (problem.code, problem.severity) == ("certificate_differs", "warn")
+    [problem] = found(has_own_ca=True, rejecting_seeds=seeds, unproven=seeds)
+    assert (problem.code, problem.severity) == ("secret_differs", "warn")

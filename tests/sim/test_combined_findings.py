@@ -5,8 +5,10 @@ from random import Random
 
 import attrs
 import pytest
+from msgspec.structs import replace
 
 from dynamo.kernel.membership.layout.host_processes import GATHER_S
+from dynamo.kernel.membership.readiness import SEED_WAIT_S
 from dynamo.kernel.storage.records import purge, purge_journal
 from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
 from dynamo.kernel.wire.protocol import RETAINED_BUCKETS
@@ -474,3 +476,30 @@ def test_a_disk_whose_process_has_missed_a_rotation_is_used_after_the_advised_re
         cluster.kill(name)
     assert world.run_until(lambda: not cluster.describe_unfinished_change(), 0.5, 60)
     assert cluster.layout.in_ring("n1/3")
+
+
+def test_a_lone_node_reports_seeds_with_another_secret_and_keeps_its_files_after_the_advice():
+    fleet = MachineFleet(1, 2, World(1, 2, settings={"cluster": CLUSTER}))
+    host = fleet.world.hosts["n2"]
+
+    def start_newcomer(secret, seeds):
+        fleet.kill(2)
+        host.config = replace(host.config, cluster=replace(host.config.cluster, secret=secret))
+        fleet.start(2, seeds=seeds)
+        fleet.world.run_for(SEED_WAIT_S + 5)
+        return {p["code"]: p for p in call(fleet, 2, "GET", "/v1/problems")["problems"]}
+
+    fleet.form_cluster((1,))
+    own_secret = CLUSTER["secret"].upper()
+    assert "secret_differs" not in start_newcomer(own_secret, [2])
+    fleet.create_bucket(2, "b")
+    settings = request_bytes(b"PUT", b"/v1/buckets/b/settings", [], b'{"encryption": true}')
+    assert fleet.send(2, settings).status == 200
+    fleet.put(2, "b/file", b"text")
+    problem = start_newcomer(own_secret, [1])["secret_differs"]
+    assert problem["says"] == "n2 has another cluster secret than its seed 10.0.0.2:7001."
+    assert "a list of the cluster's secret and then its own" in problem["do"][0]["text"]
+
+    assert "secret_differs" not in start_newcomer((CLUSTER["secret"], own_secret), [1])
+    fleet.await_health((1, 2))
+    assert [fleet.get(machine, "b/file").body for machine in (1, 2)] == [b"text", b"text"]

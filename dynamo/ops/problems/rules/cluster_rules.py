@@ -31,6 +31,7 @@ from dynamo.ops.problems.rules.rejoin_rules import (
     find_isolation_problem,
     is_certificate_at_fault,
     rejecting_peer_problem,
+    rejecting_seed_problems,
     secret_remedy,
 )
 from dynamo.ops.problems.rules.snapshot import (
@@ -104,6 +105,7 @@ def find_problems(
         *tcp_problems(snapshot),
         *serving_problems(snapshot),
         *(rejecting_peer_problem(snapshot, name) for name in snapshot.rejecting),
+        *rejecting_seed_problems(snapshot),
     ]
     if snapshot.joined and not snapshot.directory_fault:
         problems += _outage_problems(snapshot)

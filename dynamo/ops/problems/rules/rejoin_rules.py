@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from dynamo.ops.problems.rules.snapshot import HealthSnapshot, Problem, Remedy
 from dynamo.text.phrases import format_names
 
@@ -63,6 +65,28 @@ def rejecting_peer_problem(snapshot: HealthSnapshot, name: str) -> Problem:
     return Problem(
         "secret_differs", "warn", name, message, impact, (secret_remedy(snapshot, name), _CHECK_TLS)
     )
+
+
+def rejecting_seed_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
+    """Yield the problem of a node that serves alone, because its seeds do not accept it."""
+    if not (seeds := snapshot.rejecting_seeds):
+        return
+    name = snapshot.name
+    impact = f"{name} serves as a cluster by itself, and shares no files with its seeds."
+    drop_remedy = Remedy("If they are meant to stay apart, correct cluster.seeds.")
+    if is_certificate_at_fault(snapshot, *seeds):
+        message = f"A certificate of {name} or of its seed {format_names(seeds)} is not trusted."
+        remedies: tuple[Remedy, ...] = (_certificate_remedy(name), drop_remedy)
+        yield Problem("certificate_differs", "warn", name, message, impact, remedies)
+        return
+    message = f"{name} has another cluster secret than its seed {format_names(seeds)}."
+    join_remedy = Remedy(
+        "On the node that is to join, set cluster.secret to a list of the cluster's secret and "
+        "then its own, and restart it. Keep its own, which opens its keys and encrypted files. "
+        "A generated secret is in secrets/cluster in the data directory."
+    )
+    remedies = (join_remedy, drop_remedy, _CHECK_TLS)
+    yield Problem("secret_differs", "warn", name, message, impact, remedies)
 
 
 def secret_remedy(snapshot: HealthSnapshot, name: str) -> Remedy:
