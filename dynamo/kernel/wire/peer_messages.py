@@ -48,6 +48,9 @@ class ReadReply(PeerReply, frozen=True, tag=1):
     """Members that may hold writes that the peer missed. This reply counts towards the read quorum
     only together with theirs."""
 
+    long_down: tuple[str, ...] = ()
+    """Those of `awaiting` that the peer has known to be down for longer than a restart takes."""
+
     def payload_bytes(self) -> int:
         return estimate_record_size(self.record)
 
@@ -276,6 +279,9 @@ class ScanReply(PeerReply, frozen=True, tag=4):
     rows: tuple[tuple[bytes, bytes | Record], ...] = ()
     """With `Scan.as_rows`, this replaces `entries`. Most keys then have their stored row, which
     the peer has verified but not decoded (`dynamo.kernel.storage.row_codec`)."""
+
+    long_down: tuple[str, ...] = ()
+    """As in `ReadReply`."""
 
 
 class Scan(PeerRequest[ScanReply], frozen=True, tag=4):
