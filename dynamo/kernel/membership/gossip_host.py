@@ -172,7 +172,10 @@ class NodeGossipHost:
             self.foreign_nodes.pop(member.address, None)
         peer = view.peers.by_name.get(member.name)
         old_liveness = peer.member.liveness if peer is not None else None
+        has_gone_down = peer is not None and peer.is_running and not member.is_running
         view.handshakes.update_member(member, appeared=effect.event in APPEARED)
+        if has_gone_down and not self._identity.node_state.actor and view.peers.hello_responses():
+            view.readiness.update()  # An empty node may have waited only for this member.
         if member.name == host_of(view.name):
             view.meetings.follow_primary(member)
         view.layouts.fetch_if_newer(member.name, member.layout)
