@@ -12,6 +12,7 @@ from dynamo.kernel.redundancy.rules.shards import (
     count_tolerable_failures,
     group_shards,
 )
+from dynamo.kernel.redundancy.rules.survey import AWAITS_HINTS, IS_RECOVERING
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.wire.redundancy_messages import (
     FileRef,
@@ -175,14 +176,38 @@ def test_a_finding_protects_its_last_holders_from_removal():
 
 def test_owners_that_are_still_filling_do_not_permit_a_removal():
     filling = {name: {"incomplete": LAST} for name in "bc"}
-    assert "b and c" in survey_of(RING, "a", reported=filling).describe_loss("a")
+    expected = f"It may have the last copy of some files: b {IS_RECOVERING}; c {IS_RECOVERING}."
+    assert survey_of(RING, "a", reported=filling).describe_loss("a") == expected
     filling["b"] = {"incomplete": {3: (0,)}}
-    assert "b and c" in survey_of(RING, "a", reported=filling).describe_loss("a", is_strict=True)
+    assert survey_of(RING, "a", reported=filling).describe_loss("a", is_strict=True) == expected
+
+
+@pytest.mark.parametrize(
+    ("down", "report", "doubt"),
+    [
+        ("ab", {}, "is down"),
+        ("a", {"is_failing": True, "unverified": "has found damage"}, "has a failing disk"),
+        ("a", {"unverified": "has found damage"}, "has found damage"),
+        ("a", {"ring": "other"}, "uses another version of the ring"),
+    ],
+)
+def test_a_refusal_names_the_fault_of_an_owner(down, report, doubt):
+    survey = survey_of(RING, down, reported={"b": report})
+    assert survey.describe_loss("a", is_strict=True).endswith(f"files: b {doubt}.")
+
+
+@pytest.mark.parametrize(
+    ("names", "ending"),
+    [("abcdef", "e is down; f is down."), ("abcdefg", "e is down; 2 others are in doubt too.")],
+)
+def test_a_refusal_describes_at_most_five_owners(names, ending):
+    assert survey_of(ring_of(names, 128), names).describe_loss("a").endswith(ending)
 
 
 def test_one_owner_may_have_the_last_copy_if_it_has_hints_for_all_the_others():
     hinted = {"hinted_by": ("a",)}
-    assert "b and c" in survey_of(RING, "a", 2, {"b": hinted, "c": hinted}).describe_loss("a")
+    loss = survey_of(RING, "a", 2, {"b": hinted, "c": hinted}).describe_loss("a")
+    assert loss.endswith(f"files: b {AWAITS_HINTS}; c {AWAITS_HINTS}.")
     assert not survey_of(RING, "a", 3, {"b": hinted}).describe_loss("a", is_strict=True)
     restarted = {name: {"awaits": ("a",)} for name in "bc"}
     assert not survey_of(RING, "a", 3, restarted).describe_loss("a")

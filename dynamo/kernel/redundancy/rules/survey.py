@@ -20,11 +20,14 @@ from dynamo.kernel.redundancy.rules.failure_domains import count_spare_domains
 from dynamo.kernel.redundancy.rules.shards import FragmentPlacement, count_tolerable_failures
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.wire.redundancy_messages import MemberReport, PlacementFinding
-from dynamo.text.phrases import format_names
+from dynamo.text.phrases import NAMES_MAX, format_names
 
 State = Literal["healthy", "unknown", "degraded", "unavailable"]
 STATES: tuple[State, ...] = ("healthy", "unknown", "degraded", "unavailable")
 """Partition health states, from best to worst."""
+
+IS_RECOVERING = "is still copying its data, and cannot finish while an owner is down"
+AWAITS_HINTS = "is up, but may have missed writes for which the lost node or disk has hints"
 
 
 class RedundancyGrade(NamedTuple):
@@ -388,7 +391,7 @@ class Survey:
 
     def _replica_loss(self, removed_members: frozenset[str], is_strict: bool) -> str:
         ring = self.ring
-        suspect_members = set[str]()
+        doubts: dict[str, str] = {}
         usable_members = (self._verified_members | self.older.keys()) - removed_members
         for copies in sorted(self.copy_counts):
             groups = (
@@ -405,26 +408,34 @@ class Survey:
                 percent = max(round(100 * sole_count / ring.partitions), 1)
                 return f"It has the only copy of about {percent} % of {files}."
             for partition, owners in affected_groups:
-                remaining_owners = (owners & usable_members) - self._recovering_owners(
-                    owners, copies, partition
-                )
+                recovering_owners = self._recovering_owners(owners, copies, partition)
+                remaining_owners = (owners & usable_members) - recovering_owners
                 missing_owners = owners - remaining_owners
                 if len(missing_owners) > 1 and (
                     is_strict or self._may_lag(remaining_owners, missing_owners)
                 ):
-                    suspect_members |= missing_owners - removed_members
+                    for name in missing_owners - removed_members:
+                        doubts[name] = self._describe_fault(name)
                 if all(
                     n in self.reports and removed_members & {*self.reports[n].hinted_by}
                     for n in remaining_owners
                 ):
-                    suspect_members |= remaining_owners
-        if not suspect_members:
+                    for name in remaining_owners:
+                        doubts.setdefault(name, AWAITS_HINTS)
+        if not doubts:
             return ""
-        return (
-            "It may have the last copy of some files, because their replicas on "
-            f"{format_names(map(format_member, suspect_members))} are down, incomplete or not "
-            "verified."
-        )
+        clauses = [f"{format_member(name)} {doubt}" for name, doubt in sorted(doubts.items())]
+        if len(clauses) > NAMES_MAX:
+            clauses[NAMES_MAX - 1 :] = [f"{len(clauses) - NAMES_MAX + 1} others are in doubt too"]
+        return f"It may have the last copy of some files: {'; '.join(clauses)}."
+
+    def _describe_fault(self, name: str) -> str:
+        """Return why some replicas of a member do not count, worded to follow its name."""
+        if name in self.down:
+            return "is down"
+        if name in self._failing_members:
+            return "has a failing disk"
+        return self.unverified.get(name, IS_RECOVERING)
 
     def _shard_loss(self, removed_members: frozenset[str]) -> str:
         endangered_schemes = {
