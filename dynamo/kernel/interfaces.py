@@ -223,6 +223,9 @@ class ClusterView(Protocol):
     def may_respond(self, name: str) -> bool:
         """Return True if the member is suspected, or may have recovered unnoticed by gossip."""
 
+    def downtime_s(self, name: str) -> float:
+        """Return for how long this node has known a member to be dead or stopped, or 0."""
+
     def replica(self, name: str) -> Replica:
         """Return access to the data of a member, which may be this node."""
 

@@ -71,3 +71,12 @@ def test_a_lone_node_blames_the_certificate_or_the_secret_of_its_seeds():
     assert (problem.code, problem.severity) == ("certificate_differs", "warn")
     [problem] = found(has_own_ca=True, rejecting_seeds=seeds, unproven=seeds)
     assert (problem.code, problem.severity) == ("secret_differs", "warn")
+
+
+def test_a_recovery_promises_normal_service_only_while_no_node_is_down():
+    def describe_recovery(**changes):
+        peers = (attrs.evolve(WELL.peers[0], refilling=2), WELL.peers[1])
+        return next(p.means for p in found(peers=peers, **changes) if p.code == "disk_refills")
+
+    assert describe_recovery().startswith("Requests are served normally.")
+    assert describe_recovery(silent=("n3",)).startswith("It waits for any other owner that is down")

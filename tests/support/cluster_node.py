@@ -243,6 +243,9 @@ class ScriptedView:
 
     may_respond = is_suspected
 
+    def downtime_s(self, name: str) -> float:
+        return 0.0
+
     async def refresh(self) -> None: ...
 
     def replica(self, name: str) -> Replica:

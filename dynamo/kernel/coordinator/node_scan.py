@@ -46,6 +46,8 @@ class HintsPending(Exception):
 
     node: str
     names: frozenset[str]
+    long_down: frozenset[str]
+    """The members on which the node depends although it knows that they are down."""
 
 
 Entries = list[tuple[bytes, ScannedRow]]
@@ -107,7 +109,8 @@ class NodeScan:
             raise NodeUnusable(self.node, isinstance(error, TimeoutError)) from None
         unscanned_holders = frozenset(reply.awaiting) - (self.nodes or frozenset(reply.awaiting))
         if unscanned_holders:
-            raise HintsPending(self.node, unscanned_holders)
+            long_down = reply.long_down if isinstance(reply, peer_messages.ScanReply) else ()
+            raise HintsPending(self.node, unscanned_holders, frozenset(long_down))
         return reply
 
     def _buffer_reply(

@@ -138,6 +138,9 @@ class QuorumRead(ScatterGather[str, peer_messages.ReadReply]):
     """True if the read lacks a quorum because the nodes that hold a stale replica's missing writes
     are unreachable."""
 
+    _long_down: tuple[tuple[str, tuple[str, ...]], ...] = ()
+    """The replicas that depend on members, each with its `ReadReply.long_down`."""
+
     def __init__(
         self,
         replication: ReplicationContext,
@@ -220,12 +223,15 @@ class QuorumRead(ScatterGather[str, peer_messages.ReadReply]):
     async def repeat_while_blocked(self) -> QuorumRead:
         """Retry a read that failed only because a stale replica's hint holders were unreachable.
 
-        Stop at the timeout, and return the last attempt. Responses are not reused between attempts.
+        Stop at the timeout or once it is stranded, and return the last attempt. Responses are not
+        reused between attempts.
         """
         read = self
         clock = self.clock
         deadline = min(self._deadline, clock.seconds() + self._quorum.timeout)
         while read.is_blocked and clock.seconds() + 2 * INTERVAL_MIN_S < deadline:
+            if read.is_stranded():
+                break
             await self._replication.retry_budget.wait(deadline)
             read = QuorumRead(
                 self._replication,
@@ -237,6 +243,15 @@ class QuorumRead(ScatterGather[str, peer_messages.ReadReply]):
             )
             await read.start()
         return read
+
+    def is_stranded(self) -> bool:
+        """Return True if the quorum needs replicas that depend on members that stay down."""
+        unreachable_names = self._find_unreachable()
+        lost_names = set[str]()
+        for name, long_down in self._long_down:
+            if down_names := unreachable_names.intersection(long_down):
+                lost_names |= {name, *down_names}
+        return bool(lost_names) and len({*self._all_replicas} - lost_names) < self.tally.needed
 
     def result(self, *, needs_quorum: bool = True) -> ReplicaResponses:
         """Return the merged responses. Raises `QuorumNotMet` if fewer than R count."""
@@ -370,6 +385,8 @@ class QuorumRead(ScatterGather[str, peer_messages.ReadReply]):
         awaiting = self._members_awaited()
         self.tally.add_response(name, record, awaiting)
         if awaiting:
+            long_down = self._replication.read_dependencies.select_long_down(awaiting)
+            self._long_down += ((name, long_down),)
             self._query_hint_holders(awaiting)
 
     def _members_awaited(self) -> tuple[str, ...]:
@@ -383,6 +400,7 @@ class QuorumRead(ScatterGather[str, peer_messages.ReadReply]):
         self._replication.metrics.operation_ended("read", "ok")
         self.tally.add_response(name, response.record, response.awaiting)
         if response.awaiting and not self.is_over:
+            self._long_down += ((name, response.long_down),)
             self._replication.lag.note_dependencies(name, response.awaiting)
             self._query_hint_holders(response.awaiting)
 

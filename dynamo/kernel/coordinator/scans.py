@@ -29,6 +29,7 @@ from dynamo.kernel.coordinator.replica_lag import STALE_RECORDS_MIN
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.record import Record
+from dynamo.kernel.replica.read_dependencies import describe_stranding
 from dynamo.kernel.ring.preference_list import covering_nodes
 from dynamo.kernel.wire import peer_messages
 
@@ -112,12 +113,14 @@ class Scanner:
         )
         avoided_nodes: set[str] = set()
         hint_holders: set[str] = set()
+        stranded_nodes: dict[str, frozenset[str]] = {}
         started_at = self.clock.seconds()
         retry_for_s = min(quorum.timeout, RETRY_FOR_S)
         stale_limit = STALE_RECORDS_MIN
         while True:
             nodes = self.find_cover(quorum, frozenset(avoided_nodes), first_request)
             if nodes is None:
+                self._require_cover_without(stranded_nodes, quorum, first_request)
                 if not avoided_nodes or self.clock.seconds() >= started_at + retry_for_s:
                     names = ", ".join(sorted(avoided_nodes))
                     reason = f"cannot take part: {names}" if names else "too few nodes are up"
@@ -126,6 +129,7 @@ class Scanner:
                 # handshake.
                 await self.reader.replication.retry_budget.wait(started_at + retry_for_s)
                 avoided_nodes.clear()
+                stranded_nodes.clear()
                 hint_holders.clear()
                 continue
             hint_nodes = tuple(sorted(hint_holders - avoided_nodes - set(nodes)))
@@ -149,7 +153,24 @@ class Scanner:
                     avoided_nodes.add(pending_hints.node)
                     # The node counts again as soon as it learns that the other one is down.
                     retry_for_s = quorum.timeout
+                if down_names := pending_hints.long_down & avoided_nodes:
+                    stranded_nodes[pending_hints.node] = down_names
                 hint_holders |= pending_hints.names
+
+    def _require_cover_without(
+        self,
+        stranded_nodes: Mapping[str, frozenset[str]],
+        quorum: QuorumOptions,
+        first_request: peer_messages.Scan,
+    ) -> None:
+        """Raise `QuorumNotMet` if a scan needs nodes that depend on members that stay down."""
+        if not stranded_nodes:
+            return
+        down_names = frozenset[str]().union(*stranded_nodes.values())
+        if self.find_cover(quorum, down_names.union(stranded_nodes), first_request) is None:
+            raise QuorumNotMet(
+                "listing", 0, quorum.r, describe_stranding(stranded_nodes, down_names)
+            )
 
     def _merge_scans(
         self,

@@ -239,6 +239,12 @@ class Membership:
     def may_respond(self, name: str) -> bool:
         return self.is_suspected(name) or name in self.peers.returning
 
+    def downtime_s(self, name: str) -> float:
+        peer = self.peers.by_name.get(name)
+        if peer is None or peer.down_since is None:
+            return 0.0
+        return self._clock.seconds() - peer.down_since
+
     def replica(self, name: str) -> Replica:
         if name == self.name:
             assert self._local is not None, "start() comes first"

@@ -40,6 +40,8 @@ class PeerState:
     """Whether the member is usable. Only `PeerTable.apply` changes it."""
     failing_since: float | None = None
     """When the member stopped responding over TCP, or None."""
+    down_since: float | None = None
+    """When gossip reported the member as dead or stopped, or None while it is up."""
     failure: str = ""
     """The reason why the last handshake failed, or "" if it did not."""
     handshake_attempted: bool = False
@@ -193,7 +195,11 @@ class PeerTable:
         peer.member = member
         self._protocol.update_from_gossip(member)
         self.bump_revision(peer)
-        if not member.is_running:
+        if member.is_running:
+            peer.down_since = None
+        else:
+            if peer.down_since is None:
+                peer.down_since = self._clock.seconds()
             self.awaiting_handshake.discard(member.name)
             self.unmerged.add(member.name)
             if peer.health.has_handshake:

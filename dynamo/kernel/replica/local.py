@@ -224,7 +224,8 @@ class LocalReplica:
 
     def _read_reply(self, record: Record, op: peer_messages.Read) -> PeerReply:
         awaited_members = self._read_dependencies.members_awaited(op.bucket_id, op.key, op.strict)
-        return peer_messages.ReadReply(record, awaited_members)
+        long_down = self._read_dependencies.select_long_down(awaited_members)
+        return peer_messages.ReadReply(record, awaited_members, long_down)
 
     def _when_loaded(self, handler: Handler, op: Any) -> Any:
         """Answer a request about one key as soon as its record is in memory."""

@@ -20,12 +20,17 @@ from collections.abc import Iterable, Sequence
 import attrs
 
 from dynamo.errors import NotReady
+from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.replica.new_owners import RereplicationTracker
 from dynamo.kernel.ring.recovery import Pair, PartitionPullTracker
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.state.node_state import NodeState
+from dynamo.text.phrases import format_names
+
+RESTART_WAIT_S = 5.0
+"""How long after a member went down the requests that depend on it still wait for its return."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -86,6 +91,12 @@ class ReadDependencies:
             hint_holders,
             self._without_abandoned(sources) if strict else self._without_down(sources),
         )
+
+    def select_long_down(self, names: Sequence[str]) -> tuple[str, ...]:
+        """Return those of the awaited members for which a request should not wait."""
+        if not names or not self.node_state.actor or self.view.may_be_read_early():
+            return ()  # These dependencies end without the members.
+        return tuple([name for name in names if self.view.downtime_s(name) >= RESTART_WAIT_S])
 
     def owners_with_missed_writes(self, bucket_id: bytes, key: bytes) -> tuple[str, ...]:
         """Return the key's other live owners that may have writes that this node lacks."""
@@ -258,6 +269,16 @@ def is_abandoned(view: ClusterView, name: str) -> bool:
     If it returns before its removal completes, it is treated like any other member.
     """
     return name in view.layout.removed and not may_be_up(view, name)
+
+
+def describe_stranding(stranded_names: Iterable[str], down_names: Iterable[str]) -> str:
+    """Explain why a request fails that needs members whose sources have been down for long."""
+    down_hosts = hosts_of(down_names)
+    verb, pronoun = ("is", "it") if len(down_hosts) == 1 else ("are", "them")
+    return (
+        f"{format_names(hosts_of(stranded_names))} must still copy data from "
+        f"{format_names(down_hosts)}, which {verb} down; start, replace or remove {pronoun}"
+    )
 
 
 def _union(names: tuple[str, ...], other_names: tuple[str, ...]) -> tuple[str, ...]:

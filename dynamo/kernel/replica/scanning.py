@@ -73,21 +73,24 @@ class ScanResponder:
             if op.page:
                 preloader.record_read(started_at)
             if not needs_more or preloader.seconds() > deadline:
-                return self._report_corruption(op, reader.make_reply(awaited_members))
+                return self._finish_reply(op, reader.make_reply(awaited_members))
             await yield_to_reactor(self.clock)
 
     def _serve_file(self, op: Scan) -> ScanReply:
         awaited_members = self.read_dependencies.members_awaited(op.bucket_id, op.prefix, op.strict)
-        reply = self._report_corruption(op, self._read_file(op, awaited_members))
+        reply = self._finish_reply(op, self._read_file(op, awaited_members))
         if op.full and op.with_body and not self.records.preloader.is_needed:
             return self._with_newest_body(op.bucket_id, reply)
         return reply
 
-    def _report_corruption(self, op: Scan, reply: ScanReply) -> ScanReply:
+    def _finish_reply(self, op: Scan, reply: ScanReply) -> ScanReply:
+        """Report the corrupt records of a reply, and mark the awaited members that are down."""
         for key in reply.corrupt:
             self.records.request_repair(op.bucket_id, key)
         if reply.corrupt and not op.marks_corrupt:
             raise corrupt_record_error(reply.corrupt[0])
+        if long_down := self.read_dependencies.select_long_down(reply.awaiting):
+            return replace(reply, long_down=long_down)
         return reply
 
     def _with_newest_body(self, bucket_id: bytes, reply: ScanReply) -> ScanReply:

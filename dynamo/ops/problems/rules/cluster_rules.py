@@ -372,14 +372,16 @@ def _peer_problems(snapshot: HealthSnapshot, peer: PeerSnapshot) -> Iterator[Pro
     if peer.downtime_s >= DOWN_GRACE_S or (peer.downtime_s and peer.name not in snapshot.slow):
         yield _node_down_problem(snapshot, peer)
     if peer.refilling:
+        service = "Requests are served normally."
+        if snapshot.silent:
+            service = "It waits for any other owner that is down, and strict reads may fail."
         yield Problem(
             "disk_refills",
             "note",
             peer.name,
             f"{peer.name} is recovering its lost data. "
             f"{format_count(peer.refilling, 'partition is', 'partitions are')} left.",
-            "Requests are served normally. Until recovery finishes, its files have one replica "
-            "fewer.",
+            f"{service} Until recovery finishes, its files have one replica fewer.",
         )
 
 
