@@ -156,7 +156,7 @@ def test_a_dead_disk_is_replaced_by_a_new_member_in_its_place(machine: Machine, 
     [
         ({"others": 0, "down": ["n1/2"]}, "only copy of about 25 % of all files"),
         ({"copies": 1, "down": ["n1/2"]}, "buckets with n=1"),
-        ({"down": ["n1/2", "n3"]}, "replicas on n3 are down"),
+        ({"down": ["n1/2", "n3"]}, "last copy of some files: n3 is down"),
     ],
 )
 def test_last_replica_is_never_dropped_silently(
