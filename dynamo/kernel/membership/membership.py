@@ -56,6 +56,7 @@ from dynamo.kernel.wire.protocol import (
     UNKNOWN,
     decode_version,
 )
+from dynamo.kernel.wire.speed import OVERLOADS
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.outcomes import gather_outcomes
 from dynamo.runtime.pause_detector import PauseDetector
@@ -490,10 +491,11 @@ class Membership:
             return "" if peer is None else peer.blocker
         if self.local_health.is_outbound_blocked:
             return "its TCP connections to most other members fail"
-        is_stuck = (
-            self.is_disk_failing or self.layouts.is_persist_stuck or self.gossip.mute_s > FOLLOW_S
-        )
-        return DISK_BLOCKER if is_stuck else ""
+        if self.is_disk_failing:
+            return DISK_BLOCKER
+        if self.layouts.is_persist_stuck or self.gossip.mute_s > FOLLOW_S:
+            return "it is overloaded" if self.identity.speed.stalls in OVERLOADS else DISK_BLOCKER
+        return ""
 
     def poll_member(self, name: str) -> None:
         if self.peers.health(name) is PeerHealth.READY:

@@ -7,9 +7,12 @@ from types import SimpleNamespace
 import pytest
 
 from dynamo.kernel.membership.layout.progress import DISK_BLOCKER, FOLLOW_S, LayoutProgress
+from dynamo.kernel.membership.layout.service import LayoutService
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
+from dynamo.kernel.wire.speed import SpeedReport
 from tests.kernel.membership.test_many_members import Told, record
+from tests.support.cluster import GossipCluster
 
 
 @pytest.mark.parametrize(
@@ -35,3 +38,21 @@ def test_reads_switch_although_three_disks_are_full(
     here.track_layout(layout, 100.0)
     here.track_layout(layout, 100.0 + FOLLOW_S)
     assert here.can_advance(layout) == advances
+
+
+@pytest.mark.parametrize(
+    ("stalls", "is_disk_failing", "blocker"),
+    [
+        ("", False, DISK_BLOCKER),
+        ("starved", False, "it is overloaded"),
+        ("starved", True, DISK_BLOCKER),
+    ],
+)
+def test_a_late_layout_is_blamed_on_the_disk_unless_the_node_is_overloaded(
+    monkeypatch, stalls, is_disk_failing, blocker
+) -> None:
+    (node,) = GossipCluster().form("n1")
+    monkeypatch.setattr(LayoutService, "is_persist_stuck", True)
+    node.identity.speed = SpeedReport(stalls=stalls)
+    node.view.is_disk_failing = is_disk_failing
+    assert node.view.blocker("n1") == blocker
