@@ -121,12 +121,16 @@ def command(
             click.echo(f"No matching entries.{advice}", err=True)
         for note in _list_notes(entries, page, shown_since, now):
             click.echo(note, err=True)
-    for gap in page.get("gaps", ()):
+    _warn_of_gaps(page.get("gaps", ()), shown_since, now)
+    _report_silent_nodes(session, silent_nodes, query.get("since", ""))
+
+
+def _warn_of_gaps(gaps: list[Any], shown_since: str, now: float) -> None:
+    for gap in gaps:
         if gap["before"] > shown_since:
             time_text = render_local_time(gap["before"], now, with_seconds=True)
             consequence = _GAPS.get(gap["cause"], _UNKNOWN_GAP).format(time_text)
             warn(f"{escape_control_chars(gap['node'])} {consequence}")
-    _report_silent_nodes(session, silent_nodes, query.get("since", ""))
 
 
 def _report_silent_nodes(session: Session, silent_nodes: dict[str, str], since: str) -> None:

@@ -93,11 +93,7 @@ class SessionManager:
         """
         self.require_support()
         if policy:
-            check_policy(policy)
-            if parse_session_policy(policy).needs_release_0_7:
-                self._keys.buckets.require_protocol_version(
-                    POLICY_GRAMMAR_0_7, "This policy needs release 0.7"
-                )
+            self._check_policy(policy)
         sealing_key = await self._keys.sealing.ensure_key()
         now = self._credentials.wall_clock()
         current_secret = self._list_parent_secrets(login.key_id, now)[0]
@@ -135,6 +131,13 @@ class SessionManager:
             )
         self._credentials.usage.record_use(login.key_id, now)
         return TemporaryCredentials(session.id, secret, token, expires_s)
+
+    def _check_policy(self, policy: str) -> None:
+        check_policy(policy)
+        if parse_session_policy(policy).needs_release_0_7:
+            self._keys.buckets.require_protocol_version(
+                POLICY_GRAMMAR_0_7, "This policy needs release 0.7"
+            )
 
     def _may_use_claims(self, session_policy: str) -> bool:
         stored_policies = (text for _, _, text in list_stored_policies(self._keys))

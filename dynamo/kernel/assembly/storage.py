@@ -56,13 +56,8 @@ class StorageParts:
         self.hybrid = HybridClock()
         self.node_state = NodeState(self.engine, self.committer)
         self.node_state.load()
-        if settings.node.compress and HAS_ZSTD:
-            self.chunks.before_compressing = self._require_compressed_format
-        elif settings.node.compress:
-            log.warn(
-                "Compression is off, because this Python has no zstd module. Use a Python that "
-                "was built with libzstd, or remove node.compress from the configuration."
-            )
+        if settings.node.compress:
+            self._enable_compression()
         self.layout_store = LayoutStore(self.engine, self.committer, self.node_state)
         self.layout_store.load()
         self.buckets = BucketTable(self.engine, self.committer)
@@ -89,6 +84,15 @@ class StorageParts:
             self.standing.save_successor("").addErrback(lambda failure: failure.trap(DynamoError))
         elif self.standing.successor:
             raise DynamoError(describe_replacement(settings, self.standing.successor))
+
+    def _enable_compression(self) -> None:
+        if HAS_ZSTD:
+            self.chunks.before_compressing = self._require_compressed_format
+        else:
+            log.warn(
+                "Compression is off, because this Python has no zstd module. Use a Python that "
+                "was built with libzstd, or remove node.compress from the configuration."
+            )
 
     def _require_compressed_format(self) -> Deferred[None]:
         return self.committer.submit(

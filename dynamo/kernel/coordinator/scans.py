@@ -107,10 +107,7 @@ class Scanner:
         `first_request` goes to each node. If one fails or lags, the scan and the callback restart.
         Keys with too few readable replicas yield `UNREADABLE`. Raises `QuorumNotMet`.
         """
-        limit = self._initial_keys_per_node(quorum, first_request)
-        first_request = msgspec.structs.replace(
-            first_request, limit=limit, marks_corrupt=True, as_rows=True
-        )
+        first_request = self._prepare_request(quorum, first_request)
         avoided_nodes: set[str] = set()
         hint_holders: set[str] = set()
         stranded_nodes: dict[str, frozenset[str]] = {}
@@ -122,9 +119,7 @@ class Scanner:
             if nodes is None:
                 self._require_cover_without(stranded_nodes, quorum, first_request)
                 if not avoided_nodes or self.clock.seconds() >= started_at + retry_for_s:
-                    names = ", ".join(sorted(avoided_nodes))
-                    reason = f"cannot take part: {names}" if names else "too few nodes are up"
-                    raise QuorumNotMet("listing", 0, quorum.r, reason)
+                    raise QuorumNotMet("listing", 0, quorum.r, _describe_shortage(avoided_nodes))
                 # A node that has just started may store hints, so others briefly wait for its
                 # handshake.
                 await self.reader.replication.retry_budget.wait(started_at + retry_for_s)
@@ -156,6 +151,12 @@ class Scanner:
                 if down_names := pending_hints.long_down & avoided_nodes:
                     stranded_nodes[pending_hints.node] = down_names
                 hint_holders |= pending_hints.names
+
+    def _prepare_request(
+        self, quorum: QuorumOptions, request: peer_messages.Scan
+    ) -> peer_messages.Scan:
+        limit = self._initial_keys_per_node(quorum, request)
+        return msgspec.structs.replace(request, limit=limit, marks_corrupt=True, as_rows=True)
 
     def _require_cover_without(
         self,
@@ -313,3 +314,8 @@ class Scanner:
             )
             for index, node in enumerate((*nodes, *hint_nodes))
         ]
+
+
+def _describe_shortage(avoided_nodes: set[str]) -> str:
+    names = ", ".join(sorted(avoided_nodes))
+    return f"cannot take part: {names}" if names else "too few nodes are up"

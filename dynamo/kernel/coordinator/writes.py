@@ -35,7 +35,7 @@ from dynamo.kernel.coordinator.requests import Attempt, WriteResult
 from dynamo.kernel.coordinator.timestamp_reads import TimestampQuery
 from dynamo.kernel.coordinator.write_request import WriteRequest, require_reachable
 from dynamo.kernel.model import isolated_writes
-from dynamo.kernel.model.dates import Dating, latest_dating, with_date
+from dynamo.kernel.model.dates import DateBasis, Dating, latest_dating, with_date
 from dynamo.kernel.model.record import Context, Record, join_contexts
 from dynamo.kernel.model.size_limits import SIBLINGS_LOGGED, VERSIONS_MAX, check_sibling_limits
 from dynamo.kernel.quorum.counting import majority
@@ -309,8 +309,7 @@ class QuorumWrite:
             request.draft,
             actor=self.writer.reserver.actor(),
             stamp=self.stamp,
-            now_ms=self.replication.stamps.wall_ms(),
-            replaced=self.replaced,
+            dating=DateBasis(self.replication.stamps.wall_ms(), self.replaced),
             context=request.context,
             claims=join_contexts(claims, missed_context) if missed_context else claims,
             latest=request.quorum.keeps_latest,

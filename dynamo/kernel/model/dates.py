@@ -42,6 +42,13 @@ class Dating(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False)
 NEW_FILE = Dating(0)
 
 
+class DateBasis(msgspec.Struct, frozen=True, gc=False):
+    """What a coordinator knows when it leaves the date of a write to a local commit."""
+
+    now_ms: int
+    replaced: Dating
+
+
 def latest_dating(versions: Iterable[Version], dating: Dating = NEW_FILE) -> Dating:
     """Return the latest of `dating` and the datings of those `versions` that clients can see."""
     for version in versions:

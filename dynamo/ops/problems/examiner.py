@@ -148,11 +148,12 @@ class HealthSnapshotter:
             open_at="" if config.cluster.secrets else exposed_address,
             # If the operator wrote `access: open`, the log and /v1/cluster warn of it.
             open_to_clients=config.is_exposed and config.access is None and not self._requires_keys,
-            certificates_end_s={
-                use: certificate.expires - self._wall_clock()
-                for use, certificate in self.certificates.items()
-            },
+            certificates_end_s=self._measure_certificate_lives(),
         )
+
+    def _measure_certificate_lives(self) -> dict[str, float]:
+        now = self._wall_clock()
+        return {use: certificate.expires - now for use, certificate in self.certificates.items()}
 
     def _check_address_lost(self) -> bool:
         """Return True if the advertised address is not this machine's, and is not forwarded."""

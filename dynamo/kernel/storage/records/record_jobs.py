@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from dynamo.kernel.model.dates import NEW_FILE, Dating, latest_dating, with_date
+from dynamo.kernel.model.dates import DateBasis, latest_dating, with_date
 from dynamo.kernel.model.record import DECIDED, EMPTY, Context, Record, Version, make_draft
 from dynamo.kernel.model.size_limits import check_sibling_limits
 from dynamo.kernel.storage.disk.chunks import Chunks
@@ -51,12 +51,11 @@ def write_version(
     draft: Version | None,
     actor: str,
     stamp: int,
-    now_ms: int | None,
+    dating: DateBasis | None,
     context: Context | None,
     latest: bool,
     write_id: bytes,
     author: str = "",
-    replaced: Dating = NEW_FILE,
 ) -> Record:
     """Apply a client's write to `record`, with a new dot, timestamp and date.
 
@@ -64,8 +63,9 @@ def write_version(
     """
     bounds = actor_epochs.next_dot_bounds(txn, actor, record.context, context or {})
     stamp = max([stamp, bounds.stamp + 1, *(v.stamp + 1 for v in record.versions)])
-    if draft is not None and now_ms is not None:
-        draft = with_date(draft, stamp, now_ms, latest_dating(record.versions, replaced))
+    if draft is not None and dating is not None:
+        replaced = latest_dating(record.versions, dating.replaced)
+        draft = with_date(draft, stamp, dating.now_ms, replaced)
     new_record = record.put(
         draft,
         actor=bounds.actor,

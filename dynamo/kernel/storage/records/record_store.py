@@ -19,7 +19,7 @@ from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, DynamoError, StorageFull
 from dynamo.kernel.model.chunk_spans import HUGE_FILE_CHUNKS
-from dynamo.kernel.model.dates import NEW_FILE, Dating
+from dynamo.kernel.model.dates import DateBasis
 from dynamo.kernel.model.receipts import (
     Receipt,
 )
@@ -162,8 +162,7 @@ class RecordStore(RecordReader):
         actor: str,
         stamp: int,
         context: Context | None,
-        now_ms: int | None = None,
-        replaced: Dating = NEW_FILE,
+        dating: DateBasis | None = None,
         claims: Context | None = None,
         latest: bool = False,
         write: bytes = b"",
@@ -178,7 +177,7 @@ class RecordStore(RecordReader):
         Without `context`, the write supersedes all local versions and the dots in `claims`. Unless
         `is_owner`, it is stored as a fallback replica. The owners in `missed_by` get hints.
         `on_written` is called inside the commit with the record and actor, and may raise to undo
-        the write. `now_ms` and `replaced` decide its date, by default the time of its timestamp.
+        the write. Without `dating`, the version's date is the time of its timestamp.
 
         Fails with `Corrupt` if the stored record is corrupt and may still be repaired.
         """
@@ -194,17 +193,7 @@ class RecordStore(RecordReader):
             is_blind = context is None
             write_context = join_contexts(base.context, claims) if is_blind and claims else context
             new = write_version(
-                txn,
-                base,
-                draft,
-                actor,
-                stamp,
-                now_ms,
-                write_context,
-                latest,
-                write,
-                author,
-                replaced,
+                txn, base, draft, actor, stamp, dating, write_context, latest, write, author
             )
             if not new.has_history():
                 new = make_lost_tombstone(txn, table, row, actor, stamp)
