@@ -9,6 +9,7 @@
 These modules are shared with S3 and other features:
 
     permissions             the permission checks available to handlers
+    anonymous_access        what clients without a key may do in a bucket
     bucket_editor           the one way for a request to create a bucket or change its settings
     bucket_properties       validates a change of a bucket's properties
     warning_header          the warnings of a change, for responses without a field for them

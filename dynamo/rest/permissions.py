@@ -12,6 +12,7 @@ The admin may configure all buckets, but may not read or write files.
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from typing import cast
 
 from dynamo.http.request import EVERYBODY, Identity, Request
@@ -19,6 +20,7 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.conditions import PermissionGuard
 from dynamo.kernel.model.documents import Documents
 from dynamo.kernel.model.record import Version
+from dynamo.rest.anonymous_access import AnonymousAccess
 
 
 class ClientPermissions(Identity):
@@ -87,6 +89,12 @@ class ClientPermissions(Identity):
     def can_see_bucket(self, bucket: Bucket) -> bool:
         """Return True if the client may know that a bucket exists."""
         return True
+
+    async def describe_anonymous_access(
+        self, buckets: Sequence[Bucket]
+    ) -> Mapping[str, AnonymousAccess]:
+        """Return what clients without a key may do, by bucket name. Empty if access is open."""
+        return {}
 
     def can_write_any_bucket(self) -> bool:
         """Return True if the client may write to any bucket, disregarding bucket policies."""

@@ -35,7 +35,7 @@ def siblings(cluster: RestCluster) -> None:
 
 # Buckets.
 
-EMPTY_BUCKET = {"objects": 0, "bytes": 0, "exact": True}
+EMPTY_BUCKET = {"objects": 0, "bytes": 0, "exact": True, "anonymous_access": None}
 
 
 def test_a_bucket_is_created_changed_and_deleted(client: Client) -> None:

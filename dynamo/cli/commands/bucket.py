@@ -456,6 +456,8 @@ def print_buckets(session: Session) -> None:
     code_names = {
         c["bucket"]: codes.format_code(c) for c in codes.fetch_codes(client) if c["code"] != "off"
     }
+    summaries = [(bucket.get("anonymous_access") or {}).get("summary") for bucket in buckets]
+    has_open_bucket = any(summaries)
     rows = [
         (
             bucket["name"] + "/",
@@ -466,8 +468,9 @@ def print_buckets(session: Session) -> None:
             bucket["conflicts"],
             render_local_time(bucket["created"], session.timing.wall())
             + (" (undeleted)" if bucket.get("undeleted") else ""),
+            *[summary or MISSING] * has_open_bucket,
         )
-        for bucket in buckets
+        for bucket, summary in zip(buckets, summaries, strict=True)
     ]
     header = (
         "BUCKET",
@@ -477,6 +480,7 @@ def print_buckets(session: Session) -> None:
         *["CODE"] * bool(code_names),
         "CONFLICTS",
         "CREATED",
+        *["WITHOUT A KEY"] * has_open_bucket,
     )
     print_table(header, rows, right="FILES SIZE")
     if not is_exact:

@@ -16,6 +16,7 @@ and grants are stored in the kernel's replicated bucket table.
     imported_keys     merges a key from MinIO with local changes
     access_api        `/v1/access`
     bucket_access_api reports who can use a bucket
+    anonymous_access_cache   what clients without a key may do, for the list of buckets
     setup             creates a cluster's first key and admin token
     token_delivery    sends a new admin token to all members (`messages`)
     openapi           the security schemes in `/openapi.json`

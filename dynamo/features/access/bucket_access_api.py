@@ -13,9 +13,9 @@ from dynamo.features.access.permissions import access_of
 from dynamo.features.access.rules.access_summary import Permissions, summarize_permissions
 from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.access.rules.acl import GROUPS
+from dynamo.features.access.rules.activities import ACTIVITIES
 from dynamo.features.access.rules.bucket_rules import rules_of
 from dynamo.features.access.rules.effective_access import (
-    ACTIVITIES,
     PrefixPermission,
     evaluate_activity,
     merge_prefixes,
@@ -53,8 +53,9 @@ class _BucketClientJson(msgspec.Struct):
     """The permissions as sentences."""
 
     permissions: dict[str, list[PrefixPermission]]
-    """By activity: `list`, `read`, `write`, `delete`, `read_versions`, `delete_versions`,
-    `bypass_governance` and `configure`."""
+    """By activity: `list`, `list_versions`, `read`, `read_versions`, `read_metadata`, `write`,
+    `manage_uploads`, `tag`, `share_files`, `set_retention`, `set_legal_holds`, `delete`,
+    `delete_versions`, `bypass_governance`, `read_settings`, `configure` and `see`."""
 
 
 class _BucketAccessJson(msgspec.Struct):
@@ -173,5 +174,7 @@ def _list_notes(bucket: Bucket, hidden_count: int) -> Iterator[str]:
         )
     yield "Any other valid key may do the same as anonymous clients."
     yield "The admin token may change all settings and permissions."
-    if rules_of(bucket).has_acls:
-        yield "A file with its own S3 ACL may have other readers."
+    rules = rules_of(bucket)
+    if rules.has_acls:
+        clients = "other keys" if rules.block.ignore_public_acls else "others, even without a key"
+        yield f"A file with its own S3 ACL may be open to {clients}, or have another owner."

@@ -11,6 +11,7 @@ import attrs
 from msgspec.structs import replace
 
 from dynamo.errors import AccessDenied, NoSuchBucket
+from dynamo.features.access.anonymous_access_cache import AnonymousAccessCache
 from dynamo.features.access.credentials import (
     NOBODY,
     Credentials,
@@ -54,6 +55,7 @@ from dynamo.kernel.model.conditions import PermissionGuard
 from dynamo.kernel.model.formats.authors import encode_author
 from dynamo.kernel.model.record import Version
 from dynamo.kernel.storage.bucket_table import BucketTable
+from dynamo.rest.anonymous_access import AnonymousAccess
 from dynamo.text.phrases import format_names
 
 AN_ACCESS_KEY = "an access key"
@@ -95,6 +97,7 @@ class AuthorizationSources:
     credentials: Credentials
     buckets: BucketTable
     coordinator: Coordinator
+    anonymous_access: AnonymousAccessCache = attrs.field(factory=AnonymousAccessCache)
 
     async def find_file(
         self, bucket: str, key: str, version_id: str | None = None, options: RequestOptions = STRICT
@@ -494,6 +497,11 @@ class EnforcedRequestAccess(RequestAccess):
 
     def can_see_bucket(self, bucket: Bucket) -> bool:
         return self._is_operation_allowed(self._build_operation("SeeBucket", bucket))
+
+    async def describe_anonymous_access(
+        self, buckets: Sequence[Bucket]
+    ) -> Mapping[str, AnonymousAccess]:
+        return await self._state.anonymous_access.describe(self._state.coordinator, buckets)
 
     def require_create_bucket(self, bucket: str) -> None:
         exists = self._state.buckets.get(bucket).exists

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Literal
 
 import attrs
@@ -19,6 +18,7 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.names import decode_bucket
+from dynamo.rest.anonymous_access import AnonymousAccess
 from dynamo.rest.bucket_body import reject_bucket_options
 from dynamo.rest.bucket_editor import BucketEditor
 from dynamo.rest.bucket_properties import BucketChangeJson
@@ -74,6 +74,9 @@ class _CountedBucketJson(_BucketJson):
     versions: int | UnsetType = UNSET
     """The number of versions and delete markers. Present only with versioning."""
 
+    anonymous_access: AnonymousAccess | None = None
+    """Null if access control is off, so that everybody may do everything."""
+
 
 class _BucketsJson(msgspec.Struct):
     """The buckets that the client may see."""
@@ -97,10 +100,7 @@ class BucketsApi:
             for bucket in await self.coordinator.list_buckets()
             if permissions_of(request).can_see_bucket(bucket)
         ]
-        totals = await self.coordinator.totals.count(buckets)
-        return json_response(
-            _BucketsJson([_counted_bucket_json(bucket, totals) for bucket in buckets])
-        )
+        return json_response(_BucketsJson(await self._describe_buckets(request, buckets)))
 
     @app.route("/v1/buckets/<bucket>", methods=["PUT"])
     @describe(
@@ -136,11 +136,8 @@ class BucketsApi:
         name = decode_bucket(bucket)
         read_query(request, NO_PARAMETERS)
         stored_bucket = await self.coordinator.find_bucket(name)
-        return json_response(
-            _counted_bucket_json(
-                stored_bucket, await self.coordinator.totals.count([stored_bucket])
-            )
-        )
+        [description] = await self._describe_buckets(request, [stored_bucket])
+        return json_response(description)
 
     @app.route("/v1/buckets/<bucket>", methods=["DELETE"])
     @describe(
@@ -164,6 +161,16 @@ class BucketsApi:
         )
         return HttpResponse(204, _coordinator_headers(node))
 
+    async def _describe_buckets(
+        self, request: Request, buckets: list[Bucket]
+    ) -> list[_CountedBucketJson]:
+        totals = await self.coordinator.totals.count(buckets)
+        access = await permissions_of(request).describe_anonymous_access(buckets)
+        return [
+            _counted_bucket_json(bucket, totals.get(bucket.name), access.get(bucket.name))
+            for bucket in buckets
+        ]
+
 
 def _bucket_json(bucket: Bucket) -> _BucketJson:
     properties = bucket.properties
@@ -181,9 +188,12 @@ def _bucket_json(bucket: Bucket) -> _BucketJson:
     )
 
 
-def _counted_bucket_json(bucket: Bucket, totals: Mapping[str, BucketTotal]) -> _CountedBucketJson:
-    counts = attrs.asdict(totals[bucket.name]) if bucket.name in totals else {}
-    return _CountedBucketJson(*msgspec.structs.astuple(_bucket_json(bucket)), **counts)
+def _counted_bucket_json(
+    bucket: Bucket, total: BucketTotal | None, access: AnonymousAccess | None
+) -> _CountedBucketJson:
+    counts = {} if total is None else attrs.asdict(total)
+    properties = msgspec.structs.astuple(_bucket_json(bucket))
+    return _CountedBucketJson(*properties, **counts, anonymous_access=access)
 
 
 def _coordinator_headers(node: str) -> Headers:

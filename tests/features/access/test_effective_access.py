@@ -11,9 +11,13 @@ from hypothesis import strategies as st
 
 from dynamo.features.access.rules.access_summary import summarize_permissions
 from dynamo.features.access.rules.acl import canned_acl, encode_acl
+from dynamo.features.access.rules.activities import ACTIVITIES, SETTINGS_ACTIVITIES
+from dynamo.features.access.rules.anonymous_access import describe_anonymous_access
 from dynamo.features.access.rules.effective_access import (
-    ACTIVITIES,
+    FILE_OWNER,
     POLICY_PREFIXES_MAX,
+    SOME_ACTIONS,
+    SOME_SETTINGS,
     evaluate_activity,
     merge_prefixes,
 )
@@ -24,6 +28,7 @@ from dynamo.features.access.rules.operation import (
     VerifiedSession,
 )
 from dynamo.features.access.rules.people import Person
+from dynamo.features.access.rules.s3_actions import ACTIONS
 from tests.features.access.policies import allow, deny, document
 from tests.features.access.test_decision import OF_VERSION, TAGGED, app, box, imported, may
 from tests.features.access.test_decision_properties import build_statement
@@ -90,21 +95,24 @@ def stores(draw, patterns, conditions, documents):
 
 
 def compare_with_decisions(table, bucket):
-    """Check each definite answer, and return the activities that have a conditional one."""
-    conditional_activities = set()
+    """Check each definite answer, and return what the conditional ones about files depend on."""
+    unknowns = set()
     for key_id, requests in (("app", [*REQUESTS, AS_PERSON]), (None, REQUESTS)):
         for activity, permissions in report(table, bucket, key_id).items():
             # Temporary credentials may never share a bucket.
-            cases = ([""], REQUESTS) if activity == "configure" else (NAMES, requests)
-            for action, name, request in product(ACTIVITIES[activity], *cases):
+            is_for_bucket = activity in (*SETTINGS_ACTIVITIES, "see")
+            cases = ([""], REQUESTS) if is_for_bucket else (NAMES, requests)
+            for action, name, request in product(ACTIVITIES[activity].actions, *cases):
                 permission = [each for each in permissions if name.startswith(each.prefix)][-1]
                 assert bool(permission.depends_on) == (permission.allowed == "conditional")
-                if permission.depends_on:
-                    conditional_activities.add(activity)
+                if permission.only_actions and action not in permission.only_actions:
+                    assert not may(table, action, bucket, name, key_id, **request)
+                elif permission.depends_on:
+                    unknowns.update(permission.depends_on if activity != "see" else ())
                 else:
                     is_allowed = may(table, action, bucket, name, key_id, **request)
                     assert is_allowed == (permission.allowed == "yes"), (action, name, key_id)
-    return conditional_activities
+    return unknowns
 
 
 @pytest.mark.long
@@ -123,8 +131,8 @@ def test_yes_and_no_hold_for_every_request(store):
 @pytest.mark.long
 @settings(max_examples=20)
 @given(stores(PREFIX_PATTERNS, FIXED_CONDITIONS, [{}, BLOCKED]))
-def test_access_to_files_that_depends_only_on_client_and_prefix_is_never_conditional(store):
-    assert compare_with_decisions(*store) <= {"configure"}
+def test_access_to_files_that_is_given_by_client_and_prefix_depends_on_no_name_or_condition(store):
+    assert compare_with_decisions(*store) <= {SOME_SETTINGS, SOME_ACTIONS, FILE_OWNER}
 
 
 @pytest.mark.parametrize(
@@ -132,9 +140,34 @@ def test_access_to_files_that_depends_only_on_client_and_prefix_is_never_conditi
     [
         (app(), box(), "May do nothing."),
         (app(grant="owner"), box(), "May do everything."),
-        (app(), box(public="read"), "May read and read old versions."),
-        (app(), box(allow("GetObject", "box/*"), public="list", **BLOCKED), "May do nothing."),
-        (imported(allow("ListBucket", "box")), box(public="read"), "May list."),
+        (app(), box(public="read"), "May read, read old versions and read metadata."),
+        (app(), box(allow("GetObject", "box/*"), public="read", **BLOCKED), "May do nothing."),
+        (app(), box(public="list", **BLOCKED), "May see the bucket's properties."),
+        (app(allow("ListAllMyBuckets", "*")), box(), "May see the bucket's properties."),
+        (app(), box(allow("ListBucketVersions", "box")), "May list versions."),
+        (
+            app(allow("List*", "box"), deny("ListBucket ListBucketMultipartUploads", "box")),
+            box(),
+            "May list versions. "
+            "May not list with s3:ListBucket: denied by statement 1 of the key's policy.",
+        ),
+        (
+            app(allow("PutObjectLegalHold PutObjectRetention PutObjectAcl", "box/*")),
+            box(),
+            "May share files by ACL (only s3:PutObjectAcl), set retention and "
+            "set or release legal holds.",
+        ),
+        (
+            app(),
+            box(allow("PutObject", "box/*"), ownership="BucketOwnerEnforced"),
+            "May write.",
+        ),
+        (
+            app(),
+            box(*(deny("GetObject", f"box/{n}/*") for n in range(POLICY_PREFIXES_MAX + 1))),
+            "May do nothing.",
+        ),
+        (imported(allow("ListBucket", "box")), box(public="read"), "May list and list versions."),
         (
             app(deny("*", "box", "box/*"), grant="read"),
             box(),
@@ -143,8 +176,9 @@ def test_access_to_files_that_depends_only_on_client_and_prefix_is_never_conditi
         (
             app(grant="read a/"),
             box(deny("Get*", "box/a/secret/*")),
-            "For names that begin with 'a/', may list, read and read old versions. "
-            "For names that begin with 'a/secret/', may not read or read old versions: "
+            "For names that begin with 'a/', may list, list versions, read, read old versions and "
+            "read metadata. For names that begin with 'a/secret/', may not read, "
+            "read old versions or read metadata: "
             "denied by statement 1 of the bucket policy.",
         ),
         (
@@ -161,12 +195,14 @@ def test_access_to_files_that_depends_only_on_client_and_prefix_is_never_conditi
         (
             app(allow("PutLifecycleConfiguration", "box")),
             box(),
-            "May change settings, depending on the setting.",
+            "May change settings (only s3:PutLifecycleConfiguration).",
         ),
         (
             app(),
             box(**WRITABLE_ACL),
-            "May list. May write and delete, depending on the file's owner.",
+            "May list, list versions and manage unfinished uploads. May read, read old versions, "
+            "read metadata, write, change tags, share files by ACL, set retention, "
+            "set or release legal holds and delete, depending on the file's owner.",
         ),
         (
             app(allow("GetObject", *(f"box/{n}/*" for n in range(POLICY_PREFIXES_MAX + 1)))),
@@ -177,6 +213,46 @@ def test_access_to_files_that_depends_only_on_client_and_prefix_is_never_conditi
 )
 def test_the_summary_names_prefixes_conditions_and_denials(table, bucket, summary):
     assert " ".join(summarize_permissions(report(table, bucket))) == summary
+
+
+def test_each_action_has_one_place_in_the_report():
+    reported_actions = [action for activity in ACTIVITIES.values() for action in activity.actions]
+    assert sorted(reported_actions) == sorted([*ACTIONS, "DescribeBucket"])
+
+
+def test_an_imported_key_shares_files_with_its_permission_for_the_bucket_policy():
+    table = imported(allow("PutBucketPolicy", "box"))
+    assert may(table, "PutObjectAcl", box(), "a")
+    assert report(table, box())["share_files"][0].allowed == "yes"
+
+
+@pytest.mark.parametrize(
+    ("bucket", "summary"),
+    [
+        (box(), ""),
+        (box(public="read"), "read"),
+        (box(public="list"), "list and read"),
+        (box(deny("*", "*"), public="list"), ""),
+        (box(allow("*Object", "box/*")), "read, write and delete"),
+        (box(allow("GetObject", "box/a/*")), "read in part"),
+        (box(allow("GetObject", "box/a/*"), deny("*", "box/a*")), ""),
+        (box(allow("ListBucketVersions", "box")), "list versions"),
+        (box(allow("GetObject", "box/*", Principal={"AWS": "arn:aws:iam:::user/*"})), ""),
+        (box(allow("GetObject", "box/*", Condition={"Null": {"s3:authType": "false"}})), ""),
+        (box(allow("GetObject", "box/*"), **BLOCKED), ""),
+        (
+            box(allow("GetObject", "box/*", Condition=FROM_OFFICE), **BLOCKED),
+            "read under a condition",
+        ),
+        (
+            box(allow("DeleteObject", "box/*", Condition=FROM_OFFICE), public="read"),
+            "read; delete under a condition",
+        ),
+        (box(**WRITABLE_ACL), "list; write and delete under a condition"),
+    ],
+)
+def test_the_label_names_access_without_a_key(bucket, summary):
+    assert describe_anonymous_access("box", bucket.properties).summary == summary
 
 
 def test_the_route_knows_the_state_of_keys_and_shows_an_owner_only_named_ones():

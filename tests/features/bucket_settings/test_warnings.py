@@ -21,6 +21,13 @@ def policy(effect: str, *prefixes: str) -> dict:
     return {"policy": json.dumps({"Statement": [statement | {"Resource": resources}]})}
 
 
+def conditional(operator: str, key: str, value: str, action: str = "s3:GetObject") -> dict:
+    statement = {"Effect": "Allow", "Principal": "*", "Action": action, "Resource": "*"}
+    return {
+        "policy": json.dumps({"Statement": statement | {"Condition": {operator: {key: value}}}})
+    }
+
+
 def expiry(*rules: tuple[str, int]) -> dict:
     return {"expiry": [{"prefix": prefix, "days": days} for prefix, days in rules]}
 
@@ -36,6 +43,9 @@ def change(old: dict, new: dict) -> Preview:
 VERSIONED = {"versioning": "on"}
 KEEP_OLD = {"old_versions": {"days": 2}}
 RESTRICTED = {"public_access_block": {"restrict_public_buckets": True}}
+OFFICE = conditional("IpAddress", "aws:SourceIp", "10.1.0.0/16")
+CAMPUS = conditional("IpAddress", "aws:SourceIp", "10.0.0.0/8", "s3:*Object")
+ALL_KEYS = conditional("StringEquals", "aws:PrincipalType", "User")
 LEGAL_RULE = {
     "ID": "legal",
     "Status": "Enabled",
@@ -64,6 +74,12 @@ LEGAL = VERSIONED | {"lifecycle": {"Rules": [LEGAL_RULE]}}
         ({}, {"w": 1}, "lowers_redundancy", "acknowledge"),
         ({"public": "read"}, {"public": "list"}, "opens_more", "list and read"),
         (policy("Allow", "a"), policy("Allow", "a", "c"), "opens_more", "anyone read"),
+        ({}, OFFICE, "opens_more", "anyone read without a key, depending on aws:sourceip"),
+        (OFFICE, CAMPUS, "opens_more", "anyone read, write and delete without a key"),
+        (RESTRICTED, OFFICE, "opens_more", "anyone read without a key"),
+        ({}, ALL_KEYS, "opens_more", "every access key read"),
+        ({"public": "read"} | OFFICE, {"public": None}, "no_effect", "read under a condition"),
+        (ALL_KEYS, {"website": {}}, "no_effect", "not public"),
         (policy("Deny", "a", "c"), policy("Deny", "a"), "opens_more", "Deny"),
         (RESTRICTED | {"public": "read"}, {"public_access_block": None}, "opens_more", "anyone"),
         ({}, lock("COMPLIANCE", years=7), "irreversible", "7 years"),
@@ -85,6 +101,9 @@ def test_risky_change_warns_once(old: dict, new: dict, kind: str, text: str) -> 
         ({}, {"n": 5, "encryption": True, "tags": {"a": "b"}} | RESTRICTED),
         ({"public": "list"}, {"public": "read"}),
         (policy("Deny", "a"), policy("Deny", "a", "c")),
+        (OFFICE, {"website": {}}),
+        ({"public": "read"} | ALL_KEYS, {"public": None}),
+        ({}, conditional("StringEquals", "aws:username", "app")),
         (lock("GOVERNANCE", days=9), lock("GOVERNANCE", years=1)),
     ],
 )

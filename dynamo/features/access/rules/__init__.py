@@ -6,7 +6,8 @@
 - `operation`: what a route asks to have authorized
 - `decision`: combines grants, policies and ACLs into a decision
 - `reach`: the folders of a client, and whether it may create buckets, for the console
-- `effective_access`, `access_summary`: all that a client may do in a bucket, and its description
+- `effective_access`, `extreme_cases`: all that a client may do in a bucket
+- `activities`, `access_summary`, `anonymous_access`: the words and labels for that
 - `bucket_rules`, `acl`: a bucket's access settings
 - `bucket_policy`, `statements`, `policy_review`: parse policies, evaluate them, and find mistakes
 - `identity_policy`, `minio_rules`: key policies, and MinIO's semantics for imported ones

@@ -7,11 +7,14 @@ from collections.abc import Iterator
 import msgspec
 
 from dynamo.features.access.rules import policy_review
-from dynamo.features.access.rules.acl import PUBLIC_GROUPS, Grant
+from dynamo.features.access.rules.access_summary import list_main_activities, render_activities
+from dynamo.features.access.rules.acl import EVERYBODY, PUBLIC_GROUPS, Grant
+from dynamo.features.access.rules.anonymous_access import as_bucket, describe_anonymous_access
 from dynamo.features.access.rules.bucket_rules import (
     BucketRules,
     rules_from_properties,
 )
+from dynamo.features.access.rules.effective_access import find_allowing_statements
 from dynamo.features.access.rules.policy_changes import find_lost_denials, subtract_statements
 from dynamo.features.access.rules.statements import Statement
 from dynamo.features.website.rules import (
@@ -23,7 +26,8 @@ from dynamo.text.phrases import render_names
 from dynamo.text.setting_changes import ChangeWarning
 
 _PUBLIC_LEVELS = (None, "read", "list")
-_VERBS = {"GetObject": "read", "ListBucket": "list", "PutObject": "write", "DeleteObject": "delete"}
+_UNNAMED_KEY = "(any key)"
+"""Stands for the keys that no statement names."""
 
 
 def find_wider_access(
@@ -31,22 +35,13 @@ def find_wider_access(
 ) -> Iterator[ChangeWarning]:
     old_rules = rules_from_properties(name, old)
     new_rules = rules_from_properties(name, new)
-    if _rank_public(new, new_rules) > _rank_public(old, old_rules):
-        verbs = "list and read" if new.public == "list" else "read"
-        message = f"Bucket {name} will be public: anyone can {verbs} its files without a key."
-        yield ChangeWarning("opens_more", "public", message)
-    if old.public and not new.public and _is_public_by_rules(new_rules):
-        message = f"Bucket {name} stays public through its policy or ACL."
-        yield ChangeWarning("no_effect", "public", message)
-    for statement in subtract_statements(
-        _list_public_statements(new_rules), _list_public_statements(old_rules)
-    ):
-        message = f"The policy makes bucket {name} public: {_describe_public(statement)}."
-        yield ChangeWarning("opens_more", "policy", message)
+    yield from _review_public_property(name, old, new)
+    yield from _find_opening_statements(name, old, new)
     yield from find_lost_denials(f"bucket {name}", old_rules.policy, new_rules.policy)
     for grant in _list_public_grants(new_rules):
         if grant not in _list_public_grants(old_rules):
-            message = f"The ACL of bucket {name} gives {grant.permission} to {grant.grantee}."
+            message = f"The ACL of bucket {name} gives {grant.permission} to {grant.grantee}"
+            message += ", even without a key." if grant.grantee == EVERYBODY else "."
             yield ChangeWarning("opens_more", "acl", message)
     yield from _find_removed_barriers(name, old_rules, new_rules)
 
@@ -55,6 +50,9 @@ def find_ineffective_access(name: str, properties: BucketProperties) -> Iterator
     rules = rules_from_properties(name, properties)
     if rules.block.restrict_public_buckets and properties.public:
         message = f"`public` has no effect in bucket {name}, because of its public access block."
+        yield ChangeWarning("no_effect", "public", message)
+    elif properties.public and not describe_anonymous_access(name, properties).activities:
+        message = f"`public` has no effect in bucket {name}, because of a Deny in its policy."
         yield ChangeWarning("no_effect", "public", message)
     if rules.block.restrict_public_buckets and rules.has_public_policy:
         message = (
@@ -65,10 +63,12 @@ def find_ineffective_access(name: str, properties: BucketProperties) -> Iterator
     for mistake in policy_review.list_warnings(rules.policy) if rules.policy else ():
         yield ChangeWarning("no_effect", "policy", f"Check the policy of bucket {name}. {mistake}")
     site = decode_site(properties.document(WEBSITE))
-    if site and not (site.moved or _rank_public(properties, rules) or _is_public_by_rules(rules)):
+    if site and not (
+        site.moved or "read" in describe_anonymous_access(name, properties).activities
+    ):
         message = (
-            f"Bucket {name} is not public, and its website serves only the files that anonymous "
-            "clients may read."
+            f"The files of bucket {name} are not public, and its website serves only those that "
+            "anonymous clients may read."
         )
         yield ChangeWarning("no_effect", "website", message)
 
@@ -87,26 +87,67 @@ def _find_removed_barriers(
         yield ChangeWarning("opens_more", "ownership", message)
 
 
-def _describe_public(statement: Statement) -> str:
-    clients = "every access key" if statement.names_all_keys else "anyone"
-    verbs = [verb for action, verb in _VERBS.items() if statement.has_action(action)]
-    actions = f"{render_names(verbs)} files" if verbs else "use its actions"
-    limit = ", if its conditions hold" if statement.conditions else ""
-    return f"{statement.label} lets {clients} {actions}{limit}"
+def _review_public_property(
+    name: str, old: BucketProperties, new: BucketProperties
+) -> Iterator[ChangeWarning]:
+    is_wider = _rank_public(name, new) > _rank_public(name, old)
+    is_removed = old.public and not new.public
+    summary = describe_anonymous_access(name, new).summary if is_wider or is_removed else ""
+    effect = f"without a key, anyone can {summary}"
+    if summary and is_wider:
+        yield ChangeWarning("opens_more", "public", f"Bucket {name} will be public: {effect}.")
+    elif summary:
+        message = f"Bucket {name} stays public through its policy or ACL: {effect}."
+        yield ChangeWarning("no_effect", "public", message)
 
 
-def _rank_public(properties: BucketProperties, rules: BucketRules) -> int:
-    return 0 if rules.block.restrict_public_buckets else _PUBLIC_LEVELS.index(properties.public)
+def _find_opening_statements(
+    name: str, old: BucketProperties, new: BucketProperties
+) -> Iterator[ChangeWarning]:
+    """Warn of each new statement that admits anonymous clients or, as S3's "public", all keys."""
+    old_rules = rules_from_properties(name, old)
+    new_rules = rules_from_properties(name, new)
+    if new_rules.policy is None or new_rules == old_rules:
+        return
+    old_anonymous = _list_admitting_statements(name, old, None)
+    new_anonymous = _list_admitting_statements(name, new, None)
+    for statement in subtract_statements(list(new_anonymous), list(old_anonymous)):
+        opening = _describe_opening(statement, "anyone", new_anonymous[statement], " without a key")
+        message = f"The policy makes bucket {name} public: {opening}."
+        yield ChangeWarning("opens_more", "policy", message)
+    if not any(s.is_public and s not in new_anonymous for s in new_rules.policy.statements):
+        return
+    old_for_keys = _list_admitting_statements(name, old, _UNNAMED_KEY)
+    new_for_keys = _list_admitting_statements(name, new, _UNNAMED_KEY)
+    for statement in subtract_statements(list(new_for_keys), list(old_for_keys)):
+        if statement.is_public and statement not in new_anonymous:
+            opening = _describe_opening(statement, "every access key", new_for_keys[statement], "")
+            yield ChangeWarning(
+                "opens_more", "policy", f"The policy opens bucket {name}: {opening}."
+            )
 
 
-def _is_public_by_rules(rules: BucketRules) -> bool:
-    return bool(_list_public_statements(rules) or _list_public_grants(rules))
+def _list_admitting_statements(
+    name: str, properties: BucketProperties, key_id: str | None
+) -> dict[Statement, list[str]]:
+    """Return the statements that let a client in, each with the activities that it allows."""
+    policy = rules_from_properties(name, properties).policy
+    if policy is None:
+        return {}
+    activities = find_allowing_statements(as_bucket(name, properties), key_id)
+    return {s: activities[s.label] for s in policy.statements if s.label in activities}
 
 
-def _list_public_statements(rules: BucketRules) -> list[Statement]:
-    if rules.policy is None or rules.block.restrict_public_buckets:
-        return []
-    return [statement for statement in rules.policy.statements if statement.is_public]
+def _describe_opening(statement: Statement, clients: str, activities: list[str], means: str) -> str:
+    verbs = render_activities(list_main_activities(activities))
+    keys = sorted({condition.key for condition in statement.conditions})
+    limit = f", depending on {render_names(keys)}" if keys else ""
+    return f"{statement.label} lets {clients} {verbs}{means}{limit}"
+
+
+def _rank_public(name: str, properties: BucketProperties) -> int:
+    is_restricted = rules_from_properties(name, properties).block.restrict_public_buckets
+    return 0 if is_restricted else _PUBLIC_LEVELS.index(properties.public)
 
 
 def _list_public_grants(rules: BucketRules) -> list[Grant]:

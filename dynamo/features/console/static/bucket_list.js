@@ -73,23 +73,28 @@ export function bucketList(open) {
 /** Return a table of all buckets, for users who have not opened one. */
 export function bucketTable() {
   const {found, field, rest} = filtered();
-  const isShared = found.some(bucket => bucket.public);
+  const isShared = found.some(bucket => bucket.anonymous_access?.summary);
+  const hasFileAcls = isShared && found.some(bucket => bucket.anonymous_access?.file_acls);
+  const openTo = ({anonymous_access: access}) => (access.summary ? html`<td class="open-to">everybody: ${access.summary}</td>` : html`<td class="open-to dim">keys</td>`);
   return html`<div class="tools">${field}</div><table class="bucket-table">
     <thead><tr><th>Name</th><th class="number count">Files</th><th class="number">Size</th>
-      ${isShared ? html`<th class="wide">Open to</th>` : nothing}<th class="number wide">Created</th></tr></thead>
+      ${isShared ? html`<th class="open-to">Open to</th>` : nothing}<th class="number wide">Created</th></tr></thead>
     <tbody>${found.map(bucket => html`<tr>
       <th scope="row"><a href=${entranceOf(bucket.name)}><bdi>${readable(bucket.name)}</bdi></a></th>
       <td class="number">${bucket.exact || !bucket.objects ? "" : "about "}${count(bucket.objects)}</td><td class="number">${bucket.exact || !bucket.bytes ? "" : "about "}${size(bucket.bytes)}</td>
-      ${isShared ? html`<td class="wide dim">${bucket.public ? "everybody" : "keys"}</td>` : nothing}
+      ${isShared ? openTo(bucket) : nothing}
       <td class="number wide dim">${day(bucket.created)}</td></tr>`)}</tbody>
-  </table>${rest}`;
+  </table>${rest}${hasFileAcls ? html`<p class="dim table-note">A single file may also be public through its own S3 ACL.</p>` : nothing}`;
 }
 
-/** Describe a bucket's public access. Return "" if it is private or access control is off. */
+/** Describe what clients without a key may do in a bucket. Return "" if nothing, or if access control is off. */
 export function opennessOf(name) {
-  const open = {read: "anybody with the link can read", list: "anybody can read"};
-  return session.client === "everybody" ? "" : open[bucketNamed(name)?.public] ?? "";
+  const summary = bucketNamed(name)?.anonymous_access?.summary;
+  return summary ? `anybody ${summary === "read" ? "with the link " : ""}can ${summary}` : "";
 }
+
+/** Return true if the plain address of each file works without a key. */
+export const isReadableByAll = name => bucketNamed(name)?.anonymous_access?.activities.read === "yes";
 
 /** Return the card with the properties of the open bucket. */
 export function bucketCard(name) {

@@ -4,7 +4,7 @@ import {ask, errorOf, get, pathOf} from "./api.js";
 import {byAuthor} from "./authors.js";
 import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";
-import {opennessOf} from "./bucket_list.js";
+import {isReadableByAll} from "./bucket_list.js";
 import {copyAndRenameButtons} from "./file_copies.js";
 import {copies, followReplicas} from "./file_replicas.js";
 import {currentAuthor, currentLock, fileHistory, readHistory, wasDeleted} from "./file_history.js";
@@ -130,7 +130,7 @@ export function fileDetails() {
 
 function one(file) {
   const {bucket, key} = opened;
-  const share = () => shareFile(bucket, key, shortName(key, listing.folder), Boolean(opennessOf(bucket)));
+  const share = () => shareFile(bucket, key, shortName(key, listing.folder), isReadableByAll(bucket));
   const remove = () => askToDelete(bucket, [{name: key}], close);
   // The preview takes a while to load, and must not move the buttons then.
   return html`<div class="links">

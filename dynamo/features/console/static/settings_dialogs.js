@@ -174,12 +174,14 @@ export function quota(bucket, changed) {
 
 export function openness(bucket, changed) {
   const first = {open: bucket.public ?? ""};
+  const hasRules = bucket.policy !== null || bucket.acl_grants;
   ask(changed, {
     title: "Who may read without a key",
     first,
-    form: () => Object.entries(OPEN).map(([value, [text, more]]) => choice("open", value, first.open, text, more)),
-    effect: ({open}) => (open ? `All of them become public immediately${bucket.versioning === "off" ? "" : ", also their old versions"}. Writing still needs a key.`
-      : "Their plain addresses need a key. Presigned URLs work until they expire."),
+    form: () => html`${Object.entries(OPEN).map(([value, [text, more]]) => choice("open", value, first.open, text, more))}
+      ${hasRules ? html`<p class="warn">The bucket's policy and ACL still apply, and may allow more or less.</p>` : nothing}`,
+    effect: ({open}) => (open ? `All of them become public immediately${bucket.versioning === "off" ? "" : ", also their old versions"}. This does not allow writing.`
+      : `Their plain addresses need a key${hasRules ? ", unless the policy or an ACL admits clients without one" : ""}. Presigned URLs work until they expire.`),
     save: ({open}) => putProperties(bucket, {public: open || null}),
   });
 }

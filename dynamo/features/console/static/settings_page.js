@@ -172,16 +172,22 @@ function quota({max_bytes: most, bytes}) {
     ${most && bytes != null ? html`<meter max=${most} high=${most * 0.9} value=${bytes} aria-label="Share of the limit that is used"></meter>` : nothing}`);
 }
 
-function openness({public: open, public_by_policy: byPolicy, public_blocked: isBlocked}) {
+function openness({public: open, anonymous_access: access, public_by_policy: isPublicForS3, public_blocked: isBlocked}) {
   const head = {name: "Public access", term: "Without a key"};
   if (session.client === "everybody") {
     return setting({...head, state: "Everybody may read and write", isOn: true}, explained("Access control is off for all buckets of this cluster."));
   }
-  const state = isBlocked && open ? "Blocked" : open ? change.OPEN[open][0] : byPolicy ? "As the policy or ACL allows" : change.OPEN[""][0];
-  return setting({...head, state, isOn: open && !isBlocked, open: change.openness}, html`
-    ${isBlocked && open ? explained("The bucket's public access block overrides this setting.")
-      : byPolicy && !open ? nothing : explained(change.OPEN[open ?? ""][1])}
-    ${byPolicy ? html`<p class="warn">The bucket's policy or ACL grants public access${isBlocked ? ", but its public access block restricts the policy" : ""}.</p>` : nothing}`);
+  if (!access) return setting({...head, state: "Not shown", open: change.openness}, explained("See “Who can use this bucket”."));
+  const {summary, file_acls: hasFileAcls} = access;
+  const isOverridden = open && (isBlocked || !summary);
+  const isAsChosen = !isOverridden && summary === {"": "", read: "read", list: "list and read"}[open ?? ""];
+  const [state, meaning] = isAsChosen ? change.OPEN[open ?? ""] : summary ? [`Anybody can ${summary}`, ""] : ["Blocked", ""];
+  return setting({...head, state, isOn: summary, open: change.openness}, html`
+    ${meaning ? explained(`${meaning}${hasFileAcls && !summary ? " The exception is a file that is public through its own S3 ACL." : ""}`) : nothing}
+    ${isOverridden ? explained(`The bucket's ${isBlocked ? "public access block" : "policy"} overrides this setting.`) : nothing}
+    ${summary && !isAsChosen ? html`<p class="warn">This follows from the setting, the policy and the ACL together. “Who can use this bucket” has the details.</p>` : nothing}
+    ${hasFileAcls && !isAsChosen && access.activities.read !== "yes" ? explained("A single file may also be public through its own S3 ACL.") : nothing}
+    ${isPublicForS3 && !summary ? explained("S3 clients report the bucket as public, because its policy or ACL has a grant to a whole group of clients.") : nothing}`);
 }
 
 /** Return the address of a bucket's site, or null if no host name can have the bucket's name. */
@@ -201,10 +207,10 @@ function whereIsSite(name) {
     : explained(`Its address is ${name}.NAME, with the port of S3. NAME is a host name of this node.`);
 }
 
-function website({name, website: site, public: open, public_by_policy: byPolicy, public_blocked: isBlocked}) {
+function website({name, website: site, anonymous_access: access}) {
   const head = {name: "Web site", term: "Static hosting", isOn: site, open: change.website};
   if (!site) return setting({...head, state: "Off", button: "Switch on…"}, explained("The bucket can be a site, with an index page for each folder."));
-  const isReadable = session.client === "everybody" || site.moved || ((open || byPolicy) && !isBlocked);
+  const isReadable = session.client === "everybody" || site.moved || access?.activities.read;
   const rules = site.rules ? ` It has ${count(site.rules.length)} ${site.rules.length === 1 ? "redirect" : "redirects"}, which “dynamo apply” or an S3 client can change.` : "";
   return setting({...head, state: "On"}, html`${whereIsSite(name)}
     ${explained(site.moved ? html`All visitors are sent to <bdi>${readable(site.moved.host)}</bdi>.`
