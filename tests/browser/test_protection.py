@@ -133,6 +133,26 @@ async def test_a_compliance_default_is_set_only_after_its_period_is_confirmed(no
 
 
 @pytest_twisted.ensureDeferred
+async def test_each_page_names_the_access_that_a_policy_gives_without_a_key(node, browser):
+    from_office = {"IpAddress": {"aws:SourceIp": "127.0.0.0/8"}}
+    policy = document(allow("*Object", "office/*", Principal="*", Condition=from_office))
+    for name in ("closed", "office"):
+        await put(node, f"buckets/{name}", {})
+    await put(node, "buckets/office/settings", {"policy": json.dumps(policy)})
+    access = "read, write and delete under a condition"
+    page = open_as(browser, node, "admin", "files/")
+    expect(page, f"everybody: {access}")
+    page.js("location.hash = '#/files/office/'")
+    expect(page, f"anybody can {access}")
+    page.js("location.hash = '#/settings/office'")
+    expect(page, f"Anybody can {access}")
+    assert "requires an access key" not in page.text("main")
+    page.js("location.hash = '#/settings/closed'")
+    expect(page, "Only keys")
+    page.close()
+
+
+@pytest_twisted.ensureDeferred
 async def test_a_policy_is_edited_and_shows_in_the_permissions_and_the_audit_log(node, browser):
     await put(node, "buckets/reports", {"conflicts": "latest"})
     await put(node, "keys/analyst/policy", document(deny("*", "reports*", Sid=HOSTILE)))

@@ -126,6 +126,12 @@ def compare_with_decisions(table, bucket):
 )
 def test_yes_and_no_hold_for_every_request(store):
     compare_with_decisions(*store)
+    table, bucket = store
+    assert describe_anonymous_access("box", bucket.properties).activities.keys() == {
+        activity
+        for activity, permissions in report(table, bucket, None).items()
+        if any(permission.allowed != "no" for permission in permissions)
+    }
 
 
 @pytest.mark.long
@@ -248,7 +254,14 @@ def test_an_imported_key_shares_files_with_its_permission_for_the_bucket_policy(
             box(allow("DeleteObject", "box/*", Condition=FROM_OFFICE), public="read"),
             "read; delete under a condition",
         ),
-        (box(**WRITABLE_ACL), "list; write and delete under a condition"),
+        (
+            box(allow("DeleteObjectVersion", "box/*"), allow("DeleteObject", "box/a/*")),
+            "delete versions; delete in part",
+        ),
+        (
+            box(**WRITABLE_ACL),
+            "list and manage unfinished uploads; write and delete under a condition",
+        ),
     ],
 )
 def test_the_label_names_access_without_a_key(bucket, summary):

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from math import inf
 
 from dynamo.features.access.rules.activities import ACTIVITIES
 from dynamo.features.access.rules.effective_access import (
@@ -46,14 +47,14 @@ def summarize_permissions(permissions: Permissions) -> list[str]:
     return sentences
 
 
-def list_main_activities(activities: Collection[str]) -> list[str]:
-    """Omit the activities for which another of them stands in a short label."""
+def list_main_activities(limits: Mapping[str, int]) -> list[str]:
+    """Omit each activity for which another stands in a short label, unless that is more limited."""
     main_activities = [
         name
         for name, activity in ACTIVITIES.items()
-        if name in activities and activity.part_of not in activities and name != "see"
+        if name in limits and name != "see" and limits.get(activity.part_of, inf) > limits[name]
     ]
-    return main_activities or list(activities)
+    return main_activities or list(limits)
 
 
 def render_activities(activities: Sequence[str]) -> str:

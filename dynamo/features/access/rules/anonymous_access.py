@@ -5,6 +5,7 @@ This is not S3's "public", which leaves out an Allow for one network, and includ
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import lru_cache
 from typing import Literal
 
@@ -18,21 +19,22 @@ from dynamo.features.access.rules.bucket_rules import (
     BLOCK,
     OWNERSHIP,
     POLICY,
-    BucketRules,
     PublicAccessBlock,
     rules_of,
 )
 from dynamo.features.access.rules.effective_access import (
     SOME_ACTIONS,
     SOME_SETTINGS,
+    UPLOAD_ACTIONS,
     evaluate_activity,
 )
 from dynamo.features.access.rules.extreme_cases import FILE_NAME, NAME_MATCH
+from dynamo.features.access.rules.s3_actions import ACTIONS
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.rest.anonymous_access import AnonymousAccess, Extent
 
 _PREFIXES_MAX = 4
-"""The most prefixes that are told apart. A label is computed in one step, so it must be cheap."""
+"""The most prefixes that are told apart. A label must be cheap."""
 
 _QUALIFIERS: dict[Extent, str] = {
     "yes": "",
@@ -73,13 +75,17 @@ def _evaluate_without_policy(
 
 
 def _evaluate(bucket: Bucket) -> AnonymousAccess:
+    activities = list_candidate_activities(bucket)
+    return summarize_extents(bucket, {name: find_extent(bucket, name) for name in activities})
+
+
+def summarize_extents(bucket: Bucket, answers: Mapping[str, Extent | None]) -> AnonymousAccess:
     rules = rules_of(bucket)
-    extents = {
-        activity: extent
-        for activity in _list_candidates(bucket, rules)
-        if (extent := _find_extent(bucket, activity)) is not None
-    }
-    main_activities = list_main_activities(extents)
+    extents = {activity: extent for activity, extent in answers.items() if extent is not None}
+    widest_first = list(_QUALIFIERS)
+    main_activities = list_main_activities(
+        {activity: widest_first.index(extent) for activity, extent in extents.items()}
+    )
     clauses = [
         render_activities(activities) + qualifier
         for extent, qualifier in _QUALIFIERS.items()
@@ -90,8 +96,9 @@ def _evaluate(bucket: Bucket) -> AnonymousAccess:
     )
 
 
-def _list_candidates(bucket: Bucket, rules: BucketRules) -> list[str]:
+def list_candidate_activities(bucket: Bucket) -> list[str]:
     """Return the activities that are worth evaluating, because something may allow them."""
+    rules = rules_of(bucket)
     if bucket.properties.public or rules.acl.is_public:
         return list(ACTIVITIES)
     statements = [
@@ -99,25 +106,29 @@ def _list_candidates(bucket: Bucket, rules: BucketRules) -> list[str]:
         for statement in (rules.policy.statements if rules.policy else ())
         if statement.effect == "allow" and statement.has_principal(None)
     ]
-    if any(statement.has_action("PutObject") for statement in statements):
-        return list(ACTIVITIES)  # An upload may set its own ACL, tags and lock.
-    return [
-        name
-        for name, activity in ACTIVITIES.items()
-        if (name == "see" and statements)
-        or any(each.has_action(action) for each in statements for action in activity.actions)
-    ]
+    if not statements:
+        return []
+    actions = {
+        action for statement in statements for action in filter(statement.has_action, ACTIONS)
+    }
+    if "PutObject" in actions:
+        actions |= UPLOAD_ACTIONS
+    if "ListBucket" in actions:
+        actions.add("HeadBucket")
+    return [name for name, activity in ACTIVITIES.items() if actions.intersection(activity.actions)]
 
 
-def _find_extent(bucket: Bucket, activity: str) -> Extent | None:
-    permissions = list(evaluate_activity(AccessTable(), bucket, None, activity, _PREFIXES_MAX))
-    if all(permission.allowed == "yes" for permission in permissions):
-        return "yes"
-    possible_permissions = [permission for permission in permissions if permission.allowed != "no"]
-    if not possible_permissions:
+def find_extent(bucket: Bucket, activity: str) -> Extent | None:
+    """Return how far clients without a key may perform an activity, or None if not at all."""
+    answers = set[str]()
+    has_unconditional_part = False
+    for permission in evaluate_activity(AccessTable(), bucket, None, activity, _PREFIXES_MAX):
+        answers.add(permission.allowed)
+        if permission.allowed != "no":
+            unknowns = permission.depends_on
+            has_unconditional_part |= all(each.startswith(_NOT_CONDITIONS) for each in unknowns)
+        if has_unconditional_part and answers != {"yes"}:
+            return "in_part"
+    if answers == {"no"}:
         return None
-    has_unconditional_part = any(
-        all(unknown.startswith(_NOT_CONDITIONS) for unknown in permission.depends_on)
-        for permission in possible_permissions
-    )
-    return "in_part" if has_unconditional_part else "conditional"
+    return "yes" if answers == {"yes"} else "conditional"

@@ -36,7 +36,7 @@ SOME_SETTINGS = "the setting"
 
 _OWN_FILE = ObjectPermissions(None, {}, is_own_upload=True)
 _OBJECT_ACTIONS = frozenset(name for name, action in ACTIONS.items() if action.kind == "object")
-_UPLOAD_ACTIONS = frozenset(
+UPLOAD_ACTIONS = frozenset(
     ("PutObjectAcl", "PutObjectTagging", "PutObjectRetention", "PutObjectLegalHold")
 )
 """An anonymous client owns a file only while it uploads it, which suffices for these."""
@@ -133,7 +133,7 @@ class _Question:
 
     def answer(self, activity: str) -> PrefixPermission:
         actions = ACTIVITIES[activity].actions
-        owner_actions = _UPLOAD_ACTIONS if self.key_id is None else _OBJECT_ACTIONS
+        owner_actions = UPLOAD_ACTIONS if self.key_id is None else _OBJECT_ACTIONS
         if owner_actions.isdisjoint(actions) or not self._can_own_uploads():
             owner_actions = frozenset()
         permissions = {

@@ -9,7 +9,11 @@ import msgspec
 from dynamo.features.access.rules import policy_review
 from dynamo.features.access.rules.access_summary import list_main_activities, render_activities
 from dynamo.features.access.rules.acl import EVERYBODY, PUBLIC_GROUPS, Grant
-from dynamo.features.access.rules.anonymous_access import as_bucket, describe_anonymous_access
+from dynamo.features.access.rules.anonymous_access import (
+    as_bucket,
+    describe_anonymous_access,
+    find_extent,
+)
 from dynamo.features.access.rules.bucket_rules import (
     BucketRules,
     rules_from_properties,
@@ -48,10 +52,11 @@ def find_wider_access(
 
 def find_ineffective_access(name: str, properties: BucketProperties) -> Iterator[ChangeWarning]:
     rules = rules_from_properties(name, properties)
+    bucket = as_bucket(name, properties)
     if rules.block.restrict_public_buckets and properties.public:
         message = f"`public` has no effect in bucket {name}, because of its public access block."
         yield ChangeWarning("no_effect", "public", message)
-    elif properties.public and not describe_anonymous_access(name, properties).activities:
+    elif properties.public and not any(find_extent(bucket, each) for each in ("read", "list")):
         message = f"`public` has no effect in bucket {name}, because of a Deny in its policy."
         yield ChangeWarning("no_effect", "public", message)
     if rules.block.restrict_public_buckets and rules.has_public_policy:
@@ -63,9 +68,7 @@ def find_ineffective_access(name: str, properties: BucketProperties) -> Iterator
     for mistake in policy_review.list_warnings(rules.policy) if rules.policy else ():
         yield ChangeWarning("no_effect", "policy", f"Check the policy of bucket {name}. {mistake}")
     site = decode_site(properties.document(WEBSITE))
-    if site and not (
-        site.moved or "read" in describe_anonymous_access(name, properties).activities
-    ):
+    if site and not (site.moved or find_extent(bucket, "read")):
         message = (
             f"The files of bucket {name} are not public, and its website serves only those that "
             "anonymous clients may read."
@@ -139,7 +142,7 @@ def _list_admitting_statements(
 
 
 def _describe_opening(statement: Statement, clients: str, activities: list[str], means: str) -> str:
-    verbs = render_activities(list_main_activities(activities))
+    verbs = render_activities(list_main_activities(dict.fromkeys(activities, 0)))
     keys = sorted({condition.key for condition in statement.conditions})
     limit = f", depending on {render_names(keys)}" if keys else ""
     return f"{statement.label} lets {clients} {verbs}{means}{limit}"

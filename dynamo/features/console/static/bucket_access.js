@@ -5,6 +5,8 @@ import {readable, withSigns} from "./file_names.js";
 import {count, day} from "./format.js";
 
 const CLIENTS_SHOWN = 10;
+/** These only say that an activity has several actions, of which some are allowed. */
+const ACTION_UNKNOWNS = ["the action", "the setting"];
 
 /** Return the report on a bucket, or `{error}`. */
 export const readAccess = bucket => get(`${pathOf(bucket)}/access`).catch(error => ({error: error.message}));
@@ -21,13 +23,15 @@ export function accessReport(report) {
 }
 
 function clientRow({key, name, state, expires, summary, permissions}) {
-  const rules = Object.values(permissions).flat();
+  const {see = [], ...others} = permissions;
+  const rules = Object.values(others).flat();
+  const isConditional = ({depends_on: unknowns}) => unknowns.some(unknown => !ACTION_UNKNOWNS.includes(unknown));
   const badge = (isShown, text, kind = "") => (isShown ? html`<span class="badge ${kind}">${text}</span>` : nothing);
   return html`<li><div class="links">
       ${key === null ? html`<b><i>Anonymous clients</i></b>` : html`<b><bdi>${readable(name || key)}</bdi></b>`}
       ${name && name !== key ? html`<code class="dim">${readable(key)}</code>` : nothing}
-      ${badge(key === null && rules.some(({allowed}) => allowed !== "no"), "public")}
-      ${badge(rules.some(({allowed}) => allowed === "conditional"), "conditional")}
+      ${badge(key === null && [...rules, ...see].some(({allowed}) => allowed !== "no"), "public")}
+      ${badge(rules.some(isConditional), "conditional")}
       ${badge(rules.some(({prefix}) => prefix), "by prefix", "calm")}
       ${badge(state !== "active" || expires, state === "active" ? `expires ${day(expires)}` : state, "calm")}
     </div>${summary.map(sentence => html`<p>${withSigns(sentence)}</p>`)}</li>`;
