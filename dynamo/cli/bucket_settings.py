@@ -27,6 +27,8 @@ def describe_settings(bucket: Json, settings: Json) -> Iterator[Row]:
         effective = replication.get(name, configured)
         yield name, str(effective) if effective == configured else f"{effective} ({configured})"
     yield "public", bucket.get("public") or "no"
+    if "anonymous_access" in bucket:
+        yield "without a key", _describe_anonymous_access(bucket["anonymous_access"])
     yield "max", "none" if bucket.get("max_bytes") is None else render_size(bucket["max_bytes"])
     if "versioning" in settings:
         yield "versioning", settings["versioning"]
@@ -36,6 +38,14 @@ def describe_settings(bucket: Json, settings: Json) -> Iterator[Row]:
     if "cors" in settings:
         yield from _list_rows("cors", [_describe_cors_rule(rule) for rule in settings["cors"]])
     yield from _describe_protection(settings)
+
+
+def _describe_anonymous_access(access: Json | None) -> str:
+    if access is None:
+        return "everything, because access control is off"
+    if access["summary"]:
+        return f"anyone can {access['summary']}"
+    return "nothing, unless a file has its own public ACL" if access["file_acls"] else "nothing"
 
 
 def _list_rows(label: str, values: Sequence[str]) -> Iterator[Row]:

@@ -18,6 +18,7 @@ from tests.features.access.policy_routes import ROUTES, V1, Route
 from tests.features.access.test_identity_policies import BODIES, ROOT, Store, form, xml
 from tests.features.access.test_policy_matrix import Matrix, list_other_routes
 from tests.support.s3 import ADMIN
+from tests.support.s3_commands import CommandedS3Cluster
 
 ACTIVITY_OF = {action: name for name, each in ACTIVITIES.items() for action in each.actions}
 FROM_HERE = {"IpAddress": {"aws:SourceIp": "127.0.0.0/8"}}
@@ -228,6 +229,20 @@ def test_no_request_succeeds_that_is_ruled_out(setup):
                     or (action == "GetObject" and is_reported_for_file_acls(action))
                     for action in actions
                 ), (store.key_id, route.line, actions, store.last_answer.status, client["summary"])
+
+
+def test_the_commands_name_access_without_a_key():
+    cluster = CommandedS3Cluster(1)
+    for name in ("closed", "office"):
+        cluster.succeed(f"bucket make {name}")
+    assert "WITHOUT A KEY" not in cluster.succeed("bucket ls").stdout
+    policy = document(allow("GetObject", "office/*", Principal="*", Condition=FROM_HERE))
+    warning = cluster.succeed("bucket policy office -", json.dumps(policy)).stderr
+    assert "without a key" in warning
+    rows = cluster.succeed("bucket ls").stdout
+    assert re.search(r"WITHOUT A KEY\nclosed/.*–\noffice/.*  read under a condition\n", rows)
+    for name, text in (("office", "anyone can read under a condition"), ("closed", "nothing")):
+        assert re.search(f"without a key +{text}", cluster.succeed(f"bucket show {name}").stdout)
 
 
 def test_the_list_follows_each_change_of_a_bucket():
