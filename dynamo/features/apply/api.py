@@ -10,6 +10,7 @@ from twisted.internet.task import deferLater
 
 from dynamo.errors import CallersFault
 from dynamo.features.access.keys import AccessKeyManager
+from dynamo.features.access.rules.anonymous_access import describe_anonymous_access
 from dynamo.features.access.rules.bucket_rules import ACL, rules_of
 from dynamo.features.apply.rehearsal import PlannedStep, Rehearsal
 from dynamo.features.apply.rules.survey import CHECK_BYTES_MAX, AccessSurvey
@@ -25,6 +26,7 @@ from dynamo.kernel.model.formats.entries import BOOTSTRAP_PREFIX
 from dynamo.kernel.model.formats.settings import SETTINGS, label_of
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
+from dynamo.runtime.steps import map_in_steps
 
 _STEPS_PER_TURN = 50
 
@@ -62,15 +64,13 @@ class ApplyApi:
         """List the public buckets, and the keys and settings that `dynamo apply` does not make."""
         read_query(request, NO_PARAMETERS)
         survey = AccessSurvey(default_n=self.coordinator.buckets.defaults.n)
-        for bucket in await self.coordinator.list_buckets():
+        buckets = await self.coordinator.list_buckets()
+        open_flags = await map_in_steps(self.coordinator.clock, _is_open_to_anonymous, buckets)
+        for bucket, is_open in zip(buckets, open_flags, strict=True):
             rules = rules_of(bucket)
-            has_public_acl = rules.has_acls and rules.acl.is_public
-            is_shared = bucket.properties.public or rules.has_public_policy
-            if has_public_acl:
+            if rules.has_acls and rules.acl.is_public:
                 survey.public_acls.append(bucket.name)
-            if (has_public_acl and not rules.block.ignore_public_acls) or (
-                is_shared and not rules.block.restrict_public_buckets
-            ):
+            if is_open:
                 survey.public_buckets.append(bucket.name)
             if settings := list(_list_other_settings(bucket)):
                 survey.other_settings[bucket.name] = settings
@@ -105,6 +105,12 @@ class ApplyApi:
             if (index + 1) % _STEPS_PER_TURN == 0:
                 await deferLater(self.coordinator.clock, 0)  # type: ignore[arg-type]
         return json_response(_StepRefusalsJson(refusals))
+
+
+def _is_open_to_anonymous(bucket: Bucket) -> bool:
+    """A public access block leaves a bucket with `public: list` visible, but closes it."""
+    activities = describe_anonymous_access(bucket.name, bucket.properties).activities
+    return bool(activities.keys() - {"see"})
 
 
 def _list_other_settings(bucket: Bucket) -> Iterator[str]:

@@ -15,6 +15,7 @@ from tests.support.s3_commands import CommandedS3Cluster
 pytestmark = pytest.mark.long
 
 PUBLIC = '{Statement: [{Effect: Allow, Principal: "*", Action: "s3:GetObject", Resource: "*"}]}'
+OFFICE = PUBLIC.replace("}]}", ", Condition: {IpAddress: {aws:SourceIp: 10.0.0.0/8}}}]}")
 EXPIRY = "lifecycle: [{ID: old, Status: Enabled, Filter: {}, Expiration: {Days: %d}}]"
 LEGAL = (
     "lifecycle: [{ID: legal, Status: Enabled, Filter: {Prefix: legal/}, "
@@ -59,6 +60,9 @@ def app() -> Application:
         (bucket("public: read"), bucket("max: 1GB"), "BUCKET stays public"),
         (bucket(f"policy: {PUBLIC}"), bucket("max: 1GB"), "public policy of BUCKET"),
         (bucket(f"policy: {PUBLIC}"), "buckets: {other: }", "stay public: BUCKET."),
+        (bucket(""), bucket(f"policy: {OFFICE}"), "without a key, depending on aws:sourceip"),
+        (bucket(f"policy: {OFFICE}"), bucket("max: 1GB"), "still gives anonymous clients access"),
+        (bucket(f"policy: {OFFICE}"), "buckets: {other: }", "stay public: BUCKET."),
         (PLAIN, bucket("max: 1GB"), "stay valid: KEY."),
         (key("expires: 2999-01-01"), key("expires: never"), "valid for longer"),
         (

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from dynamo.features.access.rules.anonymous_access import can_policy_admit_anonymous
 from dynamo.features.apply.rules.declaration import Declaration, Entry
-from dynamo.features.apply.rules.state import Json, State, has_public_policy
+from dynamo.features.apply.rules.state import Json, State
 from dynamo.features.apply.rules.steps import WHOLE_FILE, Note
 from dynamo.text.phrases import format_access_key, render_names
 
@@ -16,7 +17,9 @@ def review_public_access(bucket: Entry, result: Json, state: State) -> Iterator[
     declared = bucket.settings
     line = bucket.line_of("public")
     is_restricted = result["public_blocked"]
-    has_open_policy = has_public_policy(name, result) and not is_restricted
+    has_open_policy = can_policy_admit_anonymous(
+        name, result.get("policy") or "", is_restricted=is_restricted
+    )
     ignores_acl = (result.get("public_access_block") or {}).get("ignore_public_acls")
     has_open_acl = state.has_public_acl(name) and not ignores_acl
     if result["public"] and "public" not in declared and not is_restricted:
@@ -29,7 +32,9 @@ def review_public_access(bucket: Entry, result: Json, state: State) -> Iterator[
         )
     if has_open_acl:
         advice = "To end that, write `public_access_block: {IgnorePublicAcls: true}`."
-        yield Note(line, f"The public ACL of {name} still gives anonymous clients access. {advice}")
+        yield Note(
+            line, f"The public ACL of {name} still admits anonymous clients or all keys. {advice}"
+        )
 
 
 def review_other_buckets(declaration: Declaration, state: State) -> Iterator[Note]:
