@@ -38,9 +38,9 @@ class AnonymousAccessCache:
                 entry = bucket.properties, await _evaluate_in_steps(coordinator, bucket)
                 self._entries[bucket.name] = entry
             access_by_name[bucket.name] = entry[1]
-        live_buckets = coordinator.buckets.table.live
-        if len(self._entries) > len(live_buckets):
-            self._entries = {n: entry for n, entry in self._entries.items() if n in live_buckets}
+        table = coordinator.buckets.table
+        if len(self._entries) > len(table.live):
+            self._entries = {n: entry for n, entry in self._entries.items() if table.get(n).exists}
         return access_by_name
 
 

@@ -192,8 +192,9 @@ def _counted_bucket_json(
     bucket: Bucket, total: BucketTotal | None, access: AnonymousAccess | None
 ) -> _CountedBucketJson:
     counts = {} if total is None else attrs.asdict(total)
-    properties = msgspec.structs.astuple(_bucket_json(bucket))
-    return _CountedBucketJson(*properties, **counts, anonymous_access=access)
+    description = _CountedBucketJson(*msgspec.structs.astuple(_bucket_json(bucket)), **counts)
+    description.anonymous_access = access
+    return description
 
 
 def _coordinator_headers(node: str) -> Headers:
