@@ -89,6 +89,7 @@ def preview_change(
         **{field: getattr(new, field) for field in _PROPERTIES},
         **msgspec.json.decode(msgspec.json.encode(describe_settings(name, new))),
     }
+    state.pop("anonymous_access", None)  # It depends on the ACL, which `/v1` does not report.
     default_n = state.get("default_n", default_n)
     defaults = ReplicationDefaults(default_n) if default_n else ReplicationDefaults()
     warnings = list_warnings(name, old, new, defaults)
