@@ -33,7 +33,8 @@ def review_public_access(bucket: Entry, result: Json, state: State) -> Iterator[
     if has_open_acl:
         advice = "To end that, write `public_access_block: {IgnorePublicAcls: true}`."
         yield Note(
-            line, f"The public ACL of {name} still admits anonymous clients or all keys. {advice}"
+            line,
+            f"The public ACL of {name} still gives anonymous clients or all keys access. {advice}",
         )
 
 
