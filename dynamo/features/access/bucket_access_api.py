@@ -34,6 +34,7 @@ from dynamo.text.phrases import format_count
 from dynamo.text.timestamps import timestamp
 
 _State = Literal["active", "expired", "disabled", "revoked"]
+_ANSWERS_PER_STEP = 3
 _NO_PERMISSIONS = {activity: [PrefixPermission("", "no", (), "")] for activity in ACTIVITIES}
 
 
@@ -128,11 +129,16 @@ class BucketAccessApi:
     async def _evaluate(
         self, request: Request, bucket: Bucket, key_id: str | None
     ) -> dict[str, list[PrefixPermission]]:
-        """Evaluate all activities of a client, and serve other requests between the prefixes."""
+        """Evaluate all activities of a client, and serve other requests in between."""
         permissions: dict[str, list[PrefixPermission]] = {activity: [] for activity in ACTIVITIES}
-        for activity in ACTIVITIES:
-            for permission in evaluate_activity(self.table, bucket, key_id, activity):
-                permissions[activity].append(permission)
+        answers = (
+            (activity, permission)
+            for activity in ACTIVITIES
+            for permission in evaluate_activity(self.table, bucket, key_id, activity)
+        )
+        for number, (activity, permission) in enumerate(answers, 1):
+            permissions[activity].append(permission)
+            if number % _ANSWERS_PER_STEP == 0:
                 await yield_to_reactor(self.coordinator.clock)
                 if request.is_disconnected:
                     raise ClientLeft
