@@ -151,7 +151,7 @@ class HealthSnapshotter:
             certificates_end_s=self._measure_certificate_lives(),
         )
 
-    def _measure_certificate_lives(self) -> dict[str, float]:
+    def _measure_certificate_lives(self) -> dict[CertificateUse, float]:
         now = self._wall_clock()
         return {use: certificate.expires - now for use, certificate in self.certificates.items()}
 
