@@ -16,6 +16,7 @@ from dynamo.features.access.rules.acl import GROUPS
 from dynamo.features.access.rules.activities import ACTIVITIES
 from dynamo.features.access.rules.bucket_rules import rules_of
 from dynamo.features.access.rules.effective_access import (
+    UNNAMED_KEY,
     PrefixPermission,
     evaluate_activity,
     merge_prefixes,
@@ -107,7 +108,9 @@ class BucketAccessApi:
         clients.sort(key=lambda client: (client.state != "active", client.name))
         summary = summarize_permissions(public_permissions)
         clients.insert(0, _BucketClientJson(None, "", "active", None, summary, public_permissions))
-        notes = list(_list_notes(bucket_entry, hidden_count))
+        other_permissions = await self._evaluate(request, bucket_entry, UNNAMED_KEY)
+        other_keys_note = _describe_other_keys(other_permissions, public_permissions)
+        notes = list(_list_notes(bucket_entry, hidden_count, other_keys_note))
         return json_response(_BucketAccessJson(False, clients, notes))
 
     async def _describe_key(
@@ -172,13 +175,19 @@ def _strip_reasons(permissions: Permissions) -> list[PrefixPermission]:
     ]
 
 
-def _list_notes(bucket: Bucket, hidden_count: int) -> Iterator[str]:
+def _describe_other_keys(permissions: Permissions, public_permissions: Permissions) -> str:
+    if _strip_reasons(permissions) == _strip_reasons(public_permissions):
+        return "Any other valid key may do the same as anonymous clients."
+    return f"Any other valid key, even a new one: {' '.join(summarize_permissions(permissions))}"
+
+
+def _list_notes(bucket: Bucket, hidden_count: int, other_keys_note: str) -> Iterator[str]:
     if hidden_count:
         yield (
             f"A policy or ACL also affects {format_count(hidden_count, 'other key')}, "
             "which only the admin can list."
         )
-    yield "Any other valid key may do the same as anonymous clients."
+    yield other_keys_note
     yield "The admin token may change all settings and permissions."
     rules = rules_of(bucket)
     if rules.has_acls:

@@ -79,7 +79,7 @@ _ACTION_PHRASES: dict[str, str] = {
     "write": "change this file",
     "configure": "change this bucket",
     "DescribeBucket": "see this bucket",
-    "ManageGrants": "change this bucket",
+    "ManageGrants": "manage the access to this bucket",
     "ShareBucket": "change this bucket",
     "DeleteBucketWithFiles": "delete this bucket and all files that it may contain",
     "MirrorFiles": "read all of these files, with their tags and versions",

@@ -108,7 +108,7 @@ class ApplyApi:
 
 
 def _is_open_to_anonymous(bucket: Bucket) -> bool:
-    """A public access block leaves a bucket with `public: list` visible, but closes it."""
+    """A Deny can close a bucket with `public: list`, although it stays visible."""
     activities = describe_anonymous_access(bucket.name, bucket.properties).activities
     return bool(activities.keys() - {"see"})
 

@@ -148,7 +148,7 @@ def test_access_to_files_that_is_given_by_client_and_prefix_depends_on_no_name_o
         (app(grant="owner"), box(), "May do everything."),
         (app(), box(public="read"), "May read, read old versions and read metadata."),
         (app(), box(allow("GetObject", "box/*"), public="read", **BLOCKED), "May do nothing."),
-        (app(), box(public="list", **BLOCKED), "May see the bucket's properties."),
+        (app(), box(public="list", **BLOCKED), "May do nothing."),
         (app(allow("ListAllMyBuckets", "*")), box(), "May see the bucket's properties."),
         (app(), box(allow("ListBucketVersions", "box")), "May list versions."),
         (
@@ -302,3 +302,20 @@ def test_the_route_knows_the_state_of_keys_and_shows_an_owner_only_named_ones():
     assert "Brief" not in str(for_owner)
     assert "1 other key, which only the admin can list" in for_owner["notes"][0]
     assert store.call(APP, "GET /v1/buckets/box/access").status == 403
+
+
+def test_the_report_says_what_a_key_may_do_that_does_not_exist_yet():
+    store = Store()
+    policy = document(allow("GetObject", "box/*", Principal={"AWS": "arn:aws:iam:::user/*"}))
+    store.call(ADMIN, "PUT /v1/buckets/box/settings", {"policy": json.dumps(policy)})
+    notes = json.loads(store.call(ADMIN, "GET /v1/buckets/box/access").body)["notes"]
+    assert "Any other valid key, even a new one: May read." in notes
+
+
+def test_a_public_access_block_hides_a_bucket_that_anyone_could_list():
+    store = Store()
+    store.call(ADMIN, "PUT /v1/buckets/box", {"public": "list"})
+    assert store.call(None, "GET /v1/buckets/box").status == 200
+    block = {"public_access_block": {"restrict_public_buckets": True}}
+    store.call(ADMIN, "PUT /v1/buckets/box/settings", block)
+    assert store.call(None, "GET /v1/buckets/box").status in (401, 403)

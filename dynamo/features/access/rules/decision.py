@@ -224,6 +224,8 @@ def _decide_see_bucket(table: AccessTable, operation: AccessOperation) -> Decisi
     """Decide whether a bucket is listed. As on AWS, its policy does not affect that."""
     key_id = operation.key_id
     is_public = not operation.s3_action and operation.bucket.properties.public == "list"
+    if is_public and rules_of(operation.bucket).block.restrict_public_buckets:
+        is_public = False
     has_grant = key_id is not None and table.has_any_grant(key_id, operation.bucket)
     listing = replace(operation, action="ListAllMyBuckets", bucket=Bucket(""))
     if (decision := _allow_any(table, [listing], by_default=False)).is_allowed:

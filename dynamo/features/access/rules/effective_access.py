@@ -29,6 +29,9 @@ from dynamo.kernel.model.bucket import Bucket
 POLICY_PREFIXES_MAX = 100
 """The most prefixes from policies that are told apart, for one client and activity."""
 
+UNNAMED_KEY = "(any key)"
+"""Stands for the keys that no grant, policy or ACL names, including future ones."""
+
 FILE_OWNER = "the file's owner"
 SOME_ACTIONS = "the action"
 SOME_SETTINGS = "the setting"

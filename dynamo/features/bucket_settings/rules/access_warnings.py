@@ -18,7 +18,7 @@ from dynamo.features.access.rules.bucket_rules import (
     BucketRules,
     rules_from_properties,
 )
-from dynamo.features.access.rules.effective_access import find_allowing_statements
+from dynamo.features.access.rules.effective_access import UNNAMED_KEY, find_allowing_statements
 from dynamo.features.access.rules.policy_changes import find_lost_denials, subtract_statements
 from dynamo.features.access.rules.statements import Statement
 from dynamo.features.website.rules import (
@@ -30,8 +30,6 @@ from dynamo.text.phrases import render_names
 from dynamo.text.setting_changes import ChangeWarning
 
 _PUBLIC_LEVELS = (None, "read", "list")
-_UNNAMED_KEY = "(any key)"
-"""Stands for the keys that no statement names."""
 
 
 def find_wider_access(
@@ -120,8 +118,8 @@ def _find_opening_statements(
         yield ChangeWarning("opens_more", "policy", message)
     if not any(s.is_public and s not in new_anonymous for s in new_rules.policy.statements):
         return
-    old_for_keys = _list_admitting_statements(name, old, _UNNAMED_KEY)
-    new_for_keys = _list_admitting_statements(name, new, _UNNAMED_KEY)
+    old_for_keys = _list_admitting_statements(name, old, UNNAMED_KEY)
+    new_for_keys = _list_admitting_statements(name, new, UNNAMED_KEY)
     for statement in subtract_statements(list(new_for_keys), list(old_for_keys)):
         if statement.is_public and statement not in new_anonymous:
             opening = _describe_opening(statement, "every access key", new_for_keys[statement], "")
