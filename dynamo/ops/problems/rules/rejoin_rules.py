@@ -25,7 +25,7 @@ def find_isolation_problem(snapshot: HealthSnapshot, *, stops: bool) -> Problem 
     if snapshot.locked_out_by:
         message = (
             f"{name} has another cluster secret than {format_names(snapshot.locked_out_by)}. It "
-            "has probably missed a rotation."
+            "has missed a rotation, or was given a new secret."
         )
         remedies = (
             _install_secret_remedy(name, snapshot.locked_out_by[0]),
@@ -61,7 +61,7 @@ def rejecting_peer_problem(snapshot: HealthSnapshot, name: str) -> Problem:
         return Problem("certificate_differs", "warn", name, message, impact, remedies)
     peers = "the other nodes" if snapshot.alive > 1 else snapshot.name
     message = f"{name} is running, but has another cluster secret than {peers}."
-    impact = f"A rotation was probably missed. {name} counts as down until the secrets are equal."
+    impact = f"{name} counts as down until the secrets are equal."
     return Problem(
         "secret_differs", "warn", name, message, impact, (secret_remedy(snapshot, name), _CHECK_TLS)
     )
@@ -94,7 +94,7 @@ def secret_remedy(snapshot: HealthSnapshot, name: str) -> Remedy:
         return _certificate_remedy(name)
     if snapshot.alive > 1:
         return _install_secret_remedy(name, "another node")
-    return _install_secret_remedy("the node with the old secret", "a node that has the new one")
+    return _install_secret_remedy("the node with the wrong secret", "a node with the right one")
 
 
 def is_certificate_at_fault(snapshot: HealthSnapshot, *names: str) -> bool:
@@ -112,6 +112,6 @@ def _certificate_remedy(name: str) -> Remedy:
 def _install_secret_remedy(name: str, source: str) -> Remedy:
     return Remedy(
         f"Copy secrets/cluster from the data directory of {source} to that of {name}, and restart "
-        "it. If its configuration has cluster.secret, replace that too. Always spread the newer "
-        "secret: nodes that were restored from before a rotation have the older one."
+        "it. If the configuration sets the secret, copy that value instead. After a rotation, "
+        "spread the newer secret. If one was generated again by mistake, restore the earlier one."
     )
