@@ -52,6 +52,13 @@ def _read_retention(text: str) -> int:
     return _read_duration(text)
 
 
+def _read_days_as_seconds(text: str) -> int:
+    quantities.refuse_ambiguous_minutes(text, needs_days=True)
+    if text.strip().isdecimal():
+        raise ValueError(f"has no unit; write {text.strip()}d")
+    return _read_duration(text)
+
+
 def _read_timeout(text: str) -> float:
     return float(text) if text.lower() in ("inf", "infinity") else quantities.read_seconds(text)
 
@@ -78,6 +85,9 @@ RATE = QuantityType("rate", partial(_read_bytes, quantities.read_rate))
 COUNT = QuantityType("count", _read_count)
 DURATION = QuantityType("time", _read_duration)
 """Whole seconds. The text must have a unit."""
+
+DAYS = QuantityType("time", _read_days_as_seconds)
+"""Seconds, for an option that takes whole days."""
 
 RETENTION = QuantityType("time", _read_retention)
 """A `DURATION` after which data is deleted. It rejects the ambiguous "6m"."""

@@ -155,7 +155,8 @@ def _sum_duration(text: str, bare_unit_s: int | None) -> float:
     end = 0
     while part := _PART_OF_TIME.match(text, end):
         if part[2] == "M" or part[2].lower().startswith("mo"):
-            raise ValueError(f"may mean months, which differ in length; {_suggest_unit(part[1])}")
+            advice = _suggest_unit(text, part)
+            raise ValueError(f"may mean months, which differ in length; {advice}")
         if part[2].lower() not in _SECONDS:
             raise ValueError(refusal)
         seconds += _read_localized_number(part[1], text, refusal) * _SECONDS[part[2].lower()]
@@ -165,18 +166,20 @@ def _sum_duration(text: str, bare_unit_s: int | None) -> float:
     return float(seconds)
 
 
-def refuse_ambiguous_minutes(text: str) -> None:
+def refuse_ambiguous_minutes(text: str, *, needs_days: bool = False) -> None:
     """Raise `ValueError` if an "m" in a duration could mean months, as in restic and borg.
 
     Call this wherever a duration deletes data. In "1h30m" and "5m30s" the meaning is clear, and
     so it is from "1440m" on, which would be 120 years.
     """
-    parts = _PART_OF_TIME.findall(_normalize(text))
-    units = [None, *(_SECONDS.get(unit.lower()) for _, unit in parts), None]
-    for (count, unit), previous_unit, next_unit in zip(parts, units, units[2:], strict=False):
-        is_large = count.isdecimal() and int(count) >= DAY_S // 60
-        if unit == "m" and not is_large and previous_unit != 3600 and next_unit != 1:
-            raise ValueError(f"may mean minutes or months; {_suggest_unit(count)}")
+    text = _normalize(text)
+    parts = list(_PART_OF_TIME.finditer(text))
+    units = [None, *(_SECONDS.get(part[2].lower()) for part in parts), None]
+    for part, previous_unit, next_unit in zip(parts, units, units[2:], strict=False):
+        is_large = part[1].isdecimal() and int(part[1]) >= DAY_S // 60
+        if part[2] == "m" and not is_large and previous_unit != 3600 and next_unit != 1:
+            advice = _suggest_unit(text, part, needs_days=needs_days)
+            raise ValueError(f"may mean minutes or months; {advice}")
 
 
 def refuse_ambiguous_point(text: str) -> None:
@@ -191,10 +194,23 @@ def _refuse_round_thousands(text: str) -> None:
         raise AmbiguousPoint(text, group[1])
 
 
-def _suggest_unit(count: str) -> str:
-    if count.isdecimal() and len(count) < 10:
-        return f"write {count}min for minutes, or {int(count) * 30}d for {count} x 30 days"
-    return "write min for minutes, or d for days"
+def _suggest_unit(text: str, part: re.Match[str], *, needs_days: bool = False) -> str:
+    """Advise on a duration, one `part` of which may be in months."""
+    count = part[1]
+    if not count.isdecimal() or len(count) >= 10:
+        return "write min for minutes, or d for days"
+    before = text[: part.start()]
+    after = text[part.end(2) :]
+    years, months = divmod(int(count), 12)
+    period = f"{years}y" if years else ""
+    if months or not years:
+        period += f"{months * 30}d"
+    advice = f"{before}{period}{after}"
+    if months:
+        advice += " for months of 30 days"
+    if part[2].lower() == "m" and not (before or needs_days):
+        return f"write {count}min{after} for minutes, or {advice}"
+    return f"write {advice}"
 
 
 def read_seconds(text: str) -> float:
@@ -204,7 +220,7 @@ def read_seconds(text: str) -> float:
 
 def read_days(text: str) -> int:
     """Parse a duration into whole days, which are also the default unit."""
-    refuse_ambiguous_minutes(text)
+    refuse_ambiguous_minutes(text, needs_days=True)
     try:
         days, remainder = divmod(read_duration(text, DAY_S), DAY_S)
     except AmbiguousNumber as error:

@@ -74,6 +74,9 @@ def read_timestamp_span(text: str, now: float, *, is_local: bool) -> tuple[int, 
 
 def read_deadline(text: str, now: float, *, is_local: bool) -> int:
     """Parse an expiry into Unix milliseconds: a time, or a duration from `now` such as "90d"."""
+    if year := re.fullmatch(r"\s*(2[0-9]{3})\s*", text):
+        day = f"{year[1]}-12-31" if is_local else f"{year[1]}-12-31T00:00Z"
+        raise ValueError(f"has no unit; write a date such as {day}, or {year[1]}d for days")
     try:
         seconds = read_duration(re.sub(r"(?i)^\s*(in |\+)| from now\s*$", "", text))
     except AmbiguousNumber:

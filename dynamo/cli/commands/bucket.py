@@ -19,7 +19,7 @@ from dynamo.client.command_aliases import AliasGroup
 from dynamo.client.failure import Failure
 from dynamo.client.network_errors import NetworkError
 from dynamo.client.node_client import NodeAnswer, quote_segment
-from dynamo.client.option_types import COUNT, RETENTION, SIZE
+from dynamo.client.option_types import COUNT, DAYS, SIZE
 from dynamo.client.paths import STORED_PATH
 from dynamo.client.session import (
     Session,
@@ -118,7 +118,7 @@ def with_versioning_options(subcommand: Callable[..., Any]) -> Callable[..., Any
     for option in (
         click.option(
             "--keep-old",
-            type=RETENTION.or_keyword("always"),
+            type=DAYS.or_keyword("always"),
             metavar="TIME",
             help="Retention period of old versions after they are replaced or deleted, such as "
             "30d. `always` keeps them.",

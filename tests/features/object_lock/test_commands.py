@@ -43,6 +43,13 @@ def test_compliance_mode_needs_consent_to_its_period(node, bucket, owner, show, 
         assert ("COMPLIANCE" in node.dynamo(show, key=owner).stdout) == bool(consent)
 
 
+def test_a_printed_end_is_accepted_as_unchanged(node, bucket, owner) -> None:
+    line = f"retention {bucket}/a --mode compliance --yes --until"
+    output = node.dynamo(f"{line} 30d7s", key=owner).stdout
+    end = re.search("until (.* UTC)", output)[1]
+    assert node.dynamo(f"{line} '{end}'", key=owner).stdout == output
+
+
 def test_an_upload_during_the_question_is_not_locked(node, bucket, owner, monkeypatch) -> None:
     def upload(method: str, *_: object) -> None:
         if method == "PUT":
@@ -60,6 +67,11 @@ def test_an_upload_during_the_question_is_not_locked(node, bucket, owner, monkey
         ("bucket lock b --mode governance", "both --mode and --for"),
         ("bucket lock b --mode governance --for 7", "has no unit"),
         ("bucket lock b --mode governance --for 6m", "minutes or months"),
+        ("bucket lock b --mode governance --for 1y6m", "write 1y180d for"),
+        ("bucket lock b --mode governance --for 84mo", "write 7y"),
+        ("retention b/a --mode governance --until 7y6mo", "write 7y180d for"),
+        ("retention b/a --mode governance --until 2040", "a date such as 2040-12-31"),
+        ("bucket set b --keep-old 30", "write 30d"),
         ("bucket lock b --mode governance --for 101y", "out of range"),
         ("bucket lock b --mode governance --for 1d --no-default", "either"),
         ("retention b/a --until 1d", "both --mode and --until"),

@@ -86,6 +86,7 @@ def _list_file_and_folder(client: NodeClient, path: StoredPath) -> Iterator[dict
         yield from entries
     for place, refusal in refusals.items():
         if not has_entries:
+            refusal.add_advice("-r lists versions, which needs s3:ListBucketVersions.")
             raise refusal
         kind = "folder" if place.is_folder else "file"
         warn(f"Your key may not list the versions of {place}. Any such {kind} is skipped.")

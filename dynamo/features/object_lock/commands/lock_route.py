@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import click
 
@@ -52,11 +52,11 @@ class LockRoute(NamedTuple):
                 ends_all=True,
             ) from None
 
-    def pin_version(self) -> LockRoute:
-        """Name the current version, so that an upload during a prompt is not locked instead."""
+    def read_state(self) -> dict[str, Any]:
+        """Return the version's id and lock, or {} if the key may only set the lock."""
         try:
-            return self._replace(version_id=self.request("GET").json()["version"])
+            return dict(self.request("GET").json())
         except Failure as failure:
             if not failure.is_refusal:
                 raise
-            return self  # A key may be allowed to set a lock that it cannot read.
+            return {}

@@ -17,7 +17,7 @@ from dynamo.features.object_lock.commands.lock_route import (
     parse_locked_file,
     with_version_option,
 )
-from dynamo.features.object_lock.confirmation import confirm_retention, with_mode_option
+from dynamo.features.object_lock.confirmation import Json, confirm_retention, with_mode_option
 from dynamo.features.object_lock.periods import read_end
 from dynamo.text.timestamps import timestamp
 
@@ -66,7 +66,11 @@ def command(
         return
     route = LockRoute(session.client(), "retention", parse_locked_file(file), version)
     if retention:
-        route = route.pin_version()
+        # Name the current version, so that an upload during the prompt is not locked instead.
+        old_state = route.read_state()
+        route = route._replace(version_id=old_state.get("version", version))
+        retention = _complete_printed_end(retention, old_state.get("retention"))
+        change = RetentionChange(retention, bypass, now)
         confirm_retention(route.file, retention, now, yes=options.yes)
     response = route.request("GET") if change is None else route.request("PUT", change.body)
     if session.as_json:
@@ -75,6 +79,12 @@ def command(
     state = response.json()
     description = describe_lock("retention", state["retention"], now)
     click.echo(f"Version {state['version']}: {description}.")
+
+
+def _complete_printed_end(retention: dict[str, str], old: Json | None) -> dict[str, str]:
+    """An end is printed in whole minutes. Given back, it means that end, and no earlier one."""
+    is_printed_end = old is not None and retention["until"] == f"{old['until'][:16]}:00.000Z"
+    return {**retention, "until": old["until"]} if old and is_printed_end else retention
 
 
 def _read_retention(mode: str | None, until: str | None, now: float) -> dict[str, str] | None:
