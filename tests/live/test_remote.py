@@ -64,6 +64,12 @@ class View:
     def hint_holders(self) -> tuple[str, ...]:
         return ("n9",)
 
+    def may_be_read_early(self) -> bool:
+        return False
+
+    def downtime_s(self, name: str) -> float:
+        return 0.0
+
 
 class Babble(Protocol):
     """A server that sends the same answer to everything, or none."""
