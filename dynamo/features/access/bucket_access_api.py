@@ -35,7 +35,7 @@ from dynamo.text.phrases import format_count
 from dynamo.text.timestamps import timestamp
 
 _State = Literal["active", "expired", "disabled", "revoked"]
-_ANSWERS_PER_STEP = 3
+_PERMISSIONS_PER_STEP = 3
 _NO_PERMISSIONS = {activity: [PrefixPermission("", "no", (), "")] for activity in ACTIVITIES}
 
 
@@ -134,14 +134,14 @@ class BucketAccessApi:
     ) -> dict[str, list[PrefixPermission]]:
         """Evaluate all activities of a client, and serve other requests in between."""
         permissions: dict[str, list[PrefixPermission]] = {activity: [] for activity in ACTIVITIES}
-        answers = (
+        evaluations = (
             (activity, permission)
             for activity in ACTIVITIES
             for permission in evaluate_activity(self.table, bucket, key_id, activity)
         )
-        for number, (activity, permission) in enumerate(answers, 1):
+        for number, (activity, permission) in enumerate(evaluations, 1):
             permissions[activity].append(permission)
-            if number % _ANSWERS_PER_STEP == 0:
+            if number % _PERMISSIONS_PER_STEP == 0:
                 await yield_to_reactor(self.coordinator.clock)
                 if request.is_disconnected:
                     raise ClientLeft

@@ -110,7 +110,7 @@ def command(
         silent_nodes |= {member["node"]: member["why"] for member in page["silent"]}
         if len(entries) >= limit:
             break
-    shown_since = entries[-1]["time"] if page["next"] and entries else query.get("since", "")
+    period_start = entries[-1]["time"] if page["next"] and entries else query.get("since", "")
     if not session.as_json:
         if entries:
             _print_entries(entries, now, with_values=values)
@@ -119,15 +119,15 @@ def command(
                 target and not target.is_folder
             )
             click.echo(f"No matching entries.{advice}", err=True)
-        for note in _list_notes(entries, page, shown_since, now):
+        for note in _list_notes(entries, page, period_start, now):
             click.echo(note, err=True)
-    _warn_of_gaps(page.get("gaps", ()), shown_since, now)
+    _warn_of_gaps(page.get("gaps", ()), period_start, now)
     _report_silent_nodes(session, silent_nodes, query.get("since", ""))
 
 
-def _warn_of_gaps(gaps: list[Any], shown_since: str, now: float) -> None:
+def _warn_of_gaps(gaps: list[Any], period_start: str, now: float) -> None:
     for gap in gaps:
-        if gap["before"] > shown_since:
+        if gap["before"] > period_start:
             time_text = render_local_time(gap["before"], now, with_seconds=True)
             consequence = _GAPS.get(gap["cause"], _UNKNOWN_GAP).format(time_text)
             warn(f"{escape_control_chars(gap['node'])} {consequence}")
@@ -214,7 +214,7 @@ def _format_row(entry: Mapping[str, Any], now: float) -> tuple[str, ...]:
 
 
 def _list_notes(
-    entries: list[Any], page: Mapping[str, Any], shown_since: str, now: float
+    entries: list[Any], page: Mapping[str, Any], period_start: str, now: float
 ) -> Iterable[str]:
     """Yield notes about entries that may be missing from the output."""
     if page["next"] is not None:
@@ -224,7 +224,7 @@ def _list_notes(
         yield f"{count} in this period could not be recorded, for example due to rate limiting."
     evictions_by_kind: dict[str, list[Any]] = {}
     for eviction in page["dropped"]:
-        if eviction["before"] > shown_since:
+        if eviction["before"] > period_start:
             evictions_by_kind.setdefault(
                 _KINDS.get(eviction["kind"], eviction["kind"] + "s"), []
             ).append(eviction)
@@ -235,17 +235,17 @@ def _list_notes(
             f"The log of {nodes} was full, and lacks {kind} from before "
             f"{render_local_time(cutoff, now)}."
         )
-    yield from _describe_beginnings(page.get("logs"), shown_since, now)
+    yield from _describe_beginnings(page.get("logs"), period_start, now)
 
 
-def _describe_beginnings(logs: list[Any] | None, shown_since: str, now: float) -> Iterable[str]:
+def _describe_beginnings(logs: list[Any] | None, period_start: str, now: float) -> Iterable[str]:
     """Yield when the logs begin that do not cover the whole period."""
     if logs is None:
         yield "It is unknown when the logs begin, because this node runs an older release."
         return
     if unknown_nodes := [log["node"] for log in logs if log["since"] is None]:
         yield f"It is unknown when the log of {render_names(unknown_nodes)} begins."
-    late_logs = [log for log in logs if (log["since"] or "") > shown_since]
+    late_logs = [log for log in logs if (log["since"] or "") > period_start]
     nodes_by_time: dict[str, list[str]] = {}
     for log in sorted(late_logs, key=itemgetter("since"), reverse=True):
         nodes_by_time.setdefault(render_local_time(log["since"], now), []).append(log["node"])

@@ -24,7 +24,7 @@ _ENTRY_FILE_NAME = re.compile(r"[a-z]+-([0-9]{16})(?:-[0-9]+)?\.(?:log|dropped)"
 _Event = tuple[str, str]
 """What has happened, and to which other host, or ""."""
 
-_BEGAN = ("began", "")
+_START = ("began", "")
 _OFF = ("off", "")
 
 
@@ -66,7 +66,7 @@ class CoverageMarkers:
     started: int
     """The sequence number at which this process began to record."""
 
-    _has_begun: bool = False
+    _has_started: bool = False
     _unwritten: dict[_Event, int] = attrs.field(factory=dict)
 
     def mark_off(self) -> None:
@@ -85,11 +85,11 @@ class CoverageMarkers:
         file_names = list(self.folder.sizes())
         events = _read_events(file_names) | self._unwritten
         new_events = {("left", host): now for host in facts.departed_hosts}
-        if _BEGAN not in events:
-            new_events[_BEGAN] = self._find_beginning(file_names, now)
-            if facts.has_predecessor or self._has_begun:
-                new_events["emptied", ""] = new_events[_BEGAN]
-        self._has_begun = True
+        if _START not in events:
+            new_events[_START] = self._find_beginning(file_names, now)
+            if facts.has_predecessor or self._has_started:
+                new_events["emptied", ""] = new_events[_START]
+        self._has_started = True
         self._unwritten |= {event: new_events[event] for event in new_events.keys() - events.keys()}
         if facts.is_restored:
             self._unwritten["restored", ""] = self.started
@@ -101,17 +101,17 @@ class CoverageMarkers:
         gaps = [
             LogGap(host or self.host, cause, number)
             for (cause, host), number in events.items()
-            if (cause, host) not in {_BEGAN, *obsolete_events}
+            if (cause, host) not in {_START, *obsolete_events}
         ]
         gaps.sort(key=lambda gap: (gap.cause == "left", -gap.before, gap.node, gap.cause))
         own_count = sum(gap.cause != "left" for gap in gaps)
-        return LogCoverage(events[_BEGAN], gaps[: own_count + DEPARTURES_MAX])
+        return LogCoverage(events[_START], gaps[: own_count + DEPARTURES_MAX])
 
     def _find_beginning(self, file_names: list[str], now: int) -> int:
         """Return the start of this process, unless the folder was deleted since, or has entries
         from before."""
         matches = filter(None, map(_ENTRY_FILE_NAME.fullmatch, file_names))
-        return min([now if self._has_begun else self.started, *(int(m[1]) for m in matches)])
+        return min([now if self._has_started else self.started, *(int(m[1]) for m in matches)])
 
     def _write(self, file_names: list[str], obsolete_events: set[_Event] | None = None) -> None:
         """Replace markers. What cannot be written stays in memory, so that searches report it."""

@@ -42,7 +42,7 @@ def summarize_permissions(permissions: Permissions) -> list[str]:
             activities = ", ".join(verbs[:-1]) + " and " * (len(verbs) > 1) + verbs[-1]
         opening = f"For names that begin with {prefix!r}, may" if prefix else "May"
         sentences.append(f"{opening} {activities}{restriction}.")
-    if not possible_activities and not any(each.startswith(_NOTHING) for each in sentences):
+    if not possible_activities and not any(text.startswith(_NOTHING) for text in sentences):
         return [f"{_NOTHING}."]
     return sentences
 
@@ -63,7 +63,7 @@ def render_activities(activities: Sequence[str]) -> str:
 
 def _group_verbs(permissions: Permissions) -> dict[_Case, list[str]]:
     verbs_by_case = defaultdict[_Case, list[str]](list)
-    can_list_versions = any(each.allowed != "no" for each in permissions["list_versions"])
+    can_list_versions = any(rule.allowed != "no" for rule in permissions["list_versions"])
     for activity, prefix_permissions in permissions.items():
         for permission in prefix_permissions if activity != "see" else ():
             is_denied = permission.allowed == "no"

@@ -79,9 +79,9 @@ def _evaluate(bucket: Bucket) -> AnonymousAccess:
     return summarize_extents(bucket, {name: find_extent(bucket, name) for name in activities})
 
 
-def summarize_extents(bucket: Bucket, answers: Mapping[str, Extent | None]) -> AnonymousAccess:
+def summarize_extents(bucket: Bucket, verdicts: Mapping[str, Extent | None]) -> AnonymousAccess:
     rules = rules_of(bucket)
-    extents = {activity: extent for activity, extent in answers.items() if extent is not None}
+    extents = {activity: extent for activity, extent in verdicts.items() if extent is not None}
     widest_first = list(_QUALIFIERS)
     main_activities = list_main_activities(
         {activity: widest_first.index(extent) for activity, extent in extents.items()}
@@ -120,15 +120,15 @@ def list_candidate_activities(bucket: Bucket) -> list[str]:
 
 def find_extent(bucket: Bucket, activity: str) -> Extent | None:
     """Return how far clients without a key may perform an activity, or None if not at all."""
-    answers = set[str]()
+    verdicts = set[str]()
     has_unconditional_part = False
     for permission in evaluate_activity(AccessTable(), bucket, None, activity, _PREFIXES_MAX):
-        answers.add(permission.allowed)
+        verdicts.add(permission.allowed)
         if permission.allowed != "no":
             unknowns = permission.depends_on
-            has_unconditional_part |= all(each.startswith(_NOT_CONDITIONS) for each in unknowns)
-        if has_unconditional_part and answers != {"yes"}:
+            has_unconditional_part |= all(name.startswith(_NOT_CONDITIONS) for name in unknowns)
+        if has_unconditional_part and verdicts != {"yes"}:
             return "in_part"
-    if answers == {"no"}:
+    if verdicts == {"no"}:
         return None
-    return "yes" if answers == {"yes"} else "conditional"
+    return "yes" if verdicts == {"yes"} else "conditional"

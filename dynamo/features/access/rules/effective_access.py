@@ -79,9 +79,9 @@ def evaluate_activity(
         prefix = min(pending_prefixes)
         pending_prefixes.remove(prefix)
         longer_prefixes = set[str]()
-        permission = _Question(table, bucket, key_id, prefix, longer_prefixes).answer(activity)
+        permission = _AccessQuery(table, bucket, key_id, prefix, longer_prefixes).evaluate(activity)
         if len(known_prefixes | longer_prefixes) > prefixes_max:
-            yield _Question(table, bucket, key_id, prefix, None).answer(activity)
+            yield _AccessQuery(table, bucket, key_id, prefix, None).evaluate(activity)
             continue
         pending_prefixes |= longer_prefixes - known_prefixes
         known_prefixes |= longer_prefixes
@@ -90,13 +90,13 @@ def evaluate_activity(
 
 def find_allowing_statements(bucket: Bucket, key_id: str | None) -> dict[str, list[str]]:
     """Map the labels of a bucket policy's statements to the activities that each may allow."""
-    question = _Question(AccessTable(), bucket, key_id, "", None)
+    query = _AccessQuery(AccessTable(), bucket, key_id, "", None)
     activities_by_label = defaultdict[str, list[str]](list)
     for name, activity in ACTIVITIES.items():
         labels = set[str]()
         for action in ACTIONS.keys() & activity.actions:
-            operation, matcher = question.make_case(action, is_best=True)
-            decision = decide(question.table, operation)
+            operation, matcher = query.make_case(action, is_best=True)
+            decision = decide(query.table, operation)
             # A public access block can disable the statements, and something else may then allow.
             if decision.is_allowed and decision.reason.endswith("of the bucket policy"):
                 labels |= matcher.allowing_labels
@@ -123,7 +123,7 @@ def _outcome_of(permission: PrefixPermission) -> PrefixPermission:
 
 
 @attrs.frozen
-class _Question:
+class _AccessQuery:
     """What may a client do with the names that begin with `prefix`?"""
 
     table: AccessTable
@@ -134,13 +134,13 @@ class _Question:
     longer_prefixes: set[str] | None
     """Collects the prefixes to which the answer may not apply. With None, it applies to all."""
 
-    def answer(self, activity: str) -> PrefixPermission:
+    def evaluate(self, activity: str) -> PrefixPermission:
         actions = ACTIVITIES[activity].actions
         owner_actions = UPLOAD_ACTIONS if self.key_id is None else _OBJECT_ACTIONS
         if owner_actions.isdisjoint(actions) or not self._can_own_uploads():
             owner_actions = frozenset()
         permissions = {
-            action: self._answer_action(action, can_own_file=action in owner_actions)
+            action: self._evaluate_action(action, can_own_file=action in owner_actions)
             for action in actions
         }
         possible_actions = [action for action in actions if permissions[action].allowed != "no"]
@@ -172,7 +172,7 @@ class _Question:
         )
         return operation, matcher
 
-    def _answer_action(self, action: str, *, can_own_file: bool) -> PrefixPermission:
+    def _evaluate_action(self, action: str, *, can_own_file: bool) -> PrefixPermission:
         best_operation, best_matcher = self.make_case(action, is_best=True)
         best_case = self._decide(best_operation, stored=_OWN_FILE if can_own_file else None)
         if not best_case.is_allowed:

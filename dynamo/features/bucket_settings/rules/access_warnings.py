@@ -54,7 +54,9 @@ def find_ineffective_access(name: str, properties: BucketProperties) -> Iterator
     if rules.block.restrict_public_buckets and properties.public:
         message = f"`public` has no effect in bucket {name}, because of its public access block."
         yield ChangeWarning("no_effect", "public", message)
-    elif properties.public and not any(find_extent(bucket, each) for each in ("read", "list")):
+    elif properties.public and not any(
+        find_extent(bucket, activity) for activity in ("read", "list")
+    ):
         message = f"`public` has no effect in bucket {name}, because of a Deny in its policy."
         yield ChangeWarning("no_effect", "public", message)
     if rules.block.restrict_public_buckets and rules.has_public_policy:

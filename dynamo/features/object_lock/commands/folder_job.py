@@ -140,7 +140,7 @@ class FolderJob:
             subject = f"{format_count(count, 'version')} in {self._path}"
             if old_count:
                 subject += f" ({old_count:,} of them old)"
-            confirm(note + change.ask(subject), self._options.yes)
+            confirm(note + change.format_prompt(subject), self._options.yes)
             plan.seek(0)
             self._apply_plan(change, plan, count)
         self._finish(self._summarize_changes(), "could not be changed")

@@ -53,7 +53,7 @@ class RetentionChange(NamedTuple):
             return False
         return _decode(self.lock).until_ms < _decode(old).until_ms
 
-    def ask(self, subject: str) -> str:
+    def format_prompt(self, subject: str) -> str:
         if self.lock is None:
             return f"Remove the retention of {subject}?"
         period = f"until {format_end(self.lock['until'], self.now)}"
@@ -82,7 +82,7 @@ class HoldChange(NamedTuple):
     def shortens(self, old: bool | None) -> bool:
         return False
 
-    def ask(self, subject: str) -> str:
+    def format_prompt(self, subject: str) -> str:
         action = "Place a legal hold on" if self.lock else "Release the legal hold of"
         return f"{action} {subject}?"
 

@@ -101,8 +101,8 @@ def _speed_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     for peer in snapshot.peers:
         if (peer.is_running or 0 < peer.downtime_s < DOWN_GRACE_S) and peer.liveness != "left":
             host = host_of(peer.name)
-            lacks_process = peer.speed.stalls in OVERLOADS and host in degraded_hosts
-            has_timeouts = lacks_process or _has_timeouts(snapshot, peer)
+            is_degraded = peer.speed.stalls in OVERLOADS and host in degraded_hosts
+            has_timeouts = is_degraded or _has_timeouts(snapshot, peer)
             yield from _self_reported_problems(host, peer.speed, has_timeouts)
     if not snapshot.speed.stalls:  # Otherwise this node's own measurements are wrong.
         yield from _round_trip_problems(snapshot)
