@@ -294,6 +294,8 @@ class ConditionalWriter:
             replaced = latest_dating([newest.version], replaced)
             newest_stamp = max(newest_stamp, newest.stamp, newest.version.stamp)
         stamp = replicas.stamp(after=newest_stamp)
+        if pending.request.default_lock is not None:
+            draft = pending.request.default_lock.follow(draft, replaced)
         draft = with_date(draft, stamp, replicas.wall_ms(), replaced)
         proposal = proposals.propose_version(
             round_.blank_proposal, draft, stamp, record, versioning, newest

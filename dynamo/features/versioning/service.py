@@ -88,12 +88,15 @@ class VersionedFiles:
             version_id = attempts[0][0] if attempts else NULL
             request = replace(request, attempt=attempt and replace(attempt, first=False))
         raw_key = record_key(key, version_id).encode()
+        replaced = NEW_FILE if newest is None else latest_dating([newest.version])
+        if request.default_lock is not None:
+            draft = request.default_lock.follow(draft, replaced)
         request = replace(
             request,
             key=raw_key,
             draft=with_history(draft, newest),
             after=newest_stamp,
-            replaced=NEW_FILE if newest is None else latest_dating([newest.version]),
+            replaced=replaced,
         )
         return replace(await replicas.write(request), version_id=version_id)
 

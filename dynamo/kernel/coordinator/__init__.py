@@ -6,6 +6,7 @@
 - `replica_selector`, `replica_lag`, `issuer_affinity`: which replicas a request uses first
 - `listing`, `skipping_scan`: the pages of a listing, and skipping deleted keys
 - `file_scan`: skipping the deleted versions of one file
+- `default_lock`: makes a default retention follow a version's date
 - `timestamp_reads`, `catch_up_reads`, `client_retries`: the reads that precede a write
 - `dot_issuer`: reserves dots for the writes of other coordinators
 - `local_writes`: failover for writes when the local disk stalls

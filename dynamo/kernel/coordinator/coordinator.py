@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import ExitStack
+from functools import partial
 from typing import Literal
 
 from msgspec.structs import replace
@@ -19,6 +20,7 @@ from dynamo.kernel.coordinator.bodies.contents import FileContentService
 from dynamo.kernel.coordinator.bodies.uploads import INLINE_MAX, BodyReplicator
 from dynamo.kernel.coordinator.buckets.operations import BucketOperations
 from dynamo.kernel.coordinator.client_disconnects import run_shielded
+from dynamo.kernel.coordinator.default_lock import DefaultLock
 from dynamo.kernel.coordinator.extension_points import (
     ConditionalRequest,
     ConditionalWrites,
@@ -120,9 +122,6 @@ class Coordinator(BucketOperations):
             if has_quota and length is None:
                 await self._require_capacity(bucket, request, draft.size)
             bucket = self.replicas.refresh_bucket(bucket)  # The bucket or ring may have changed.
-            if bucket.properties.documents and supports_object_lock(bucket.properties):
-                locks = require_extension(self.extensions.locks, "object lock")
-                draft = locks.apply_default(bucket, key, draft, self.wall_ms())
             write = self._make_write(bucket, request, draft, late_context, body.transfer)
             result = await self._write(bucket, key, write, conditional)
         except BaseException:
@@ -267,7 +266,13 @@ class Coordinator(BucketOperations):
         late_context: Context | None,
         transfer: ChunkFanOut | None,
     ) -> WriteRequest:
-        """Build the record write for a received body, with the bucket's current quorum."""
+        """Build the record write for a received body, with the bucket's current quorum and lock."""
+        default_lock = None
+        if bucket.properties.documents and supports_object_lock(bucket.properties):
+            locks = require_extension(self.extensions.locks, "object lock")
+            apply_from = partial(locks.apply_default, bucket, request.key, draft)
+            default_lock = DefaultLock(self.wall_ms(), apply_from)
+            draft = apply_from(default_lock.start_ms)
         return WriteRequest(
             bucket.bucket_id,
             request.key.encode(),
@@ -278,6 +283,7 @@ class Coordinator(BucketOperations):
             request.client_left,
             is_new_key=request.upload.is_new_key,
             transfer=transfer,
+            default_lock=default_lock,
         )
 
     def _write(
@@ -288,6 +294,8 @@ class Coordinator(BucketOperations):
         conditional: ConditionalRequest | None,
     ) -> Awaitable[WriteResult]:
         if conditional is not None:
+            if request.default_lock is not None:
+                conditional = conditional._replace(default_lock=request.default_lock)
             return run_shielded(self._conditional_writer.write(conditional, request.draft))
         return self.files_of(bucket, key).write(bucket, key, request)
 

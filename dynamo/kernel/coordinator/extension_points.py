@@ -12,6 +12,7 @@ import attrs
 
 from dynamo.errors import UnsupportedFeature
 from dynamo.kernel.coordinator.bodies.downloads import ChunkOrigin
+from dynamo.kernel.coordinator.default_lock import DefaultLock
 from dynamo.kernel.coordinator.listing import PageQuery
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.requests import (
@@ -68,6 +69,7 @@ class ConditionalRequest(NamedTuple):
     client_left: Callable[[], bool]
     author: str = ""
     """The encoded author of a delete. For a write, the author is in the new version."""
+    default_lock: DefaultLock | None = None
 
 
 class ConditionalWrites(Protocol):

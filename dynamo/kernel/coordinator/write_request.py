@@ -8,6 +8,7 @@ import msgspec
 
 from dynamo.errors import QuorumNotMet
 from dynamo.kernel.coordinator.bodies.chunk_fan_out import ChunkFanOut
+from dynamo.kernel.coordinator.default_lock import DefaultLock
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.requests import (
     Attempt,
@@ -46,6 +47,7 @@ class WriteRequest(msgspec.Struct, frozen=True):
     """The encoded author of a delete. For a write, the author is in `draft`."""
     transfer: ChunkFanOut | None = None
     """The replication of the draft's chunks, which must complete before the version is created."""
+    default_lock: DefaultLock | None = None
 
     @property
     def record_id(self) -> RecordId:

@@ -219,3 +219,20 @@ def test_a_wrong_correction_ends_no_lock_and_expires_no_file() -> None:
     assert s3.get("during").headers["x-amz-expiration"] == expiration
     version_id = answer.headers["x-amz-version-id"]
     assert s3.ask("DELETE", f"/box/during?versionId={version_id}").status == 403
+
+
+@pytest.mark.parametrize("is_conditional", [False, True])
+def test_a_default_retention_counts_from_the_date_of_an_overwrite(is_conditional) -> None:
+    s3 = S3Cluster(1)
+    assert s3.ask("PUT", "/box", b"", {"x-amz-bucket-object-lock-enabled": "true"}).status == 200
+    send_json(s3, "PUT", "box/settings", {"default_retention": {"mode": "COMPLIANCE", "days": 1}})
+    etag = s3.put("a").headers["etag"]
+    move_clocks(s3, -JUMP_S)
+    version_id = s3.put("a", **{"if_match": etag} if is_conditional else {}).headers[
+        "x-amz-version-id"
+    ]
+    move_clocks(s3, JUMP_S)
+    response = s3.get("a")
+    until = datetime.fromisoformat(response.headers["x-amz-object-lock-retain-until-date"])
+    assert DAY_S <= until.timestamp() - read_date(response) < DAY_S + 2
+    assert s3.ask("DELETE", f"/box/a?versionId={version_id}").status == 403

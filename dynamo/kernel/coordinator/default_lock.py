@@ -1,0 +1,25 @@
+"""Counts a bucket's default retention from a version's date, even if the clock is behind it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from dynamo.kernel.model.dates import Dating
+from dynamo.kernel.model.isolated_writes import CLOCK_SKEW_MS
+from dynamo.kernel.model.record import Version
+
+
+class DefaultLock(msgspec.Struct, frozen=True):
+    """The default retention that an upload was given at `start_ms`."""
+
+    start_ms: int
+    apply_from: Callable[[int], Version]
+    """Returns the upload with its default retention counted from another time."""
+
+    def follow(self, draft: Version, replaced: Dating) -> Version:
+        """Return `draft` with a lock that also suits a date up to a second after `replaced`."""
+        if replaced.date_ms <= self.start_ms + CLOCK_SKEW_MS:
+            return draft
+        return msgspec.structs.replace(draft, notes=self.apply_from(replaced.date_ms + 1000).notes)
