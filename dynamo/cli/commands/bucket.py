@@ -223,6 +223,8 @@ def update_bucket(session: Session, name: str, yes: bool, **properties: Any) -> 
     if changes:
         response = change_properties(client, path, old_properties, changes)
         print_warnings(response, except_for=["conflicts"])
+    if "public" in changes and not (changes["public"] or bucket.get("public")):
+        _warn_if_still_open(bucket)  # The node warns only of what a request changes.
     if settings:
         response = client.request("PUT", f"{path}/settings", body=settings)
         print_warnings(response)
@@ -245,6 +247,14 @@ def update_bucket(session: Session, name: str, yes: bool, **properties: Any) -> 
     session.report_result(response, message)
     if not changes.keys().isdisjoint(QUORUM_PROPERTIES):
         _warn_if_unavailable(session, name.removesuffix("/"))
+
+
+def _warn_if_still_open(bucket: dict[str, Any]) -> None:
+    if summary := (bucket.get("anonymous_access") or {}).get("summary"):
+        warn(
+            f"Bucket {escape_control_chars(bucket['name'])} stays public through its policy or "
+            f"ACL: without a key, anyone can {summary}. Change these, or set a public access block."
+        )
 
 
 def _warn_of_earlier_expiries(settings: dict[str, Any]) -> None:

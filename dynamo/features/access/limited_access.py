@@ -72,6 +72,9 @@ REST_ACTIONS: dict[str, str] = {
 }
 """Maps REST actions to S3 actions, so that policies apply on every port."""
 
+_PLAIN_ACTIONS = frozenset((*REST_ACTIONS.values(), "DeleteObject"))
+"""The actions that a refusal need not name."""
+
 _ACTION_PHRASES: dict[str, str] = {
     "see": "see this bucket",
     "read": "read this file",
@@ -79,7 +82,7 @@ _ACTION_PHRASES: dict[str, str] = {
     "write": "change this file",
     "configure": "change this bucket",
     "DescribeBucket": "see this bucket",
-    "ManageGrants": "manage the access to this bucket",
+    "ManageGrants": "manage the access to this bucket, as its owner can",
     "ShareBucket": "change this bucket",
     "DeleteBucketWithFiles": "delete this bucket and all files that it may contain",
     "MirrorFiles": "read all of these files, with their tags and versions",
@@ -328,9 +331,10 @@ class EnforcedRequestAccess(RequestAccess):
             if operation.action == "ListBucketVersions" and not operation.arguments.prefix:
                 raise denial_error(self.client, "list the versions of this file")
             raise self._prefix_denial_error(operation)
-        raise denial_error(
-            self.client, _ACTION_PHRASES[operation.action if action is None else action.need]
-        )
+        activity = _ACTION_PHRASES[operation.action if action is None else action.need]
+        if action is not None and not action.alias and operation.action not in _PLAIN_ACTIONS:
+            activity += f" with s3:{operation.action}"
+        raise denial_error(self.client, activity)
 
     def _prefix_denial_error(self, listing: AccessOperation) -> AccessDenied:
         """Return the error for a refused prefix, which says if only its final slash is missing."""

@@ -319,3 +319,10 @@ def test_a_public_access_block_hides_a_bucket_that_anyone_could_list():
     block = {"public_access_block": {"restrict_public_buckets": True}}
     store.call(ADMIN, "PUT /v1/buckets/box/settings", block)
     assert store.call(None, "GET /v1/buckets/box").status in (401, 403)
+
+
+def test_a_refusal_names_an_action_that_is_not_plain_reading():
+    store = Store()
+    store.call(ADMIN, "PUT /v1/buckets/box", {"public": "read"})
+    store.call(ROOT, "PUT /v1/buckets/box/objects/a")
+    assert b"s3:GetObjectLegalHold" in store.call(None, "GET /v1/buckets/box/legal-hold/a").body

@@ -95,6 +95,11 @@ def test_unclear_input_sends_nothing(node, line, cause) -> None:
     assert cause in result.stderr
 
 
+def test_closing_a_bucket_warns_of_its_public_acl(node, owner) -> None:
+    node.s3("PUT", "/shared", b"", owner, x_amz_acl="public-read")
+    assert "stays public" in node.succeed("bucket set shared --public no").stderr
+
+
 def test_a_policy_is_shown_and_decides_who_has_access(node, bucket, writer) -> None:
     statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject"}
     policy = {"Statement": [statement | {"Resource": f"arn:aws:s3:::{bucket}/*"}]}

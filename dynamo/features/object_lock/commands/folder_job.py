@@ -132,9 +132,8 @@ class FolderJob:
             note = f"This shortens the retention of {format_count(shortened_count, 'version')}. "
         if self._options.dry_run:
             summary = f"{note}Would change {format_count(count, 'version')}."
-            self._finish(
-                f"{summary}{self._describe_unchanged()} Nothing was changed.", "would fail"
-            )
+            caveat = "Nothing was changed, and your permission to do so was not checked."
+            self._finish(f"{summary}{self._describe_unchanged()} {caveat}", "would fail")
             return
         if count:
             subject = f"{format_count(count, 'version')} in {self._path}"
