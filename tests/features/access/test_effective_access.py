@@ -315,14 +315,16 @@ def test_the_report_says_what_a_key_may_do_that_does_not_exist_yet():
 def test_a_public_access_block_hides_a_bucket_that_anyone_could_list():
     store = Store()
     store.call(ADMIN, "PUT /v1/buckets/box", {"public": "list"})
-    assert store.call(None, "GET /v1/buckets/box").status == 200
+    assert store.call("", "GET /v1/buckets/box").status == 200
     block = {"public_access_block": {"restrict_public_buckets": True}}
     store.call(ADMIN, "PUT /v1/buckets/box/settings", block)
-    assert store.call(None, "GET /v1/buckets/box").status in (401, 403)
+    assert store.call("", "GET /v1/buckets/box").status in (401, 403)
 
 
 def test_a_refusal_names_an_action_that_is_not_plain_reading():
     store = Store()
-    store.call(ADMIN, "PUT /v1/buckets/box", {"public": "read"})
+    policy = document(allow("GetObject", "box/*", Principal="*"))
+    store.call(ADMIN, "PUT /v1/buckets/box/settings", {"policy": json.dumps(policy)})
+    store.call(ADMIN, "PUT /v1/buckets/box/settings", {"versioning": "on", "locks": True})
     store.call(ROOT, "PUT /v1/buckets/box/objects/a")
-    assert b"s3:GetObjectLegalHold" in store.call(None, "GET /v1/buckets/box/legal-hold/a").body
+    assert b"s3:GetObjectLegalHold" in store.call("", "GET /v1/buckets/box/legal-hold/a").body

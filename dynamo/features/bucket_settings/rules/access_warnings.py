@@ -69,9 +69,11 @@ def find_ineffective_access(name: str, properties: BucketProperties) -> Iterator
         yield ChangeWarning("no_effect", "policy", f"Check the policy of bucket {name}. {mistake}")
     site = decode_site(properties.document(WEBSITE))
     if site and not (site.moved or find_extent(bucket, "read")):
+        is_open = describe_anonymous_access(name, properties).activities
+        state = "has no public files" if is_open else "is not public"
         message = (
-            f"The files of bucket {name} are not public, and its website serves only those that "
-            "anonymous clients may read."
+            f"Bucket {name} {state}, and its website serves only the files that anonymous "
+            "clients may read."
         )
         yield ChangeWarning("no_effect", "website", message)
 
