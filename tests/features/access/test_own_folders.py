@@ -140,8 +140,9 @@ def test_a_file_with_the_name_of_a_folder_is_not_skipped_silently(office: Office
 @pytest.mark.parametrize("route", ["/box?", "/box?versions&", "/v1/buckets/box/objects?"])
 def test_a_refused_listing_names_its_prefix(office: Office, route: str) -> None:
     office.grant("ann/", "read")
+    action = " with s3:ListBucketVersions" if "versions" in route else ""
     for prefix, words in (
-        ("", "this bucket."),
+        ("", f"this bucket{action}."),
         ("bob/", "'box/bob/'."),
         ("ann", "'box/ann', only the folder 'box/ann/'."),
     ):
