@@ -1,7 +1,56 @@
-"""Issues receipts for verified copies, unless the layout has changed or snapshots are being taken.
+"""Decides when this member may drop its copy of data that has moved elsewhere.
 
-The hold is checked after the verification. If there is none, the copy predates all snapshots
-(docs/internals/decisions/0025-snapshots-need-a-hold.md).
+Model
+-----
+
+Many tasks move data and then drop the source: the cleanup after a ring change, hinted handoff, a
+decommission, erasure coding. Any of them loses a file if it drops the last good copy. So they share
+one set of checks. A task chooses what to move, but the functions that erase a moved copy demand a
+*receipt* (`dynamo.kernel.model.receipts`), and only `HandoverGate` issues receipts.
+
+For a record, the task calls `begin`, and has the returned verifier check the other copies:
+
+1. The record. An owner has committed it, or has read it back from its disk.
+2. The chunks. The owners have read them against their digests, and were sent those that failed.
+3. The fragments, if an owner has erasure-coded the file. Enough holders have read theirs. Full
+   copies count only on other members that remain owners.
+
+Verification takes time, so `release_records` then checks that the result still counts:
+
+4. No hold for snapshots is active, and the layout is still that of the verification. Otherwise it
+   raises `NotReady`.
+5. The record has reached every member that needs it, and no verified owner has gone down since.
+   Otherwise the receipt leaves it out. A record that this member no longer owns must have reached
+   all owners. A fallback replica must have reached the target of its hint and the future owners.
+   If that target has left, each owner needs the record or a new hint.
+
+A receipt names the exact state that was verified, so a write that arrives meanwhile stays. The
+other `release_` methods issue receipts for encoded files, purged buckets, restored set-aside files
+and a member that leaves.
+
+The hold is checked *after* the verification. Snapshots of several nodes are not simultaneous: if
+the destination's precedes the copy, and the source's follows the drop, the file is in neither. The
+operator therefore starts a hold before the first snapshot. A member that finds no hold knows that
+the verified copy predates all snapshots (docs/internals/decisions/0025-snapshots-need-a-hold.md).
+
+The gate does not decide what moves, or when, and it erases nothing itself. For a leaving member, it
+trusts each drain to say whether it has finished. Data that a client has deleted needs no receipt,
+but other evidence (docs/internals/erasing.md).
+
+Example
+-------
+
+n4 has joined, and the owners of `cat.jpg` are now n2, n3 and n4. n1 still has its former replica.
+
+1. The cleanup of n1 has n2 read the record back, and all three owners read the chunks. One chunk is
+   corrupt on n4, so n1 sends its own, and n4 reads it again.
+2. Meanwhile the operator has started a hold. `release_records` raises `HeldForSnapshots`, and n1
+   keeps the file.
+3. After the hold, the cleanup verifies the file again. n3 goes down just after it has answered, and
+   may have lost its disk. The receipt leaves `cat.jpg` out, and n1 still keeps it.
+4. n3 returns, and the third attempt yields a receipt for `cat.jpg`. n1 drops its replica.
+
+tests/kernel/test_worked_examples.py checks these decisions of the gate.
 """
 
 from __future__ import annotations

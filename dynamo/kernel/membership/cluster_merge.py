@@ -1,11 +1,54 @@
-"""Reconciles the bucket table with that of each member that still has another lineage.
+"""This node's part in the merge of two clusters that were bootstrapped separately.
 
-Until then, this node rejects the member's requests and does not adopt its layout. So no plain merge
-can drop a state first. `dynamo.kernel.model.table_merge` has the rules. A node that is late for the
-merge also applies the deletes that the merged cluster has purged without it.
+Model
+-----
 
-A listing waits for nothing, so two members cannot block each other. An empty node belongs to the
-first lineage that it meets, and copies that table before it takes part in a merge.
+Empty nodes may found a cluster while the nodes with the data are down, or an operator may add a
+machine that has run alone. Two clusters then meet. Each has its own *lineage*, a random id from its
+bootstrap, and its own *bucket table*, with the states of its buckets, access keys and grants.
+
+Within one cluster, tables converge by `Bucket.merge`, in which the later creation of a name wins.
+Between clusters, that would let a bucket that empty nodes created a minute ago replace the settings
+of the real one. So the tables are *reconciled* first, and these modules share the work:
+
+    meetings               reads the other store, and admits its members after the merge
+    model.store_meeting    decides whether they merge, and which side is *established*
+    model.table_merge      plans the states that combine the established and the *interim* table
+    model.merge_conflicts  chooses the settings of a bucket that both have
+    this module            stores the plan, and checks each member of the other lineage
+
+The rule is that a node accepts no request from a member of another lineage until it has reconciled
+that member's table, and no layout of that lineage until it has reconciled one of its tables. So no
+plain merge can drop a state first. A reconciled state outranks both of its sources under
+`Bucket.merge`, so ordinary anti-entropy can spread it, and the merge needs no majority.
+
+The first node also stores a *record* of the merge. Members that come later follow it instead of
+judging again. A node that is late for the merge also replays the deletes that the merged cluster
+has purged without it (`dynamo.kernel.membership.journal_replay`).
+
+Listing a table waits for nothing, so two members cannot block each other. An empty node belongs to
+the first lineage that it meets, and copies that table before it takes part in a merge.
+
+This module moves no files, and does not choose the ring. The later layout wins, whichever side is
+established, and the nodes of the other side join it with their data.
+
+Example
+-------
+
+n1 has run alone, and its bucket `docs` is public. The operator stops it, and gives n1, n2 and n3
+each other as seeds.
+
+1. n2 and n3 start first, hear nothing from n1, and found a cluster. `bootstrap` creates a private
+   `docs` there, and a client uploads a file.
+2. n1 starts a minute later, and meets n2. The verdict is that the new cluster has only stood in for
+   n1, so the table of n1 is the established one.
+3. `store_merge` commits the record, and a state of `docs` that is public and outranks both earlier
+   ones. n1 now admits n2 and n3 as members.
+4. n3 may still have the private `docs`. n1 rejects its requests until their handshake has called
+   `reconcile_with`, which finds the record and keeps the public state.
+5. The three nodes agree on one ring. `docs` is public, and has the files of both clusters.
+
+tests/sim/test_store_meetings.py runs this story as "growth", in each order of starts.
 """
 
 from __future__ import annotations

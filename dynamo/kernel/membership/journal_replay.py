@@ -1,4 +1,36 @@
-"""Replays the purges that this directory has missed, from the journal of another member."""
+"""Replays the purges that this directory has missed, from the journal of another member.
+
+Model
+-----
+
+`dynamo.kernel.storage.records.purge_journal` explains rounds, generations and coverage. A replay
+asks the members for their coverage, and reads the journal that reaches back furthest. Among those
+with the most missed rounds, it prefers one that has not inherited them, because inherited rounds
+normally only set versions aside.
+
+For each round after the directory's own generation, the replay removes the versions that a merge
+with the round's tombstones would have dropped, unless they are newer than the round. It also drops
+older proposals for those keys, and copies the round into the local journal. Each removal rests on a
+client's delete, so it is safe whichever member supplies the round, and can be repeated after a
+crash. The `DirectoryHistory` decides whether a version is freed or set aside, and whether a
+tombstone counts against a version that it has not seen.
+
+A node that is late for a merge of clusters replays the other cluster's journal from its beginning,
+because the generations of two clusters are unrelated. What to do about a gap is up to the caller.
+
+Example
+-------
+
+n1 is evicted at generation 4. It has `d.jpg`, and two siblings of `a.jpg`, of which the second has
+reached no other node. A client deletes `a.jpg`, and generation 5 purges the tombstone.
+
+1. n1 returns. The journal of n2 is complete only after generation 5, so n1 reads that of n3.
+2. The tombstone has seen the first sibling, so n1 frees it.
+3. The second sibling is concurrent with the delete, and stays. So does `d.jpg`, which is in no
+   round.
+
+tests/kernel/test_worked_examples.py checks this.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,32 @@
 """Judges each store that gossip has met, and admits it only after their tables have merged.
 
-Gossip reports a node of another lineage, but stores nothing of it. This node then reads both stores
-and calls `judge_meeting`. After a refusal it repeats that while the other process runs, because an
-operator may consent on either side. Meanwhile `must_wait` decides whether this node serves.
+Model
+-----
+
+`dynamo.kernel.membership.cluster_merge` describes a merge as a whole. This module is its first
+step. Gossip reports a node of another lineage, but stores nothing of it. A `Meeting` then reads
+both stores, and calls `judge_meeting`. If they may merge, this node stores the merge, and only then
+lets gossip admit the other lineage. A refusal changes neither store.
+
+A refusal is reported only when a second reading confirms it, because a first start may still be
+under way. The meeting then goes on while the other process runs, because an operator may consent
+on either side. Meanwhile a load balancer must not mix the two stores, so the node that was started
+to join the other one does not serve (`dynamo.kernel.model.store_precedence`).
+
+Example
+-------
+
+n1 is in production. n4 was used for a trial, and is started unwiped, with n1 as its seed. Both have
+files in `docs`, and an access key `root` with different secrets.
+
+1. n1 and n4 each begin a meeting. The verdict is a refusal, and a second later it is the same.
+2. Both report `store_collision`. n1 goes on serving. n4 answers 503, and stores the refusal, so
+   that it also waits after a restart.
+3. The operator runs `dynamo merge --keep n1` on n1, which stores the merge and admits n4.
+4. n4 finds the record of that merge in the table of n1, and follows it. Its meeting ends, and it
+   serves as a member.
+
+tests/sim/test_store_meetings.py runs the refusal and the consent.
 """
 
 from __future__ import annotations

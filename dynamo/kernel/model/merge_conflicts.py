@@ -1,8 +1,40 @@
 """Combines the settings of a bucket that two clusters have, and records their differences.
 
-*Older* stands for the established cluster, and *younger* for the interim one. The older settings
-stay as a whole if an operator has chosen them, if nobody has configured the bucket of a stand-in,
-or if the younger bucket is known to be empty. Otherwise each that differs gets a safe value.
+Model
+-----
+
+`dynamo.kernel.membership.cluster_merge` describes a merge as a whole. Afterwards, one set of
+settings applies to the files of both buckets, and a rule of one side could expire or publish the
+files of the other. Here, *older* stands for the established cluster, and *younger* for the interim
+one, whatever their ages. The older settings stay as a whole in three cases:
+
+- An operator has chosen them.
+- The younger cluster is a stand-in, and nobody has configured its bucket.
+- The younger bucket is known to be empty. If both are empty, the younger one must also have no
+  configuration entries, such as a policy.
+
+Otherwise each setting that differs gets a value that is safe for the files of both
+(`dynamo.kernel.model.merged_settings`). The bucket stores the values of both sides in a
+`MergeConflict`, so that the operator can choose with `dynamo bucket settle`. A difference is *open*
+until then, or until somebody changes that setting.
+
+A conflict has room for only two values of each setting. If a third cluster joins while it is open,
+they are those of the two buckets in `MergeConflict.created_ms`. Where these two agree, `younger` is
+the value of the remaining bucket.
+
+Example
+-------
+
+Both clusters have files in `docs`, and somebody has configured the stand-in's bucket:
+
+    setting      older      younger   merged    because
+    lifecycle    30 days    none      none      the younger files would expire
+    public       no         read      no        the older files would become public
+    versioning   Enabled    off       Enabled   a protection stays on
+    n            3          5         5         no file loses a replica
+
+All four differences are open. If a client then sets a new lifecycle rule, three remain.
+tests/kernel/test_worked_examples.py checks this.
 """
 
 from __future__ import annotations

@@ -1,12 +1,19 @@
 """Decides what happens when two separately bootstrapped stores meet.
 
-There are three outcomes:
+Model
+-----
 
-1. A *stand-in* yields to the established store.
-2. Independent stores that collide stay apart, unless an operator names the side to keep.
+`dynamo.kernel.membership.cluster_merge` describes a merge as a whole. `judge_meeting` is its pure
+decision, and has three outcomes:
+
+1. A *stand-in*, which has only formed in place of the other store, yields to that *established*
+   store. It keeps its files.
+2. Independent stores that *collide* stay apart, unless an operator names the side to keep. They
+   collide if both have used a name, or if a credential of one would reach the other's files.
 3. Stores with nothing in common merge.
 
-A store is a stand-in on one of these grounds, the strongest first:
+Age alone cannot decide, because an old trial would then replace the keys of a real cluster. A store
+is a stand-in only on one of these grounds, the strongest first:
 
     returned empty   All its hosts are members of the other, older store, by name and address,
                      and that store has gained no host since.
@@ -14,10 +21,21 @@ A store is a stand-in on one of these grounds, the strongest first:
     founded early    It was founded minutes ago while the other store was silent, and nobody has
                      configured it.
 
-For example, n1 has files, and restarts with the seeds n1, n2 and n3. The new nodes are faster. They
-found a cluster, `bootstrap` creates `docs` there, and a client uploads a file. Their store yields,
-and `docs` keeps the settings of n1. Had they run for an hour, they might be a real cluster that has
-started without the trial machine n1. The two stores would then stay apart.
+If `bootstrap` has given a key different secrets in the two stores, only a blank one yields. In
+doubt, stores that collide stay apart: a refusal costs an operator's time, but a merge is permanent.
+
+Example
+-------
+
+n1 has files in `docs`, and restarts with the seeds n1, n2 and n3. The new nodes are faster. They
+found a cluster, `bootstrap` creates `docs` there, and a client uploads a file.
+
+- If n1 arrives after a minute, their store was founded early. It yields to that of n1.
+- If n1 arrives after an hour, they might be a real cluster that has started without the trial
+  machine n1. Both stores have used the name `docs`, so they stay apart.
+- Without the upload, their store would be blank, and would yield even after that hour.
+
+tests/kernel/test_worked_examples.py checks the three verdicts.
 """
 
 from __future__ import annotations

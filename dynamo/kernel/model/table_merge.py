@@ -1,8 +1,36 @@
 """Plans the merge of the bucket tables of two separately bootstrapped clusters.
 
-`dynamo.kernel.model.store_meeting` decides which table is *established*, and which is *interim*.
-The first member that merges them stores a record of the terms and of the interim states, because
-members that come later find the tables mixed.
+Model
+-----
+
+`dynamo.kernel.membership.cluster_merge` describes a merge as a whole. By now it is decided which
+table is *established*, and which is *interim*. `plan_table_merge` returns the updates after which
+the two can merge state by state, like any two tables of one cluster:
+
+- For a name that both have, a *reconciled* state, which outranks both
+  (`dynamo.kernel.model.reconciliation`).
+- Entries that retire the interim admin token, and revoke the interim permissions that would open
+  established buckets or widen established keys.
+- A *record* of the merge, with its terms and a fingerprint of each interim state.
+
+The record is needed because members that come later find the tables mixed, and could not tell which
+side a state is from. Such a member may also know of a change that the first one had missed.
+`MergeRules` and `keep_missed_changes` carry that change over to the reconciled state.
+
+Example
+-------
+
+Lineage 1 is established, and created a public `docs` on Monday. Lineage 2 is its stand-in, and
+created a private `docs` and a bucket `logs` on Friday. Each has its own admin token.
+
+1. `Bucket.merge` alone would keep Friday's `docs`, because the later creation wins.
+2. The plan has a `docs` with Monday's settings, and a creation timestamp after Friday's. Both
+   buckets had the same id, so it contains the files of both. `logs` needs no update.
+3. The token of lineage 1 stays, the other is retired, and the record `merge/1/2` is stored.
+4. A member of lineage 2 returns on Saturday with Friday's `docs`. The record lists that state as
+   interim, so the reconciled one stays, and nothing is reconciled a second time.
+
+tests/kernel/test_worked_examples.py checks these steps.
 """
 
 from __future__ import annotations

@@ -1,10 +1,53 @@
-"""Table `purges`: the latest purge rounds of the whole cluster, for nodes that have missed them.
+"""The purge journal: the deletes whose tombstones are gone, for nodes that have missed them.
+
+Model
+-----
+
+A tombstone is purged once no member has an older version of its key. But a snapshot or an evicted
+node may still have one, and would bring the file back. That the other members lack the file proves
+nothing, because they may have lost it. So before a purge, every member writes the tombstones to its
+journal, whether it owns their keys or not. A node that returns replays what it has missed
+(`dynamo.kernel.membership.journal_replay`).
+
+Tombstones are purged in batches, called *rounds*. Each round gets a *generation*, a number above
+all that the members have stored when it begins. Concurrent rounds may share one. A data directory
+stores the highest generation in which it took part as `Standing.prepared`.
+
+A journal can lack rounds. The oldest expire at `JOURNAL_BYTES_MAX`, a full disk refuses one, or a
+row is corrupt. Its `JournalCoverage` therefore states what a reader can rely on:
+
+    The journal has every round with  after < generation <= through.
+
+A missing round is a *gap*, and raises `after` to its generation. Earlier rounds stay readable, but
+are no longer promised. A journal may thus claim less than it has, but never more. If it claimed
+more, a reader would take a deleted file for one that nobody has deleted, and serve it.
+
+A round is stored before `prepared` rises. So if `prepared` is ahead of `through`, rounds are
+missing: the node has just joined, ran an older release, or has rebuilt its store. `read_header`
+reports that as a gap too. Such a node copies the earlier rounds from a peer, marked as *inherited*,
+and `extend_coverage` then lowers `after` again.
+
+This module only stores rounds. `dynamo.kernel.repair.tombstone_collector` decides what is purged,
+and `dynamo.kernel.model.purge_evidence` which versions a round deletes. Table `purges` has:
 
     h                        the header: coverage and size
     r GENERATION ROUND_ID    a `JournalRound`
 
-A round is stored before its generation. So if the directory's generation is ahead of the header,
-rounds are missing: the node has just joined, ran an older release, or has rebuilt its store.
+Example
+-------
+
+The operator takes a snapshot of n1 at generation 4. Then clients delete three files:
+
+    generation   purges   journal of n2                     journal of n3
+    5            a.jpg    after=0, through=5                after=0, through=5
+    6            b.jpg    after=6, through=6 (disk full)    after=0, through=6
+    7            c.jpg    after=6, through=7                after=0, through=7
+
+n1 is restored from the snapshot, and needs every round after generation 4. The journal of n3 covers
+that, so n1 replays it and frees all three files. The journal of n2 would free only `a.jpg` and
+`c.jpg`, but its coverage admits the gap. n1 would then compare its older records with those of the
+other owners, and could at most set `b.jpg` aside (`dynamo.kernel.rebalance.record_review`).
+tests/kernel/test_worked_examples.py checks the table and both replays.
 """
 
 from __future__ import annotations
