@@ -151,3 +151,10 @@ def test_rows_are_erased_only_with_a_receipt_or_other_evidence() -> None:
                 if (name := getattr(node, "attr", None) or getattr(node, "id", None)) in users:
                     users[name].add(getattr(definition, "name", name_of(path)))
     assert users == ERASERS, "Take a receipt, or name the evidence in docs/internals/erasing.md."
+
+
+def test_the_index_of_features_lists_each_package_once() -> None:
+    folder = ROOT / "dynamo/features"
+    index = ast.get_docstring(tree_of(folder / "__init__.py")) or ""
+    packages = [path.parent.name for path in folder.glob("*/__init__.py")]
+    assert sorted(re.findall(r"^    (\w+)  +\S", index, re.MULTILINE)) == sorted(packages)
