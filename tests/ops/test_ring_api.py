@@ -131,6 +131,7 @@ class Desk:
         self.asked: list[tuple[Callable[[], Any], Deferred[Any]]] = []
         view: Any = self.view
         face = RingApi(view, self.changer, self, lambda: self.underway, self._in_thread, 3)
+        self.api = face
         self.site = site(face.app, reactor=Clock(), wall_clock=lambda: 0.0, body_limit=100_000)
         self.client = Client(self.site)
 
@@ -237,6 +238,25 @@ def test_a_plan_to_remove_a_dead_member_copies_only_from_the_others() -> None:
     assert {move["from"] for move in told["moves"]} == set("abc")
     assert (told["bytes"], told["seconds"]) == (made.bytes, made.seconds)
     assert (told["lowest_copies"], told["why_not"]) == (1, None)
+
+
+@pytest.mark.parametrize(
+    ("query", "state", "replicas", "is_warned"),
+    [
+        ("leave=a", "dead", 2, True),
+        ("weight=a:2", "dead", 2, True),
+        ("leave=a", "dead", 3, False),
+        ("leave=a", "alive", 2, False),
+        ("remove=d", "dead", 2, False),
+    ],
+)
+def test_a_plan_warns_if_a_bucket_lacks_a_majority(query, state, replicas, is_warned) -> None:
+    """A removal is the remedy, so it gets no such warning."""
+    desk = Desk()
+    desk.view.words["d"] = state
+    desk.api.copy_counts = lambda: frozenset({3, replicas})
+    warnings = desk.plan(query).json()["warnings"]
+    assert ["lack a majority" in warning for warning in warnings] == [True] * is_warned
 
 
 def test_a_plan_reports_why_its_change_would_be_rejected() -> None:

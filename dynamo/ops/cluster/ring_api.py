@@ -68,6 +68,11 @@ MOVES_LISTED_MAX = 2**20 * 16
 NEWCOMER = RingMember("newcomer", zone="z1", weight=1.0)
 """The default zone and weight for planning the join of a node that has not announced itself."""
 
+NO_MAJORITY = (
+    "With the nodes that are up now, some files lack a majority of their replicas. Requests for "
+    "them can fail, and a ring change can affect further files. First start the other nodes."
+)
+
 _DECIMAL = re.compile(r"[0-9]{1,9}(\.[0-9]{1,30})?")
 
 PARAMETERS: ParameterTypes = {
@@ -205,7 +210,7 @@ class _PlanJson(msgspec.Struct):
     """The effects on erasure-coded files, which `lowest_copies` does not cover."""
 
     warnings: list[str]
-    """Risks and obstacles concerning erasure-coded files."""
+    """Risks and obstacles, such as those for erasure-coded files."""
 
     loss: str | None = None
     """Describes the files that a removal may lose. If set, the removal needs `accept_loss`."""
@@ -292,7 +297,7 @@ class RingApi:
             if forecast is not None:
                 next_ring = Ring(next_members, ring.partitions, ring.copies)
                 fragments = forecast.plan_change(ring, next_ring, alive - restoring)
-            return _plan_json(change_plan, refusal, fragments, rates)
+            return _plan_json(change, change_plan, refusal, fragments, rates)
 
         plan_json = await self._compute_plan(compute)
         if change.kind == "remove":
@@ -604,12 +609,16 @@ def _transfer_rates(progress: RingChangeStatus) -> ReceiveRates:
 
 
 def _plan_json(
+    change: RingChange,
     change_plan: ChangePlan,
     refusal: str | None,
     fragments: FragmentMoveEstimate,
     rates: ReceiveRates,
 ) -> _PlanJson:
     ratio = change_plan.ratio
+    warnings = list(fragments.warnings)
+    if change_plan.lacks_majority and change.kind != "remove":
+        warnings.append(NO_MAJORITY)
     return _PlanJson(
         moves=[
             _MoveJson(m.partition, m.source and host_of(m.source), host_of(m.target), m.bytes)
@@ -627,7 +636,7 @@ def _plan_json(
         fragment_bytes=fragments.bytes,
         fragments_fit=fragments.fit,
         notes=list(fragments.notes),
-        warnings=list(fragments.warnings),
+        warnings=warnings,
     )
 
 

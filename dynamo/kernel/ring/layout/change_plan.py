@@ -107,6 +107,9 @@ class ChangePlan(msgspec.Struct, frozen=True):
     lowest_copies: int
     """The fewest complete, live replicas of any partition before, during or after the change."""
 
+    lacks_majority: bool
+    """True if the live old or new owners of some partition are no majority."""
+
     seconds: float
     """The estimated duration, determined by the member that receives the most data."""
 
@@ -174,6 +177,7 @@ def estimate_change(
     moves: list[Move] = []
     moves_by_target: Counter[str] = Counter()
     lowest_copies = before.copies
+    lacks_majority = False
     for partition in range(before.partitions):
         old_owners = _owners(before, partition)
         new_owners = _owners(after, partition)
@@ -185,6 +189,8 @@ def estimate_change(
             complete_copies,
             sum(owner in alive for owner in new_owners[:min_copies]),
         )
+        for owners in (old_owners[:min_copies], new_owners[:min_copies]):
+            lacks_majority |= 2 * sum(owner in alive for owner in owners) <= len(owners)
         for source, target in _plan_transfers(old_owners, new_owners, alive):
             moves_by_target[target] += 1
             if len(moves) < limit:
@@ -201,6 +207,7 @@ def estimate_change(
         moved=move_count,
         bytes=round(move_count * replica_bytes),
         lowest_copies=lowest_copies,
+        lacks_majority=lacks_majority,
         seconds=round(seconds, 1),
         moved_share=move_count / copies if copies else 0.0,
         ideal_share=_total_share_growth(before, after) / copies if copies else 0.0,
