@@ -24,7 +24,7 @@ OR_WARNING = "|| [ $? = 10 ]"
 """On a busy machine, `status` and `doctor` warn that the node is slow."""
 
 _, PREPARE = read_blocks(PAGE, "Installing")
-LINK, _ = PREPARE.splitlines()
+PREPARE_WITHOUT_USER, _ = PREPARE.split("useradd")
 (CONFIGURE,) = read_blocks(PAGE, "Configuring the first node")
 (START,) = read_blocks(PAGE, "Starting the service")
 LOG_IN = f"{read_blocks(PAGE, 'Logging in')[0].rstrip()} {OR_WARNING}"
@@ -158,7 +158,7 @@ def test_under_the_unit_of_an_older_release_the_messages_name_the_remedy(server:
 
 
 def test_a_dynamic_user_keeps_a_disk_and_can_become_permanent(server: Server) -> None:
-    server.run(f"{LINK}\n{CONFIGURE}{START}{LOG_IN}")
+    server.run(PREPARE_WITHOUT_USER + CONFIGURE + START + LOG_IN)
     assert server.run("systemctl show -P DynamicUser dynamo") == "yes\n"
     store_files(server)
     server.run("mkdir /mnt/b")

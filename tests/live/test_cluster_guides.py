@@ -44,11 +44,14 @@ def add_machine(network: Network, name: str, address: str) -> Terminal:
     return terminal
 
 
-def move_steps(steps: list[TypedStep], name: str, address: str) -> list[TypedStep]:
-    """Return the steps that set up n3 at 192.0.2.13, for another machine."""
+def move_steps(
+    steps: list[TypedStep], name: str, address: str, shown_address: str = "192.0.2.13"
+) -> list[TypedStep]:
+    """Return the steps that set up one machine at `shown_address`, for another machine."""
+    (shown_name,) = {typed.machine for typed in steps}
 
     def move(text: str) -> str:
-        return text.replace("n3", name).replace("192.0.2.13", address)
+        return text.replace(shown_name, name).replace(shown_address, address)
 
     return [
         TypedStep(name, Step(move(typed.step.command), move(typed.step.output))) for typed in steps
@@ -75,7 +78,10 @@ def network(tmp_path: Path) -> Iterator[Network]:
         network = Network(tmp_path, closing)
         for number in (1, 2, 3):
             add_machine(network, f"n{number}", f"192.0.2.{number}")
-        for steps in read_guide(FIRST_CLUSTER).values():
+        sections = read_guide(FIRST_CLUSTER)
+        _, *joining = sections["Join the other nodes"]
+        sections["Join the other nodes"] += move_steps(joining, "n3", "192.0.2.3", "192.0.2.2")
+        for steps in sections.values():
             network.follow(steps)
         yield network
 
