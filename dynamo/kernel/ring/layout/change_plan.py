@@ -189,8 +189,7 @@ def estimate_change(
             complete_copies,
             sum(owner in alive for owner in new_owners[:min_copies]),
         )
-        for owners in (old_owners[:min_copies], new_owners[:min_copies]):
-            lacks_majority |= 2 * sum(owner in alive for owner in owners) <= len(owners)
+        lacks_majority |= _lacks_majority(alive, old_owners[:min_copies], new_owners[:min_copies])
         for source, target in _plan_transfers(old_owners, new_owners, alive):
             moves_by_target[target] += 1
             if len(moves) < limit:
@@ -395,6 +394,10 @@ def _refusal_by_departures(
 def _owners(ring: Ring, partition: int) -> tuple[str, ...]:
     # Asking for more owners than exist would fill the ring's cache, and this may run in a thread.
     return ring.owners(partition, min(ring.copies, len(ring.hosts)))
+
+
+def _lacks_majority(alive: AbstractSet[str], *owner_sets: tuple[str, ...]) -> bool:
+    return any(2 * sum(name in alive for name in owners) <= len(owners) for owners in owner_sets)
 
 
 def _plan_transfers(
