@@ -47,10 +47,13 @@ class DamagedCluster(CommandedCluster):
         assert self.time < 300, "A command waits for ever."
         super().run(seconds)
 
-    def call_s3(self, method: str, target: str, body: bytes = b"", headers=()) -> bytes:
+    def send_s3(self, method: str, target: str, body: bytes = b"", headers=()):
         address = (self.world.hosts[self._find_active_node()].machine.ip, S3_PORT)
         request = request_bytes(method.encode(), target.encode(), list(headers), body)
-        response = self._exchange(address, request, 30.0)
+        return self._exchange(address, request, 30.0)
+
+    def call_s3(self, method: str, target: str, body: bytes = b"", headers=()) -> bytes:
+        response = self.send_s3(method, target, body, headers)
         assert 200 <= response.status < 300, response.body
         return response.body
 
@@ -80,6 +83,9 @@ class DamagedCluster(CommandedCluster):
 
     def wait_for(self, condition) -> None:
         assert self.world.run_until(condition, 2, 180), self.read_wait_reason()
+
+    def list_losses(self) -> list:
+        return [p for p in self.ask("/v1/problems")["problems"] if p["code"] == "files_lost"]
 
     def read_wait_reason(self) -> str:
         response = self.request(request_bytes(b"GET", b"/v1/cluster", []))
@@ -135,14 +141,49 @@ def test_a_lost_part_is_not_reported_as_the_intact_file_of_its_name():
     for name in cluster.owners:
         assert cluster.world.hosts[name].drive.flip_chunk_bit(Random(1), digest_of(part).__eq__)
     cluster.dynamo("scrub")
-
-    def list_losses():
-        return [p for p in cluster.ask("/v1/problems")["problems"] if p["code"] == "files_lost"]
-
-    cluster.wait_for(list_losses)
-    (loss,) = list_losses()
+    cluster.wait_for(cluster.list_losses)
+    (loss,) = cluster.list_losses()
     assert loss["says"].endswith(f"such as an incomplete upload of {KEY!r}.")
     assert "abort-multipart-upload" in str(loss)
     cluster.call_s3("DELETE", upload)
-    cluster.wait_for(lambda: not list_losses())
+    cluster.wait_for(lambda: not cluster.list_losses())
+    assert cluster.call_s3("GET", FILE) == BODY
+
+
+@pytest.mark.parametrize(
+    ("record", "is_completed"),
+    [
+        (rb"\0part/", False),
+        (rb"\0part/", True),
+        (rb"\0list/\w+$", True),
+        (rb"\0list/\w+/", True),
+    ],
+)
+def test_the_named_abort_removes_a_corrupt_record_of_an_upload(record, is_completed):
+    cluster = DamagedCluster("plain")
+    response = cluster.call_s3("POST", f"{FILE}?uploads").decode()
+    upload_id = re.search("<UploadId>(.*?)<", response)[1]
+    upload = f"{FILE}?uploadId={upload_id}"
+    etag = cluster.send_s3("PUT", f"{upload}&partNumber=1", BODY).header(b"etag")
+    if is_completed:
+        part = b"<Part><PartNumber>1</PartNumber><ETag>%s</ETag></Part>" % etag.encode()
+        cluster.call_s3(
+            "POST", upload, b"<CompleteMultipartUpload>%s</CompleteMultipartUpload>" % part
+        )
+    cluster.run(1)
+    drives = [host.drive for host in cluster.world.hosts.values()]
+    flips = [
+        d.flip_record_bit(Random(1), lambda _, row, value: re.search(record, row)) for d in drives
+    ]
+    assert len(list(filter(None, flips))) == 2
+    cluster.dynamo("scrub")
+    cluster.wait_for(cluster.list_losses)
+    (loss,) = cluster.list_losses()
+    command = (
+        f"aws s3api abort-multipart-upload --bucket=docs --key='{KEY}' --upload-id={upload_id}"
+    )
+    assert loss["do"][-1]["command"] == command
+    cluster.run(2 * MUTUAL_WAIT_S)
+    assert cluster.send_s3("DELETE", upload).status == (404 if is_completed else 204)
+    cluster.wait_for(lambda: not cluster.list_losses())
     assert cluster.call_s3("GET", FILE) == BODY

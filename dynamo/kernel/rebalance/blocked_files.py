@@ -44,19 +44,29 @@ def _advise_deletion(buckets: BucketTable, record_id: RecordId) -> str:
         command = f"dynamo bucket purge {bucket_name} --id {retained.generation}"
         return f", or erase its whole deleted bucket with `{command}`"
     key = record_id[1].decode(errors="replace")
-    upload = parse_upload_key(key)
-    name = upload[0] if upload else key.partition("\0")[0]
-    options = f"--bucket={bucket_name} --key={_quote_name(name)}"
-    if upload:
-        command = f"aws s3api abort-multipart-upload {options} --upload-id={_quote_name(upload[1])}"
+    name = key.partition("\0")[0]
+    if parse_upload_key(key):
+        command = format_abort_command(bucket.name, key)
     elif not (version := version_id_of(key)):
         return ""
     elif has_versions(bucket.properties) or name.endswith("/"):
         # `dynamo rm` would only add a delete marker, or take the name for a folder.
+        options = f"--bucket={bucket_name} --key={_quote_name(name)}"
         command = f"aws s3api delete-object {options} --version-id={version}"
     else:
         command = f"dynamo rm {bucket_name}/{_quote_name(name)}"
     return f", or delete it with `{command}`"
+
+
+def format_abort_command(bucket: str, upload_key: str) -> str:
+    """Return the command that aborts the multipart upload to which an internal key belongs."""
+    upload = parse_upload_key(upload_key)
+    assert upload is not None
+    key, upload_id, _ = upload
+    return (
+        f"aws s3api abort-multipart-upload --bucket={_quote_name(bucket)} "
+        f"--key={_quote_name(key)} --upload-id={_quote_name(upload_id)}"
+    )
 
 
 def _quote_name(name: str) -> str:

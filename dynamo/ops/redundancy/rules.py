@@ -9,6 +9,7 @@ from msgspec import UNSET
 
 from dynamo.kernel.hosts import format_member
 from dynamo.kernel.model.formats.upload_names import parse_upload_key
+from dynamo.kernel.rebalance.blocked_files import format_abort_command
 from dynamo.kernel.redundancy.rules.availability import ClusterAvailability
 from dynamo.kernel.redundancy.rules.survey import RedundancyGrade, Survey
 from dynamo.kernel.wire.redundancy_messages import LostFiles
@@ -242,8 +243,9 @@ def _loss_problems(survey: Survey) -> Iterator[Problem]:
         )
         impact = "These files, or versions of them, cannot be read."
         remedies = _loss_remedies(bucket, generation)
-        if generation is None and any(map(parse_upload_key, keys)):
-            remedies += (_advise_abort(bucket),)
+        upload_key = next(filter(parse_upload_key, keys), None)
+        if generation is None and upload_key:
+            remedies += (_advise_abort(bucket, upload_key),)
         yield Problem("files_lost", "bad", bucket, message, impact, remedies)
 
 
@@ -253,11 +255,11 @@ def _describe_lost_key(key: str) -> str:
     return repr(key.partition("\0")[0])
 
 
-def _advise_abort(bucket: str) -> Remedy:
+def _advise_abort(bucket: str, upload_key: str) -> Remedy:
     return Remedy(
         "Abort an incomplete upload instead, because a file of the same name may be intact. "
-        "`aws s3api list-multipart-uploads` shows its id.",
-        f"aws s3api abort-multipart-upload --bucket={quote(bucket)} --key=FILE --upload-id=ID",
+        "If the upload has ended, this answers NoSuchUpload, but still removes its remains.",
+        format_abort_command(bucket, upload_key),
     )
 
 

@@ -244,6 +244,7 @@ async def abort_upload(coordinator: Coordinator, name: UploadName, attempt: Atte
         await find_upload(coordinator, name)
     except NoSuchUpload:
         is_pending = False
+        await outcome.delete_unreadable_records()
         if attempt is None or attempt.first:
             raise
         # A load balancer does not mark its retries, so only a receipt identifies them.

@@ -26,7 +26,12 @@ from dynamo.features.s3.multipart.stored_parts import (
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, Attempt, ListEntry, PutRequest, Upload
-from dynamo.kernel.model.formats.upload_names import claims_prefix, marker_key, receipts_key
+from dynamo.kernel.model.formats.upload_names import (
+    claims_prefix,
+    marker_key,
+    parts_prefix,
+    receipts_key,
+)
 from dynamo.kernel.model.record import IDEMPOTENT_ID_BYTES
 from dynamo.runtime.outcomes import gather_in_batches, gather_results
 
@@ -162,6 +167,14 @@ class UploadFinalizer:
                 return False
         return not await self.has_receipt(self.completion_attempt)
 
+    async def delete_unreadable_records(self) -> None:
+        """Delete what is left of an ended upload, if too few replicas are intact to repair it."""
+        prefixes = (parts_prefix(self.key, self.upload_id), receipts_key(self.key, self.upload_id))
+        with suppress(DynamoError):
+            pages = await gather_results([self._list(prefix) for prefix in prefixes])
+            keys = [entry.key for page in pages for entry in page if not entry.is_readable]
+            await gather_in_batches(map(self._delete, keys))
+
     async def store_receipt(self, attempt: Attempt) -> None:
         """Remember an idempotency key in a tombstone, which outlives the upload."""
         receipt = Attempt(attempt.write, first=True, accepts_replaced=True)
@@ -182,9 +195,12 @@ class UploadFinalizer:
         )
 
     async def _find_claims(self) -> tuple[ListEntry, ...]:
+        return await self._list(claims_prefix(self.key, self.upload_id))
+
+    async def _list(self, prefix: str) -> tuple[ListEntry, ...]:
         page = await self.coordinator.list(
             self.bucket,
-            prefix=claims_prefix(self.key, self.upload_id),
+            prefix=prefix,
             delimiter="",
             start_after="",
             limit=CLAIMS_MAX,
