@@ -373,6 +373,22 @@ def test_a_stand_in_yields_and_keeps_its_files_in_each_start_order(path, order):
 
 
 @long
+def test_a_stand_in_that_is_stopping_does_not_keep_the_real_store_from_serving():
+    machines = make_fleet(3)
+    start(machines, [1], ())
+    machines.put(1, "docs/real", b"real")
+    machines.kill(1)
+    start(machines, (2, 3), (1, 2, 3))
+    machines.put(3, "docs/early", b"early")
+    machines.kill(2)
+    machines.view(3).gossip_host.announce_stop()  # As while it waits for its last requests.
+    machines.start(1, seeds=(1, 2, 3))
+    assert machines.world.run_until(lambda: is_ready(machines, 1), 0.25, 20)
+    assert not machines.view(1).meetings.list_refused()
+    assert machines.get(1, "docs/real").body == b"real"
+
+
+@long
 @pytest.mark.parametrize(
     ("order", "seeds_of"),
     [

@@ -88,6 +88,9 @@ class MeetingView(ClusterView, Protocol):
     merger: ClusterMerger
     readiness: ReadinessTracker
 
+    @property
+    def is_stopping(self) -> bool: ...
+
     def dial_anonymously(self, address: str) -> Peer: ...
 
     def update_description(self, **changes: Any) -> None: ...
@@ -201,7 +204,13 @@ class StoreMeetings:
             self._update_hold()
 
     def handlers(self) -> dict[type[AnyRequest], Callable[..., object]]:
-        return {StanceRead: self._describe_stance}
+        return {StanceRead: self._handle_stance_read}
+
+    def _handle_stance_read(self, request: StanceRead) -> StanceReply:
+        # Without gossip, this node cannot learn that the caller is its silent seed.
+        if self._view.is_stopping:
+            raise NotReady("This node is stopping.")
+        return self._describe_stance(request)
 
     def _describe_stance(self, request: StanceRead) -> StanceReply:
         has_seed = any(m.is_seed and m.lineage == request.lineage for m in self.by_address.values())

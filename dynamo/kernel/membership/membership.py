@@ -189,9 +189,13 @@ class Membership:
         self.relocation.start()
         self.gossip_host.seeds.start()
 
+    @property
+    def is_stopping(self) -> bool:
+        return self.gossip_host.is_stopping
+
     def update_description(self, **changes: Any) -> None:
         """Update fields of this node's member record, unless the process is stopping."""
-        if not self.gossip_host.is_stopping:
+        if not self.is_stopping:
             self.gossip.update_description(**changes)
 
     def stop(self) -> None:
