@@ -71,6 +71,14 @@ def test_the_short_paths_of_the_architecture_page_lie_in_the_kernel() -> None:
     assert [name for name in names if not (ROOT / "dynamo" / "kernel" / name).exists()] == []
 
 
+def test_only_the_pages_on_upgrades_name_earlier_releases() -> None:
+    """The benchmarks also say which release they measured."""
+    release = re.compile(r"(?i)\b(?:releases?|before|since|from|until|up to|dynamo)\s+0\.\d+\.0\b")
+    pages = [*ROOT.glob("docs/guides/*.md"), *ROOT.glob("docs/reference/*.md")]
+    names = {page.name for page in pages if release.search(page.read_text())}
+    assert names - {"upgrading.md"} == {"compatibility.md", "benchmarks.md"}
+
+
 def test_the_command_reference_is_current() -> None:
     page = (ROOT / "docs/reference/commands.md").read_text(encoding="utf-8")
     # Click caches a command's help option, so the other tests of this process could change it.

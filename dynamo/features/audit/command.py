@@ -56,7 +56,11 @@ def _read_limit(text: str) -> int:
 @click.argument("path", type=STORED_PATH, metavar="[BUCKET/PATH]", required=False)
 @click.option("--key", metavar="KEY", help="Filter by access key ID or name, or by subject.")
 @click.option("--issuer", metavar="NAME", help="Only the subjects of this issuer.")
-@click.option("--since", metavar="TIME", help="Start time: 14:30, '2026-12-24 18:00', or 2h (ago).")
+@click.option(
+    "--since",
+    metavar="TIME",
+    help="Start time: 14:30, '2026-12-24 18:00', or 2h for two hours ago.",
+)
 @click.option("--until", metavar="TIME", help="End time, in the same formats as --since.")
 @click.option("--deletes", is_flag=True, help="Only deletes of files, versions and buckets.")
 @click.option("--values", is_flag=True, help="Show the old and new values below each change.")

@@ -74,8 +74,8 @@ class _NewIssuer(msgspec.Struct, forbid_unknown_fields=True):
     """The longest duration of a new session, in seconds."""
 
     relaxed: bool | None = None
-    """True to skip the checks that release 0.6.0 lacked. Null keeps an issuer's setting, and means
-    false for a new one."""
+    """True to skip the checks of `iat`, `azp`, `iss` and a missing `email_verified`. Null keeps an
+    issuer's setting, and means false for a new one."""
 
 
 class _Logout(msgspec.Struct, forbid_unknown_fields=True):

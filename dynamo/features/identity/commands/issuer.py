@@ -68,8 +68,8 @@ def command() -> None:
 @click.option(
     "--relaxed/--strict",
     default=None,
-    help="Skip or apply the checks that release 0.6.0 lacked. A new issuer is strict, and an "
-    "existing one keeps its setting.",
+    help="Skip or apply the checks of `iat`, `azp`, `iss` and a missing `email_verified`. A new "
+    "issuer is strict, and an existing one keeps its setting.",
 )
 @with_cluster
 def add(session: Session, name: str, url: str, ca: str | None, **options: Any) -> None:

@@ -26,7 +26,7 @@ from dynamo.text.timestamps import timestamp
 @click.argument("file", type=STORED_PATH, metavar="BUCKET/FILE")
 @with_version_option
 @with_mode_option
-@click.option("--until", metavar="TIME", help="The end, such as 2030-01-31, or 90d from now.")
+@click.option("--until", metavar="TIME", help="The end: 2030-01-31, or 90d for 90 days from now.")
 @click.option("--remove", is_flag=True, help="Remove the retention.")
 @click.option(
     "--bypass-governance",
