@@ -66,7 +66,7 @@ class Store:
     """A checksum of the name and address of each host in its layout."""
 
     age_s: float = 0.0
-    """The age of its oldest state, by its own clock."""
+    """The age of its oldest state, by its own clock. If negative, that clock has been set back."""
 
     founded_s: float | None = None
     """How long ago it was founded with a silent seed that has now led to the other store."""
@@ -145,7 +145,7 @@ def _find_ground(store: Store, other: Store, *, is_junior: bool) -> _Ground:
     if use is _Use.CONFIGURED:
         return _Ground.NONE
     # The other store was silent too if its machines have run without their volumes.
-    has_its_hosts = bool(other.hosts) and other.hosts < store.hosts and store.age_s <= EARLY_S
+    has_its_hosts = bool(other.hosts) and other.hosts < store.hosts and 0 <= store.age_s <= EARLY_S
     is_early = (store.has_silent_seed and (is_junior or other_use < _Use.CONFIGURED)) or (
         has_its_hosts and is_junior
     )
@@ -166,6 +166,8 @@ def _assess_use(store: Store, other: Store) -> _Use:
 
 
 def _has_returned_empty(store: Store, older: Store, *, is_less_used: bool) -> bool:
+    if store.age_s < 0:  # It may have any age.
+        return False
     # A real cluster may run on the wiped machines of a trial, of which one was forgotten.
     has_outlived = store.age_s > max(REPLACEMENT_S, older.age_s - store.age_s)
     # With equal hosts, nothing but the clocks says which of the two has replaced the other.

@@ -200,6 +200,14 @@ def test_hosts_that_a_store_has_gained_since_do_not_make_the_other_yield(grown_s
     assert judge(older, other) == ((REAL, Terms.REPLACEMENT) if yields else None)
 
 
+@pytest.mark.parametrize("hosts", [{1}, {1, 2, 3}], ids=["returned empty", "founded early"])
+@pytest.mark.parametrize(("age_s", "yields"), [(0, True), (-1, False)])
+def test_a_clock_that_was_set_back_does_not_make_a_store_yield(hosts, age_s, yields):
+    older = real_store(hosts=frozenset({1, 2}), age_s=100, grown_s=10)
+    other = make_store(OTHER, first_start(INTERIM_MS), hosts=frozenset(hosts), age_s=age_s)
+    assert judge(older, other) == ((REAL, Terms.REPLACEMENT) if yields else None)
+
+
 def test_a_slow_clock_on_the_same_hosts_does_not_make_the_real_store_yield():
     hosts = frozenset({1, 2})
     interim = make_store(OTHER, first_start(1), hosts=hosts)
