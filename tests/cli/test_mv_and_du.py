@@ -62,6 +62,13 @@ def test_a_doubtful_move_changes_nothing(store: ScriptedNode) -> None:
     assert store.files() == FILES
 
 
+def test_a_copy_does_not_replace_a_file_that_it_also_copies(store: ScriptedNode) -> None:
+    store.fill(FILES | {"a/x/x/g": b"g"})
+    result = dynamo(store, "cp -r photos/a/x photos/a", 1)
+    assert "would replace photos/a/x/f, which is copied too" in result.stderr
+    assert store.files() == FILES | {"a/f": b"a/x/f", "a/x/x/g": b"g", "a/x/g": b"g"}
+
+
 def test_a_repeat_finishes_a_move(store: ScriptedNode) -> None:
     store.fill({"a/1": b"1", "b/2": b"2", "b/3": b"3"})
     store.prepare("POST /v1/buckets/photos/move/n%2Fb%2F2", problem(503, "overloaded", "Later."))

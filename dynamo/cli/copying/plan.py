@@ -113,6 +113,29 @@ class CopyPlan:
 
     def items(self, client: NodeClient | None = None) -> Iterator[CopyItem]:
         """Lazily yield the files to copy. Other threads must pass their own `client`."""
+        client = client or self._client
+        for item in self._list_items(client):
+            if self._would_replace_source(client, item):
+                fault = (
+                    f"It would replace {item.target}, which is copied too. Copy it to an unused "
+                    "name first, and from there to the target."
+                )
+                yield item._replace(fault=fault)
+            else:
+                yield item
+
+    def _would_replace_source(self, client: NodeClient, item: CopyItem) -> bool:
+        target = item.target
+        if not isinstance(target, StoredPath) or target == item.source:
+            return False
+        is_in_source = any(
+            (source.as_folder() if is_folder else source).covers(target)
+            for source, is_folder in zip(self._sources, self._is_folder_source, strict=True)
+            if isinstance(source, StoredPath)
+        )
+        return is_in_source and Probe(is_file, client, target).result is not False
+
+    def _list_items(self, client: NodeClient) -> Iterator[CopyItem]:
         for source, is_folder in zip(self._sources, self._is_folder_source, strict=True):
             name = base_name(source) if self._is_target_container else self._name
             if isinstance(source, str):
@@ -123,7 +146,7 @@ class CopyPlan:
                         "A folder has the same name. Copy the file separately under another name."
                     )
                     yield CopyItem(source, self._path_in_target(name), None, fault)
-                yield from self._stored_items(client or self._client, source.as_folder(), name)
+                yield from self._stored_items(client, source.as_folder(), name)
             else:
                 yield CopyItem(source, self._file_target(name), None)
 
