@@ -82,6 +82,18 @@ def test_a_repeated_start_keeps_the_encryption_key_of_the_stored_parts(store, ap
     assert bucket.upload_id(bucket.begin("a", idempotency_key="k")) != upload
 
 
+def test_an_upload_is_not_resumed_without_the_encryption_that_the_bucket_now_has(store):
+    bucket = store.add_bucket()
+    plain_upload, _ = bucket.send_parts("a", b"secret", idempotency_key="k")
+    decode(bucket.call("PUT settings", {"encryption": True}))
+    store.cluster.pass_time(1)
+    upload, etags = bucket.send_parts("a", b"secret", idempotency_key="k")
+    assert upload != plain_upload
+    assert bucket.upload_id(bucket.begin("a", idempotency_key="k")) == upload
+    bucket.complete("a", upload, etags)
+    assert bucket.s3.call("GET a").headers["x-amz-server-side-encryption"] == "AES256"
+
+
 def test_bad_requests_leave_the_upload_usable(store):
     bucket = store.add_bucket()
     upload, etags = bucket.send_parts("a", b"head", b"x", b"end")

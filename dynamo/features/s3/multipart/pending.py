@@ -17,7 +17,8 @@ from dynamo.features.s3.version_lookup import find_version
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ListEntry, PutRequest, Upload
-from dynamo.kernel.model.formats.metadata import SYSTEM_META_PREFIX
+from dynamo.kernel.model.formats.encryption import encrypts_by_default
+from dynamo.kernel.model.formats.metadata import KEY_META, SYSTEM_META_PREFIX
 from dynamo.kernel.model.formats.upload_names import (
     MARKERS,
     make_upload_id,
@@ -143,11 +144,15 @@ def copy_attributes(version: Version) -> Upload:
 async def _find_by_suffix(
     coordinator: Coordinator, file: PutRequest, id_suffix: str
 ) -> PendingUpload | None:
+    """Return the upload of an earlier attempt, unless it lacks encryption that is now required."""
+    bucket = await coordinator.find_bucket(file.bucket_name)
     for upload_id in await find_upload_ids(coordinator, file.bucket_name, file.key, REPEATS_MAX):
         if upload_id.endswith(id_suffix):
             name = UploadName(file.bucket_name, file.key, upload_id)
             with suppress(NoSuchUpload):
-                return await find_upload(coordinator, name)
+                upload = await find_upload(coordinator, name)
+                if KEY_META in upload.version.meta or not encrypts_by_default(bucket.properties):
+                    return upload
     return None
 
 
