@@ -67,6 +67,10 @@ def _describe_bucket(bucket: Bucket, replaced: Bucket, kept: str, other: str) ->
         )
         return
     yield "the files of both mix. Of two with the same name, the later write may replace the other."
+    yield (
+        f"A file that was deleted on {other} may likewise erase that of {kept}, although no "
+        "listing shows it. Back up the bucket first."
+    )
     settings = read_settings(bucket.properties)
     old_settings = read_settings(replaced.properties)
     if names := list_differing(settings, old_settings):

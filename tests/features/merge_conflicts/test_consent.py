@@ -32,6 +32,7 @@ def describe(kept_states, other_states):
     ("kept", "other", "phrase"),
     [
         (create(REAL_MS), create(INTERIM_MS), "the later write may replace the other."),
+        (create(REAL_MS), create(INTERIM_MS), "deleted on n4 may likewise erase that of n1"),
         (create(REAL_MS), play("b", "cd", INTERIM_MS), "n4 has deleted it, but those files may"),
         (play("b", "cp", REAL_MS), create(INTERIM_MS), "exists again, with the files and settings"),
         (play("b", "cp", REAL_MS), play("b", "cp", INTERIM_MS), "both have deleted it."),
