@@ -113,7 +113,7 @@ def report_progress(blocks: Iterable[bytes], on_progress: ProgressCallback) -> I
 
 
 def unreadable_file_error(error: OSError) -> Failure:
-    return Failure(f"The file cannot be read: {error.strerror}.")
+    return Failure(f"The file cannot be read: {error.strerror or error}.")
 
 
 def file_changed_error() -> Failure:

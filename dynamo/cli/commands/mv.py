@@ -39,8 +39,8 @@ def command(
         dynamo mv -r photos/2026 archive/          into another bucket
 
     A move is not atomic: each file is copied and then deleted. If it is interrupted, repeat the
-    command. A source that has siblings, or is written meanwhile, stays. Old versions stay under the
-    old name. TARGET works as in `dynamo cp`, and existing files are overwritten.
+    command. A source that has siblings, or is written meanwhile, stays. Old versions and locks stay
+    under the old name. TARGET works as in `dynamo cp`, and existing files are overwritten.
     """
     client = session.client()
     plan = MovePlan(
