@@ -220,7 +220,7 @@ def test_a_member_that_was_removed_while_it_was_down_never_serves_again() -> Non
             served.append(n4.view.joined)
         assert not any(served)
         assert n4.layout_store.has_left
-        assert "they lack the files that had no other replica" in n4.view.not_joined_reason()
+        assert "may have the last copy of some files. Keep its" in n4.view.not_joined_reason()
         assert one_ring(cluster, "n1", "n2", "n3")
 
 

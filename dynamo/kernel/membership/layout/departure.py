@@ -15,6 +15,11 @@ from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.wire.commit_watermarks import CommitWatermarkTracker
 from dynamo.text.phrases import format_names
 
+_KEEP_DIRECTORY = (
+    "this member may have the last copy of some files. Keep its data directory until "
+    "`dynamo disk salvage NODE FOLDER` lists no file that you need."
+)
+
 
 @attrs.define(eq=False, repr=False)
 class DepartureCheck:
@@ -44,17 +49,12 @@ class DepartureCheck:
         if self.damaged_owners:
             reason = (
                 f"has left. But the data of {format_names(self.damaged_owners)} was lost or rolled "
-                "back after the handover, so this member may have the last copy of some files. "
-                "Keep its data directory until `dynamo disk salvage NODE FOLDER` lists no file "
-                "that you need."
+                f"back after the handover, so {_KEEP_DIRECTORY}"
             )
         elif has_handed_over:
             reason = "has left. The other members have all its data."
         else:
-            reason = (
-                "left or was removed. Others hold its data. But if it was down when it was "
-                "removed, they lack the files that had no other replica."
-            )
+            reason = f"left or was removed. No handover is confirmed, so {_KEEP_DIRECTORY}"
         if is_first(name):
             reason += " To let it join again, set node.data_dir to a new directory."
         return f"{name} is not in the ring any more, because it {reason}"
