@@ -11,6 +11,6 @@
     urls         webhook and mirror URLs
 
 Parsers raise `ValueError` with a message that continues after the field and value, such as "is not
-a size; write it like 500MB or 1.5TiB". `phrases` and `json_text` format values for output, and
-`systemd` for unit files.
+a size; write it like 500MB or 1.5TiB". `phrases` and `json_text` format values for output,
+`commands` for a shell, and `systemd` for unit files.
 """

@@ -10,6 +10,7 @@ from dynamo.kernel.model.formats.versions import NULL, has_versions, version_id_
 from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.repair.partition_sync import RepairContext
 from dynamo.kernel.storage.bucket_table import BucketTable
+from dynamo.text.commands import format_abort_command, quote_name
 
 
 def describe_file(context: RepairContext, record_id: RecordId) -> str:
@@ -39,36 +40,20 @@ def _advise_deletion(buckets: BucketTable, record_id: RecordId) -> str:
     """Return a clause with the command that deletes this very record, or "" if there is none."""
     if (bucket := buckets.by_id.get(record_id[0])) is None:
         return ""
-    bucket_name = _quote_name(bucket.name)
+    bucket_name = quote_name(bucket.name)
     if retained := buckets.retained.get(record_id[0]):
         command = f"dynamo bucket purge {bucket_name} --id {retained.generation}"
         return f", or erase its whole deleted bucket with `{command}`"
     key = record_id[1].decode(errors="replace")
     name = key.partition("\0")[0]
-    if parse_upload_key(key):
-        command = format_abort_command(bucket.name, key)
+    if upload := parse_upload_key(key):
+        command = format_abort_command(bucket.name, *upload[:2])
     elif not (version := version_id_of(key)):
         return ""
     elif has_versions(bucket.properties) or name.endswith("/"):
         # `dynamo rm` would only add a delete marker, or take the name for a folder.
-        options = f"--bucket={bucket_name} --key={_quote_name(name)}"
+        options = f"--bucket={bucket_name} --key={quote_name(name)}"
         command = f"aws s3api delete-object {options} --version-id={version}"
     else:
-        command = f"dynamo rm {bucket_name}/{_quote_name(name)}"
+        command = f"dynamo rm {bucket_name}/{quote_name(name)}"
     return f", or delete it with `{command}`"
-
-
-def format_abort_command(bucket: str, upload_key: str) -> str:
-    """Return the command that aborts the multipart upload to which an internal key belongs."""
-    upload = parse_upload_key(upload_key)
-    assert upload is not None
-    key, upload_id, _ = upload
-    return (
-        f"aws s3api abort-multipart-upload --bucket={_quote_name(bucket)} "
-        f"--key={_quote_name(key)} --upload-id={_quote_name(upload_id)}"
-    )
-
-
-def _quote_name(name: str) -> str:
-    """Quote a client's name for a shell, or replace one that could disguise the command's end."""
-    return quote(name) if name.isprintable() and "`" not in name else "NAME"

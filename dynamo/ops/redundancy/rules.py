@@ -9,11 +9,11 @@ from msgspec import UNSET
 
 from dynamo.kernel.hosts import format_member
 from dynamo.kernel.model.formats.upload_names import parse_upload_key
-from dynamo.kernel.rebalance.blocked_files import format_abort_command
 from dynamo.kernel.redundancy.rules.availability import ClusterAvailability
 from dynamo.kernel.redundancy.rules.survey import RedundancyGrade, Survey
 from dynamo.kernel.wire.redundancy_messages import LostFiles
 from dynamo.ops.problems.rules.snapshot import FailureTolerance, Problem, Remedy, Severity
+from dynamo.text.commands import format_abort_command
 from dynamo.text.phrases import format_count, format_names
 
 EXAMPLES_MAX = 3
@@ -243,9 +243,9 @@ def _loss_problems(survey: Survey) -> Iterator[Problem]:
         )
         impact = "These files, or versions of them, cannot be read."
         remedies = _loss_remedies(bucket, generation)
-        upload_key = next(filter(parse_upload_key, keys), None)
-        if generation is None and upload_key:
-            remedies += (_advise_abort(bucket, upload_key),)
+        upload = next(filter(None, map(parse_upload_key, keys)), None)
+        if generation is None and upload:
+            remedies += (_advise_abort(bucket, *upload[:2]),)
         yield Problem("files_lost", "bad", bucket, message, impact, remedies)
 
 
@@ -255,11 +255,11 @@ def _describe_lost_key(key: str) -> str:
     return repr(key.partition("\0")[0])
 
 
-def _advise_abort(bucket: str, upload_key: str) -> Remedy:
+def _advise_abort(bucket: str, key: str, upload_id: str) -> Remedy:
     return Remedy(
         "Abort an incomplete upload instead, because a file of the same name may be intact. "
         "If the upload has ended, this answers NoSuchUpload, but still removes its remains.",
-        format_abort_command(bucket, upload_key),
+        format_abort_command(bucket, key, upload_id),
     )
 
 

@@ -1,0 +1,18 @@
+"""Formats commands that a message offers for pasting into a shell."""
+
+from __future__ import annotations
+
+from shlex import quote
+
+
+def quote_name(name: str) -> str:
+    """Quote a client's name for a shell, or replace one that could disguise the command's end."""
+    return quote(name) if name.isprintable() and "`" not in name else "NAME"
+
+
+def format_abort_command(bucket: str, key: str, upload_id: str) -> str:
+    """Return the command that aborts a multipart upload."""
+    return (
+        f"aws s3api abort-multipart-upload --bucket={quote_name(bucket)} "
+        f"--key={quote_name(key)} --upload-id={quote_name(upload_id)}"
+    )
