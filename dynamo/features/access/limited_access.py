@@ -88,6 +88,8 @@ _ACTION_PHRASES: dict[str, str] = {
     "MirrorFiles": "read all of these files, with their tags and versions",
     "FetchFiles": "write all of these files",
     "CopyTags": "read the tags of this file",
+    "ListBucketMultipartUploads": "list these unfinished uploads",
+    "ListMultipartUploadParts": "list the parts of this upload",
 }
 
 _BRIEF_READ = RequestOptions(brief=True)
@@ -331,7 +333,8 @@ class EnforcedRequestAccess(RequestAccess):
             if operation.action == "ListBucketVersions" and not operation.arguments.prefix:
                 raise denial_error(self.client, "list the versions of this file")
             raise self._prefix_denial_error(operation)
-        activity = _ACTION_PHRASES[operation.action if action is None else action.need]
+        need = operation.action if action is None else action.need
+        activity = _ACTION_PHRASES.get(operation.action) or _ACTION_PHRASES[need]
         if action is not None and not action.alias and operation.action not in _PLAIN_ACTIONS:
             activity += f" with s3:{operation.action}"
         raise denial_error(self.client, activity)

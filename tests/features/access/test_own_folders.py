@@ -137,6 +137,11 @@ def test_a_file_with_the_name_of_a_folder_is_not_skipped_silently(office: Office
     assert Path("other/a").read_text() == "text"
 
 
+def test_a_refused_listing_of_uploads_is_not_called_a_change(office: Office) -> None:
+    office.grant("ann/", "write")
+    assert "may not list these unfinished uploads" in office.dynamo("uploads ls box/ann").stderr
+
+
 @pytest.mark.parametrize("route", ["/box?", "/box?versions&", "/v1/buckets/box/objects?"])
 def test_a_refused_listing_names_its_prefix(office: Office, route: str) -> None:
     office.grant("ann/", "read")
