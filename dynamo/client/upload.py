@@ -40,6 +40,9 @@ from dynamo.client.upload_source import (
 BUFFER_BYTES = 8 * MIB
 """Smaller content is sent without asking for the limits. Such a stream is buffered for retries."""
 
+SHARED_UPLOAD_CODES = ("invalid_part", "no_such_upload")
+"""The errors of a command whose upload another one has taken for interrupted, and resumed."""
+
 
 class UploadObserver:
     """Is told what a user may want to know about an upload. This one tells nobody."""
@@ -240,6 +243,8 @@ class Uploader:
         except BaseException as error:
             upload.stop()
             code = error.code if isinstance(error, Failure) else ""
+            if resumes and isinstance(error, Failure) and code in SHARED_UPLOAD_CODES:
+                error.add_advice("If this command runs twice, repeat it when both have ended.")
             if not resumes or code in ("too_large", "no_such_upload", "replaced"):
                 self.unfinished_uploads.pop(upload_id, None)
                 if code != "unreachable":

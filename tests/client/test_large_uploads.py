@@ -110,6 +110,12 @@ def test_put_repeats_only_the_failed_part(node, client: Client) -> None:
 
 
 @pytest.mark.long
+def test_cp_says_that_another_run_may_have_taken_its_upload(node) -> None:
+    node.prepare(f"POST {PARTS}", problem(400, "invalid_part", "Part 2 was not uploaded."))
+    assert "runs twice" in dynamo(node, "cp - photos/f --part-size 5MiB", 2, content()).stderr
+
+
+@pytest.mark.long
 def test_a_replaced_part_is_not_a_stored_file(node, client: Client) -> None:
     node.prepare(f"PUT {PARTS}", problem(409, "replaced", "It was stored and replaced."))
     with pytest.raises(Failure, match="Another client"):
