@@ -373,6 +373,24 @@ def test_a_stand_in_yields_and_keeps_its_files_in_each_start_order(path, order):
 
 
 @long
+@pytest.mark.parametrize("jump_s", [86_400, -86_400])
+def test_a_stand_in_yields_although_its_clock_was_set_after_the_start(jump_s):
+    machines = make_fleet(3)
+    start(machines, [1], ())
+    machines.put(1, "docs/real", b"real")
+    settings = settings_of(machines, 1)
+    machines.kill(1)
+    start(machines, (2, 3), (1, 2, 3))
+    machines.put(3, "docs/early", b"early")
+    for host in machines.world.hosts.values():
+        host.wall_clock.jump(jump_s)
+    machines.start(1, seeds=(1, 2, 3))
+    machines.await_health((1, 2, 3))
+    machines.world.run_for(15)
+    check_one_store(machines, (1, 2, 3), ["docs/real", "docs/early"], settings)
+
+
+@long
 def test_a_stand_in_that_is_stopping_does_not_keep_the_real_store_from_serving():
     machines = make_fleet(3)
     start(machines, [1], ())
@@ -418,8 +436,11 @@ def test_a_store_that_has_started_without_the_trial_machine_does_not_yield_to_it
         host.config = replace(host.config, bootstrap=machines.world.hosts["n4"].config.bootstrap)
     start(machines, (2, 3), (2, 3, TRIAL))
     machines.put(2, "docs/file", b"real")
-    for host in hosts if evidence == "age" else ():
-        host.wall_clock.jump(EARLY_S)
+    if evidence == "age":
+        machines.kill(2, 3)
+        for host in hosts:
+            host.wall_clock.jump(EARLY_S)
+        start(machines, (2, 3), (2, 3, TRIAL))
     machines.start(TRIAL, seeds=(2, 3, TRIAL))
     await_refusal(machines, 2, TRIAL)
     assert [is_ready(machines, machine) for machine in (2, 3, TRIAL)] == [True, True, False]

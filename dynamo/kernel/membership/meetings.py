@@ -138,6 +138,7 @@ class StoreMeetings:
     secrets: SecretComparison | None = None
 
     _has_new_seeds = False
+    _was_founded_earlier = True
     _is_primary_refused = False
     _stopped = False
 
@@ -166,6 +167,7 @@ class StoreMeetings:
     def start(self) -> None:
         """Resume the refusal of an earlier process. Gossip must have started."""
         self._has_new_seeds = not self._seeds.is_proven
+        self._was_founded_earlier = bool(self._seeds.founded_at_ms)
         if address := self._seeds.refused_at:
             meeting = self._add_meeting(address)
             meeting.is_seed = True
@@ -222,8 +224,14 @@ class StoreMeetings:
             process_age_s=self._identity.clock.seconds() - self._started_at,
             store_uptime_s=self._measure_store_uptime_s(),
         )
-        founded_s = self._measure_age_s(self._seeds.founded_at_ms) if has_seed else None
+        founded_s = self._measure_founded_s(stance.process_age_s) if has_seed else None
         return StanceReply(stance, founded_s, self._measure_age_s(self._seeds.grown_at_ms))
+
+    def _measure_founded_s(self, process_age_s: float) -> float | None:
+        age_s = self._measure_age_s(self._seeds.founded_at_ms)
+        if age_s is None or self._was_founded_earlier or 0 <= age_s <= process_age_s:
+            return age_s
+        return process_age_s  # The wall clock was set since this process founded the store.
 
     def _measure_age_s(self, time_ms: int) -> float | None:
         return self._identity.wall_clock() - time_ms / 1000 if time_ms else None
