@@ -391,6 +391,34 @@ def test_a_stand_in_yields_although_its_clock_was_set_after_the_start(jump_s):
 
 
 @long
+def test_a_snapshot_from_between_a_merge_and_the_join_brings_no_deleted_file_back():
+    """The only member that is up has been restored too, and does not remember the node."""
+    machines = make_fleet(3)
+    start(machines, [1], ())
+    machines.put(1, "docs/real", b"real")
+    machines.kill(1)
+    start(machines, (2, 3), (1, 2, 3))
+    machines.kill(2)
+    machines.start(1, seeds=(1, 2, 3))
+    machines.world.run_for(5)
+    assert not machines.view(1).layout.has_member("n1")
+    snapshots = {machine: machines.snapshot(machine) for machine in (1, 3)}
+    start(machines, (1, 2, 3), (1, 2, 3))
+    machines.await_health((1, 2, 3))
+    machines.delete(2, "docs/real")
+    machines.await_tombstone_purge((1, 2, 3))
+    for machine, snapshot in snapshots.items():
+        machines.restore(machine, snapshot)
+    start(machines, [3], (1, 2, 3))
+    machines.kill(2)
+    machines.start(1)
+    machines.world.run_for(5)
+    machines.start(2)
+    machines.await_health((1, 2, 3))
+    assert [machines.get(machine, "docs/real").status for machine in (1, 2, 3)] == [404] * 3
+
+
+@long
 def test_a_stand_in_that_is_stopping_does_not_keep_the_real_store_from_serving():
     machines = make_fleet(3)
     start(machines, [1], ())

@@ -65,7 +65,11 @@ class PeerAdmission:
     _has_lost_metadata: bool = attrs.field(init=False)
     """True if the store has opened with records but no actor, as after some rebuilds."""
 
+    _has_merged_records: bool = attrs.field(init=False)
+    """True if the store has opened with records from another cluster, which the owners may lack."""
+
     def __attrs_post_init__(self) -> None:
+        self._has_merged_records = bool(self._identity.standing.merged_at_ms)
         view = self._identity.layout_store.engine.view()
         self._has_lost_metadata = not self._identity.node_state.actor and any(
             any(view.keys(table, b"")) for table in record_rows.TABLES
@@ -123,7 +127,7 @@ class PeerAdmission:
     def _handle_later_generation(self, name: str, layout: int, peer_standing: Standing) -> None:
         store = self._identity.standing
         local_standing = store.current
-        if not local_standing.is_outdated and self._is_newcomer(peer_standing):
+        if not local_standing.is_outdated and self._is_newcomer(layout, peer_standing):
             # Only a handshake tells a newcomer from a snapshot that predates the node's join.
             if name in self._greeted_peers or not self._identity.node_state.actor:
                 _log_save_failure(store.prepare(max(peer_standing.prepared, peer_standing.purged)))
@@ -166,7 +170,7 @@ class PeerAdmission:
             return UNGREETED.format(name=name)
         return ""
 
-    def _is_newcomer(self, peer_standing: Standing) -> bool:
+    def _is_newcomer(self, peer_layout: int, peer_standing: Standing) -> bool:
         """Return True if the peer's purges did not need this node, which is new to its cluster."""
         if peer_standing.lineage in self._former_lineages or self.has_unknown_past:
             return False
@@ -174,7 +178,12 @@ class PeerAdmission:
         layout = identity.layout_store.layout
         name = identity.config.node.name
         is_member = bool(identity.node_state.actor) and layout.may_hold_data(name)
-        return not is_member or peer_standing.lineage not in (0, layout.lineage)
+        # A snapshot from between its merge and its join has records. This peer may have forgotten.
+        may_have_joined = self._has_merged_records and peer_layout > layout.version
+        return not (is_member or may_have_joined) or peer_standing.lineage not in (
+            0,
+            layout.lineage,
+        )
 
 
 def _log_save_failure(saving: Deferred[None]) -> None:
