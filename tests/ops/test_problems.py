@@ -288,6 +288,12 @@ def test_the_worst_problem_comes_first() -> None:
     ]
 
 
+def test_damage_that_peers_may_not_repair_has_a_command_that_lists_it() -> None:
+    (problem,) = found(disk=DiskState(damaged=1))
+    assert problem.severity == "warn"
+    assert problem.do[-1].command.startswith("dynamo scrub ")
+
+
 def test_seeds_are_not_blamed_if_the_disk_keeps_a_node_from_joining() -> None:
     problems = find_problems(HealthSnapshot(name="n1", joined=False, disk=DiskState(full=True)))
     assert [(problem.code, len(problem.do)) for problem in problems] == [

@@ -140,7 +140,14 @@ def _damage_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
         replace_remedy = Remedy("Replace the disk if this happens again.")
         if snapshot.peers:
             impact = "They are repaired from intact replicas on other nodes, if there are any."
-            yield Problem("copies_damaged", "warn", node, message, impact, (replace_remedy,))
+            scrub_remedy = Remedy(
+                "If it persists while all nodes are up, list these files. Restore those that "
+                "cannot be read from a backup, or delete them if you do not need them.",
+                "dynamo scrub",
+            )
+            yield Problem(
+                "copies_damaged", "warn", node, message, impact, (replace_remedy, scrub_remedy)
+            )
         else:
             impact = "No other node has a replica, so the affected files cannot be read."
             restore_remedy = Remedy(
