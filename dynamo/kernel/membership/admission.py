@@ -180,10 +180,8 @@ class PeerAdmission:
         is_member = bool(identity.node_state.actor) and layout.may_hold_data(name)
         # A snapshot from between its merge and its join has records. This peer may have forgotten.
         may_have_joined = self._has_merged_records and peer_layout > layout.version
-        return not (is_member or may_have_joined) or peer_standing.lineage not in (
-            0,
-            layout.lineage,
-        )
+        is_other_cluster = peer_standing.lineage not in (0, layout.lineage)
+        return is_other_cluster or not (is_member or may_have_joined)
 
 
 def _log_save_failure(saving: Deferred[None]) -> None:
