@@ -146,6 +146,11 @@ class SimulatedOperator:
     def _abort_uploads(self) -> bool:
         cluster = self.cluster
         host = cluster.pick_host()
+        for name in (bucket.name for bucket in self.ledger.buckets):
+            listing = cluster.request(host, "GET", f"/{name}?uploads").body.decode()
+            for key, upload in re.findall("<Key>(.*?)</Key><UploadId>(.*?)<", listing):
+                cluster.request(host, "DELETE", f"/{name}/{key}?uploadId={upload}")
+        # Only the status names an upload that has ended.
         command = r"abort-multipart-upload --bucket=(\S+) --key=(\S+) --upload-id=(\w+)"
         for bucket, key, upload_id in dict.fromkeys(
             re.findall(command, str(self._read_problems()))
