@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any
 
 import attrs
-from twisted.internet.defer import Deferred, gatherResults, maybeDeferred, succeed
+from twisted.internet.defer import CancelledError, Deferred, gatherResults, maybeDeferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
@@ -193,6 +193,8 @@ class LocalReplica:
             watcher.chunk_intact(digest)
 
     def _handle_write_error(self, failure: Failure, digest: bytes, upload_id: bytes) -> Failure:
+        if failure.check(CancelledError):
+            return failure  # The thread still writes the chunk, which the end of its pin frees.
         pins = self._records.pins
         # This comes first, because another transfer may have stored the chunk under the same pin.
         digests = pins.handle_disk_full() if failure.check(StorageFull) else []

@@ -8,6 +8,7 @@ from twisted.internet.defer import CancelledError, Deferred, fail
 from dynamo.errors import StorageFull
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.chunks import digest_of
+from dynamo.kernel.storage.records.chunk_pins import IDLE_CHECKS_MAX
 from dynamo.kernel.wire.peer_messages import ChunksDiscard, Merge, MergeReply, Read, ReadReply
 from tests.support.cluster import TestCluster
 from tests.support.disk import record
@@ -73,3 +74,23 @@ def test_two_transfers_of_one_chunk_leave_no_orphan_on_a_full_disk(is_stored_fir
     if not is_stored_first:
         write.callback(None)
     assert (digest in node.chunks.stored) == node.records.pins.is_pinned(digest)
+
+
+def test_a_chunk_whose_sender_has_disconnected_is_freed_on_a_full_disk(monkeypatch):
+    cluster = TestCluster(1)
+    node = cluster.nodes["n1"]
+    digest = digest_of(b"chunk")
+    writes = [Deferred(), fail(StorageFull())]
+    monkeypatch.setattr(type(node.chunks), "write", lambda *_, **__: writes.pop(0))
+    request = node.local.write_chunk(digest, b"chunk", b"upload")
+    request.cancel()
+    with pytest.raises(CancelledError):
+        cluster.wait(request)
+    cluster.pass_time(1)
+    node.chunks.stored[digest] = b"chunk"  # A thread cannot be cancelled.
+    with pytest.raises(StorageFull):
+        cluster.wait(node.local.write_chunk(digest_of(b"other"), b"other"))
+    for _ in range(IDLE_CHECKS_MAX + 1):
+        node.records.free_chunks(node.records.pins.expire(0))
+    cluster.pass_time(1)
+    assert digest not in node.chunks.stored
