@@ -271,8 +271,11 @@ class ClusterView(Protocol):
         `needs_tcp`, a member to which TCP connections fail is not reachable, although it gossips.
         """
 
-    def report_request(self, name: str, ok: bool) -> None:
-        """Tell the failure detector whether a request to a member succeeded."""
+    def report_request(self, name: str, ok: bool, address: str = "") -> None:
+        """Tell the failure detector whether a request to a member succeeded.
+
+        The outcome is ignored if the request went to an `address` that the member has left.
+        """
 
     def send_reminder(self, name: str) -> Deferred[None]:
         """Notify a member that it missed a bucket change and must catch up before serving.

@@ -2,6 +2,7 @@
 
 import pytest
 
+from dynamo.errors import PeerUnreachable
 from tests.support.machine_fleet import MachineFleet
 
 ALL = (1, 2, 3)
@@ -54,3 +55,15 @@ def test_all_nodes_restart_at_new_addresses(machines, seeds):
         machines.world.run_for(5)
     machines.await_health(SPARE)
     assert machines.get(6, "b/a").body == b"text"
+
+
+def test_a_retry_to_its_former_address_does_not_make_a_member_suspect(machines):
+    machines.start(1)
+    machines.start(2)
+    machines.wait_until(lambda: machines.is_serving(1), "Not ready")
+    former_replica = machines.view(1).replica("n3")
+    machines.start(6, "n3", ALL)
+    machines.await_health((1, 2, 6))
+    with pytest.raises(PeerUnreachable):
+        machines.world.schedule.wait(former_replica.hello(1))
+    assert machines.view(1).is_healthy("n3")

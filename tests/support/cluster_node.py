@@ -296,7 +296,7 @@ class ScriptedView:
     async def require_metadata(self, *, needs_tcp: bool = False) -> None:
         await self.catch_up()
 
-    def report_request(self, name: str, ok: bool) -> None: ...
+    def report_request(self, name: str, ok: bool, address: str = "") -> None: ...
 
     def blocker(self, name: str) -> str:
         return ""

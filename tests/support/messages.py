@@ -59,7 +59,7 @@ class Loner:
     def silence_grace_s(self) -> float:
         return 0.0
 
-    def report_request(self, name: str, ok: bool) -> None:
+    def report_request(self, name: str, ok: bool, address: str = "") -> None:
         self.outcomes.append(ok)
 
 

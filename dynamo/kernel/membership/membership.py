@@ -313,9 +313,9 @@ class Membership:
             ):  # The process was paused meanwhile.
                 await self.catch_up()
 
-    def report_request(self, name: str, ok: bool) -> None:
+    def report_request(self, name: str, ok: bool, address: str = "") -> None:
         peer = self.peers.by_name.get(name)
-        if peer is None:
+        if peer is None or address not in ("", peer.member.address):
             return
         if ok:
             peer.failing_since = None

@@ -127,7 +127,7 @@ class PeerLink:
             except Exception as error:
                 self.latency.add_wait(request, self._clock.seconds())
                 if timer is not None and not timer.active():
-                    self._local_member.report_request(self.name, False)
+                    self._local_member.report_request(self.name, False, self.address)
                     raise PeerUnreachable(
                         self.name, f"did not respond within {timeout:g} s"
                     ) from error
@@ -138,7 +138,7 @@ class PeerLink:
                 self.latency.pending.remove(request)
             timer.cancel()
             self.latency.add_response(request, self._clock.seconds())
-            self._local_member.report_request(self.name, True)
+            self._local_member.report_request(self.name, True, self.address)
             if response.code != 401:
                 return response.code, data
             if is_repeated or (peer_time := _read_peer_time(response)) is None:
@@ -196,9 +196,9 @@ class PeerLink:
         if isinstance(error, CancelledError):
             # Reads are routinely cancelled when other replicas respond first.
             if waited_s >= UNRESPONSIVE_S and waited_s >= self._local_member.silence_grace_s():
-                self._local_member.report_request(self.name, False)
+                self._local_member.report_request(self.name, False, self.address)
             return PeerUnreachable(self.name, "did not answer before the request was cancelled")
-        self._local_member.report_request(self.name, False)
+        self._local_member.report_request(self.name, False, self.address)
         if isinstance(error, ConnectError | ConnectingCancelledError):
             return PeerUnreachable(self.name, "refused the connection", sent=False)
         if isinstance(error, SecretNotProven):
