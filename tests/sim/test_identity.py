@@ -436,3 +436,32 @@ def test_nodes_that_were_rebuilt_while_the_others_were_down_rejoin_them(machines
     machines.start(3)
     machines.await_health(ALL)
     assert served(machines, 1) == PATHS
+
+
+def test_a_member_that_a_restored_ring_has_forgotten_rejoins_with_its_files():
+    machines = MachineFleet(1, 3)
+    machines.form_cluster([1])
+    machines.create_bucket(1, "single", n=1)
+    snapshot = machines.snapshot(1)
+    for machine in (1, 2):
+        machines.start(machine, seeds=[1])
+    machines.await_health((1, 2))
+    paths = [f"single/{number}" for number in range(12)]
+    for path in paths:
+        machines.put(1, path, b"text")
+    ring = machines.view(2).ring
+    bucket_id = machines.view(2).identity.buckets.get("single").bucket_id
+    owners = {path: ring.ranking(ring.partition(bucket_id, path[7:].encode()))[0] for path in paths}
+    machines.kill(2)
+    machines.restore(1, snapshot)
+    for machine in (1, 3):
+        machines.start(machine, seeds=[1])
+    machines.await_health((1, 3))
+    machines.restore(3, None)  # The new disk renews the layout, which now outranks that of n2.
+    machines.start(3)
+    machines.await_health((1, 3))
+    machines.world.run_for(5)
+    machines.start(2)
+    machines.await_health(ALL)
+    machines.world.run_for(30)
+    assert {machines.get(1, path).status for path in paths if owners[path] == "n2"} == {200}

@@ -126,6 +126,33 @@ def test_a_removed_member_is_marked_until_it_is_out() -> None:
     assert joining.change(plain("ab"), removed="c") == Layout(3, 5, plain("ab"))
 
 
+def test_a_member_is_forgotten_if_it_is_gone_sooner_than_a_removal_takes() -> None:
+    joined = coming("a", "abc").switch_reads().finish()
+    restored = coming("a", "ab").switch_reads().finish().renew()
+    assert restored.has_forgotten("c", joined)
+    assert restored.renew().has_forgotten("c", joined)
+    assert not restored.renew().renew().has_forgotten("c", joined)
+    assert not restored.has_forgotten("b", joined)
+
+
+@properties
+@given(seeds)
+def test_no_sequence_of_changes_forgets_a_member(seed: int) -> None:
+    rng = Random(seed)
+    layouts = [steady("abc")]
+    for _ in range(40):
+        layout = layouts[-1]
+        base = layout.without_old_ring() if layout.stage == "going" else layout
+        advance = {"steady": layout.renew, "coming": layout.switch_reads, "going": layout.finish}
+        successors = [advance[layout.stage](), base.change(plain(rng.sample(NAMES, 2)))]
+        if len(base.next_members) > 1:
+            names = [rng.choice(base.next_members).name]
+            successors += [base.remove_hosts(names), base.evict(names)]
+        layouts.append(rng.choice([successor for successor in successors if successor]))
+    for earlier, later in combinations(layouts, 2):
+        assert not any(later.has_forgotten(name, earlier) for name in NAMES)
+
+
 def test_two_members_that_removed_each_other_have_separate_rings() -> None:
     """Each of them decided that alone. Later layouts of the rings may have equal versions."""
     before = steady("ab")

@@ -322,7 +322,9 @@ class LayoutService:
         self._host.merger.record_adoption(
             layout.lineage, is_founder=is_founder, has_grown=has_grown
         )
-        is_same_lineage = layout.descends_from(old_layout)
+        # A secondary member outside the ring can be erased as a spare, so its host rather stops.
+        is_forgotten = old_layout.members_of(me) == (me,) and layout.has_forgotten(me, old_layout)
+        is_same_lineage = layout.descends_from(old_layout) and not is_forgotten
         # A node that has met no peer, or only empty ones, may be found by its old cluster.
         was_discovered = self.started_without_ring and not (old_layout.version or is_founder)
         has_history = was_discovered or old_layout.version > 0

@@ -169,6 +169,15 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         """
         return earlier.birth in (self.birth, *self.former_births)
 
+    def has_forgotten(self, name: str, earlier: Layout) -> bool:
+        """Return True if this layout lacks a member of `earlier` that nobody can have removed.
+
+        Without a new `birth`, a removal takes three layouts. So this one stems from members that
+        were restored to a time before that member joined. A longer interval proves nothing.
+        """
+        is_too_soon = self.birth == earlier.birth and self.version < earlier.version + 3
+        return is_too_soon and earlier.role(name) == "active" and not self.may_hold_data(name)
+
     def bootstrap(self, members: Iterable[RingMember], birth: int, key: bytes = b"") -> Layout:
         """Return the first layout of a cluster."""
         assert self.version == 0, "a cluster is founded once"
