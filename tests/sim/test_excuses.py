@@ -12,7 +12,7 @@ import pytest
 
 from dynamo.features.erasure_coding import evidence
 from dynamo.kernel.membership.cluster_clock import AgreedClock
-from dynamo.kernel.storage.records import row_keys
+from dynamo.kernel.storage.records import purged_versions, row_keys
 from dynamo.sim.combined import sizes, tolerance_check
 from dynamo.sim.combined.ledger import Excuse, Write
 from dynamo.sim.combined.plan import DAY_S
@@ -48,8 +48,8 @@ class ManualRun(CombinedRun):
         assert self._prepare()
         self.world.run_for(2)
 
-    def take_step(self, kind: str, seconds: float = 0, amount: float = 0) -> None:
-        assert self._runners[kind].run_step(PlannedFault(0, kind, ("n1",), seconds, amount))
+    def take_step(self, kind: str, seconds: float = 0, amount: float = 0, hosts=("n1",)) -> None:
+        assert self._runners[kind].run_step(PlannedFault(0, kind, hosts, seconds, amount))
 
     def delete(self, write: Write) -> None:
         self.world.schedule.wait(self._client.delete(write))
@@ -117,6 +117,28 @@ def test_only_a_loss_excuses_an_orphan(monkeypatch, cause, is_excused):
     manual.check_space(write)
     assert manual.list_violations() == ([] if is_excused else ["I31"])
     assert manual.checks.excused["orphan after loss"] == is_excused
+
+
+@pytest.mark.parametrize("is_newer", [True, False])
+def test_only_a_repeated_generation_excuses_a_file_on_an_evicted_node(monkeypatch, is_newer):
+    manual = ManualRun(4, PLAIN, "eviction")
+    restored_hosts = ("n2", "n3", "n4")
+    numbers = manual.checks.read_drives()[0].writes
+    first, second, *_ = (write for write in manual.ledger.writes() if write.number in numbers)
+    manual.take_step("snapshot", hosts=restored_hosts)
+    if is_newer:
+        manual.delete(first)
+    else:
+        monkeypatch.setattr(purged_versions, "apply_evidence", lambda record, *_, **__: record)
+    manual.cluster.powered_off.add("n1")
+    manual.cluster.kill("n1")
+    manual.take_step("restore", hosts=restored_hosts)
+    assert manual.world.run_until(lambda: manual.cluster.layout.list_fully_evicted(), 1, 60)
+    manual.delete(second)
+    manual.cluster.powered_off.clear()
+    manual.world.run_for(20)
+    assert second.number in manual.checks.read_drives()[0].writes
+    assert second.return_excuse is (Excuse.DELETE_ON_LATE_DISK if is_newer else None)
 
 
 def test_a_write_on_trial_may_expire():

@@ -21,6 +21,7 @@ from dynamo.sim.combined.truth import (
     DriveInspector,
     can_survive_host_failures,
     is_recoverable,
+    select_repeated_purges,
 )
 from dynamo.sim.world.plan import Plan
 from dynamo.sim.world.tally import InvariantTally
@@ -175,6 +176,8 @@ class DurabilityChecker:
                 self.judge("I26", True, None, write, "was restored and served, and then erased")
                 del self.revived_writes[write]
         evicted_drives = [d for d in drives if self._cluster.layout.is_evicted(d.member)]
+        for late_drive in evicted_drives if self.has_restores else ():
+            self._note_repeated_purges(late_drive, drives)
         for write in self._ledger.writes("removed"):
             # Restored members may evict the last one that knows of a purge.
             if write in self.purged_writes and self.inspector.has_removal(
@@ -182,6 +185,16 @@ class DurabilityChecker:
             ):
                 self._assess_removal(write, drives)
             write.return_excuse = write.return_excuse or self._find_return_excuse(write, drives)
+
+    def _note_repeated_purges(
+        self, late_drive: DriveContents, drives: Sequence[DriveContents]
+    ) -> None:
+        """Note the purges of restored members that a newer drive believes to have seen."""
+        purges = [select_repeated_purges(drive, late_drive) for drive in drives]
+        for write in self._ledger.writes("removed"):
+            is_held = write.number in late_drive.writes
+            if is_held and self.inspector.has_removal(write.number, purges):
+                self._lost_removals[write] = Excuse.DELETE_ON_LATE_DISK
 
     def _note_expiries(self, drives: Sequence[DriveContents]) -> None:
         """Exempt a write to a trial machine once a tombstone shows that it has expired."""

@@ -48,6 +48,14 @@ class DriveContents:
     set_aside: set[int] = attrs.field(factory=set)
     """The writes that only set-aside files have, which wait for the operator."""
 
+    rounds: dict[tuple[int, int], JournalRound] = attrs.field(factory=dict)
+    """The rounds of the purge journal, by generation and id."""
+
+    def add_round(self, journal_round: JournalRound) -> None:
+        self.rounds[journal_round.generation, journal_round.round_id] = journal_round
+        for _, key, record in unpack_entries(journal_round.entries):
+            self.journal.setdefault(key, []).append(record)
+
     def chunks_of(self, content: Chunks) -> set[bytes]:
         """Return the data and parity chunks of a content that are on this drive."""
         fragment_chunks = (fragment.own_chunks for fragment in self.fragments.get(content, ()))
@@ -171,9 +179,18 @@ class DriveInspector:
                 replicated = (version.chunks for _, version in versions if not version.coded)
                 flipped_chunks |= set(self._fragment_chunks.get(row, ())).difference(*replicated)
         for journal_round in walk_rounds(view):
-            for _, key, record in unpack_entries(journal_round.entries):
-                contents.journal.setdefault(key, []).append(record)
+            contents.add_round(journal_round)
         return contents
+
+
+def select_repeated_purges(drive: DriveContents, late_drive: DriveContents) -> DriveContents:
+    """Return only a drive's rounds whose generations the late drive has used for other rounds."""
+    generations = {generation for generation, _ in late_drive.rounds.keys() - drive.rounds.keys()}
+    purges = DriveContents(drive.member, {}, {}, set())
+    for position, journal_round in drive.rounds.items():
+        if journal_round.generation in generations and position not in late_drive.rounds:
+            purges.add_round(journal_round)
+    return purges
 
 
 def _walk_records(view: StoreView) -> Iterator[tuple[bytes, StoredRecord]]:
