@@ -175,6 +175,49 @@ def test_a_refusal_ends_when_the_newcomer_is_emptied_or_runs_alone(way_out):
     assert not find_collision(machines, TRIAL)
 
 
+def refuse_and_unmount(seeds):
+    """Let two hosts refuse the trial machine, and restart them empty. Return their volumes too."""
+    machines = make_stores((1, 2), (1, 2))
+    machines.start(TRIAL, seeds=(1, 2))
+    await_refusal(machines, 1, 2, TRIAL)
+    volumes = {machine: machines.snapshot(machine) for machine in (1, 2)}
+    for machine in volumes:
+        machines.restore(machine, None)
+        machines.start(machine, seeds=seeds)
+    assert not machines.world.run_until(lambda: machines.is_serving(TRIAL), 0.01, 20)
+    assert "without their volumes" in find_collision(machines, TRIAL)["says"]
+    return machines, volumes
+
+
+@long
+@pytest.mark.parametrize("way_out", ["mount", "consent"])
+def test_a_refused_machine_does_not_take_over_a_cluster_that_lacks_its_volumes(way_out):
+    machines, volumes = refuse_and_unmount((1, 2, TRIAL))
+    machines.kill(TRIAL)
+    machines.start(TRIAL)
+    assert not machines.world.run_until(lambda: machines.is_serving(TRIAL), 0.01, 15)
+    assert "public" not in settings_of(machines, 1)
+    if way_out == "consent":
+        call(machines, TRIAL, "POST", "/v1/cluster/merge", {"keep": "n4"})
+        machines.await_health((1, 2, TRIAL))
+    else:
+        for machine, volume in volumes.items():
+            machines.restore(machine, volume)
+        start(machines, (1, 2), None)
+        machines.world.run_for(15)
+        assert "without their volumes" not in find_collision(machines, TRIAL)["says"]
+    assert machines.get(1, "docs/file").body == (b"trial" if way_out == "consent" else b"real")
+
+
+@long
+def test_a_cluster_that_was_emptied_on_purpose_joins_once_the_refused_machine_runs_alone():
+    machines, _ = refuse_and_unmount((TRIAL,))
+    machines.kill(TRIAL)
+    machines.start(TRIAL, seeds=())
+    machines.await_health((1, 2, TRIAL))
+    assert machines.get(1, "docs/file").body == b"trial"
+
+
 @long
 def test_all_processes_of_a_refused_host_wait():
     world = World(1, 2, settings={"cluster": {"partitions": 8}}, processes={"n2": 2})

@@ -11,7 +11,7 @@ from dynamo.errors import CallersFault, DynamoError, NotReady, OperationRefused
 from dynamo.features.merge_conflicts.effects import list_effects
 from dynamo.kernel.membership.encounter import Encounter, Party
 from dynamo.kernel.membership.membership import Membership
-from dynamo.kernel.model.store_contents import describe_collisions, list_collisions
+from dynamo.kernel.model.store_contents import MISSING_CLUSTER, describe_collisions, list_collisions
 from dynamo.kernel.model.store_meeting import judge_meeting
 from dynamo.kernel.model.table_merge import Merge, have_merged, plan_table_merge
 from dynamo.kernel.wire.protocol import JUDGED_MEETINGS
@@ -104,7 +104,7 @@ class MergeConsentService:
             remote.hello.cluster,
             list(local.host_names),
             list(remote.host_names),
-            describe_collisions(collisions),
+            describe_collisions(collisions or [MISSING_CLUSTER]),
         )
         if merge is None:
             return preview

@@ -11,7 +11,9 @@ lets gossip admit the other lineage. A refusal changes neither store.
 A refusal is reported only when a second reading confirms it, because a first start may still be
 under way. The meeting then goes on while the other process runs, because an operator may consent
 on either side. Meanwhile a load balancer must not mix the two stores, so the node that was started
-to join the other one does not serve (`dynamo.kernel.model.store_precedence`).
+to join the other one does not serve (`dynamo.kernel.model.store_precedence`). If the other
+store is a single node, emptying it ends the refusal. If it is a cluster, that does not: an empty
+node says nothing about the others, and all may only lack their volumes.
 
 Example
 -------
@@ -51,7 +53,12 @@ from dynamo.kernel.membership.encounter import TIMEOUT_S, Encounter, read_encoun
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.peer_table import PeerTable
 from dynamo.kernel.membership.readiness import ReadinessTracker
-from dynamo.kernel.model.store_contents import Collision, States, describe_collisions
+from dynamo.kernel.model.store_contents import (
+    MISSING_CLUSTER,
+    Collision,
+    States,
+    describe_collisions,
+)
 from dynamo.kernel.model.store_meeting import Refusal, Store, judge_meeting
 from dynamo.kernel.model.store_precedence import SeedHistory, Stance, is_joining, must_wait
 from dynamo.kernel.model.table_merge import Merge
@@ -220,6 +227,7 @@ class StoreMeetings:
             has_seed=has_seed,
             has_new_seeds=self._has_new_seeds and not self._seeds.founded_at_ms,
             is_refused=bool(self._seeds.refused_at),
+            awaits_other_cluster=self._seeds.refused_by not in (0, request.lineage),
             host_count=len(self._view.layout.hosts),
             process_age_s=self._identity.clock.seconds() - self._started_at,
             store_uptime_s=self._measure_store_uptime_s(),
@@ -289,14 +297,20 @@ class StoreMeetings:
         return self._is_resolved(meeting, hello) or (has_restarted and not is_remembered)
 
     def _is_resolved(self, meeting: Meeting, hello: NodeInfo) -> bool:
-        """Return True if the node at the address is a member now, or has been emptied."""
-        if hello.standing is None or not self._view.admission.is_foreign(hello.standing):
+        """Return True if the node at the address is a member now, or its store is gone."""
+        if hello.standing is None:
             return True
-        return meeting.lineage not in (0, hello.standing.lineage)
+        is_foreign = self._view.admission.is_foreign(hello.standing)
+        if self._seeds.refused_by and self._seeds.refused_at == meeting.address:
+            return bool(hello.standing.lineage) and not is_foreign
+        return not is_foreign or meeting.lineage not in (0, hello.standing.lineage)
 
     async def _judge(self, meeting: Meeting, peer: Peer, hello: NodeInfo) -> float | None:
         assert hello.standing is not None, "a node without one is not foreign"
         meeting.name = hello.name
+        if not hello.standing.lineage:  # A node of the cluster that has refused this one is empty.
+            meeting.collisions = [MISSING_CLUSTER]
+            return RECHECK_S
         meeting.lineage = hello.standing.lineage
         meeting.boot = hello.boot
         encounter = await self._read_stores(peer, hello)
@@ -349,7 +363,8 @@ class StoreMeetings:
         meeting.must_wait = must_wait(local, remote)
         meeting.must_other_wait = must_wait(remote, local)
         if meeting.must_wait and not (meeting.must_other_wait or self._seeds.refused_at):
-            update_seed_history(self._identity, refused_at=meeting.address)
+            lineage = meeting.lineage if remote.host_count > 1 else 0
+            update_seed_history(self._identity, refused_at=meeting.address, refused_by=lineage)
         elif local.has_seed and not meeting.must_wait:
             self._has_new_seeds = False
             update_seed_history(self._identity, is_proven=True)
@@ -366,7 +381,8 @@ class StoreMeetings:
         if self.by_address.get(meeting.address) is meeting:
             del self.by_address[meeting.address]
         if is_resolved and self._seeds.refused_at == meeting.address:
-            update_seed_history(self._identity, refused_at=self._find_blocking_address())
+            address = self._find_blocking_address()
+            update_seed_history(self._identity, refused_at=address, refused_by=0)
 
     def _find_blocking_address(self) -> str:
         """Return the address of the first store that keeps this node from serving, or ""."""
@@ -412,4 +428,5 @@ def _add_evidence(store: Store, reply: StanceReply, other: Stance, has_other_sec
         has_other_secret=has_other_secret,
         has_seed=reply.stance.has_seed,
         is_joining=is_joining(reply.stance, other),
+        awaits_other_cluster=reply.stance.awaits_other_cluster,
     )

@@ -27,7 +27,9 @@ from dynamo.text.phrases import format_names
 States = Mapping[str, Bucket]
 """A bucket table by name, without the states of generation 0."""
 
-CollisionKind = Literal["bucket", "access key", "remote", "webhook", "issuer", "credential"]
+CollisionKind = Literal[
+    "bucket", "access key", "remote", "webhook", "issuer", "credential", "cluster"
+]
 
 ALL_BUCKETS_PREFIX = permissions_prefix(b"")
 
@@ -47,6 +49,10 @@ class Collision(NamedTuple):
 
     kind: CollisionKind
     name: str
+
+
+MISSING_CLUSTER = Collision("cluster", "")
+"""Stands for the collisions with a cluster in whose place empty nodes may have started."""
 
 
 def has_configuration(states: States, other_states: States, *, is_joint_start: bool) -> bool:
@@ -88,17 +94,23 @@ def list_collisions(first: States, second: States) -> list[Collision]:
 
 
 def describe_collisions(collisions: Sequence[Collision]) -> str:
-    """Return one or two sentences that name the collisions."""
+    """Return a few sentences that name the collisions."""
     names: dict[str, list[str]] = {}
     for kind, name in collisions:
         names.setdefault(kind, []).append(name if kind == "credential" else repr(name))
     credentials = names.pop("credential", [])
+    missing_clusters = names.pop("cluster", [])
     groups = [
         f"the {kind}{'s' * (len(names[kind]) > 1)} {format_names(names[kind])}" for kind in names
     ]
     sentences = [f"Both have used {', and '.join(groups)}."] if groups else []
     if credentials:
         sentences.append(f"A merge would let {format_names(credentials)} reach the other's files.")
+    if missing_clusters:
+        sentences.append(
+            "One of the two was refused by another cluster. If the nodes of that cluster have "
+            "started without their volumes, mount these and restart the nodes."
+        )
     return " ".join(sentences)
 
 

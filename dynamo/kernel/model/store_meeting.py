@@ -24,6 +24,9 @@ is a stand-in only on one of these grounds, the strongest first:
 If `bootstrap` has given a key different secrets in the two stores, only a blank one yields. In
 doubt, stores that collide stay apart: a refusal costs an operator's time, but a merge is permanent.
 
+A store that a cluster has refused merges with no other store unasked. That other store may be the
+same machines without their volumes, whose clients would then get the refused settings.
+
 Example
 -------
 
@@ -46,7 +49,12 @@ from typing import NamedTuple
 import attrs
 
 from dynamo.kernel.model.merged_settings import Terms, is_configured
-from dynamo.kernel.model.store_contents import Collision, has_configuration, list_collisions
+from dynamo.kernel.model.store_contents import (
+    MISSING_CLUSTER,
+    Collision,
+    has_configuration,
+    list_collisions,
+)
 from dynamo.kernel.model.table_merge import ClusterTable, Merge, have_merged
 
 EARLY_S = 600.0
@@ -83,6 +91,9 @@ class Store:
     is_joining: bool = False
     """True if it was started with that seed in order to join."""
 
+    awaits_other_cluster: bool = False
+    """True if a third store, with several hosts, has refused it."""
+
     @property
     def has_silent_seed(self) -> bool:
         """True if it was founded minutes ago, while the other store was silent."""
@@ -118,6 +129,10 @@ def judge_meeting(first: Store, second: Store, kept_lineage: int = 0) -> Merge |
     if kept_lineage:
         kept, other = (senior, junior) if senior.table.lineage == kept_lineage else (junior, senior)
         return Merge(kept.table, other.table, Terms.CONSENT)
+    if first.awaits_other_cluster or second.awaits_other_cluster:
+        return Refusal(
+            [*list_collisions(senior.table.states, junior.table.states), MISSING_CLUSTER]
+        )
     ground, stand_in, established = max(
         (_find_ground(junior, senior, is_junior=True), junior, senior),
         (_find_ground(senior, junior, is_junior=False), senior, junior),

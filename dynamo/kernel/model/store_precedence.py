@@ -30,6 +30,9 @@ class SeedHistory(msgspec.Struct, frozen=True):
     refused_at: str = ""
     """The address of a store that it has tried to join with them and collides with, or ""."""
 
+    refused_by: int = 0
+    """The lineage of that store if it has several hosts, or else 0."""
+
     grown_at_ms: int = 0
     """When its layout last gained a host, with any seeds, or 0 if that is unknown."""
 
@@ -45,6 +48,9 @@ class Stance(msgspec.Struct, frozen=True):
 
     is_refused: bool = False
     """True if it has yielded to that store before."""
+
+    awaits_other_cluster: bool = False
+    """True if a cluster of several hosts has refused it, and that store is not this cluster."""
 
     host_count: int = 1
     process_age_s: float = 0.0

@@ -327,3 +327,12 @@ def test_after_consent_no_credential_of_the_other_store_reaches_the_kept_files(o
     assert [name for name in contents if table[name].deleted] == list(revoked)
     assert table[FIRST_KEY_ENTRY].properties.entry == table[ADMIN].properties.entry == b""
     assert table[FORMER_ADMIN + b"token".hex()].exists
+
+
+@pytest.mark.parametrize("states", [[], first_start(INTERIM_MS)], ids=["empty", "bootstrapped"])
+def test_a_store_that_a_cluster_has_refused_needs_consent_even_for_a_blank_one(states):
+    blank = make_store(OTHER, states, has_files=False)
+    refused = real_store(awaits_other_cluster=True)
+    assert judge(real_store(), blank) == (REAL, Terms.BLANK)
+    assert judge(refused, blank) is None
+    assert judge(refused, blank, REAL) == (REAL, Terms.CONSENT)
