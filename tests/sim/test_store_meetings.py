@@ -185,7 +185,9 @@ def refuse_and_unmount(seeds):
         machines.restore(machine, None)
         machines.start(machine, seeds=seeds)
     assert not machines.world.run_until(lambda: machines.is_serving(TRIAL), 0.01, 20)
-    assert "without their volumes" in find_collision(machines, TRIAL)["says"]
+    problem = json.dumps(find_collision(machines, TRIAL))
+    assert "without their volumes" in problem
+    assert "--keep" not in problem
     return machines, volumes
 
 
@@ -210,8 +212,9 @@ def test_a_refused_machine_does_not_take_over_a_cluster_that_lacks_its_volumes(w
 
 
 @long
-def test_a_cluster_that_was_emptied_on_purpose_joins_once_the_refused_machine_runs_alone():
-    machines, _ = refuse_and_unmount((TRIAL,))
+@pytest.mark.parametrize("seeds", [(TRIAL,), (1, 2, TRIAL)], ids=str)
+def test_a_cluster_that_was_emptied_on_purpose_joins_once_the_refused_machine_runs_alone(seeds):
+    machines, _ = refuse_and_unmount(seeds)
     machines.kill(TRIAL)
     machines.start(TRIAL, seeds=())
     machines.await_health((1, 2, TRIAL))

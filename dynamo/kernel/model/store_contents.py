@@ -109,7 +109,8 @@ def describe_collisions(collisions: Sequence[Collision]) -> str:
     if missing_clusters:
         sentences.append(
             "One of the two was refused by another cluster. If the nodes of that cluster have "
-            "started without their volumes, mount these and restart the nodes."
+            "started without their volumes, mount these and restart the nodes. If you have emptied "
+            "them on purpose, restart the refused node without those seeds."
         )
     return " ".join(sentences)
 

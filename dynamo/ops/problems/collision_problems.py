@@ -8,7 +8,7 @@ from shlex import quote
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.meetings import Meeting
 from dynamo.kernel.membership.membership import Membership
-from dynamo.kernel.model.store_contents import describe_collisions
+from dynamo.kernel.model.store_contents import MISSING_CLUSTER, describe_collisions
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 
 
@@ -43,7 +43,8 @@ def _describe_meeting(host: str, meeting: Meeting) -> Problem:
     consent = "dynamo merge"
     if meeting.must_wait != meeting.must_other_wait and meeting.collisions:
         newcomer, kept = (host, other) if meeting.must_wait else (other, host)
-        consent += f" --keep {quote(kept)}"
+        if MISSING_CLUSTER not in meeting.collisions:  # Otherwise that side may be empty.
+            consent += f" --keep {quote(kept)}"
     elif not meeting.collisions:
         newcomer = host
     return Problem(
