@@ -16,8 +16,8 @@ from dynamo.client.partition_aware import REFRESH_S, VERIFY_PAUSE_FACTOR, VERIFY
 from dynamo.client.transport import ConnectionPools, StreamedResponse
 from tests.cli.conftest import _own_environment
 from tests.features.access.policies import allow
-from tests.features.access.test_identity_policies import APP, NOBODY, ROOT, Store
 from tests.support.cluster import API_PORT
+from tests.support.keyed_store import APP, NOBODY, ROOT, Store
 from tests.support.s3 import Answer
 from tests.support.scripted_node import FakeTime
 

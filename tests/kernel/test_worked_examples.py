@@ -30,9 +30,9 @@ from tests.kernel.model.test_store_meeting import (
     make_store,
     real_store,
 )
-from tests.kernel.model.test_table_merge import INTERIM_MS, NOW_MS, REAL_MS, play
 from tests.kernel.rebalance.test_journal_replay import FILE, RIVAL, OutdatedNode, make_round
 from tests.kernel.storage.test_purge_journal import commit, read_all
+from tests.support.bucket_tables import INTERIM_MS, NOW_MS, REAL_MS, play
 from tests.support.stub_members import BIRTH
 
 HOUR_MS = 3_600_000

@@ -27,11 +27,11 @@ from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.sim.world.memory_engine import MemoryEngine
-from tests.kernel.rebalance.test_ownership_transfer import cluster_of, fill, owners_to_be, transfer
 from tests.support.cluster import GossipCluster, TestCluster
 from tests.support.disk import BUCKET_ID, Disk, draft, now, record
 from tests.support.swim_machine import Bed
 from tests.support.swim_machine import record as member
+from tests.support.transfers import cluster_of, fill, owners_to_be, transfer
 
 Probe = Callable[[], bool]
 PROBES: dict[str, Probe] = {}

@@ -7,7 +7,7 @@ from typing import Any
 
 import attrs
 
-from tests.features.access.test_identity_policies import form, xml
+from tests.support.keyed_store import form, xml
 
 SSE = "x-amz-server-side-encryption"
 UNTIL = "2100-01-01T00:00:00Z"

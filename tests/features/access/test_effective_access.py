@@ -32,7 +32,7 @@ from dynamo.features.access.rules.s3_actions import ACTIONS
 from tests.features.access.policies import allow, deny, document
 from tests.features.access.test_decision import OF_VERSION, TAGGED, app, box, imported, may
 from tests.features.access.test_decision_properties import build_statement
-from tests.features.access.test_identity_policies import APP, ROOT, Store
+from tests.support.keyed_store import APP, ROOT, Store
 from tests.support.s3 import ADMIN
 
 FROM_OFFICE = {"IpAddress": {"aws:SourceIp": "10.0.0.0/8"}}

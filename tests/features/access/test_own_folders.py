@@ -11,8 +11,8 @@ from click.testing import Result
 
 from dynamo.features.access.rules.reach import CANDIDATES_MAX
 from tests.features.access.policies import allow, deny, document
-from tests.features.access.test_identity_policies import APP, ROOT
 from tests.features.identity.oidc_store import OidcStore
+from tests.support.keyed_store import APP, ROOT
 from tests.support.s3 import ADMIN
 from tests.support.scripted_node import run_command, scripted_node
 

@@ -34,7 +34,9 @@ from tests.features.access.policy_routes import (
     UNTIL,
     Route,
 )
-from tests.features.access.test_identity_policies import (
+from tests.features.identity.sts_store import StsStore
+from tests.support.cluster import API_PORT, S3_PORT
+from tests.support.keyed_store import (
     APP,
     BODIES,
     ROOT,
@@ -43,8 +45,6 @@ from tests.features.access.test_identity_policies import (
     form,
     s3_operations,
 )
-from tests.features.identity.sts_store import StsStore
-from tests.support.cluster import API_PORT, S3_PORT
 from tests.support.routes import find_apis
 from tests.support.s3 import ADMIN, request_of
 from tests.support.signing import Signer

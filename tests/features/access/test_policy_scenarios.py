@@ -8,7 +8,8 @@ import pytest
 
 from dynamo.kernel.wire.protocol import RELEASE_0_6
 from tests.features.access.policies import allow, deny, document
-from tests.features.access.test_identity_policies import (
+from tests.support.cluster import API_PORT
+from tests.support.keyed_store import (
     APP,
     NOBODY,
     ROOT,
@@ -18,7 +19,6 @@ from tests.features.access.test_identity_policies import (
     signed_form,
     xml,
 )
-from tests.support.cluster import API_PORT
 from tests.support.s3 import ADMIN
 
 EVERYBODY = "http://acs.amazonaws.com/groups/global/AllUsers"

@@ -15,8 +15,8 @@ from dynamo.features.access.rules.patterns import matches_pattern
 from dynamo.features.access.rules.s3_actions import ACTIONS
 from tests.features.access.policies import allow, deny, document
 from tests.features.access.policy_routes import ROUTES, V1, Route
-from tests.features.access.test_identity_policies import BODIES, ROOT, Store, form, xml
 from tests.features.access.test_policy_matrix import Matrix, list_other_routes
+from tests.support.keyed_store import BODIES, ROOT, Store, form, xml
 from tests.support.s3 import ADMIN
 from tests.support.s3_commands import CommandedS3Cluster
 

@@ -24,7 +24,7 @@ from dynamo.kernel.model.merge_conflicts import list_open_differences
 from dynamo.kernel.model.merged_settings import PROPERTY_DEFAULTS, choose_safe_value
 from tests.features.access.policies import allow, document
 from tests.kernel.model.test_merge_conflicts import create, merge
-from tests.kernel.model.test_table_merge import INTERIM_MS, REAL_MS
+from tests.support.bucket_tables import INTERIM_MS, REAL_MS
 from tests.support.s3_commands import CommandedS3Cluster
 
 ENCRYPTION = (

@@ -15,7 +15,7 @@ from dynamo.features.versioning.version_changes import update_attributes
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.model.record import REPLACED_IF_DECIDED_MAX, REPLACED_MAX, RETRIED_MS
 from tests.features.conditional_writes.stage import STEP_S, Stage
-from tests.kernel.rebalance.test_ownership_transfer import transfer
+from tests.support.transfers import transfer
 
 ALL = ("", "Enabled", "Suspended")
 """The states of versioning."""

@@ -13,7 +13,7 @@ from dynamo.kernel.storage.records import fragment_rows
 from dynamo.kernel.wire.peer_messages import ChunksReply, ChunksVerify, Merge
 from tests.features.erasure_coding.cluster import BODY, CodedCluster
 from tests.kernel.rebalance.test_cleanup import clear
-from tests.kernel.rebalance.test_ownership_transfer import transfer
+from tests.support.transfers import transfer
 
 
 def lose_two_fragments(cluster):

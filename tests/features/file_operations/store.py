@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from itertools import count
 
-from tests.features.access.test_identity_policies import ROOT, SECRET, request, xml
 from tests.support.cluster import API_PORT, S3_PORT
+from tests.support.keyed_store import ROOT, SECRET, request, xml
 from tests.support.s3 import WITH_KEYS, S3Cluster
 
 REQUEST_BYTES = 200_000

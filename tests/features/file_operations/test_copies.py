@@ -13,13 +13,13 @@ from dynamo.features.file_operations import moves
 from dynamo.features.file_operations.moves import Move
 from dynamo.features.file_operations.slow_responses import KEEPALIVE_S
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from tests.features.access.test_identity_policies import ROOT, request
 from tests.features.file_operations.store import (
     KINDS,
     decode,
     problem,
 )
 from tests.support.cluster import API_PORT
+from tests.support.keyed_store import ROOT, request
 from tests.support.s3 import customer_key
 from tests.support.sites import Site
 

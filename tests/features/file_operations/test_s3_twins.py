@@ -7,7 +7,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.features.access.policies import allow, deny, document
-from tests.features.access.test_identity_policies import APP, xml
 from tests.features.file_operations.store import (
     S3,
     Rest,
@@ -15,6 +14,7 @@ from tests.features.file_operations.store import (
     decode,
     problem,
 )
+from tests.support.keyed_store import APP, xml
 from tests.support.s3 import ADMIN
 
 COPY = {"PutObject", "PutObjectTagging"}

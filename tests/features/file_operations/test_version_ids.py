@@ -8,12 +8,12 @@ from dynamo.features.versioning import service
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.wire.protocol import SPEAKS
 from tests.features.access.policies import allow, document
-from tests.features.access.test_identity_policies import APP
 from tests.features.file_operations.store import (
     Rest,
     decode,
     problem,
 )
+from tests.support.keyed_store import APP
 from tests.support.s3 import ADMIN
 
 

@@ -6,7 +6,7 @@ import json
 from urllib.parse import urlencode
 
 from tests.features.access.policies import document
-from tests.features.access.test_identity_policies import ROOT, Store
+from tests.support.keyed_store import ROOT, Store
 
 FORM = "application/x-www-form-urlencoded"
 

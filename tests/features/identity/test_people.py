@@ -24,7 +24,6 @@ from dynamo.features.rollback.rules import (
 )
 from dynamo.kernel.wire.protocol import RELEASE_0_7
 from tests.features.access.policies import allow, deny, document
-from tests.features.access.test_identity_policies import APP, ROOT, request
 from tests.features.backup.conftest import Operator
 from tests.features.identity.oidc_store import OidcStore
 from tests.features.identity.sts_store import sts_error
@@ -32,6 +31,7 @@ from tests.features.identity.test_sign_in import sign_in
 from tests.features.identity.test_sts import lifetime_s
 from tests.support.cluster import S3_PORT
 from tests.support.issuer import DISCOVERY, URL, key_set
+from tests.support.keyed_store import APP, ROOT, request
 from tests.support.s3 import ADMIN
 
 GUIDE = Path(__file__).parents[3] / "docs/guides/single-sign-on.md"

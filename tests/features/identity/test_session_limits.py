@@ -10,7 +10,9 @@ import pytest
 from dynamo.features.identity.sessions import VerifiedLogin
 from dynamo.text.timestamps import timestamp
 from tests.features.access.policies import allow, deny, document
-from tests.features.access.test_identity_policies import (
+from tests.features.identity.sts_store import StsStore, sts_error
+from tests.support.cluster import API_PORT, S3_PORT
+from tests.support.keyed_store import (
     APP,
     BODIES,
     FROM_HERE,
@@ -22,8 +24,6 @@ from tests.features.access.test_identity_policies import (
     s3_requests,
     xml,
 )
-from tests.features.identity.sts_store import StsStore, sts_error
-from tests.support.cluster import API_PORT, S3_PORT
 
 V1 = "/v1/buckets/box"
 

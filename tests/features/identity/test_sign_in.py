@@ -9,10 +9,10 @@ from urllib.parse import parse_qsl, urlsplit
 import jwt
 import pytest
 
-from tests.features.access.test_identity_policies import request
 from tests.features.identity.oidc_store import OidcStore
 from tests.support.cluster import API_PORT
 from tests.support.issuer import DISCOVERY, URL, private_key
+from tests.support.keyed_store import request
 from tests.support.s3 import ADMIN
 
 CONSOLE = {"redirect_uri": "https://localhost/"}

@@ -14,10 +14,10 @@ from dynamo.features.access.rules.signature_v2 import sign_v2
 from dynamo.features.identity.sessions import VerifiedLogin
 from dynamo.kernel.wire.protocol import RELEASE_0_6
 from tests.features.access.policies import allow, document
-from tests.features.access.test_identity_policies import APP, NOBODY, ROOT, SECRET, signed_form
 from tests.features.access.test_permission_rechecks import SlowClient
 from tests.features.identity.sts_store import FORM, StsStore, sts_error
 from tests.support.cluster import API_PORT, S3_PORT
+from tests.support.keyed_store import APP, NOBODY, ROOT, SECRET, signed_form
 from tests.support.s3 import ADMIN, WITH_KEYS, S3Cluster
 from tests.support.signing import Signer
 

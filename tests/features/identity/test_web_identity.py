@@ -17,10 +17,10 @@ from dynamo.features.identity import issuer_cache
 from dynamo.features.identity.rules.identity_token import ALGORITHMS, parse_key_set, parse_token
 from dynamo.features.identity.rules.trust import TrustRule
 from dynamo.features.rollback.rules import bucket_obstacles
-from tests.features.access.test_identity_policies import SECRET, request
 from tests.features.identity.oidc_store import OidcStore
 from tests.features.identity.sts_store import FORM, sts_error
 from tests.support.issuer import DISCOVERY, URL, key_set, private_key
+from tests.support.keyed_store import SECRET, request
 from tests.support.s3 import ADMIN
 
 INVALID = (400, "InvalidIdentityToken")

@@ -21,10 +21,10 @@ from dynamo.kernel.wire.protocol import KEY_USE_RECORDS
 from dynamo.sim.clients.http_client import HttpClient
 from dynamo.sim.shell import Cluster
 from dynamo.sim.world.schedule import WallClock
-from tests.features.access.test_identity_policies import SECRET, request, signed_form
 from tests.features.backup.conftest import Operator
 from tests.support.cluster import API_PORT
 from tests.support.cluster_node import Drive
+from tests.support.keyed_store import SECRET, request, signed_form
 from tests.support.s3 import ADMIN, WITH_KEYS, Answer, S3Cluster, request_of
 from tests.support.signing import Signer
 

@@ -18,7 +18,7 @@ from dynamo.kernel.model.table_merge import plan_table_merge
 from dynamo.kernel.wire.protocol import JUDGED_MEETINGS
 from tests.kernel.model.test_merge_conflicts import create
 from tests.kernel.model.test_store_meeting import APP, OTHER, OWNER_GRANT, REAL, entry, make_store
-from tests.kernel.model.test_table_merge import INTERIM_MS, KEY, NOW_MS, REAL_MS, play
+from tests.support.bucket_tables import INTERIM_MS, KEY, NOW_MS, REAL_MS, play
 from tests.support.s3 import WITH_KEYS
 from tests.support.s3_commands import CommandedS3Cluster
 

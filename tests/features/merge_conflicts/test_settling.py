@@ -14,7 +14,7 @@ from dynamo.features.mirrors.rules.configuration import mirrors_of
 from dynamo.kernel.model.formats.entries import permissions_prefix
 from dynamo.kernel.model.merged_settings import read_settings
 from tests.kernel.model.test_merge_conflicts import SETTINGS, create, edit, merge, plan
-from tests.kernel.model.test_table_merge import INTERIM_MS, NOW_MS, REAL_MS, play
+from tests.support.bucket_tables import INTERIM_MS, NOW_MS, REAL_MS, play
 from tests.support.disk import now
 
 

@@ -9,8 +9,8 @@ import pytest
 from dynamo.features.object_lock.buckets import LockedBucketGuard
 from dynamo.kernel.model.formats.upload_names import marker_key
 from dynamo.kernel.model.record import Version
-from tests.features.access.test_identity_policies import form, xml
 from tests.support.cluster import API_PORT
+from tests.support.keyed_store import form, xml
 
 pytestmark = pytest.mark.long
 

@@ -14,9 +14,9 @@ from dynamo.kernel.rebalance.partition_pull import GRANT_RENEWED_S
 from dynamo.kernel.replica.chunk_leases import UPLOAD_ACTIVE_S
 from dynamo.kernel.wire.message import PeerRequest
 from dynamo.kernel.wire.peer_messages import ChunksKeep
-from tests.kernel.rebalance.test_ownership_transfer import count
 from tests.support.cluster import TestCluster, body_of
 from tests.support.receipts import drop_delivered_hints
+from tests.support.transfers import count
 
 CHUNKS, CHUNK_BYTES, CHUNK_S = 96, 1024, 0.1
 BODY = body_of(CHUNKS * CHUNK_BYTES)

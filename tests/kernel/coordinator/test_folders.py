@@ -17,9 +17,9 @@ from dynamo.kernel.replica import dead_range_search, scanning
 from dynamo.kernel.wire.peer_messages import Scan
 from dynamo.sim.world.random_lag import RandomLagTracker
 from tests.kernel.coordinator.test_listing import oracle, page, whole
-from tests.kernel.rebalance.test_ownership_transfer import count
 from tests.support.cluster import TestCluster
 from tests.support.random_seeds import limit_seeds
+from tests.support.transfers import count
 from tests.support.versioned_bucket import VersionedBucket
 
 LONG = "l" * 470

@@ -7,7 +7,7 @@ import pytest
 from dynamo.kernel.membership.bucket_usage import BucketUsageSurvey
 from dynamo.kernel.wire.control_messages import BucketUsageRead, BucketUsageReply
 from tests.kernel.membership.test_cluster_merger import make_table
-from tests.kernel.model.test_table_merge import REAL_MS, play
+from tests.support.bucket_tables import REAL_MS, play
 from tests.support.disk import now
 from tests.support.stub_members import BIRTH, StubView, hang, make_hello, refuse
 

@@ -28,7 +28,7 @@ from dynamo.kernel.wire.standing import Standing
 from dynamo.runtime.worker_threads import run_inline
 from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.kernel.model.test_merge_conflicts import create, describe, edit, plan
-from tests.kernel.model.test_table_merge import INTERIM_MS, KEY, NOW_MS, REAL_MS, plan_by_age, play
+from tests.support.bucket_tables import INTERIM_MS, KEY, NOW_MS, REAL_MS, plan_by_age, play
 from tests.support.disk import now
 from tests.support.logs import hearing
 from tests.support.stub_members import BIRTH, StubView, make_hello

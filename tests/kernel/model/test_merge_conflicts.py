@@ -26,7 +26,7 @@ from dynamo.kernel.model.table_merge import (
     keep_missed_changes,
     plan_table_merge,
 )
-from tests.kernel.model.test_table_merge import INTERIM_MS, NOW_MS, REAL_MS, plan_by_age, play
+from tests.support.bucket_tables import INTERIM_MS, NOW_MS, REAL_MS, plan_by_age, play
 
 DEFAULT_N = 5
 HARMFUL = {"lifecycle": "ab", "future": "ab", "public": ("read", "list"), "conflicts": ("latest",)}

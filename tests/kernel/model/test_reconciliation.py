@@ -8,7 +8,7 @@ from dynamo.kernel.model.formats.entries import WEBHOOK_PREFIX
 from dynamo.kernel.model.formats.versions import VERSIONING
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.reconciliation import IMPORTS, RETENTION_MS, import_cutoff_ms, reconcile
-from tests.kernel.model.test_table_merge import INTERIM_MS, KEY, NOW_MS, REAL_MS, play
+from tests.support.bucket_tables import INTERIM_MS, KEY, NOW_MS, REAL_MS, play
 
 AFTER = NOW_MS << LOGICAL_BITS
 

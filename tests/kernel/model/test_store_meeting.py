@@ -25,7 +25,7 @@ from dynamo.kernel.model.store_contents import describe_collisions, list_collisi
 from dynamo.kernel.model.store_meeting import EARLY_S, REPLACEMENT_S, Refusal, Store, judge_meeting
 from dynamo.kernel.model.table_merge import ClusterTable, plan_table_merge
 from tests.kernel.model.test_merge_conflicts import SETTINGS, create, describe
-from tests.kernel.model.test_table_merge import INTERIM_MS, KEY, NOW_MS, REAL_MS, play
+from tests.support.bucket_tables import INTERIM_MS, KEY, NOW_MS, REAL_MS, play
 
 REAL = 1
 OTHER = 2

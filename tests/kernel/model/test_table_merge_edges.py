@@ -9,7 +9,7 @@ from dynamo.kernel.model.formats.entries import ADMIN, FORMER_ADMIN, permissions
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.reconciliation import RETENTION_MS, import_cutoff_ms
 from dynamo.kernel.model.table_merge import MERGE_PREFIX, ClusterTable, MergeRules
-from tests.kernel.model.test_table_merge import (
+from tests.support.bucket_tables import (
     INTERIM_MS,
     NOW_MS,
     REAL_MS,

@@ -19,11 +19,11 @@ from dynamo.kernel.rebalance.cleanup import RETRY_S
 from dynamo.kernel.replica import tree_responder
 from dynamo.kernel.storage.records import actor_epochs, purge
 from dynamo.kernel.wire import peer_messages, tree_messages
-from tests.kernel.rebalance.test_ownership_transfer import cluster_of, count, fill, transfer
 from tests.kernel.repair.test_anti_entropy import write
 from tests.support.cluster import API_PORT, TestCluster, body_of
 from tests.support.cluster_node import TestNode
 from tests.support.s3 import Answer, S3Cluster
+from tests.support.transfers import cluster_of, count, fill, transfer
 
 KEYS = 60
 

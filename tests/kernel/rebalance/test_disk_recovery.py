@@ -14,10 +14,10 @@ from dynamo.kernel.model.record import Record
 from dynamo.kernel.rebalance.partition_pull import ROUND_MAX
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.wire import peer_messages, tree_messages
-from tests.kernel.rebalance.test_ownership_transfer import count
 from tests.kernel.repair.test_anti_entropy import write
 from tests.support.cluster import TestCluster, body_of, ring_of
 from tests.support.cluster_node import TestNode
+from tests.support.transfers import count
 
 
 def wiped(cluster: TestCluster, *names: str) -> list[TestNode]:

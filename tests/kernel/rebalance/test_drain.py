@@ -16,11 +16,11 @@ from dynamo.kernel.storage.records.record_rows import delete_record
 from dynamo.kernel.wire.peer_messages import ChunksVerify, Merge, MergeReply, Read, RecordsVerify
 from dynamo.kernel.wire.protocol import FIRST_RELEASE
 from tests.kernel.rebalance.test_last_copies import retry
-from tests.kernel.rebalance.test_ownership_transfer import cluster_of, fill, transfer
 from tests.kernel.repair.test_anti_entropy import write
 from tests.kernel.replica.test_chunk_verification import refuse_requests, spoil
 from tests.support.cluster import TestCluster, body_of
 from tests.support.set_aside import remove_all
+from tests.support.transfers import cluster_of, fill, transfer
 
 FILE_BYTES = 70_000
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.kernel.rebalance.test_ownership_transfer import (
+from tests.support.transfers import (
     cluster_of,
     count,
     emptied,

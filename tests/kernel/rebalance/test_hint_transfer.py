@@ -8,14 +8,14 @@ from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.interfaces import Liveness
 from dynamo.kernel.rebalance.partition_pull import RETRY_S
 from dynamo.kernel.ring.ring import Ring, RingMember
-from tests.kernel.rebalance.test_ownership_transfer import (
+from tests.support.cluster import TestCluster, body_of
+from tests.support.disk import record
+from tests.support.transfers import (
     cluster_of,
     count,
     owners_to_be,
     transfer,
 )
-from tests.support.cluster import TestCluster, body_of
-from tests.support.disk import record
 
 
 def test_records_of_hints_are_sent_to_the_future_owners() -> None:

@@ -13,11 +13,11 @@ from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.rebalance.partition_pull import BLOCKED_RETRY_S
 from tests.kernel.rebalance.test_cleanup import clear
 from tests.kernel.rebalance.test_disk_recovery import refill, wiped
-from tests.kernel.rebalance.test_ownership_transfer import cluster_of, count, transfer
 from tests.kernel.repair import test_isolated_files as isolated
 from tests.kernel.replica.test_chunk_verification import BODY, spoil, with_a_spare_copy
 from tests.support.cluster import TestCluster
 from tests.support.disk import record as make_record
+from tests.support.transfers import cluster_of, count, transfer
 
 
 @pytest.fixture(params=["permission", "I/O error"])

@@ -6,8 +6,8 @@ import pytest
 
 from dynamo.errors import QuorumNotMet, StorageFull
 from dynamo.kernel.model.record import EMPTY
-from tests.kernel.rebalance.test_ownership_transfer import cluster_of, count, transfer
 from tests.support.disk import draft
+from tests.support.transfers import cluster_of, count, transfer
 
 
 def moving():

@@ -23,10 +23,10 @@ from dynamo.kernel.replica.chunk_verification import VERIFY_BATCH, handle_verify
 from dynamo.kernel.replica.transfer import ChunkUnavailable, fetch_chunk
 from dynamo.kernel.wire.peer_messages import ChunksVerify
 from tests.kernel.rebalance.test_cleanup import clear
-from tests.kernel.rebalance.test_ownership_transfer import cluster_of, transfer
 from tests.support.cluster import TestCluster, body_of
 from tests.support.disk import now
 from tests.support.links import FarPeer
+from tests.support.transfers import cluster_of, transfer
 
 BODY = body_of(CHUNK_BYTES + 70_000)
 

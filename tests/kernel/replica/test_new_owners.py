@@ -9,8 +9,8 @@ import pytest
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.rebalance.partition_pull import RETRY_S
-from tests.kernel.rebalance.test_ownership_transfer import transfer
 from tests.support.cluster import TestCluster, body_of
+from tests.support.transfers import transfer
 
 KEYS = [f"k{i}" for i in range(20)]
 
