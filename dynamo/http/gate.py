@@ -8,8 +8,8 @@ Each route declares its requirement with `@describe(needs=...)`:
                Without a bucket in the path, a policy can deny it as `s3:ListAllMyBuckets`.
     "signer"   any access key; the handler authorizes the resources named in the body
     "identity" credentials are optional, but must be valid if sent
-    "form"     like "identity"; the handler authorizes once it has read the form, or whatever
-               else decides the permission
+    "handler"  like "identity"; the handler authorizes, because the permission depends on the body
+               or on stored state
     "greeting" credentials are optional, and invalid ones are ignored
     "nothing"  credentials are not checked
 

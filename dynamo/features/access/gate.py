@@ -161,7 +161,7 @@ class AccessGate:
                 raise denial_error(client, "do this")
             if permission == "any key" and "bucket" not in arguments:
                 access.require_list_buckets()
-        elif permission not in ("form", "identity") and client.kind != "admin":
+        elif permission not in ("handler", "identity") and client.kind != "admin":
             raise denial_error(client, "do this", "the admin token")
         return None
 

@@ -84,7 +84,7 @@ class CopiesApi:
     @app.route("/v1/buckets/<bucket>/copy/<rest:key>", methods=["POST"])
     @describe(
         "Files",
-        needs="form",
+        needs="handler",
         query=_COPY_QUERY,
         headers={**CONTEXT_HEADERS, **IDEMPOTENCY_HEADER},
         body=_CopySource,
@@ -127,7 +127,7 @@ class CopiesApi:
     @app.route("/v1/buckets/<bucket>/move/<rest:key>", methods=["POST"])
     @describe(
         "Files",
-        needs="form",
+        needs="handler",
         query=KEEPALIVE,
         headers=IDEMPOTENCY_HEADER,
         body=_MoveSource,

@@ -211,7 +211,7 @@ class UploadsApi:
     @app.route("/v1/buckets/<bucket>/uploads/<rest:key>", methods=["POST"])
     @describe(
         "Files",
-        needs="form",
+        needs="handler",
         query=_CREATE_QUERY,
         headers={**IDEMPOTENCY_HEADER, **STORED_HEADER_TYPES},
         responses={201: _NewUpload},
@@ -296,7 +296,7 @@ class UploadsApi:
     @app.route("/v1/buckets/<bucket>/parts/<rest:key>", methods=["PUT"])
     @describe(
         "Files",
-        needs="form",
+        needs="handler",
         query=_PART_QUERY,
         required_query=("upload", "part"),
         headers={**IDEMPOTENCY_HEADER, **DIGEST_HEADER_TYPES},
@@ -340,7 +340,7 @@ class UploadsApi:
     @app.route("/v1/buckets/<bucket>/parts/<rest:key>", methods=["POST"])
     @describe(
         "Files",
-        needs="form",
+        needs="handler",
         query=_COMPLETE_QUERY,
         required_query=("upload",),
         headers={**CONTEXT_HEADERS, **IDEMPOTENCY_HEADER},

@@ -38,7 +38,7 @@ class BucketFormRoutes:
     @app.route("/create/bucket/", methods=["POST"])
     @describe(
         "Forms",
-        needs="form",
+        needs="handler",
         headers=IDEMPOTENCY_HEADER,
         body={MULTIPART: _BucketForm},
         responses={200: Success},
@@ -56,7 +56,7 @@ class BucketFormRoutes:
     @app.route("/delete/bucket/", methods=["POST"])
     @describe(
         "Forms",
-        needs="form",
+        needs="handler",
         headers=IDEMPOTENCY_HEADER,
         body={MULTIPART: _BucketForm},
         responses={200: Success},

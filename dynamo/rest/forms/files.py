@@ -92,7 +92,7 @@ class FileFormRoutes:
     @app.route("/create/file/", methods=["POST"])
     @describe(
         "Forms",
-        needs="form",
+        needs="handler",
         headers=IDEMPOTENCY_HEADER,
         body={MULTIPART: _CreateForm},
         responses={200: _WrittenJson},
@@ -106,7 +106,7 @@ class FileFormRoutes:
     @app.route("/update/file/", methods=["POST"])
     @describe(
         "Forms",
-        needs="form",
+        needs="handler",
         headers=IDEMPOTENCY_HEADER,
         body={MULTIPART: _UpdateForm},
         responses={200: _WrittenJson},
@@ -120,7 +120,7 @@ class FileFormRoutes:
     @app.route("/delete/file/", methods=["POST"])
     @describe(
         "Forms",
-        needs="form",
+        needs="handler",
         headers=IDEMPOTENCY_HEADER,
         body={MULTIPART: _DeleteForm},
         responses={200: Success},
@@ -152,7 +152,7 @@ class FileFormRoutes:
     @app.route("/read/file/", methods=["POST"])
     @describe(
         "Forms",
-        needs="form",
+        needs="handler",
         body={MULTIPART: _FileForm},
         responses={200: _FoundFileJson},
         errors=(NoSuchBucket, NoSuchFile),
