@@ -32,6 +32,7 @@ RELEASED = {
     "protocol 8": "9441ce52fceb7f3b",
     "protocol 9": "c8054a580c3ace43",
     "protocol 10": "46518d21e67ab7a4",
+    "protocol 11": "851ec1e06b351c3e",
 }
 """The hash of each part of the table that a release has. Only a new name for a class or a field may
 change one."""
