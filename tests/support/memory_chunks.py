@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
 from twisted.internet.defer import Deferred
@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred
 from dynamo.errors import MissingChunks, StorageFull
 from dynamo.kernel.storage.disk.chunks import IN_QUARANTINE, ChunkSize, digest_of, verify_digest
 from dynamo.runtime.worker_threads import Executor, run_inline
+from dynamo.sim.world.disk_chunks import count_leading_empty
 
 
 class MemoryChunks:
@@ -58,6 +59,9 @@ class MemoryChunks:
 
     def find_unsynced(self, digests: Iterable[bytes]) -> set[bytes]:
         return set()
+
+    def count_empty(self, first_bytes: Sequence[int]) -> Deferred[int]:
+        return self._run(lambda: count_leading_empty(first_bytes, self.stored))
 
     def next_count(self) -> int | None:
         return None

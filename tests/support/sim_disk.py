@@ -116,6 +116,9 @@ class WaitingChunks(SimChunkStore):
     def read(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
         return self._waited(super().read(digest, start, stop))
 
+    def count_empty(self, first_bytes: Sequence[int]) -> Deferred[int]:
+        return self._waited(super().count_empty(first_bytes))
+
     def list_digests(self, first: int) -> Deferred[list[bytes]]:
         return self._waited(super().list_digests(first))
 

@@ -27,6 +27,9 @@ from dynamo.log import make_logger
 FILES_AT_ONCE = 4096
 """The number of referenced chunks after which the sweep pauses for `PAUSE_S`."""
 
+EMPTY_AT_ONCE = 64
+"""The number of empty directories that one step may pass."""
+
 PAUSE_S = 3600.0
 BETWEEN_PASSES_S = 24 * 3600.0
 FILE_BYTES = 1 << 20
@@ -163,6 +166,8 @@ class OrphanChunkSweeper(Task):
     async def _continue_pass(self) -> bool:
         now = self.repair.clock.seconds()
         if self._remaining_folders and (self._budget > 0 or await self._is_urgent()):
+            if not self._is_audit:  # An audit also looks for missing chunks.
+                await self._pass_empty_folders()
             await self.records.chunks.count(self._remaining_folders[0])
             self._budget -= await self._scan_folder(self._remaining_folders[0])
             del self._remaining_folders[0]
@@ -177,6 +182,12 @@ class OrphanChunkSweeper(Task):
         if not self._remaining_folders:
             self._begin_pass()
         return True
+
+    async def _pass_empty_folders(self) -> None:
+        """Advance to the next directory that may have orphans, or to the last one of the pass."""
+        limit = min(EMPTY_AT_ONCE, len(self._remaining_folders) - 1)
+        empty_count = await self.records.chunks.count_empty(self._remaining_folders[:limit])
+        del self._remaining_folders[:empty_count]
 
     async def _is_urgent(self) -> bool:
         if self._is_audit or self.is_hurried() or self.records.chunks.next_count() is None:

@@ -276,6 +276,9 @@ class SimChunkStore:
         if digest in self._files.live:
             self._files.set(digest, None)
 
+    def count_empty(self, first_bytes: Sequence[int]) -> Deferred[int]:
+        return self._submit(self._count_empty(first_bytes))
+
     def next_count(self) -> int | None:
         return None
 
@@ -346,6 +349,10 @@ class SimChunkStore:
         self._files.quarantined.remove(digest)
         return data[start:stop]
 
+    def _count_empty(self, first_bytes: Sequence[int]) -> BlockingCall:
+        yield self._process.latency.draw_io_delay()
+        return count_leading_empty(first_bytes, self._files.live)
+
     def _list_digests(self, first_byte: int) -> BlockingCall:
         yield self._process.latency.draw_io_delay()
         if first_byte == IN_QUARANTINE:
@@ -408,6 +415,15 @@ class SimChunkStore:
         if self._stopped is not None and not self._pending_count and not self._stopped.called:
             self._staging.sync_all()
             self._stopped.callback(None)
+
+
+def count_leading_empty(first_bytes: Sequence[int], digests: Iterable[bytes]) -> int:
+    """Return the number of directories before the first that has one of these chunks."""
+    used = {digest[0] for digest in digests}
+    for index, first_byte in enumerate(first_bytes):
+        if first_byte in used:
+            return index
+    return len(first_bytes)
 
 
 def _apply_change(files: dict[bytes, bytes], change: ChunkFileChange) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from twisted.internet.defer import Deferred
 
-from dynamo.kernel.repair.chunk_sweep import BETWEEN_PASSES_S
+from dynamo.kernel.repair.chunk_sweep import BETWEEN_PASSES_S, EMPTY_AT_ONCE
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.records.chunk_pins import ABANDONED_CHECKS
 from tests.features.erasure_coding.cluster import CodedCluster
@@ -62,6 +62,20 @@ def test_a_running_upload_keeps_the_chunks_whose_pins_were_evicted():
         disk.records.free_chunks(uses.expire(0))
     finish(sweep)
     assert not disk.chunks.stored
+
+
+def test_a_pass_over_an_empty_disk_takes_few_steps():
+    sweep = build_sweep(Disk().records)
+    has_work = [now(Deferred.fromCoroutine(sweep.step())) for _ in range(10)]
+    assert has_work[0]
+    assert not has_work[-1]
+
+
+@pytest.mark.parametrize("folder", [0, 1, EMPTY_AT_ONCE, EMPTY_AT_ONCE + 1, 254, 255])
+def test_an_orphan_is_found_among_empty_directories(folder):
+    disk = Disk()
+    disk.chunks.stored[bytes([folder]) * 32] = b"orphan"
+    assert disk.sweep() == 1
 
 
 def test_each_pass_recounts_before_it_deletes():

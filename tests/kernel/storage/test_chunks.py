@@ -451,3 +451,28 @@ def test_chunk_file_operations_are_thread_safe(tmp_path: Path) -> None:
 
     assert chunks.bytes_used() == 5000 * len(files_in(tmp_path))
     assert not list((tmp_path / "tmp").iterdir())
+
+
+def test_empty_directories_are_counted_up_to_the_first_chunk(fixture: Fixture) -> None:
+    used = store(fixture.chunks, b"chunk")[0]
+    first, second = (used + 1) % 256, (used + 2) % 256
+    assert result(fixture.chunks.count_empty([])) == 0
+    assert result(fixture.chunks.count_empty([used, first])) == 0
+    assert result(fixture.chunks.count_empty([second, used, first])) == 1
+    assert result(fixture.chunks.count_empty([first, second])) == 2
+
+
+def test_counting_an_empty_directory_corrects_its_bytes(tmp_path: Path) -> None:
+    chunks = FileChunks(tmp_path, run_inline)
+    digest = store(chunks, b"chunk")
+    count_all(chunks)
+    file_of(tmp_path, digest).unlink()
+    assert result(chunks.count_empty([digest[0]])) == 1
+    assert (chunks.bytes_used(), chunks.next_count()) == (0, digest[0] + 1)
+
+
+def test_an_unreadable_directory_is_not_empty(tmp_path: Path) -> None:
+    chunks = FileChunks(tmp_path, run_inline)
+    (tmp_path / "01").rmdir()
+    (tmp_path / "01").symlink_to("01")
+    assert result(chunks.count_empty([0, 1, 2])) == 1

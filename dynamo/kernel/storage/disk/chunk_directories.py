@@ -11,6 +11,7 @@ import os
 import struct
 import sys
 import threading
+from collections.abc import Sequence
 from contextlib import suppress
 from hashlib import blake2b
 
@@ -71,6 +72,14 @@ class ChunkDirectory:
         except OSError as error:
             raise StorageFault(f"The chunks cannot be listed: {error.strerror}") from error
 
+    def is_empty(self) -> bool:
+        """Return True if the directory is readable and has no entry, without listing all of it."""
+        try:
+            with os.scandir(self.path) as entries:
+                return next(entries, None) is None
+        except OSError:
+            return False
+
     def recount_bytes(self) -> None:
         """Recompute `bytes_used` without blocking writers."""
         changed_sizes: dict[bytes, int] = {}
@@ -117,6 +126,13 @@ class ChunkDirectoryTree:
         self.by_first_byte[first_byte].recount_bytes()
         if all(directory.bytes_used is not None for directory in self.by_first_byte):
             self.next_count = (first_byte + 1) % len(self.by_first_byte)
+
+    def recount_empty(self, first_bytes: Sequence[int]) -> int:
+        for index, first_byte in enumerate(first_bytes):
+            if not self.by_first_byte[first_byte].is_empty():
+                return index
+            self.recount_bytes(first_byte)
+        return len(first_bytes)
 
     def save_usage(self) -> None:
         """Save the byte counts without a sync, if the file system has extended attributes."""

@@ -152,6 +152,9 @@ class Chunks(Protocol):
     def count(self, first_byte: int) -> Deferred[None]:
         """Recompute the share of the chunk directory `first_byte` (0 to 255) in `bytes_used`."""
 
+    def count_empty(self, first_bytes: Sequence[int]) -> Deferred[int]:
+        """`count` these directories in order while they are empty. Return how many were."""
+
     def next_count(self) -> int | None:
         """Return the chunk directory (0 to 255) to recount next, or None if sizes are unknown."""
 
@@ -349,6 +352,9 @@ class FileChunks:
 
     def count(self, first_byte: int) -> Deferred[None]:
         return self._run(partial(self._directories.recount_bytes, first_byte))
+
+    def count_empty(self, first_bytes: Sequence[int]) -> Deferred[int]:
+        return self._run(partial(self._directories.recount_empty, first_bytes))
 
     def next_count(self) -> int | None:
         return self._directories.next_count
