@@ -33,7 +33,11 @@ MUTANTS = (
         "successor-placed-by-time",
         "A conditional version is ordered by its own time, not directly behind its base.",
         "plain_write_passes_a_replacement",
-        Edit(f"{PROPOSALS}:propose_version", "position_after(main_record, newest, ballot)", "None"),
+        Edit(
+            f"{PROPOSALS}:propose_version",
+            "position_after(main_record, newest, ballot, min_stamp)",
+            "None",
+        ),
     ),
     _without(
         "successor-id-by-time",
@@ -41,7 +45,7 @@ MUTANTS = (
         "plain_write_passes_a_replacement",
         Edit(
             f"{PROPOSALS}:propose_version",
-            "version_id_after(newest, ballot)",
+            "version_id_after(newest, ballot, min_stamp)",
             'f"{(1 << 64) - 1 - stamp:016x}00000000"',
         ),
         versioning="Enabled",
@@ -56,7 +60,7 @@ MUTANTS = (
         "base-only-from-promises",
         "A conditional version lies before a version `null` on which its condition was tested.",
         "delete_marker_comes_between_the_promises_and_the_scan",
-        Edit(f"{PROPOSALS}:position_after", "newest.version.place if", "FIRST_POSITION if"),
+        Edit(f"{PROPOSALS}:position_after", "newest.version.place if", '(0, "", 0) if'),
         versioning="Suspended",
     ),
     _without(

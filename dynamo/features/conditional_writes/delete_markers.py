@@ -18,6 +18,7 @@ from dynamo.features.versioning.version_changes import make_empty_read, replace_
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.dates import latest_dating, with_current_date
 from dynamo.kernel.model.formats.authors import with_author
 from dynamo.kernel.model.formats.versions import NULL, make_version_id
 from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
@@ -54,6 +55,7 @@ async def add_marker_after(
             return False
         position = position_after(read_result.record, file) if has_conditional_writes else None
         draft = replace(draft, stamp=stamp, follows=position)
+        draft = with_current_date(draft, coordinator.wall_ms(), latest_dating([file.version]))
     else:
         read_result = make_empty_read(coordinator, bucket, file.key, marker_id)
     await replace_version(coordinator, read_result, draft, options=STRICT, client_left=client_left)

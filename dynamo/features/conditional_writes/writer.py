@@ -36,6 +36,7 @@ from dynamo.features.versioning.rules.file_versions import (
     versioning_of,
 )
 from dynamo.kernel.coordinator.client_disconnects import require_client
+from dynamo.kernel.coordinator.default_lock import extend_default_lock
 from dynamo.kernel.coordinator.extension_points import ConditionalRequest
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
@@ -84,6 +85,12 @@ class _PendingWrite:
     def write_id(self) -> bytes:
         """The write id shared by all attempts of the request."""
         return self.request.attempt.write
+
+    @property
+    def order_stamp(self) -> int:
+        """The timestamp after which the version is ordered even if its base is older, or 0."""
+        condition = self.request.condition
+        return condition.order_stamp if isinstance(condition, PermissionGuard) else 0
 
     @property
     def may_have_proposal(self) -> bool:
@@ -288,17 +295,16 @@ class ConditionalWriter:
             draft = with_author(draft, pending.request.author)
         if bucket.bucket_id in replicas.buckets.table.in_doubt_ids:
             draft = isolated_writes.mark_isolated(draft)
-        newest_stamp = record.newest_stamp()
+        newest_stamp = max(record.newest_stamp(), pending.order_stamp)
         replaced = latest_dating(record.versions)
         if newest is not None:
             replaced = latest_dating([newest.version], replaced)
             newest_stamp = max(newest_stamp, newest.stamp, newest.version.stamp)
         stamp = replicas.stamp(after=newest_stamp)
-        if pending.request.default_lock is not None:
-            draft = pending.request.default_lock.follow(draft, replaced)
+        draft = extend_default_lock(draft, pending.request.default_lock, replaced)
         draft = with_date(draft, stamp, replicas.wall_ms(), replaced)
         proposal = proposals.propose_version(
-            round_.blank_proposal, draft, stamp, record, versioning, newest
+            round_.blank_proposal, draft, stamp, record, versioning, newest, pending.order_stamp
         )
         require_client(pending.request.client_left)
         if not pending.may_have_proposal:

@@ -13,6 +13,11 @@ one of the new source, so the copy's write id depends on the source version too.
 A slow move must not replace the newer file that a second move has brought to the same target, and
 deleted at the source. So the copy replaces only what the target was before the source was read. A
 context or a condition ensures that. Last-write-wins with a sloppy quorum has only a late check.
+
+A conditional write is ordered directly after the version that it replaces, so anything written
+since would beat the copy: a failed upload, or an erased version that a backup or mirror has kept.
+The copy is therefore ordered at the start of the move, like a PUT. The exception is a move that is
+not allowed to replace such a write, because it cannot tell a failed one from one in progress.
 """
 
 from __future__ import annotations
@@ -101,6 +106,7 @@ class Move:
             raise BadRequest("same_file", "Source and target are the same file. Nothing changed.")
         attempt = self._read_attempt()
         target = await self._read_target()
+        order_stamp = self.coordinator.replicas.stamp(after=target.record.newest_stamp())
         try:
             source = await self.copier.find_source(
                 self.bucket, self.key, "", _OPTIONS, copies_tags=True
@@ -112,7 +118,7 @@ class Move:
         if earlier_result := await self._find_earlier_result(attempt):
             return earlier_result
         _require_own_file(access_of(self.request), source.read_result)
-        copy, copy_id = await self._store_copy(source, target, attempt)
+        copy, copy_id = await self._store_copy(source, target, order_stamp, attempt)
         return MoveResult(copy, copy_id, await self._delete_source(source.version, attempt))
 
     async def _authorize_delete(self) -> None:
@@ -146,7 +152,7 @@ class Move:
         raise ResultReplaced
 
     async def _store_copy(
-        self, source: CopySource, target: ReadResult, attempt: Attempt | None
+        self, source: CopySource, target: ReadResult, order_stamp: int, attempt: Attempt | None
     ) -> tuple[Version, str]:
         """Replace the versions in `target`, and no later one."""
         copier = self.copier
@@ -169,6 +175,8 @@ class Move:
             if not all(map(is_replaceable, (await self._read_target()).record.siblings())):
                 raise TargetChanged
 
+        if not self.overwrites or access.write_guard(copier.bucket, copier.key) is not None:
+            order_stamp = 0
         keeps_siblings = target.bucket.properties.conflicts == "siblings"
         result = await self.coordinator.put(
             PutRequest(
@@ -177,7 +185,7 @@ class Move:
                 await copier.describe_moved_file(source),
                 options=_OPTIONS,
                 context=target.record.context if keeps_siblings else None,
-                condition=PermissionGuard(is_replaceable, TargetChanged),
+                condition=PermissionGuard(is_replaceable, TargetChanged, order_stamp),
                 before_write=require_unchanged_target,
                 attempt=copy_attempt,
                 client_left=self.request.check_client_left,
@@ -204,7 +212,10 @@ class Move:
                 removal = None
                 if bucket.properties.conflicts == "latest":
                     replicas = coordinator.replicas
-                    removal = siblings[0].removal(replicas.write_id(attempt), replicas.stamp())
+                    author = access_of(self.request).author()
+                    removal = siblings[0].removal(
+                        replicas.write_id(attempt), replicas.stamp(), author
+                    )
                 await replace_version(
                     coordinator,
                     read_result,

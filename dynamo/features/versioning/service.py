@@ -28,6 +28,7 @@ from dynamo.features.versioning.rules.file_versions import (
     versioning_of,
 )
 from dynamo.features.versioning.rules.history import with_history
+from dynamo.kernel.coordinator.default_lock import extend_default_lock
 from dynamo.kernel.coordinator.file_scan import FileScan
 from dynamo.kernel.coordinator.listing import PageQuery, collect_page
 from dynamo.kernel.coordinator.merged_scan import MergedScan
@@ -89,8 +90,7 @@ class VersionedFiles:
             request = replace(request, attempt=attempt and replace(attempt, first=False))
         raw_key = record_key(key, version_id).encode()
         replaced = NEW_FILE if newest is None else latest_dating([newest.version])
-        if request.default_lock is not None:
-            draft = request.default_lock.follow(draft, replaced)
+        draft = extend_default_lock(draft, request.default_lock, replaced)
         request = replace(
             request,
             key=raw_key,

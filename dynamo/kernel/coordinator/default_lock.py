@@ -18,8 +18,9 @@ class DefaultLock(msgspec.Struct, frozen=True):
     apply_from: Callable[[int], Version]
     """Returns the upload with its default retention counted from another time."""
 
-    def follow(self, draft: Version, replaced: Dating) -> Version:
-        """Return `draft` with a lock that also suits a date up to a second after `replaced`."""
-        if replaced.date_ms <= self.start_ms + CLOCK_SKEW_MS:
-            return draft
-        return msgspec.structs.replace(draft, notes=self.apply_from(replaced.date_ms + 1000).notes)
+
+def extend_default_lock(draft: Version, lock: DefaultLock | None, replaced: Dating) -> Version:
+    """Return `draft` with a default retention that suits a date up to a second after `replaced`."""
+    if lock is None or replaced.date_ms <= lock.start_ms + CLOCK_SKEW_MS:
+        return draft
+    return msgspec.structs.replace(draft, notes=lock.apply_from(replaced.date_ms + 1000).notes)

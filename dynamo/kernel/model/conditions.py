@@ -29,6 +29,10 @@ class PermissionGuard:
     error: Callable[[], Exception]
     """Builds the error to raise if the check fails."""
 
+    order_stamp: int = 0
+    """If set, the write also supersedes all writes before this timestamp, like a plain one. The
+    guard may not have seen them, so it is then exact only against other conditional writes."""
+
     def __call__(self, version: Version | None) -> Refusal | None:
         return None if version is None or self.allows(version) else "differs"
 

@@ -71,8 +71,18 @@ def with_date(draft: Version, stamp: int, now_ms: int, replaced: Dating) -> Vers
     stamp_ms = stamp >> LOGICAL_BITS
     if draft.stamp or draft.deleted or replaced.date_ms <= stamp_ms <= now_ms + CLOCK_SKEW_MS:
         return draft
+    return _store_date(draft, stamp, _choose_date_ms(stamp_ms, now_ms, replaced), now_ms, replaced)
+
+
+def with_current_date(draft: Version, now_ms: int, replaced: Dating) -> Version:
+    """Date a new write by the clock, although it has a timestamp in the past."""
+    date_ms = _choose_date_ms(now_ms, now_ms, replaced)
+    return _store_date(draft, draft.stamp, date_ms, now_ms, replaced)
+
+
+def _store_date(draft: Version, stamp: int, date_ms: int, now_ms: int, replaced: Dating) -> Version:
     entries = {
-        DATE_META: f"{stamp} {_choose_date_ms(stamp_ms, now_ms, replaced)}",
+        DATE_META: f"{stamp} {date_ms}",
         CLOCK_META: f"{stamp} {max(now_ms, replaced.clock_ms)}",
     }
     return msgspec.structs.replace(draft, meta={**draft.meta, **entries})

@@ -187,7 +187,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False):
         notes = join_documents(self.notes, notes)
         return msgspec.structs.replace(self, actor="", counter=0, write=write, notes=notes)
 
-    def removal(self, write: bytes, stamp: int) -> Version:
+    def removal(self, write: bytes, stamp: int, author: str = "") -> Version:
         """Return a draft that deletes this version, but no newer one.
 
         It has no effect if an object lock has changed since the version was read. This is for
@@ -202,7 +202,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False):
             write=write,
             size=0,
             etag=self.etag,
-            notes=join_documents(self.notes, (Document(REMOVED, stamp, ""),), observed_locks),
+            notes=join_documents(self.notes, (Document(REMOVED, stamp, author),), observed_locks),
             stamp=self.stamp,
             deleted=True,
             follows=self.follows,

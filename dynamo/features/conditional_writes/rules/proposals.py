@@ -25,9 +25,6 @@ from dynamo.kernel.model.record import DECIDED, REFUSAL_BYTES, Position, Record,
 BALLOT_STEP = 2
 """Ballots are even, which leaves odd positions in the version order to lifecycle delete markers."""
 
-FIRST_POSITION: Position = (0, "", 0)
-"""Version order position of a conditional create: before any concurrent unconditional write."""
-
 _REFUSAL_PREFIXES: dict[Refusal, bytes] = {"differs": b"d", "missing": b"m"}
 
 
@@ -52,16 +49,19 @@ def can_order_after(record: Record) -> bool:
     return bool(record.versions) or record.context.keys() <= {DECIDED}
 
 
-def position_after(record: Record, newest: FileVersion | None, ballot: int = 0) -> Position:
+def position_after(
+    record: Record, newest: FileVersion | None, ballot: int = 0, min_stamp: int = 0
+) -> Position:
     """Return the position in the version order directly after the file's latest version.
 
     Tombstones count too. Without a `ballot`, the position precedes all future conditional writes.
+    It is never before `min_stamp`.
     """
-    places = [version.place for version in record.versions]
+    places = [(min_stamp, "", 0), *(version.place for version in record.versions)]
     if newest is not None:
         # The version `null` may have been written after the record was read.
         places.append(newest.version.place if newest.id == NULL else (newest.stamp, "", 0))
-    stamp, etag, last_ballot = max(places, default=FIRST_POSITION)
+    stamp, etag, last_ballot = max(places)
     return stamp, etag, ballot or last_ballot + 1
 
 
@@ -72,8 +72,9 @@ def propose_version(
     main_record: Record,
     versioning: Versioning = "",
     newest: FileVersion | None = None,
+    min_stamp: int = 0,
 ) -> Proposal:
-    """Build a proposal for a version ordered directly after the current one.
+    """Build a proposal for a version ordered directly after the current one, or after `min_stamp`.
 
     `newest` is the file's latest version in a versioned bucket.
     """
@@ -83,9 +84,13 @@ def propose_version(
     if versioning == "Enabled":
         new_record = Record({ACTOR: ballot}, (draft.with_dot(ACTOR, ballot, stamp),))
         return msgspec.structs.replace(
-            blank_proposal, record=new_record, version_id=version_id_after(newest, ballot)
+            blank_proposal,
+            record=new_record,
+            version_id=version_id_after(newest, ballot, min_stamp),
         )
-    draft = msgspec.structs.replace(draft, follows=position_after(main_record, newest, ballot))
+    draft = msgspec.structs.replace(
+        draft, follows=position_after(main_record, newest, ballot, min_stamp)
+    )
     new_record = Record({ACTOR: ballot}, (draft.with_dot(ACTOR, ballot, stamp),))
     record = main_record.merge(new_record, latest=True)
     return msgspec.structs.replace(

@@ -9,7 +9,7 @@ import msgspec
 from dynamo.features.feed.rules.changes import EXPIRED
 from dynamo.features.feed.rules.entries import file_key_of
 from dynamo.kernel.model.documents import text_of
-from dynamo.kernel.model.formats.authors import LIFECYCLE_RULE, Author, author_of
+from dynamo.kernel.model.formats.authors import LIFECYCLE_RULE, Author, author_of, decode_author
 from dynamo.kernel.model.formats.merge_attributes import REMOVED, RETENTION
 from dynamo.kernel.model.formats.versions import NULL, VERSION_PREFIX, is_delete_marker, stamp_of
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
@@ -69,7 +69,13 @@ class FileRecords(msgspec.Struct, frozen=True, array_like=True, gc=False):
             return Author(LIFECYCLE_RULE)
         # Deletes by version id do not record their author.
         stamp = self.last_stamp()
-        return next((author_of(v) for v in self.own.versions if v.stamp == stamp), None)
+        for version in self.own.versions:
+            if version.stamp == stamp:
+                return author_of(version)
+            for note in version.notes:
+                if (note.name, note.stamp) == (REMOVED, stamp):
+                    return decode_author(note.text)
+        return None
 
     def state(self, version_id: str, current: Version | None) -> FileState:
         stamp = max(self.last_stamp(), 0 if current is None else current.stamp)

@@ -89,15 +89,17 @@ def _order_stamp(meta: dict[str, str], stamp: int) -> int:
     return min(int(match[2]), stamp) if match and int(match[1]) == stamp else stamp
 
 
-def version_id_after(base: FileVersion | None, ballot: int = 0) -> str:
+def version_id_after(base: FileVersion | None, ballot: int = 0, min_stamp: int = 0) -> str:
     """Return a version ID that directly follows `base`, before any later unconditional write.
 
     It is the next lower ordinary ID plus the conditional write's inverted ballot. Without a
-    `ballot`, it also precedes all later conditional writes.
+    `ballot`, it also precedes all later conditional writes. If `base` is ordered before
+    `min_stamp`, the ID follows that timestamp instead.
     """
     base_id = make_version_id(0 if base is None else base.stamp, SALT_MAX)
     if base is not None and base.id != NULL:
         base_id = base.id
+    base_id = min(base_id, make_version_id(min_stamp, SALT_MAX))
     head = base_id[:ID_LENGTH]
     tail = base_id[ID_LENGTH:]
     if not tail:

@@ -7,8 +7,8 @@ SETTLED = "settled"
 purge it independently."""
 
 REMOVED = "removed"
-"""The attribute that flags an individually deleted version (`Version.removal`). It also prefixes
-the attributes that record which object locks the delete observed."""
+"""The attribute that flags an individually deleted version (`Version.removal`). Its text is the
+author, if known. It also prefixes the attributes that record which locks the delete observed."""
 
 LOCKS = ("legal-hold", "retention")
 """The object lock attributes, which protect a version from deletion."""
