@@ -161,8 +161,11 @@ class AccessGate:
                 raise denial_error(client, "do this")
             if permission == "any key" and "bucket" not in arguments:
                 access.require_list_buckets()
-        elif permission not in ("handler", "identity") and client.kind != "admin":
-            raise denial_error(client, "do this", "the admin token")
+        elif permission == "admin":
+            if client.kind != "admin":
+                raise denial_error(client, "do this", "the admin token")
+        elif permission not in ("handler", "identity"):
+            raise ValueError(f"{permission!r} is not a requirement that a route can declare.")
         return None
 
 

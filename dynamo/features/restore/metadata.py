@@ -89,17 +89,16 @@ class RestoreMetadataBuilder:
     def _keep_locks(self, now_ms: int) -> None:
         retention = retention_of(self.old_version)
         is_active = retention is not None and retention.until_ms > now_ms
-        self._keep_lock(RETENTION, "Retention", is_active)
+        self._keep_lock(RETENTION, "GetObjectRetention", "PutObjectRetention", is_active)
         if default_retention(self.bucket.properties):
             self.notes[EARLIER_CONFIG] = self.bucket.properties.document(LOCK)
-        self._keep_lock(
-            LEGAL_HOLD, "LegalHold", text_of(self.old_version.notes, LEGAL_HOLD) == "ON"
-        )
+        is_held = text_of(self.old_version.notes, LEGAL_HOLD) == "ON"
+        self._keep_lock(LEGAL_HOLD, "GetObjectLegalHold", "PutObjectLegalHold", is_held)
 
-    def _keep_lock(self, name: str, action: str, protects: bool) -> None:
+    def _keep_lock(self, name: str, read_action: str, write_action: str, protects: bool) -> None:
         if not (text := text_of(self.old_version.notes, name)):
             return
-        if self._can_copy(action):
+        if self._can_copy(read_action, write_action):
             self.notes[name] = text
         elif protects:
             lock_name = name.replace("-", " ")
@@ -138,15 +137,11 @@ class RestoreMetadataBuilder:
             self._upload, canned_acl=public_canned_acl_name(acl), grantees=acl.grantees
         )
 
-    def _can_copy(self, attribute: str) -> bool:
+    def _can_copy(self, read_action: str, write_action: str) -> bool:
         is_allowed = self.access.is_allowed
         file = (self.bucket.name, self.key)
-        can_read = is_allowed(
-            f"GetObject{attribute}", *file, object_permissions(self.old_version), self.source
-        )
-        return can_read and is_allowed(
-            f"PutObject{attribute}", *file, self._new_permissions(), self._upload
-        )
+        can_read = is_allowed(read_action, *file, object_permissions(self.old_version), self.source)
+        return can_read and is_allowed(write_action, *file, self._new_permissions(), self._upload)
 
     def _new_permissions(self) -> ObjectPermissions:
         return self.access.describe_upload(self.bucket.name, self.key, self._upload)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from itertools import product
 
 import pytest
 
@@ -356,3 +357,12 @@ def test_the_scopes_in_which_a_policy_allows_a_name(statements, scopes):
         if may(table, "GetObjectVersion", key="a", scope=s)
     ]
     assert allowed == scopes.split()
+
+
+@pytest.mark.parametrize("action", ["DeleteObjects", "deleteobject", "s3:GetObject", "read", ""])
+def test_an_unknown_action_is_an_error_for_every_client(action):
+    tables = (app(), app(ALL, grant="owner"), app(deny("*", "*")), imported(ALL))
+    clients = ({}, {"key_id": None}, {"key_id": None, "is_admin": True})
+    for table, client, bucket in product(tables, clients, (box(ALL), MISSING)):
+        with pytest.raises(ValueError, match="is not an action"):
+            decide(table, operation(action, bucket, **client))

@@ -26,7 +26,7 @@ from dynamo.features.access.rules.entries import KeyPolicy
 from dynamo.features.access.rules.identity_policy import SILENT, PolicyResult, evaluate_key_policy
 from dynamo.features.access.rules.minio_rules import FORCE_DELETE
 from dynamo.features.access.rules.operation import AccessOperation, Arguments, VerifiedSession
-from dynamo.features.access.rules.s3_actions import ACTIONS, S3ActionPermissions
+from dynamo.features.access.rules.s3_actions import ACCOUNT_ACTIONS, ACTIONS, S3ActionPermissions
 from dynamo.features.access.rules.session_limits import evaluate_session, outlasts_session
 from dynamo.features.access.rules.statements import PolicyRequest, Statement
 from dynamo.kernel.model.bucket import Bucket
@@ -65,7 +65,9 @@ _NO_PERMISSION = Decision(False, "default, because no grant, statement or ACL al
 
 
 def decide(table: AccessTable, operation: AccessOperation) -> Decision:
-    """Return whether an operation is allowed, and why."""
+    """Return whether an operation is allowed, and why. An unknown action raises `ValueError`."""
+    if operation.action not in KNOWN_ACTIONS:
+        raise ValueError(f"{operation.action!r} is not an action that can be authorized.")
     if operation.is_admin and operation.action in _ADMIN_ACTIONS:
         return _BY_ADMIN
     session = operation.session
@@ -78,7 +80,7 @@ def decide(table: AccessTable, operation: AccessOperation) -> Decision:
     key_result = _evaluate_key_policy(table, operation)
     if key_result.verdict == "deny":
         return _to_decision(key_result)
-    if operation.action not in ACTIONS:
+    if operation.action in ACCOUNT_ACTIONS:
         return _decide_for_account(table, operation, key_result)
     if not operation.bucket.exists:
         return _decide_without_bucket(table, operation, key_result)
@@ -326,6 +328,8 @@ COMPOSITE_ACTIONS: dict[str, Callable[[AccessTable, AccessOperation], Decision]]
     "CopyTags": _decide_copy_tags,
 }
 """Operations for which S3 has no action. Each is defined by the S3 actions that it amounts to."""
+
+KNOWN_ACTIONS = frozenset((*ACTIONS, *ACCOUNT_ACTIONS, *COMPOSITE_ACTIONS))
 
 
 def _decide_with_implied(

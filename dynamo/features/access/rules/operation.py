@@ -127,7 +127,7 @@ class AccessOperation(msgspec.Struct, frozen=True, kw_only=True):
     is_admin: bool = False
 
     action: str
-    """An action of `s3_actions`, or a key of `decision.COMPOSITE_ACTIONS`."""
+    """One of `decision.KNOWN_ACTIONS`."""
 
     s3_action: str = ""
     """The main action of the S3 request that needs this permission. "" on the API port."""
