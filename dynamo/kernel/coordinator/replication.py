@@ -436,7 +436,7 @@ class ReplicaFanOut(ScatterGather[Target, MergeReply]):
                 if owner != name:
                     self._replication.records.hints.failed_stores += 1
                     merge = msgspec.structs.replace(self._merge, record=EMPTY, hint_for=owner)
-                    notify_with_retries(view.replica(name), merge, clock)
+                    notify_with_retries(view, name, merge, clock)
 
     def _resolve_if_decided(self, *, is_late: bool = False) -> None:
         """Fire `outcome` if the write has succeeded, can no longer succeed, or `is_late`."""

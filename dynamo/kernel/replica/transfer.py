@@ -55,15 +55,18 @@ class TransferThrottle(Protocol):
 
 
 def notify_with_retries(
-    target: Replica, op: AnyRequest, clock: IReactorTime, tries: int = NOTIFY_ATTEMPTS
+    view: ClusterView, name: str, op: AnyRequest, clock: IReactorTime, tries: int = NOTIFY_ATTEMPTS
 ) -> None:
-    """Send a fire-and-forget request, and retry while the target is unreachable."""
+    """Send a fire-and-forget request, and retry while the member `name` is unreachable.
+
+    Each attempt looks the member up again, because it may return at another address.
+    """
 
     def retry(failure: Failure) -> None:
         if tries > 1 and failure.check(PeerUnreachable):
-            clock.callLater(NOTIFY_RETRY_S, notify_with_retries, target, op, clock, tries - 1)
+            clock.callLater(NOTIFY_RETRY_S, notify_with_retries, view, name, op, clock, tries - 1)
 
-    target.call(op).addErrback(retry)
+    view.replica(name).call(op).addErrback(retry)
 
 
 async def fetch_chunk(digest: bytes, holders: Sequence[Replica]) -> bytes:

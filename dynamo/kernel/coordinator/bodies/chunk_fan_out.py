@@ -230,7 +230,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
             # start when the record arrives, after the coordinator's own sync and commit.
             request = ChunksMissing(tuple(self._dispatched_digests[-EARLY_SYNC_CHUNKS:]))
             for target in list(active_targets):
-                notify_with_retries(target.replica, request, self.clock, 1)
+                notify_with_retries(self._view, target.replica.name, request, self.clock, 1)
 
     async def _wait_for_stragglers(self, timeout_s: float, may_leave: bool) -> None:
         """Wait until all targets are idle, or those that are overdue can finish on their own."""
@@ -271,7 +271,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
             self._drop_target(name, "the upload was aborted")
             if not target.requests:
                 release_upload_pins(
-                    target.replica, self._discarded_digests, self.upload_id, self.clock
+                    self._view, name, self._discarded_digests, self.upload_id, self.clock
                 )
 
     def on_response(self, request_id: _RequestId, response: None) -> None:
@@ -281,7 +281,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
         if self.is_complete:
             # The target may already have the record, with chunks from another node. Nothing
             # would then release these pins.
-            unpin_args = (target.replica, request.digests, self.upload_id, clock)
+            unpin_args = (self._view, target.replica.name, request.digests, self.upload_id, clock)
             clock.callLater(self._timeout, release_upload_pins, *unpin_args)
         window = target.window
         window.delivered += len(request.chunks)
@@ -429,7 +429,9 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
         target.requests -= 1
         target.window.in_flight -= len(request.chunks)
         if self._discarded_digests and not target.requests:
-            release_upload_pins(target.replica, self._discarded_digests, self.upload_id, self.clock)
+            release_upload_pins(
+                self._view, target.replica.name, self._discarded_digests, self.upload_id, self.clock
+            )
         self._release_chunks(request.chunks)
         while target.waiters and not target.requests:
             target.waiters.pop(0).callback(None)
@@ -503,7 +505,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
                 self._backfill(target, digests, partial(self._fetch_dispatched, name))
             else:
                 notify_with_retries(
-                    target.replica, ChunksMissing((), self.upload_id), self.clock, 1
+                    self._view, name, ChunksMissing((), self.upload_id), self.clock, 1
                 )
 
     def _end_renewals(self) -> None:
@@ -512,10 +514,10 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
 
 
 def release_upload_pins(
-    replica: Replica, digests: Sequence[bytes], upload_id: bytes, clock: IReactorTime
+    view: ClusterView, name: str, digests: Sequence[bytes], upload_id: bytes, clock: IReactorTime
 ) -> None:
     """Release an upload's pins on a node, which then deletes the unreferenced chunks.
 
     A node that misses the request deletes them after its next start, or after an hour.
     """
-    notify_with_retries(replica, ChunksDiscard(tuple(digests), upload_id), clock)
+    notify_with_retries(view, name, ChunksDiscard(tuple(digests), upload_id), clock)

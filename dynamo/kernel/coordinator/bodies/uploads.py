@@ -314,7 +314,7 @@ class BodyReplicator:
             return
         for name in received.keepers if received.draft.chunks else ():
             release_upload_pins(
-                self.view.replica(name), received.draft.chunks, received.upload_id, self.clock
+                self.view, name, received.draft.chunks, received.upload_id, self.clock
             )
 
     async def share(
