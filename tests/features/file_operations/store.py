@@ -6,7 +6,7 @@ import json
 from itertools import count
 
 from tests.support.cluster import API_PORT, S3_PORT
-from tests.support.keyed_store import ROOT, SECRET, request, xml
+from tests.support.keyed_store import APP, ROOT, SECRET, request, xml
 from tests.support.s3 import WITH_KEYS, S3Cluster
 
 REQUEST_BYTES = 200_000
@@ -54,6 +54,13 @@ class Store(S3Cluster):
         if settings:
             decode(bucket.call("PUT settings", settings))
         return bucket
+
+    def share_bucket(self):
+        """Return a new bucket as its owner sees it, and as a guest whom its ACL lets write."""
+        name = f"box{next(self.numbers)}"
+        headers = {"x_amz_object_ownership": "ObjectWriter", "x_amz_acl": "public-read-write"}
+        assert self.call(f"PUT /{name}", **headers).status == 200
+        return Rest(self, name), Rest(self, name, APP)
 
 
 class Api:

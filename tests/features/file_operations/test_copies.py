@@ -19,7 +19,7 @@ from tests.features.file_operations.store import (
     problem,
 )
 from tests.support.cluster import API_PORT
-from tests.support.keyed_store import ROOT, request
+from tests.support.keyed_store import request
 from tests.support.s3 import customer_key
 from tests.support.sites import Site
 
@@ -44,7 +44,7 @@ def pause_once(monkeypatch, owner, name):
 
 def begin_move(bucket, pauses, query=""):
     line = f"POST /v1/buckets/{bucket.name}/move/b{query}"
-    move = request(ROOT, line, {"bucket": bucket.name, "key": "a"}, idempotency_key="k")
+    move = request(bucket.token, line, {"bucket": bucket.name, "key": "a"}, idempotency_key="k")
     answers = bucket.store.begin_sending(move, port=API_PORT)
     bucket.store.cluster.until(lambda: pauses, "the move pauses")
     return answers
@@ -109,6 +109,32 @@ def test_refused_moves_change_nothing(store):
     assert decode(bucket.call("GET objects")) == listing
     bucket.copy("forked", "b", ids[0])
     assert bucket.get("b").body == b"1"
+
+
+def test_a_sibling_that_arrives_during_a_move_survives(store, monkeypatch):
+    bucket = store.add_bucket("siblings")
+    bucket.put("a", b"first")
+    stale_context = bucket.get("a").headers["x-dynamo-context"]
+    bucket.put("a", b"copied", x_dynamo_context=stale_context)
+    pauses = pause_once(monkeypatch, Move, "_delete_source")
+    answers = begin_move(bucket, pauses)
+    sibling = decode(bucket.put("a", b"sibling", x_dynamo_context=stale_context))["id"]
+    pauses[0].callback(None)
+    store.cluster.until(lambda: answers, "the move ends")
+    assert not decode(answers[0])["source_deleted"]
+    assert (bucket.get("a", sibling).body, bucket.get("b").body) == (b"sibling", b"copied")
+
+
+def test_a_guest_does_not_move_what_the_owner_has_just_written(store, monkeypatch):
+    owner, guest = store.share_bucket()
+    assert guest.s3.put("a", b"guest").status == 200
+    pauses = pause_once(monkeypatch, Move, "_read_target")
+    answers = begin_move(guest, pauses)
+    assert owner.s3.put("a", b"owner", x_amz_acl="public-read").status == 200
+    pauses[0].callback(None)
+    store.cluster.until(lambda: answers, "the move ends")
+    assert problem(answers[0]) == (403, "access_denied")
+    assert (owner.get("a").body, owner.get("b").status) == (b"owner", 404)
 
 
 @each_kind

@@ -82,6 +82,13 @@ def test_a_repeated_start_keeps_the_encryption_key_of_the_stored_parts(store, ap
     assert bucket.upload_id(bucket.begin("a", idempotency_key="k")) != upload
 
 
+def test_two_keys_with_one_idempotency_key_get_two_uploads(store):
+    owner, guest = store.share_bucket()
+    upload = owner.upload_id(owner.begin("a", idempotency_key="k"))
+    assert guest.upload_id(guest.begin("a", idempotency_key="k")) != upload
+    assert owner.upload_id(owner.begin("a", idempotency_key="k")) == upload
+
+
 def test_an_upload_is_not_resumed_without_the_encryption_that_the_bucket_now_has(store):
     bucket = store.add_bucket()
     plain_upload, _ = bucket.send_parts("a", b"secret", idempotency_key="k")

@@ -12,7 +12,7 @@ from twisted.internet.task import deferLater
 
 from dynamo.errors import MissingChunks, QuorumNotMet
 from dynamo.features.versioning.version_changes import update_attributes
-from dynamo.kernel.coordinator.bodies import downloads
+from dynamo.kernel.coordinator.bodies import contents, downloads
 from dynamo.kernel.coordinator.bodies.contents import FileContentService
 from dynamo.kernel.coordinator.requests import STRICT, RequestOptions
 from dynamo.kernel.handover import verification
@@ -93,6 +93,18 @@ def test_a_seek_does_not_fetch_the_list_for_a_replica_that_is_behind(monkeypatch
     cluster.heal()
     assert cluster.get("n3", "k", brief=True, r=3).record.versions[0].stripped
     assert begin_download(cluster, at="n3")() == BODY
+
+
+@pytest.mark.parametrize("first_chunks", [(0, 300), (300, 0)])
+def test_two_downloads_at_different_offsets_survive_a_delete(monkeypatch, first_chunks) -> None:
+    monkeypatch.setattr(contents, "LISTED_CHUNKS_MAX", 8)
+    cluster = store_file(make_cluster())
+    offsets = [chunk * CHUNK for chunk in first_chunks]
+    started = {offset: begin_download(cluster, offset) for offset in offsets}
+    cluster.delete("n2", "k")
+    cluster.pass_time(1)
+    for offset, finish in started.items():
+        assert finish() == BODY[offset:]
 
 
 def test_repeated_reads_repair_a_replica_once() -> None:

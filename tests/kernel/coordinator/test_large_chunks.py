@@ -8,6 +8,7 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 
+from dynamo.client import upload_limits
 from dynamo.features.s3.multipart.stored_parts import join_chunks
 from dynamo.http.request_body import BufferedBody
 from dynamo.http.spool import SLOTS_MAX, Spool
@@ -23,6 +24,7 @@ from dynamo.runtime.worker_threads import run_inline
 from tests.kernel.coordinator.test_send_window import CHUNK, make_cluster, upload
 from tests.support.cluster import Body, body_of
 from tests.support.disk import now
+from tests.support.sources import ROOT
 
 MIB = 1024 * 1024
 CONTENT = os.urandom(4 * MIB)
@@ -32,6 +34,18 @@ def test_equal_parts_of_any_length_reach_the_largest_file() -> None:
     assert uploads.LARGE_CHUNK_BYTES <= CHUNK_BYTES_MAX
     assert uploads.FILE_BYTES_MAX // uploads.LARGE_CHUNK_BYTES + 10_000 + 32 < CHUNKS_MAX
     assert 10_000 * uploads.LARGE_BODY_BYTES // uploads.CHUNK_BYTES < CHUNKS_MAX
+
+
+def test_the_client_and_the_console_assume_the_sizes_of_the_node() -> None:
+    assert upload_limits.MIB == uploads.CHUNK_BYTES
+    assert upload_limits.LARGE_CHUNK_BYTES == uploads.LARGE_CHUNK_BYTES
+    assert upload_limits.LARGE_PART_BYTES == uploads.LARGE_BODY_BYTES
+    scripts = ROOT / "dynamo/features/console/static"
+    upload_script = (scripts / "multipart_upload.js").read_text()
+    assert f"const CHUNK_BYTES = {uploads.LARGE_CHUNK_BYTES / MIB:g} * MIB;" in upload_script
+    assert f"const PART_BYTES = {uploads.LARGE_BODY_BYTES / MIB:g} * MIB;" in upload_script
+    fragments_script = (scripts / "file_fragments.js").read_text()
+    assert f"const CHUNK = {uploads.CHUNK_BYTES / 1024:g} * 1024;" in fragments_script
 
 
 @pytest.mark.parametrize(
