@@ -8,10 +8,10 @@ import msgspec
 from msgspec.structs import replace
 
 from dynamo.features.conditional_writes.rules.proposals import can_order_after, position_after
-from dynamo.features.versioning.rules.file_versions import null_order_stamp
+from dynamo.features.versioning.rules.import_order import rank_version
 from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.documents import join_documents
-from dynamo.kernel.model.formats.versions import NULL, stamp_of
+from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.record import WRITE_BYTES, Record, Version
 
 
@@ -51,13 +51,7 @@ def would_hide(version_id: str, version: Version, current_id: str, current: Vers
     """
     if current.stamp <= version.stamp or is_restored(current):
         return False
-    if NULL not in (version_id, current_id):
-        return version_id < current_id
-    return _order_stamp(version_id, version) > _order_stamp(current_id, current)
-
-
-def _order_stamp(version_id: str, version: Version) -> int:
-    return null_order_stamp(version, version.stamp) if version_id == NULL else stamp_of(version_id)
+    return rank_version(version_id, version) > rank_version(current_id, current)
 
 
 def make_restoring_draft(

@@ -1,7 +1,8 @@
 """Writes restored records into the cluster.
 
 A version keeps its timestamp, id and stored bytes, and gets a new dot. The old timestamp lets
-concurrent client writes win. Unreadable versions are replaced in the same way.
+concurrent client writes win, except for conditional ones, which are looked for before the commit.
+Unreadable versions are replaced in the same way.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from dynamo.features.backup.rules.manifest import (
     to_saved_version,
 )
 from dynamo.features.backup.rules.protocol import (
+    HIDES_CURRENT_REASON,
     RecordOutcome,
     RecordsToRestore,
     SegmentToStore,
@@ -40,7 +42,9 @@ from dynamo.features.s3.multipart.import_parts import ImportUploads
 from dynamo.features.s3.multipart.stored_parts import (
     remove_upload,
 )
+from dynamo.features.versioning.reader import peek_newest
 from dynamo.features.versioning.rules.file_versions import preserve_position
+from dynamo.features.versioning.rules.import_order import is_later_conditional_write, rank_version
 from dynamo.http.request_body import BufferedBody, incomplete_body_error
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
@@ -49,6 +53,7 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.parts import PARTS_META, parts_count
 from dynamo.kernel.model.formats.upload_names import part_key
 from dynamo.kernel.model.formats.versions import NULL, has_versions
+from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import EMPTY, Context, Record, Version, join_contexts
 from dynamo.kernel.wire.peer_messages import Read
 from dynamo.kernel.wire.protocol import LARGE_CHUNKS
@@ -56,6 +61,11 @@ from dynamo.runtime.byte_source import LARGE_READ, ByteSource
 from dynamo.runtime.outcomes import gather_in_batches, gather_outcomes
 
 _RESTORE_AS_ADVICE = "Restore it into another bucket with --as NAME."
+_MILLISECOND = 1 << LOGICAL_BITS
+
+
+class _HidesLaterWrite(Exception):
+    """The version would hide or replace one that a client has written since the snapshot."""
 
 
 class BodySection:
@@ -159,9 +169,12 @@ class RecordImporter:
         for index, (version, section) in enumerate(zip(saved.versions, sections, strict=True)):
             if index in indexes:
                 stamp = max(version.stamp, min_stamp)
-                await self._write_version(
-                    saved, version, section, stamp, context, repairs.get(index)
-                )
+                try:
+                    await self._write_version(
+                        saved, version, section, stamp, context, repairs.get(index), request
+                    )
+                except _HidesLaterWrite:
+                    return RecordOutcome("differs", HIDES_CURRENT_REASON)
                 context = {}
             await section.skip()
         return RecordOutcome("restored" if indexes else "same")
@@ -190,6 +203,7 @@ class RecordImporter:
         stamp: int,
         context: Context,
         damaged_version: Version | None,
+        request: RecordsToRestore,
     ) -> None:
         """Store one version. `stream` is the streamed part of its content.
 
@@ -224,7 +238,28 @@ class RecordImporter:
                 )
             if damaged_version is not None:
                 await self._check_locked_repair(damaged_version, draft)
-            await target.commit(apply_saved_metadata(draft, saved, stamp), context)
+            draft = apply_saved_metadata(draft, saved, stamp)
+            # The only record of a small, unversioned file has just been read.
+            needs_check = is_large or has_versions(bucket.properties)
+            if needs_check and damaged_version is None and not request.overwrites:
+                await self._require_no_later_write(record, draft, request)
+            await target.commit(draft, context)
+
+    async def _require_no_later_write(
+        self, record: SavedRecord, draft: Version, request: RecordsToRestore
+    ) -> None:
+        replicas = self.coordinator.replicas
+        quorum = replicas.quorum_for(self.bucket, self._options, "read")
+        current = await peek_newest(replicas, self.bucket.bucket_id, quorum, record.key)
+        if current is None:
+            return
+        # A version that was restored over its tombstone is a tick later than in the snapshot.
+        saved_stamp = request.latest_stamps.get(record.key, draft.stamp) + _MILLISECOND
+        if is_later_conditional_write(current.id, current.version, saved_stamp) and (
+            current.id == record.version_id == NULL
+            or rank_version(record.version_id, draft) > rank_version(current.id, current.version)
+        ):
+            raise _HidesLaterWrite
 
     async def _read_segments(self, parts: ImportUploads, saved: SavedVersion) -> list[Version]:
         if not saved.upload_id:

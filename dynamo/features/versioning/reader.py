@@ -135,6 +135,17 @@ async def find_newest(
         )
 
 
+async def peek_newest(
+    replicas: Replicas, bucket_id: bytes, quorum: QuorumOptions, key: str
+) -> FileVersion | None:
+    """Return the version that a write follows. It may be unreadable, and is not written back."""
+
+    async def scan_first(merge: MergedScan) -> FileVersion | None:
+        return await VersionScan(FileScan(merge)).next()
+
+    return await replicas.scan_file(bucket_id, quorum, key, NEWEST_FETCH, scan_first)
+
+
 async def read_version_records(
     replicas: Replicas, bucket_id: bytes, quorum: QuorumOptions, key: str, ids: Iterable[str]
 ) -> dict[str, Record]:

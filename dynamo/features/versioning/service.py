@@ -14,14 +14,13 @@ from msgspec.structs import replace
 
 from dynamo.errors import QuorumNotMet
 from dynamo.features.versioning.reader import (
-    NEWEST_FETCH,
     AttemptRecord,
     VersionScan,
     find_attempts,
     find_newest,
+    peek_newest,
 )
 from dynamo.features.versioning.rules.file_versions import (
-    FileVersion,
     VersionSorter,
     make_delete_marker,
     max_null_stamp,
@@ -29,7 +28,6 @@ from dynamo.features.versioning.rules.file_versions import (
 )
 from dynamo.features.versioning.rules.history import with_history
 from dynamo.kernel.coordinator.default_lock import extend_default_lock
-from dynamo.kernel.coordinator.file_scan import FileScan
 from dynamo.kernel.coordinator.listing import PageQuery, collect_page
 from dynamo.kernel.coordinator.merged_scan import MergedScan
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
@@ -78,9 +76,7 @@ class VersionedFiles:
                 replicas, bucket.bucket_id, quorum, key, attempt.write
             )
         else:
-            newest = await replicas.scan_file(
-                bucket.bucket_id, quorum, key, NEWEST_FETCH, _first_version
-            )
+            newest = await peek_newest(replicas, bucket.bucket_id, quorum, key)
         newest_stamp = 0 if newest is None else max(newest.stamp, newest.version.stamp)
         if is_enabled and not attempts:
             version_id = make_version_id(replicas.stamp(newest_stamp), replicas.rng.getrandbits(32))
@@ -182,10 +178,6 @@ class _CurrentVersionScan:
 
     def skip(self, group: bytes) -> None:
         self.versions.skip(group.decode())
-
-
-async def _first_version(merge: MergedScan) -> FileVersion | None:
-    return await VersionScan(FileScan(merge)).next()
 
 
 def _has_needed_data(version: Version, options: RequestOptions) -> bool:

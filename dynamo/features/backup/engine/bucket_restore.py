@@ -41,6 +41,7 @@ from dynamo.features.backup.rules.protocol import (
 )
 from dynamo.features.backup.rules.restoring import missing_versions
 from dynamo.features.backup.rules.snapshots import BucketState, PageEntry
+from dynamo.features.backup.rules.visibility import OrderConflicts
 from dynamo.kernel.model.formats.parts import PARTS_META
 from dynamo.kernel.model.size_limits import CHUNKS_MAX
 
@@ -75,6 +76,7 @@ class BucketRestorer:
     original: SavedBucket | None
     """When restoring under a new name, the original bucket if it still exists."""
 
+    conflicts: OrderConflicts
     prefix: str
     overwrites: bool
     is_dry_run: bool
@@ -213,7 +215,10 @@ class BucketRestorer:
                 "gaps", line=check.describe_unreadable_item(name, record.problem) + advice
             )
         missing_indexes = missing_versions(record.versions, cluster_versions)
-        if missing_indexes is None and not self.overwrites:
+        hides_current = not cluster_versions and self.conflicts.hides_current(record)
+        if hides_current and not self.overwrites:
+            self._count_outcome(record, "differs", protocol.HIDES_CURRENT_REASON)
+        elif missing_indexes is None and not self.overwrites:
             self._count_outcome(record, "differs", _DIFFERS_REASON)
         elif missing_indexes == [] and not is_unreadable:
             self._count_outcome(record, "same")
@@ -221,6 +226,8 @@ class BucketRestorer:
             return True
         elif missing_indexes is None:
             self._count_outcome(record, "overwritten", "The backup would replace it.")
+        elif hides_current:
+            self._count_outcome(record, "overwritten", "It would hide the current version.")
         else:
             self._count_outcome(record, "restored")
         self.progress.advance(record.size)
@@ -251,8 +258,8 @@ class BucketRestorer:
                 if result.outcome == "failed" and attempt < ATTEMPTS:
                     failed_records.append(record)
                 else:
-                    reason = _DIFFERS_REASON if result.outcome == "differs" else result.reason
-                    self._count_outcome(record, result.outcome, reason)
+                    reason = _DIFFERS_REASON if result.outcome == "differs" else ""
+                    self._count_outcome(record, result.outcome, result.reason or reason)
                     self.progress.advance(sum(v.size for v in record.versions if not v.chunks))
             if not (records := failed_records):
                 return
@@ -291,8 +298,10 @@ class BucketRestorer:
                     version.chunks, _list_offsets(version), start, version.size
                 )
 
+        stamps = self.conflicts.latest_stamps
+        latest_stamps = {r.key: stamps[r.key] for r in records if r.key in stamps}
         request = protocol.RecordsToRestore(
-            self.target.name, self.target.id, wire_records, self.overwrites, repairs
+            self.target.name, self.target.id, wire_records, self.overwrites, repairs, latest_stamps
         )
         size = sum(version.size - start for version, start in spans)
         is_long = any(record.size >= LONG_JOIN_BYTES for record in records)

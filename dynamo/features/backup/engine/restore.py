@@ -22,10 +22,14 @@ from dynamo.features.backup.engine.restore_access import AccessRestorer, warn
 from dynamo.features.backup.engine.snapshots import SnapshotBrowser
 from dynamo.features.backup.permissions.settings import with_settings
 from dynamo.features.backup.rules import protocol, restoring
-from dynamo.features.backup.rules.manifest import Catalog, SavedBucket
+from dynamo.features.backup.rules.manifest import Catalog, SavedBucket, SavedRecord
 from dynamo.features.backup.rules.protocol import OfBucket
 from dynamo.features.backup.rules.snapshots import BucketState
-from dynamo.features.backup.rules.visibility import find_obstacles
+from dynamo.features.backup.rules.visibility import (
+    OrderConflicts,
+    find_obstacles,
+    find_order_conflicts,
+)
 from dynamo.features.lifecycle.rules import LIFECYCLE
 from dynamo.kernel.model.formats.versions import VERSIONING
 from dynamo.text.phrases import format_count, render_names
@@ -180,6 +184,10 @@ class RestoreRun:
     def _make_restorer(self, state: BucketState, target: SavedBucket | None) -> BucketRestorer:
         options = self.options
         original = self._find_existing(state.bucket) if options.new_name else None
+        conflicts = OrderConflicts()
+        if target is not None and target.document(VERSIONING):
+            saved_records = self.snapshots.list_records(state.indexes, options.prefix)
+            conflicts = find_order_conflicts(saved_records, self._list_records(target))
         return BucketRestorer(
             self.client,
             self.snapshots,
@@ -187,12 +195,18 @@ class RestoreRun:
             state,
             target,
             original,
+            conflicts,
             prefix=options.prefix,
             overwrites=options.overwrites,
             is_dry_run=options.is_dry_run,
             verifies=True,
             is_private_copy=options.is_private_copy,
         )
+
+    def _list_records(self, bucket: SavedBucket) -> Iterator[SavedRecord]:
+        prefix = self.options.prefix
+        listing = self.client.list_records(bucket, prefix[:-1], None)
+        return takewhile(lambda record: record.key[: len(prefix)] <= prefix, listing)
 
     def _restore_bucket(self, state: BucketState, desired: SavedBucket, replaces: bool) -> None:
         options = self.options
@@ -240,8 +254,7 @@ class RestoreRun:
     ) -> None:
         prefix = self.options.prefix
         has_hidden = False
-        listing = self.client.list_records(target, prefix[:-1], None) if target else ()
-        cluster_records = takewhile(lambda record: record.key[: len(prefix)] <= prefix, listing)
+        cluster_records = self._list_records(target) if target else ()
         records = self.snapshots.list_records(state.indexes, prefix)
         for key, obstacle in find_obstacles(
             records, cluster_records, lifecycle, self.cluster.now_ms

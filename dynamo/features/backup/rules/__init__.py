@@ -6,5 +6,5 @@ snapshots    snapshots, indexes and pages
 retention    snapshot expiry, and when pruning needs confirmation
 cipher       the repository header and encryption
 restoring    which versions and settings a restore writes
-visibility   whether restored files are visible to clients
+visibility   whether restored files are visible to clients, or would hide others
 """

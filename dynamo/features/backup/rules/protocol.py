@@ -34,6 +34,11 @@ HUGE_SEGMENT_BYTES = 256 * 1024 * 1024
 
 Outcome = Literal["restored", "same", "differs", "locked", "failed"]
 
+HIDES_CURRENT_REASON = (
+    "It would hide the current version, which this snapshot lacks. To get both, restore with "
+    "--as NAME."
+)
+
 _Logout = tuple[
     Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{32}$")],
     Annotated[int, msgspec.Meta(ge=0, le=10**14)],
@@ -148,6 +153,10 @@ class RecordsToRestore(OfBucket, frozen=True):
     overwrites: bool = False
     repairs: dict[str, list[int]] = {}
     """Indexes of the saved versions that the cluster lists but cannot read, by record key."""
+
+    latest_stamps: dict[str, int] = {}
+    """The highest saved timestamp of each file whose versions are not in the order of their
+    timestamps. The node could otherwise take one of them for a client's write, and protect it."""
 
 
 class RecordOutcome(msgspec.Struct, frozen=True, array_like=True):

@@ -16,11 +16,12 @@ from dynamo.features.backup.rules.manifest import (
     from_saved_documents,
 )
 from dynamo.features.feed.rules.subscriptions import NOTIFICATION, REPLICATION
-from dynamo.features.versioning.rules.file_versions import POSITION_META, null_order_stamp
+from dynamo.features.versioning.rules.file_versions import POSITION_META
+from dynamo.features.versioning.rules.import_order import Rank, rank_version
 from dynamo.kernel.model.formats.metadata import CLOCK_META, DATE_META
 from dynamo.kernel.model.formats.parts import PARTS_META
 from dynamo.kernel.model.formats.settings import list_restored
-from dynamo.kernel.model.formats.versions import DELETE_MARKER, LOCK, NULL, VERSIONING, stamp_of
+from dynamo.kernel.model.formats.versions import DELETE_MARKER, LOCK, VERSIONING
 from dynamo.kernel.model.record import Version
 
 RESTORING = "restoring"
@@ -47,11 +48,8 @@ class CurrentFile(NamedTuple):
         return self.version.etag, self.version.size
 
     @property
-    def rank(self) -> tuple[int, bool]:
-        """Sort key within the file's version history. On a tie, the lower version id is newer."""
-        if self.version_id != NULL:
-            return stamp_of(self.version_id), True
-        return null_order_stamp(self.as_version(), self.version.stamp), False
+    def rank(self) -> Rank:
+        return rank_version(self.version_id, self.as_version())
 
     def as_version(self) -> Version:
         """Convert to a `Version` without content, for the lifecycle and versioning logic."""
@@ -62,11 +60,16 @@ class CurrentFile(NamedTuple):
         )
 
 
-def current_versions(records: Iterable[SavedRecord]) -> Iterator[CurrentFile]:
-    """Yield the current version of each file in a sorted listing."""
+def list_histories(records: Iterable[SavedRecord]) -> Iterator[list[CurrentFile]]:
+    """Yield the versions of each file in a sorted listing, with the current one last."""
     files = (CurrentFile(r.key, r.version_id, r.versions[0]) for r in records if r.versions)
     for _, versions in groupby(files, lambda file: file.key):
-        yield max(versions, key=lambda file: file.rank)
+        yield sorted(versions, key=lambda file: file.rank)
+
+
+def current_versions(records: Iterable[SavedRecord]) -> Iterator[CurrentFile]:
+    """Yield the current version of each file in a sorted listing."""
+    return (history[-1] for history in list_histories(records))
 
 
 def missing_versions(

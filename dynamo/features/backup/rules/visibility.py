@@ -1,15 +1,73 @@
-"""Checks that restored files are visible to a GET without a version id."""
+"""Compares a snapshot with a bucket, to tell which version a GET without a version id returns.
+
+Without `--overwrite`, a saved version may hide the bucket's current one only if the snapshot shows
+that it had replaced it. That is how an interrupted restore continues, and a lost version returns.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from typing import Literal
 
+import attrs
+
 from dynamo.features.backup.rules.manifest import SavedRecord
-from dynamo.features.backup.rules.restoring import CurrentFile, current_versions
+from dynamo.features.backup.rules.restoring import CurrentFile, current_versions, list_histories
 from dynamo.features.lifecycle.rules import decode_rules, expiry_of
+from dynamo.features.versioning.rules.history import read_history_summary
+from dynamo.features.versioning.rules.import_order import Rank, is_later_conditional_write
+from dynamo.kernel.model.dates import date_ms_of
 
 Obstacle = Literal["marker", "version", "lifecycle"]
+
+
+@attrs.frozen
+class OrderConflicts:
+    """The files, by key, whose versions are not ordered as they were written."""
+
+    protected_ranks: dict[str, Rank] = attrs.field(factory=dict)
+    """The rank of the bucket's current version, if the snapshot must not hide it."""
+
+    latest_stamps: dict[str, int] = attrs.field(factory=dict)
+    """See `RecordsToRestore.latest_stamps`."""
+
+    def hides_current(self, record: SavedRecord) -> bool:
+        rank = self.protected_ranks.get(record.key)
+        return rank is not None and any(file.rank > rank for file in current_versions([record]))
+
+
+def find_order_conflicts(
+    saved: Iterable[SavedRecord], existing: Iterable[SavedRecord]
+) -> OrderConflicts:
+    """Compare the sorted listings of a versioned bucket before its restore."""
+    conflicts = OrderConflicts()
+    for history, current in _pair_files(saved, existing):
+        newest = history[-1]
+        if (
+            current is not None
+            and current.rank < newest.rank
+            and not _is_replaced(current, history)
+        ):
+            conflicts.protected_ranks[newest.key] = current.rank
+        stamps = [file.version.stamp for file in history]
+        if stamps != sorted(stamps):
+            conflicts.latest_stamps[newest.key] = max(stamps)
+    return conflicts
+
+
+def _is_replaced(current: CurrentFile, history: list[CurrentFile]) -> bool:
+    """Return True if a saved history has the bucket's current version, or continues from it."""
+    if (current.version_id, current.content) in ((f.version_id, f.content) for f in history):
+        return True
+    version = current.as_version()
+    newest = history[-1].as_version()
+    if current.is_deleted:
+        return not is_later_conditional_write(current.version_id, version, newest.stamp)
+    if version.stamp > newest.stamp:
+        return False
+    # The version may stem from an earlier snapshot, and have expired before this one.
+    summary = read_history_summary(newest)
+    return summary is None or summary.first_ms <= date_ms_of(version) <= summary.previous_ms
 
 
 def find_obstacles(
@@ -19,25 +77,30 @@ def find_obstacles(
 
     Both listings are sorted by key. In a dry run, the cluster's listing lacks the restored files.
     """
-    cluster_files = current_versions(existing)
-    cluster_file = next(cluster_files, None)
-    for file in current_versions(saved):
-        while cluster_file is not None and cluster_file.key < file.key:
-            cluster_file = next(cluster_files, None)
+    for history, cluster_file in _pair_files(saved, existing):
+        file = current = history[-1]
         if file.is_deleted:
             continue
-        current = file
-        if (
-            cluster_file is not None
-            and cluster_file.key == file.key
-            and cluster_file.rank >= file.rank
-        ):
+        if cluster_file is not None and cluster_file.rank >= file.rank:
             current = cluster_file
         # Different content under the same version id is reported when the record is uploaded.
         if current.version_id != file.version_id and current.content != file.content:
             yield file.key, "marker" if current.is_deleted else "version"
         elif lifecycle and _is_expired(current, lifecycle, now_ms):
             yield file.key, "lifecycle"
+
+
+def _pair_files(
+    saved: Iterable[SavedRecord], existing: Iterable[SavedRecord]
+) -> Iterator[tuple[list[CurrentFile], CurrentFile | None]]:
+    """Yield the history of each saved file, and its current version in the cluster."""
+    cluster_files = current_versions(existing)
+    cluster_file = next(cluster_files, None)
+    for history in list_histories(saved):
+        key = history[0].key
+        while cluster_file is not None and cluster_file.key < key:
+            cluster_file = next(cluster_files, None)
+        yield history, cluster_file if cluster_file and cluster_file.key == key else None
 
 
 def _is_expired(file: CurrentFile, lifecycle: str, now_ms: int) -> bool:

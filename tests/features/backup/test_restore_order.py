@@ -1,0 +1,106 @@
+"""A restore hides no version that was written since the snapshot."""
+
+from __future__ import annotations
+
+import pytest
+
+from dynamo.http.request_body import BufferedBody
+from dynamo.kernel.coordinator.requests import STRICT, PutRequest, Upload
+from dynamo.kernel.coordinator.version_import import VersionImport
+from tests.support.s3 import BUCKET
+
+
+def erase(site, answer):
+    version_id = answer.headers["x-amz-version-id"]
+    assert site.ask("DELETE", f"/{BUCKET}/k?versionId={version_id}").status == 204
+
+
+def save_and_erase(old):
+    """Leave `base` current, and a newer version only in the backup. Return the ETag of `base`."""
+    old.s3.keep_versions()
+    etag = old.s3.put("k", b"base").headers["etag"]
+    erased = old.s3.put("k", b"erased")
+    old.run("make dir")
+    erase(old.s3, erased)
+    return etag
+
+
+def test_only_overwrite_hides_a_later_conditional_write(old):
+    old.s3.put("k", b"later", if_match=save_and_erase(old))
+    history = old.s3.history()
+    for option in ("--dry-run", ""):
+        assert old.counts(f"restore dir {option}", 1) == {"same": 1, "differs": 1}
+    old.run("restore dir --overwrite", 2)
+    old.run(f"restore dir {BUCKET} --as copy")
+    assert (old.s3.history(), old.s3.get("k", "copy").body) == (history, b"erased")
+    old.run("restore dir --overwrite --yes")
+    assert (old.s3.get("k").body, old.s3.history()[1:]) == (b"erased", history)
+
+
+def test_a_file_that_was_moved_away_does_not_return(old):
+    save_and_erase(old)
+    old.s3.call("POST", f"/v1/buckets/{BUCKET}/move/moved", {"bucket": BUCKET, "key": "k"})
+    old.run("restore dir", 1)
+    assert old.s3.contents() == {"moved": b"base"}
+
+
+def test_an_erased_version_returns_above_the_one_that_it_had_replaced(old):
+    save_and_erase(old)
+    assert old.counts("restore dir") == {"same": 1, "restored": 1}
+    assert old.s3.get("k").body == b"erased"
+
+
+def test_a_later_snapshot_continues_an_earlier_one_whose_version_has_expired(old, new):
+    old.s3.keep_versions()
+    first = old.s3.put("k", b"first", if_none_match="*")
+    old.run("make dir")
+    new.run("restore dir")
+    old.s3.put("k", b"second")
+    old.s3.put("k", b"third")
+    erase(old.s3, first)
+    old.run("make dir")
+    new.run("restore dir")
+    assert new.s3.get("k").body == b"third"
+
+
+def test_a_version_that_only_the_destination_has_stays_current(old, new):
+    old.s3.keep_versions()
+    old.s3.put("k", b"shared")
+    old.run("make dir")
+    new.run("restore dir")
+    new.s3.put("k", b"only here")
+    old.s3.put("k", b"saved later")
+    old.run("make dir")
+    assert "It would hide the current version" in new.run("restore dir", 1).stderr
+    assert new.s3.get("k").body == b"only here"
+
+
+def test_a_saved_history_that_is_not_in_the_order_of_its_writes_returns_whole(old, new):
+    old.s3.put("k", b"later", if_match=save_and_erase(old))
+    old.run("make first")
+    old.run("restore dir --overwrite --yes")
+    old.run("make second")
+    new.run("restore first")
+    new.run("restore second")
+    assert new.s3.history() == old.s3.history()
+
+
+@pytest.mark.parametrize("has_versions", [False, True])
+def test_a_file_that_a_client_creates_during_the_transfer_stays(
+    old, new, monkeypatch, has_versions
+):
+    if has_versions:
+        old.s3.keep_versions()
+    old.s3.put("k", bytes(100_000))
+    old.run("make dir")
+    receive = VersionImport.receive
+
+    async def create_first(target, upload):
+        created = Upload(body=BufferedBody(b"created"))
+        request = PutRequest(BUCKET, "k", created, STRICT, condition=lambda current: None)
+        await new.s3.cluster.up[0].coordinator.put(request)
+        return await receive(target, upload)
+
+    monkeypatch.setattr(VersionImport, "receive", create_first)
+    assert new.counts("restore dir", 1) == {"differs": 1}
+    assert new.s3.get("k").body == b"created"
