@@ -22,6 +22,7 @@ from tests.support.cpu_time import measure_cpu_s
 
 COSTLIEST_FILES = 25
 FAILURE_LINES = 40
+FIRST_TIER_CPU_S = 0.5
 RELEASE_FOLDERS = ("tests/deploy/", "tests/recipes/")
 """Their repetitions need programs that only `make test-release` installs."""
 
@@ -133,6 +134,14 @@ def print_costs(results: Sequence[Result], heading: str, key: Callable[[Result],
         print(f"{cpu_s:7.0f} {wall_s:7.0f} {count:7}  {name}")
 
 
+def print_slow_tests(results: Sequence[Result]) -> None:
+    """List the tests of the first tier that belong in the second, unless they guard data."""
+    print(f"\n  CPU s  test of the first tier above {FIRST_TIER_CPU_S} s")
+    for result in sorted(results, key=lambda each: each.cpu_s, reverse=True):
+        if result.stage == "test" and result.cpu_s > FIRST_TIER_CPU_S:
+            print(f"{result.cpu_s:7.1f}  {result.test}")
+
+
 def summarize(
     files: Set[str], tests: Set[str], results: Sequence[Result], repetitions: Set[str] = frozenset()
 ) -> int:
@@ -176,6 +185,7 @@ def main() -> int:
     print_costs(results, "stage", lambda result: result.stage)
     print_costs(results, "file", lambda result: result.file)
     if options.costs:
+        print_slow_tests(results)
         return 0
     inventory = Inventory()
     status = pytest.main(["-q", "tests"], plugins=[inventory])
