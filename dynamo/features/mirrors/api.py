@@ -129,6 +129,9 @@ class _Difference(msgspec.Struct):
     due: bool
     """True if the mirror would repair this difference automatically."""
 
+    hidden: bool
+    """True if the target serves a retained version instead of the current one."""
+
 
 class _VerifiedPage(msgspec.Struct):
     """One page of verification results."""
@@ -326,6 +329,7 @@ class MirrorsApi:
                 risk=mismatch.risk or None,
                 held=mismatch.is_held,
                 due=mismatch.is_due,
+                hidden=mismatch.is_hidden,
             )
             for key, mismatch in sorted(page.mismatches.items())
             if mismatch.difference != "kept" or (mismatch.risk and params.depth == "listing")

@@ -20,16 +20,28 @@ from dynamo.features.mirrors.s3_client.labels import decoded_headers
 from dynamo.features.mirrors.s3_client.remote_bucket import read_etag
 from dynamo.features.mirrors.s3_client.uploader import Uploader
 from dynamo.features.mirrors.s3_client.workarounds import ENCRYPTION
-from dynamo.features.mirrors.source_bucket import FileToSync, SourceBucketReader, SourceVersion
+from dynamo.features.mirrors.source_bucket import (
+    FileToSync,
+    SourceBucketReader,
+    SourceVersion,
+    find_newest_live,
+)
 from dynamo.features.tags.rules import TAGS, encode_tags
 from dynamo.features.versioning.rules.file_versions import versioning_of
+from dynamo.features.versioning.rules.import_order import is_later_conditional_write
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.bodies.uploads import StreamedBody
 from dynamo.kernel.coordinator.requests import STRICT, Upload
 from dynamo.kernel.coordinator.version_import import VersionImport
 from dynamo.kernel.model.formats.authors import MIRROR, with_author
 from dynamo.kernel.model.formats.metadata import HTTP_HEADER_PREFIX
-from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, make_version_id, record_key
+from dynamo.kernel.model.formats.versions import (
+    DELETE_MARKER,
+    NULL,
+    make_version_id,
+    record_key,
+    stamp_of,
+)
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
 from dynamo.kernel.model.names import check_key
 from dynamo.rest.write_headers import STORED_HEADERS
@@ -58,22 +70,28 @@ class TargetCopyImporter:
                 salt = blake2b(copy.target_version.encode(), digest_size=4).digest()
                 version_id = make_version_id(stamp, int.from_bytes(salt))
             imports.append((stamp, version_id, copy))
+        current = find_newest_live(await self.source.read_versions(FileToSync(key)))
         # Import newest first, so that an older version never becomes current.
         for stamp, version_id, copy in sorted(imports, reverse=True):
-            await self._fetch_copy(key, copy, version_id, stamp)
+            hides_current = current is not None and _hides_later_write(version_id, stamp, current)
+            if not (hides_current and copy.is_marker):
+                await self._fetch_copy(key, copy, version_id, stamp, hides_current=hides_current)
 
-    async def _fetch_copy(self, key: str, copy: TargetCopy, version_id: str, stamp: int) -> None:
+    async def _fetch_copy(
+        self, key: str, copy: TargetCopy, version_id: str, stamp: int, *, hides_current: bool
+    ) -> None:
         original = await self.source.read_version(FileToSync(key), version_id)
         # Clock skew between sites makes the order of near-simultaneous writes uncertain.
         margin = 0 if copy.is_ours else (TIME_MARGIN_MS + abs(self.guard.offset_ms)) << LOGICAL_BITS
         is_same = not original.version.deleted and original.version.etag == copy.etag
-        if version_id == NULL and _is_superseded(original, stamp - margin) and not is_same:
+        replaces_later = version_id == NULL and _is_superseded(original, stamp - margin)
+        if (replaces_later or hides_current) and not is_same:
             # Both sides have changed the file, so both contents are kept.
             written_at = datetime.fromtimestamp(wall_ms_of(stamp) / 1000, UTC)
             conflict_key = check_key(
                 f"{key}.from-mirror-{written_at:%Y%m%dT%H%M%S}.{written_at.microsecond // 1000:03}Z"
             )
-            original = await self.source.read_version(FileToSync(conflict_key), NULL)
+            original = await self.source.read_version(FileToSync(conflict_key), version_id)
         if _is_superseded(original, stamp):
             return
         if copy.is_marker:
@@ -119,6 +137,13 @@ class TargetCopyImporter:
             await self.source.read_version(FileToSync(original.key), original.id)
         ).version.stamp != stamp:
             raise DeliveryFailed("The source file changed while its copy was being fetched.")
+
+
+def _hides_later_write(version_id: str, stamp: int, current: SourceVersion) -> bool:
+    # Only timestamps are compared. An S3 target reports that of a conditional write's base.
+    order_stamp = stamp if version_id == NULL else stamp_of(version_id)
+    is_above = order_stamp > current.rank[0]
+    return is_above and is_later_conditional_write(current.id, current.version, stamp)
 
 
 def _is_superseded(original: SourceVersion, stamp: int) -> bool:

@@ -35,6 +35,9 @@ class Mismatch(NamedTuple):
     refused_bytes: int | None = None
     """Size of the version that the target rejected, or None for other failures."""
 
+    is_hidden: bool = False
+    """True if a version that the target retains hides the source's current one there."""
+
 
 def merge_mismatches(first: Mismatch | None, second: Mismatch) -> Mismatch:
     """Merge the mismatches of two versions of a file. Unresolved ones take precedence."""
@@ -69,6 +72,12 @@ def mismatch_from_ruling(
         risk=risk,
         copies_at_risk=(copy,) if risk else (),
     )
+
+
+def mark_hidden(mismatch: Mismatch) -> Mismatch:
+    """Turn a retained version into a difference, because clients of the target get it."""
+    reason = "The target serves a version that the source does not have."
+    return mismatch._replace(difference="different", reason=reason, is_hidden=True)
 
 
 def is_outage(error: DynamoError, size: int) -> bool:

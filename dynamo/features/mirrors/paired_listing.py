@@ -54,6 +54,9 @@ class ListingEntryPair:
             return True
         if current is None:
             return not latest_copy.is_marker and (guard.deletes != "none" or bool(guard.spots))
+        current_id = self.source_versions[0].id
+        if any(entry.id == current_id for entry in self.target_entries if entry != latest_copy):
+            return True
         if latest_copy.is_marker or (latest_copy.etag and latest_copy.size != current.size):
             return True
         if latest_copy.etag != current.etag and len(latest_copy.etag) == len(current.etag):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
 from typing import Literal
 
 import attrs
@@ -14,6 +14,7 @@ from dynamo.features.feed.rules.replica_states import last_stamp
 from dynamo.features.mirrors.rules.last_copies import SourceRecordSummary
 from dynamo.features.mirrors.stored_state import MirrorStateStore
 from dynamo.features.versioning.rules.file_versions import versioning_of
+from dynamo.features.versioning.rules.import_order import Rank, rank_version
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.merged_scan import MergedScan
 from dynamo.kernel.coordinator.node_scan import FETCH_KEYS
@@ -71,6 +72,15 @@ class SourceVersion:
     sender: str = ""
     """The source bucket's id in the metadata of target copies."""
 
+    @property
+    def rank(self) -> Rank:
+        return rank_version(self.id, self.version)
+
+
+def find_newest_live(originals: Sequence[SourceVersion]) -> SourceVersion | None:
+    """Return the current version or delete marker in the result of `read_versions`."""
+    return next((each for each in reversed(originals) if not each.version.deleted), None)
+
 
 @attrs.frozen(repr=False)
 class SourceBucketReader:
@@ -115,8 +125,7 @@ class SourceBucketReader:
             self._defer_if_recent(file)
         if originals:
             await self.raise_watermark(max(original.summary.stamp or 0 for original in originals))
-        originals.reverse()  # Ids sort newest first, and timestamps can tie.
-        return sorted(originals, key=_order_stamp)
+        return sorted(originals, key=lambda original: original.rank)
 
     async def read_version(self, file: FileToSync, version_id: str) -> SourceVersion:
         """Read one version of a file, with access to its content."""
@@ -203,10 +212,6 @@ def _visible_version(record: Record) -> Version:
             "Too few replicas of the file are readable. The target copy is unchanged."
         )
     return versions[0] if versions else ABSENT
-
-
-def _order_stamp(original: SourceVersion) -> int:
-    return original.version.stamp if original.id == NULL else stamp_of(original.id)
 
 
 def _stamp_or_zero(version: Version | None) -> int:

@@ -27,6 +27,7 @@ from dynamo.features.mirrors.mismatches import (
     Difference,
     Mismatch,
     is_outage,
+    mark_hidden,
     merge_mismatches,
     mismatch_from_error,
     mismatch_from_ruling,
@@ -56,7 +57,9 @@ from dynamo.features.mirrors.source_bucket import (
     SourceBucketReader,
     SourceVersion,
     SyncTask,
+    find_newest_live,
 )
+from dynamo.features.versioning.rules.import_order import Rank, rank_version
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.formats.parts import PARTS_META, encode_parts
@@ -106,6 +109,8 @@ class ClusterSyncBatch:
     task: SyncTask
     comparer: ContentComparer | None = None
     _mismatches: dict[str, Mismatch] = attrs.field(factory=dict)
+    _current_ranks: dict[str, Rank] = attrs.field(factory=dict)
+    """By key, the rank of the version or delete marker that the target should serve."""
 
     @property
     def _is_dry_run(self) -> bool:
@@ -155,6 +160,9 @@ class ClusterSyncBatch:
         except DynamoError as error:
             self._record_mismatch(file.key, mismatch_from_error(error, 0))
             return []
+        current = find_newest_live(originals)
+        if current and (not is_delete_marker(current.version) or self._is_offered(file, current)):
+            self._current_ranks[file.key] = current.rank
         unknown_ids = sorted(
             filter(is_version_id, file.target_versions - {original.id for original in originals})
         )
@@ -239,8 +247,14 @@ class ClusterSyncBatch:
         if original.version.deleted or (reply.verdict == "newer" and not reply.is_yours):
             difference = "extra" if original.version.deleted else "newer"
         mismatch = mismatch_from_ruling(ruling, risk, copy, difference)
+        if ruling == "kept" and self._hides_current(original.key, copy):
+            mismatch = mark_hidden(mismatch)
         is_unknown_marker = copy.is_marker and original.summary.stamp is None
         return mismatch._replace(copies_at_risk=(copy,)) if is_unknown_marker else mismatch
+
+    def _hides_current(self, key: str, copy: TargetCopy) -> bool:
+        rank = rank_version(copy.id, replace(ABSENT, stamp=copy.stamp))
+        return key in self._current_ranks and rank > self._current_ranks[key]
 
     async def _verify_copy(self, original: SourceVersion, reply: Reply) -> _PendingResend | None:
         """Compare the tags, locks and optionally content of a version that both sides have."""

@@ -62,6 +62,7 @@ from dynamo.features.mirrors.source_bucket import (
     SourceBucketReader,
     SourceVersion,
     SyncTask,
+    find_newest_live,
 )
 from dynamo.features.tags.rules import TAGS, tags_of
 from dynamo.kernel.model.formats.versions import NULL, is_delete_marker
@@ -460,12 +461,8 @@ class S3SyncBatch:
 
 
 def _find_current(originals: Sequence[SourceVersion]) -> SourceVersion | None:
-    live_versions = [original for original in originals if not original.version.deleted]
-    return (
-        live_versions[-1]
-        if live_versions and not is_delete_marker(live_versions[-1].version)
-        else None
-    )
+    newest = find_newest_live(originals)
+    return None if newest is None or is_delete_marker(newest.version) else newest
 
 
 def _summarize_source(

@@ -65,7 +65,7 @@ def repair_prompt(session: Session, client: NodeClient, mirror: Json) -> str:
         counts.update(
             difference["difference"]
             for difference in page["differences"]
-            if difference.get("risk") != "lost"
+            if difference.get("risk") != "lost" and not difference.get("hidden")
         )
     changes = _describe_changes(
         counts["different"] + counts["newer"] + counts["partial"], counts["extra"]
@@ -123,6 +123,7 @@ class VerificationTotals:
     unresolved: int = 0
     at_risk: int = 0
     partial: int = 0
+    hidden: int = 0
     retained: int = 0
     unread: int = 0
 
@@ -133,6 +134,7 @@ class VerificationTotals:
         self.unresolved += len(unresolved)
         self.at_risk += sum(bool(difference.get("risk")) for difference in unresolved)
         self.partial += sum(difference["difference"] == "partial" for difference in unresolved)
+        self.hidden += sum(bool(difference.get("hidden")) for difference in unresolved)
         self.retained += page.get("kept", 0)
         self.unread += page.get("unread", 0)
 
@@ -163,6 +165,12 @@ class VerificationTotals:
             )
         elif self.partial == self.unresolved:
             sentences.append("Only metadata differs. If the target supports it, use --repair.")
-        elif not has_repaired:
+        elif not has_repaired and self.hidden < self.unresolved:
             sentences.append("--repair updates the target to match the source, after confirmation.")
+        if self.hidden:
+            sentences.append(
+                f"For {format_count(self.hidden, 'file')}, the target serves a version that it "
+                "retains. Upload or delete such a file again at the source, without a condition, "
+                "or erase that version on the target with `dynamo rm --version`."
+            )
         return " ".join(sentences)

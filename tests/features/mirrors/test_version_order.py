@@ -1,0 +1,79 @@
+"""A mirror serves the source's current version, or its verification fails."""
+
+from __future__ import annotations
+
+import pytest
+
+from dynamo.features.mirrors import replicator
+from dynamo.features.mirrors.commands.verify_report import VerificationTotals
+from tests.support.sites import make_sites, settle
+
+each_protocol = pytest.mark.parametrize("is_native", [True, False])
+
+
+def make_pair(monkeypatch, is_native):
+    if not is_native:
+        monkeypatch.setattr(replicator, "RESOURCE", "unknown")
+    return make_sites(1, 1)
+
+
+@pytest.mark.long
+@each_protocol
+@pytest.mark.parametrize("change", ["none", "conditional write", "move"])
+def test_a_retained_version_is_not_served_unnoticed(monkeypatch, is_native, change):
+    here, there = make_pair(monkeypatch, is_native)
+    here.keep_versions()
+    mirror = here.mirror_to(there, deletes="markers")
+    etag = here.put("k", b"base").headers["etag"]
+    erased_id = here.put("k", b"erased").headers["x-amz-version-id"]
+    settle(here)
+    here.ask("DELETE", f"/box/k?versionId={erased_id}")
+    if change == "conditional write":
+        here.put("k", b"later", if_match=etag)
+    elif change == "move":
+        here.call("POST", "/v1/buckets/box/move/moved", {"bucket": "box", "key": "k"})
+    settle(here)
+    if is_native:
+        for options in ({"depth": "listing"}, {"repair": True}, {}):
+            assert here.verify(mirror, **options) == {"k": "different"}
+        totals = VerificationTotals()
+        totals.add_page(here.call("POST", f"/v1/buckets/box/mirrors/{mirror}/verify", {}))
+        advice = totals.format_summary(has_read=False, has_repaired=False)
+        assert "Upload or delete such a file again" in advice
+        assert "--repair" not in advice
+        here.ask("DELETE" if change == "move" else "PUT", "/box/k")
+        settle(here)
+        assert ("k", erased_id) in there.history()
+    assert there.contents() == here.contents()
+    assert here.verify(mirror) == {}
+
+
+@each_protocol
+def test_a_conditional_write_follows_the_null_version(monkeypatch, is_native):
+    here, there = make_pair(monkeypatch, is_native)
+    etag = here.put("k", b"null").headers["etag"]
+    here.keep_versions()
+    here.put("k", b"later", if_match=etag)
+    here.mirror_to(there)
+    settle(here)
+    assert there.contents() == {"k": b"later"}
+
+
+@each_protocol
+def test_fetched_versions_do_not_hide_a_later_conditional_write(monkeypatch, is_native):
+    here, there = make_pair(monkeypatch, is_native)
+    here.keep_versions()
+    etag = here.put("k", b"base").headers["etag"]
+    mirror = here.mirror_to(there)
+    settle(here)
+    snapshot = here.take_snapshot()
+    here.put("k", b"lost too", if_match=here.put("k", b"lost").headers["etag"])
+    settle(here)
+    here.put_back(snapshot)
+    here.put("k", b"later", if_match=etag)
+    here.cluster.pass_time(5)
+    here.resume(mirror, "fetch")
+    settle(here)
+    assert here.get("k").body == there.get("k").body == b"later"
+    bodies = [body for _, _, body, _ in here.everything()]
+    assert sorted(bodies) == [b"base", b"later", b"lost", b"lost too"]
