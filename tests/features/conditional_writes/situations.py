@@ -91,6 +91,38 @@ def tags_change_during_a_replacement(stage):
     stage.read("z")
 
 
+@situation("m", "c", a=200, m=200, c=200)
+def plain_write_does_not_pass_a_later_move(stage):
+    stage.reach("x", Merge="", Coordinate="")
+    stage.put("x", "a")
+    stage.move_in("y", "m")
+    stage.reach("x")
+    stage.read("z")
+    stage.replace("z", "m", "c")
+    stage.read("z")
+
+
+@situation("a", "a", a=200, m=200)
+def move_does_not_pass_a_later_plain_write(stage):
+    stage.reach("y", Accept="")
+    stage.move_in("y", "m")
+    stage.put("x", "a")
+    stage.read("z")
+    stage.reach("y")
+    stage.read("z")
+
+
+@situation("n", "c", "a", a=200, c=200, m=200, n=200)
+def writes_follow_a_move_whose_clock_is_ahead(stage):
+    stage.move_in("x", "m", ahead_ms=3_600_000)
+    stage.move_in("y", "n")
+    stage.read("z")
+    stage.replace("z", "n", "c")
+    stage.read("z")
+    stage.put("y", "a")
+    stage.read("z")
+
+
 # Votes.
 
 

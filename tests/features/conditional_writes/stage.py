@@ -21,7 +21,9 @@ from twisted.internet.defer import Deferred, fail
 
 from dynamo.errors import DynamoError, NoSuchFile, NotReady, PeerUnreachable, PreconditionFailed
 from dynamo.kernel.coordinator.requests import Attempt, RequestOptions
+from dynamo.kernel.model.conditions import PermissionGuard
 from dynamo.kernel.model.formats.versions import VERSIONING
+from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import IDEMPOTENT_ID_BYTES
 from dynamo.kernel.peers.api import PeerApi
 from dynamo.kernel.wire.peer_messages import Scan
@@ -162,6 +164,12 @@ class Stage:
     def replace(self, at, old, name, *, wait=True):
         self._write(at, ClientCall(name, 0, 0, old, name), wait)
 
+    def move_in(self, at, name, ahead_ms=0):
+        """Write as a move does. To other clients, that must look like a plain write."""
+        order_stamp = self.node(at).coordinator.replicas.stamp() + (ahead_ms << LOGICAL_BITS)
+        guard = PermissionGuard(lambda version: True, AssertionError, order_stamp)
+        self._write(at, ClientCall(name, 0, 0, None, name), True, condition=guard)
+
     def delete_if(self, at, old, name):
         self._write(at, ClientCall(name, 0, 0, old, ABSENT), True)
 
@@ -169,8 +177,8 @@ class Stage:
         """Send a request again. The node that has the earlier try does not learn of that."""
         self._write(at, self._requests[name], True)
 
-    def _write(self, at, request, wait):
-        name, more, is_first = request.name, {}, request.name not in self._requests
+    def _write(self, at, request, wait, **more):
+        name, is_first = request.name, request.name not in self._requests
         if is_first:
             self._requests[name] = attrs.evolve(request, started_at=self.cluster.schedule.now)
         elif request.required_state is None:

@@ -1,6 +1,8 @@
 """The order of a file's versions, which decides the one that clients see."""
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from dynamo.features.versioning.rules import history
@@ -15,6 +17,7 @@ from dynamo.features.versioning.rules.file_versions import (
     version_id_after,
     versioning_of,
 )
+from dynamo.features.versioning.rules.import_order import rank_version
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.dead_keys import DeadRule, is_dead_file
 from dynamo.kernel.model.formats.versions import (
@@ -73,6 +76,19 @@ def test_a_null_version_keeps_its_place_through_rewrites_but_a_copy_does_not() -
     rewritten = Version("a", 1, 30, b"w", 0, "e", meta=meta)
     assert null_order_stamp(rewritten, 0) == 10
     assert null_order_stamp(replace(rewritten, stamp=40), 0) == 40
+
+
+@given(st.sets(st.tuples(st.integers(1, 3), st.integers(0, 3))), st.integers(1, 3))
+def test_ranks_give_the_order_of_listings(positions, null_stamp) -> None:
+    records = {"k": record("null", stamp=null_stamp)}
+    for stamp, ballot in positions:
+        plain_id = make_version_id(stamp, SALT_MAX - 1)
+        version_id = version_id_after(None, ballot, stamp) if ballot else plain_id
+        records[record_key("k", version_id)] = record("other", stamp=90)
+    sorter = VersionSorter()
+    files = [file for key in sorted(records) for file in sorter.add(key, records[key])]
+    ranks = [rank_version(file.id, file.version) for file in files + sorter.finish()]
+    assert ranks == sorted(set(ranks), reverse=True)
 
 
 def test_object_lock_overrides_a_suspension() -> None:
