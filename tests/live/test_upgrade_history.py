@@ -10,7 +10,7 @@ import pytest
 import pytest_twisted
 from twisted.internet.threads import deferToThread
 
-from dynamo.kernel.wire.protocol import RELEASE_0_8
+from dynamo.kernel.wire.protocol import JUDGED_MEETINGS, RELEASE_0_8
 from tests.live.test_upgrade_features import stop
 from tests.live.test_upgrade_recovery import BUCKET, delete_and_purge, list_set_aside
 from tests.live.test_upgrade_rollback import require, switch
@@ -120,6 +120,10 @@ async def test_a_merged_cluster_keeps_the_files_of_both_sides(tmp_path, release)
         answers = [await cluster.ask("n1", "HEAD", f"{path}?r=3") for path in files]
         return all(answer.status == 200 for answer in answers)
 
+    async def consent():
+        arguments = ("merge", "--keep", "n1", "--yes")
+        return (await deferToThread(run_command, *arguments, url=cluster["n1"].url)).exit_code == 0
+
     async with running(cluster, release.code):
         cluster.nodes["n3"] = newcomer
         newcomer.configure([])
@@ -130,6 +134,8 @@ async def test_a_merged_cluster_keeps_the_files_of_both_sides(tmp_path, release)
             files |= await store(cluster, name, name)
         newcomer.configure(seeds)
         await switch(newcomer, release.code)
+        if release.protocol >= JUDGED_MEETINGS:
+            await until(consent, "the stores have met, and the operator has merged them")
         await wait_for_recovery(cluster)
         await until(has_all_files, "the buckets have merged")
         await encode(cluster)
