@@ -15,6 +15,7 @@ from dynamo.http.route_description import UNDESCRIBED, description_of
 from dynamo.rest.openapi.document import BUCKET_DELETES, FILE_WRITES
 from tests.support.cluster import API_PORT
 from tests.support.processes import ROOT
+from tests.support.random_seeds import repetition
 from tests.support.routes import find_apis
 from tests.support.s3 import WITH_KEYS, S3Cluster
 
@@ -106,8 +107,11 @@ def test_the_reference_explains_each_status_of_an_error(document: Any) -> None:
 
 
 @pytest.mark.long
-def test_schemathesis_finds_no_response_that_contradicts_the_document(document: Any) -> None:
-    command = [sys.executable, "-m", "tests.support.conformance", "--examples=100"]
+@pytest.mark.parametrize("examples", [25, repetition(100)])
+def test_schemathesis_finds_no_response_that_contradicts_the_document(
+    document: Any, examples: int
+) -> None:
+    command = [sys.executable, "-m", "tests.support.conformance", f"--examples={examples}"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     succeeded = set(re.findall(r"^(\w+) (?:2\d\d|303):", done.stdout, re.M))
