@@ -38,6 +38,7 @@ async def test_credentials_are_issued_once_all_nodes_accept_them(tmp_path, relea
     settings = {"access": "keys", "cluster": {"admin_token": ADMIN, "partitions": 16}}
     own = {"n1": {"listen": {"s3": s3}}, "n2": {"node": {"processes": 2}}}
     cluster = Cluster(tmp_path, settings=settings, own=own, token=ADMIN)
+    cluster["n2"].fork_options.forks_workers = True
     cluster["n3"].code = release.code
 
     def assume_role():

@@ -17,6 +17,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -26,6 +27,16 @@ RESPONSE_S = 120.0
 """This deadline only detects a hang."""
 
 _libc = ctypes.CDLL(None)
+
+
+@dataclass
+class ForkOptions:
+    """How a forked node differs from one that `twistd` starts."""
+
+    forks_workers: bool = False
+    """Whether its workers are forks too. They then have no command line of their own."""
+    clock_offset_s: float = 0.0
+    """How far its wall clock, and that of its forked workers, is ahead."""
 
 
 class ForkServer:
@@ -47,10 +58,17 @@ class ForkServer:
         self._read_response(RESPONSE_S)
 
     def start(
-        self, arguments: Sequence[str], folder: Path, log: Path, environment: Mapping[str, str]
+        self,
+        arguments: Sequence[str],
+        folder: Path,
+        log: Path,
+        environment: Mapping[str, str],
+        options: ForkOptions,
     ) -> ForkedNode:
         """Run `twistd` with these arguments in a new process, which appends its output to `log`."""
-        pid = self.ask(arguments=arguments, folder=folder, log=log, environment=environment)
+        pid = self.ask(
+            arguments=arguments, folder=folder, log=log, environment=environment, **asdict(options)
+        )
         return ForkedNode(self, pid)
 
     def ask(self, timeout: float = RESPONSE_S, **request: Any) -> Any:

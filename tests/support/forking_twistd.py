@@ -12,6 +12,7 @@ import json
 import os
 import signal
 import sys
+import time
 from contextlib import suppress
 from importlib import import_module
 from typing import Any
@@ -21,6 +22,7 @@ from twisted.application.service import IServiceMaker
 from twisted.plugin import getPlugins
 from twisted.scripts import twistd
 
+from tests.support import forked_workers
 from tests.support.fork_server import die_with_parent
 
 CONSOLE_MODULES = ("dynamo.features.console.api", "dynamo.api.console_api")
@@ -74,7 +76,14 @@ def serve() -> dict[str, Any] | None:
     return None
 
 
-def run_node(arguments: list[str], folder: str, log: str, environment: dict[str, str]) -> None:
+def run_node(
+    arguments: list[str],
+    folder: str,
+    log: str,
+    environment: dict[str, str],
+    forks_workers: bool,
+    clock_offset_s: float,
+) -> None:
     os.setsid()
     die_with_parent()
     if sys.platform == "linux":
@@ -86,6 +95,11 @@ def run_node(arguments: list[str], folder: str, log: str, environment: dict[str,
     os.chdir(folder)
     os.environ.clear()
     os.environ.update(environment)
+    if clock_offset_s:
+        real_time = time.time
+        time.time = lambda: real_time() + clock_offset_s
+    if forks_workers:
+        forked_workers.install()
     sys.argv = ["twistd", *arguments]
     twistd.run()
 

@@ -24,7 +24,7 @@ from typing import BinaryIO
 from dynamo.config.member_settings import PORT_STEP
 from tests.support import fork_server
 from tests.support.cpu_time import count_orphans
-from tests.support.fork_server import ForkedNode, die_with_parent
+from tests.support.fork_server import ForkedNode, ForkOptions, die_with_parent
 
 ROOT = Path(__file__).parents[2]
 TWISTD = [sys.executable, "-c", "from twisted.scripts.twistd import run; run()"]
@@ -85,6 +85,7 @@ class LaunchedProcess:
         self.log = folder / f"{name}.log"
         self.code = code
         """The folder with the code that the process runs."""
+        self.fork_options = ForkOptions()
         self._folder = folder
         self._popen: subprocess.Popen[bytes] | ForkedNode | None = None
 
@@ -110,7 +111,9 @@ class LaunchedProcess:
     def fork_twistd(self, arguments: Sequence[str]) -> None:
         """Start `twistd` without the cost of its imports."""
         server = fork_server.prepare(self.code)
-        self._popen = server.start(arguments, self._folder, self.log, self._environment())
+        self._popen = server.start(
+            arguments, self._folder, self.log, self._environment(), self.fork_options
+        )
 
     def _environment(self) -> dict[str, str]:
         return {**os.environ, "PYTHONPATH": str(self.code)}
