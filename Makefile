@@ -45,7 +45,7 @@ unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run test test-clients test-long test-newest explore check lint types unit offline live lowest pictures quick sim mutants mutations bench soak clean constraints fuzz package docs
-.PHONY: venv reference release test-recipes test-deploy test-containers test-changed test-release test-repetitions test-upgrades install-newest census costs imports style
+.PHONY: archives venv reference release test-recipes test-deploy test-containers test-changed test-release test-repetitions test-upgrades install-newest census costs imports style
 .DEFAULT_GOAL := help
 
 help: ## this list
@@ -209,6 +209,9 @@ docs: $(DOCS_STAMP) ## build the manual as a site in build/docs; fails on a brok
 
 reference: $(NODE_STAMP) ## regenerate docs/reference/commands.md from the help texts
 	@$(BIN)/python -m docs.command_reference
+
+archives: $(STAMP) ## let a release write its data for the upgrade tests (ARGS=0.10.0, or all)
+	@$(BIN)/python -m tests.live.archives $(ARGS)
 
 pictures: $(STAMP) ## regenerate the console screenshots in the README and the manual; three minutes
 	@$(BIN)/python -m docs.pictures.take

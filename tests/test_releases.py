@@ -10,6 +10,7 @@ import yaml
 
 from dynamo import __version__
 from dynamo.text.releases import release_sort_key
+from tests.live.archives.packing import archive_of, read_manifest
 from tests.support.processes import ROOT
 from tests.support.releases import FIRST, RELEASES, Release
 
@@ -19,6 +20,13 @@ MISSING = Release("0.0.1", "1" * 40, FIRST.protocol)
 def test_upgrades_are_tested_from_each_release_in_the_changelog() -> None:
     named = re.findall(r"^## (\d+\.\d+\.\d+)", (ROOT / "CHANGELOG.md").read_text(), re.M)
     assert set() < set(named) - {__version__} <= {release.name for release in RELEASES}
+
+
+def test_each_release_has_written_an_archive() -> None:
+    for release in RELEASES:
+        advice = f"Run `make archives ARGS={release.name}`, and commit the file."
+        assert archive_of(release).exists(), advice
+        assert read_manifest(release).commit == release.commit, advice
 
 
 def test_releases_are_ordered_by_their_numbers() -> None:

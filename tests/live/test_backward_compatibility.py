@@ -20,7 +20,7 @@ from dynamo import __version__
 from dynamo.config import build, load
 from dynamo.node import makeNode
 from tests.support.processes import ROOT, Cluster, free_ports
-from tests.support.releases import SECOND, Release, each_release, run_python
+from tests.support.releases import RELEASES, SECOND, Release, each_release, run_python
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -43,13 +43,13 @@ walk(root, "dynamo")
 """
 
 
-@each_release(since=SECOND.protocol)
+@each_release(since=SECOND.protocol, in_ci=RELEASES)
 def test_pip_takes_this_release_for_a_newer_one(release: Release) -> None:
     earlier = run_path(str(release.code / "dynamo" / "__init__.py"))["__version__"]
     assert Version(earlier) < Version(__version__)
 
 
-@each_release()
+@each_release(in_ci=RELEASES)
 def test_configuration_files_still_load(release: Release) -> None:
     """conf/node.yaml has every key of its release."""
     for name in ("node", "n1", "n2", "n3"):
@@ -58,7 +58,7 @@ def test_configuration_files_still_load(release: Release) -> None:
         assert str(load(path, host_name="host").listen.api) == given["listen"]["api"]
 
 
-@each_release()
+@each_release(in_ci=RELEASES)
 @pytest.mark.parametrize("program", ["sim", "demo"])
 def test_the_simulator_and_the_demo_keep_their_flags(release: Release, program: str) -> None:
     def flags(folder: Path) -> set[str]:
@@ -68,7 +68,7 @@ def test_the_simulator_and_the_demo_keep_their_flags(release: Release, program: 
     assert set() < flags(release.code) <= flags(ROOT)
 
 
-@each_release()
+@each_release(in_ci=RELEASES)
 @pytest.mark.parametrize("function", [build, load, makeNode])
 def test_the_public_functions_keep_their_arguments(release, function) -> None:
     sources = "".join(path.read_text() for path in (release.code / "dynamo").rglob("*.py"))
@@ -83,7 +83,7 @@ def list_commands(code: Path) -> list[str]:
     return run_python(code, "-c", LIST_COMMANDS).splitlines()
 
 
-@each_release(since=SECOND.protocol)
+@each_release(since=SECOND.protocol, in_ci=RELEASES)
 def test_the_command_keeps_its_subcommands_and_flags(release: Release) -> None:
     old = list_commands(release.code)
     new = list_commands(ROOT)
@@ -100,13 +100,13 @@ def run_embedded_node(source: str) -> str:
         return run_python(ROOT, "-c", source, folder)
 
 
-@each_release(since=SECOND.protocol)
+@each_release(since=SECOND.protocol, in_ci=RELEASES)
 def test_the_embedded_node_still_runs(release: Release) -> None:
     printed = run_embedded_node((release.code / "examples" / "embedded_node.py").read_text())
     assert printed.endswith("stored by a program that is its own server")
 
 
-@each_release(since=SECOND.protocol)
+@each_release(since=SECOND.protocol, in_ci=RELEASES)
 @pytest_twisted.ensureDeferred
 async def test_earlier_clients_work_with_this_node(release: Release, tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, ["n1"], seeds=[])

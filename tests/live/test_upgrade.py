@@ -311,7 +311,7 @@ async def test_clients_notice_neither_an_upgrade_nor_a_downgrade(
             await upgrade.go_back(name, release, release.code)
 
 
-@each_release(in_ci=[FIRST, *RECENT])
+@each_release()
 @pytest_twisted.ensureDeferred
 async def test_clients_and_s3_uploads_do_not_notice_an_upgrade_with_a_secret(
     tmp_path: Path, release: Release

@@ -9,17 +9,16 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
-from urllib.parse import unquote_plus
 
 import pytest
 import pytest_twisted
-from twisted.web.resource import Resource
 from twisted.web.server import Site
 
 from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
+from tests.support.live_webhook import Webhook
 from tests.support.processes import ROOT, Answer, Cluster, Process, free_ports, reactor, until
 from tests.support.receiver import notification, rule
-from tests.support.releases import RECENT, RELEASES, Release, each_release, release_cases
+from tests.support.releases import RECENT, Release, each_release
 
 pytestmark = [pytest.mark.live, pytest.mark.needs("linux")]
 
@@ -27,28 +26,6 @@ NAMES = ("n1", "n2", "n3")
 BUCKET = "/v1/buckets/photos"
 VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
 JSON = {"Content-Type": "application/json"}
-
-
-class Webhook(Resource):
-    """A receiver that notes the last event of each file."""
-
-    isLeaf = True
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.is_up = True
-        self.told: dict[str, tuple[str, bool]] = {}
-        """The sequencer, and whether the file is there."""
-
-    def render_POST(self, request: Any) -> bytes:
-        if not self.is_up:
-            request.setResponseCode(503)
-            return b""
-        for record in json.load(request.content)["Records"]:
-            file = record["s3"]["object"]
-            key, state = unquote_plus(file["key"]), (file["sequencer"], "eTag" in file)
-            self.told[key] = max(state, self.told.get(key, state))
-        return b""
 
 
 class Sites:
@@ -60,6 +37,7 @@ class Sites:
         settings = {"cluster": {"partitions": 32}, "events": {"webhooks": webhooks}}
         own = {"n1": {"node": {"processes": 2}}, "n2": {"listen": {"s3": self._s3}}}
         self.here = Cluster(folder, NAMES, settings, own)
+        self.here["n1"].fork_options.forks_workers = True
         settings = {"cluster": {"name": "far", "partitions": 8}, "listen": {"s3": self._s3_there}}
         self.there = Cluster(folder, ["far"], settings, seeds=[])
         self.files: dict[str, bytes | None] = {}
@@ -167,14 +145,8 @@ async def running(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    ("release", "has_versions"),
-    [
-        pytest.param(*case.values, has_versions, id=f"{case.id}-{has_versions}", marks=case.marks)
-        for has_versions, in_ci in ((True, RELEASES), (False, RECENT))
-        for case in release_cases(since=HOSTS_AND_FEEDS, in_ci=in_ci)
-    ],
-)
+@pytest.mark.parametrize("has_versions", [True, False])
+@each_release(since=HOSTS_AND_FEEDS)
 @pytest_twisted.ensureDeferred
 async def test_feeds_deliveries_and_conditions_continue_where_they_were(
     tmp_path: Path, release: Release, has_versions: bool

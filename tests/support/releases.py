@@ -13,7 +13,6 @@ from collections.abc import Container
 from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any
 
 import attrs
 import pytest
@@ -111,30 +110,24 @@ BY_NAME = {release.name: release for release in RELEASES}
 RECENT = RELEASES[-2:]
 
 
-def release_cases(
-    since: int = FIRST.protocol, before: int = sys.maxsize, in_ci: Container[Release] = RELEASES
-) -> list[Any]:
-    """Return a case of the second tier for each release whose protocol is in this range.
+def each_release(
+    since: int = FIRST.protocol,
+    before: int = sys.maxsize,
+    in_ci: Container[Release] = (FIRST, *RECENT),
+) -> pytest.MarkDecorator:
+    """Run a test of the second tier with each `release` whose protocol is in this range.
 
-    CI runs the newest and those `in_ci`. The others are repetitions.
+    CI runs the newest of them and those `in_ci`. The others are repetitions. Only a test that
+    starts no old node may pass `RELEASES`, because its cost grows with each release.
     """
     releases = [each for each in RELEASES if since <= each.protocol < before]
-    return [
+    cases = [
         pytest.param(each, id=each.name, marks=pytest.mark.long)
         if each in in_ci or each == releases[-1]
         else repetition(each, id=each.name)
         for each in releases
     ]
-
-
-def each_release(
-    since: int = FIRST.protocol, before: int = sys.maxsize, in_ci: Container[Release] = RELEASES
-) -> pytest.MarkDecorator:
-    """Run a test with each `release` of `release_cases`.
-
-    Tests of a release's data or clients keep the default of `in_ci`. Others pass `RECENT`.
-    """
-    return pytest.mark.parametrize("release", release_cases(since, before, in_ci))
+    return pytest.mark.parametrize("release", cases)
 
 
 def run_python(code: Path, *arguments: str, **environment: str) -> str:

@@ -31,7 +31,7 @@ SETTINGS = (
 )
 
 _LOCAL_HEADERS = ("date", "x-amz-request-id", "x-amz-id-2", "connection")
-_XML = {
+SETTING_XML = {
     "versioning": "<VersioningConfiguration><Status>{}</Status></VersioningConfiguration>",
     "tagging": "<Tagging><TagSet><Tag><Key>k</Key><Value>{}</Value></Tag></TagSet></Tagging>",
     "legal-hold": "<LegalHold><Status>{}</Status></LegalHold>",
@@ -72,7 +72,7 @@ class VariedStore:
         return answer
 
     def configure(self, path: str, what: str, value: str, user: str = "main") -> None:
-        body = _XML[what].format(value).encode()
+        body = SETTING_XML[what].format(value).encode()
         digest = base64.b64encode(hashlib.md5(body).digest()).decode()
         self.do(user, "PUT", f"{path}?{what}", body, {"Content-MD5": digest})
 

@@ -21,7 +21,7 @@ from dynamo.features.multicore.supervisor_codec import (
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.wire.protocol import CODED_FILES, RELEASE_0_6
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
-from tests.support.releases import each_release, run_python
+from tests.support.releases import RELEASES, each_release, run_python
 
 DISK = HostDisk(1, 1 << 40, 2, "/mnt/\udcff", "leaves", "is read-only")
 PROBLEM = Problem("code", "bad", "n1", "says", "means", (Remedy("text", "command"),), True)
@@ -100,7 +100,7 @@ def test_default_settings_are_omitted_and_unknown_ones_refused(commands):
         decode(json.dumps(content).encode())
 
 
-@each_release(since=CODED_FILES, before=RELEASE_0_6)
+@each_release(since=CODED_FILES, before=RELEASE_0_6, in_ci=RELEASES)
 def test_all_messages_are_translated_for_an_old_supervisor(release, commands, tmp_path):
     reports = [supervisor_pickles.encode(each).hex() for each in REPORTS]
     arguments = ("-c", OLD_SUPERVISOR, json.dumps(SETTINGS), str(tmp_path), *reports)

@@ -1,0 +1,10 @@
+"""The data directories and backups that each release has written, for tests without its code.
+
+    __main__    the command that runs a release, and writes its archive
+    contents    what the release is asked to store
+    deployment  the nodes that write or open an archive
+    packing     the archive and its manifest
+    responses   the responses that later releases must repeat
+
+The archives are in `files`, and `tests/live/test_upgrade_archives.py` opens them.
+"""
