@@ -21,9 +21,14 @@ from dynamo.kernel.model.formats.entries import (
 )
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.merged_settings import Terms
-from dynamo.kernel.model.store_contents import describe_collisions, list_collisions
+from dynamo.kernel.model.store_contents import (
+    MISSING_CLUSTER,
+    describe_collisions,
+    has_configuration,
+    list_collisions,
+)
 from dynamo.kernel.model.store_meeting import EARLY_S, REPLACEMENT_S, Refusal, Store, judge_meeting
-from dynamo.kernel.model.table_merge import ClusterTable, plan_table_merge
+from dynamo.kernel.model.table_merge import ClusterTable, Merge, plan_table_merge
 from tests.kernel.model.test_merge_conflicts import SETTINGS, create, describe
 from tests.support.bucket_tables import INTERIM_MS, KEY, NOW_MS, REAL_MS, play
 
@@ -242,6 +247,7 @@ def own_bucket(time_ms, **settings):
 
 
 POLICY = BucketProperties().with_documents(1, {"policy": '{"AWS": "app"}'}).documents
+ACL = BucketProperties().with_documents(1, {"acl": '["AuthenticatedUsers"]'}).documents
 APP = ACCESS_KEY_PREFIX + "app"
 
 
@@ -254,6 +260,9 @@ APP = ACCESS_KEY_PREFIX + "app"
         ({APP: b"", permissions_prefix(b"") + "app/read/": b""}, {}, "the access key 'app'"),
         ({APP: RESTRICTED_KEY}, {}, "the access key 'app'"),
         ({APP: b""}, {"documents": POLICY}, "the access key 'app'"),
+        ({APP: b""}, {"documents": ACL}, "the access key 'app'"),
+        ({REMOTE_PREFIX + "r": b""}, {"documents": ACL}, None),
+        ({APP: b"", FIRST_KEY_ENTRY: b"\xff"}, {"owner": ""}, None),
         ({ADMIN: b"token"}, {}, "the admin token"),
         ({TRUST_PREFIX + "1": b""}, {}, "the users of single sign-on"),
     ],
@@ -266,6 +275,7 @@ def test_stores_without_a_shared_name_collide_only_through_a_credential(
     other = make_store(OTHER, [own_bucket(INTERIM_MS), *states])
     if credential is None:
         assert judge(real, other) == (REAL, Terms.UNION)
+        assert judge_meeting(real, other) == Merge(real.table, other.table)
     else:
         assert judge_meeting(real, other) == Refusal([("credential", credential)])
 
@@ -336,3 +346,35 @@ def test_a_store_that_a_cluster_has_refused_needs_consent_even_for_a_blank_one(s
     assert judge(real_store(), blank) == (REAL, Terms.BLANK)
     assert judge(refused, blank) is None
     assert judge(refused, blank, REAL) == (REAL, Terms.CONSENT)
+
+
+def test_the_refusal_of_a_refused_store_names_the_missing_cluster():
+    verdict = judge_meeting(real_store(awaits_other_cluster=True), make_store(OTHER, []))
+    assert verdict == Refusal([MISSING_CLUSTER])
+    assert describe_collisions(verdict.collisions).startswith("One of the two was refused")
+
+
+def test_a_store_with_files_on_the_same_hosts_was_not_founded_early():
+    older = real_store(hosts=frozenset({1, 2}), age_s=100, grown_s=10)
+    other = make_store(OTHER, first_start(INTERIM_MS), hosts=older.hosts, age_s=60)
+    assert judge(older, other) is None
+
+
+@pytest.mark.parametrize("buckets", [[], first_start(REAL_MS)[:1]], ids=["other name", "plain"])
+def test_a_blank_store_yields_to_a_newcomer_that_would_change_no_setting(buckets):
+    newcomer = make_store(REAL, [own_bucket(REAL_MS, public="read"), *buckets], is_joining=True)
+    blank = make_store(OTHER, first_start(INTERIM_MS), has_files=False)
+    assert judge(newcomer, blank) == (REAL, Terms.BLANK)
+
+
+def test_the_grant_of_a_bootstrap_key_with_a_slash_is_automatic():
+    names = (BOOTSTRAP_PREFIX + "a/b", permissions_prefix(b"") + "a,b/owner/")
+    states = {name: entry(name, REAL_MS) for name in names}
+    assert not has_configuration(states, {}, is_joint_start=False)
+
+
+@pytest.mark.parametrize(("token", "collides"), [(b"other", True), (b"same", False), (None, False)])
+def test_stores_without_buckets_collide_through_different_admin_tokens(token, collides):
+    first = {ADMIN: entry(ADMIN, REAL_MS, b"same")}
+    second = {ADMIN: entry(ADMIN, INTERIM_MS, token)} if token else {}
+    assert bool(list_collisions(first, second)) == collides
