@@ -60,6 +60,9 @@ class AuditNote(msgspec.Struct, frozen=True):
     bucket: str = ""
     """The affected bucket, if only the body names it."""
 
+    key: str = ""
+    """The affected file in `bucket`, if only the body names it."""
+
     version_id: str = ""
     """The affected object version."""
 

@@ -88,8 +88,9 @@ class AuditLog:
 
     def record(self, request: Request) -> None:
         """Log a completed request if it is within the audit scope."""
-        if is_audit_worthy(request) or _is_notable(request) or self.config.log.audit_scope == "all":
-            for entry in entries_of(request):
+        records_all = self.config.log.audit_scope == "all"
+        if is_audit_worthy(request) or _is_notable(request) or records_all:
+            for entry in entries_of(request, includes_writes=records_all):
                 self._add(entry)
 
     def record_expiry(self, file: str, version_id: str) -> None:

@@ -36,14 +36,19 @@ def is_audit_worthy(request: Request) -> bool:
     return request.method not in SAFE_METHODS and not request.description.unaudited
 
 
-def entries_of(request: Request) -> Iterator[AuditEntry]:
-    """Yield one audit entry per deleted file, or a single entry for any other request."""
+def entries_of(request: Request, *, includes_writes: bool) -> Iterator[AuditEntry]:
+    """Yield one audit entry per deleted file, or a single entry for any other request.
+
+    With `includes_writes`, the target of a move gets an entry too.
+    """
     entry = describe_request(request)
     if not request.deletions:
         if entry.kind != "refusal":
             entry.changes = shorten_changes(request.changes)
             entry.warnings = shorten_warnings(request.warnings)
         yield entry
+    elif includes_writes and entry.kind == "change" and _names_undeleted_file(request):
+        yield replace(entry, kind="request")
     for deletion in request.deletions:
         file = deletion.file[:TARGET_CHARS_MAX]
         status = deletion.status
@@ -90,8 +95,17 @@ def describe_request(request: Request) -> AuditEntry:
     )
 
 
+def _names_undeleted_file(request: Request) -> bool:
+    file = _file_of(request)
+    key = file.partition("/")[2]
+    return bool(key) and all(deletion.file != file for deletion in request.deletions)
+
+
 def _file_of(request: Request) -> str:
     """Return `BUCKET/KEY` or `BUCKET/`, or "" if a request is about neither."""
+    note = request.audit_note
+    if note is not None and note.bucket:
+        return f"{note.bucket}/{note.key}"
     parts = request.route.split("/")
     if "<bucket>" in parts:
         variables = dict(
@@ -101,9 +115,6 @@ def _file_of(request: Request) -> str:
             "/"
         )  # Routes also match with a trailing slash.
         return unquote(f"{bucket}/{variables.get('<rest:key>', '')}")
-    note = request.audit_note
-    if note is not None and note.bucket:
-        return f"{note.bucket}/"
     if note is None or not (request.operation or request.description.tag == "Forms"):
         return ""
     bucket, _, key = note.target.partition("/")

@@ -19,7 +19,7 @@ from dynamo.features.restore.service import (
 )
 from dynamo.features.versioning.api import decode_bucket_name
 from dynamo.http.errors import HttpResponse, json_response
-from dynamo.http.request import Request
+from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import FILE_WRITE, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
@@ -100,6 +100,7 @@ class RestoreApi:
         name = decode_bucket_name(bucket)
         params = await read_json(request, _RestoreJson)
         _check_params(params)
+        request.audit_note = AuditNote(bucket=name, key=params.key or "")
         now = self.coordinator.wall_ms() / 1000
         moment = None if params.as_of is None else _parse_as_of(params.as_of, now)
         bucket_state = await self.coordinator.find_bucket(name)
