@@ -74,14 +74,22 @@ def form(**fields: str) -> bytes:
     return f"{text}--b--\r\n".encode()
 
 
-def signed_form(key_id: str, key: str, secret: str = SECRET, token: str = "") -> bytes:
+def signed_form(
+    key_id: str,
+    key: str,
+    secret: str = SECRET,
+    token: str = "",
+    *,
+    bucket: str = "box",
+    content: str = "x",
+) -> bytes:
     fields = {"key": key, **({"x-amz-security-token": token} if token else {})}
-    conditions = [{"bucket": "box"}, *({name: value} for name, value in fields.items())]
+    conditions = [{"bucket": bucket}, *({name: value} for name, value in fields.items())]
     terms = {"expiration": "2999-01-01T00:00:00Z", "conditions": conditions}
     text = base64.b64encode(json.dumps(terms).encode())
     signature = sign_v2(secret, text).decode()
     return form(
-        **fields, AWSAccessKeyId=key_id, policy=text.decode(), signature=signature, file="x"
+        **fields, AWSAccessKeyId=key_id, policy=text.decode(), signature=signature, file=content
     )
 
 

@@ -206,12 +206,13 @@ class S3(Api):
     def list_parts(self, key, upload):
         return self.call(f"GET {key}?uploadId={upload}")
 
-    def complete(self, key, upload, etags):
+    def complete(self, key, upload, etags, **headers):
         parts = "".join(
             f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>"
             for number, etag in enumerate(etags, 1)
         )
-        return self.call(f"POST {key}?uploadId={upload}", xml("CompleteMultipartUpload", parts))
+        document = xml("CompleteMultipartUpload", parts)
+        return self.call(f"POST {key}?uploadId={upload}", document, **headers)
 
     def abort(self, key, upload):
         return self.call(f"DELETE {key}?uploadId={upload}")
