@@ -6,48 +6,23 @@ from random import Random
 
 import pytest
 from blake3 import blake3
-from twisted.internet.defer import Deferred
 
 from dynamo.errors import NotReady
 from dynamo.features.file_operations import moves
 from dynamo.features.file_operations.moves import Move
 from dynamo.features.file_operations.slow_responses import KEEPALIVE_S
 from dynamo.kernel.coordinator.coordinator import Coordinator
+from tests.features.file_operations.paused_moves import begin_move, pause_once
 from tests.features.file_operations.store import (
     KINDS,
     decode,
     problem,
 )
-from tests.support.cluster import API_PORT
-from tests.support.keyed_store import request
 from tests.support.s3 import customer_key
 from tests.support.sites import Site
 
 CONTENT = Random(1).randbytes(70_000)
 each_kind = pytest.mark.parametrize("kind", KINDS)
-
-
-def pause_once(monkeypatch, owner, name):
-    """Make the next call wait. The returned list then has the Deferred that releases it."""
-    function = getattr(owner, name)
-    pauses = []
-
-    async def paused(*arguments, **options):
-        monkeypatch.setattr(owner, name, function)
-        pauses.append(Deferred())
-        await pauses[0]
-        return await function(*arguments, **options)
-
-    monkeypatch.setattr(owner, name, paused)
-    return pauses
-
-
-def begin_move(bucket, pauses, query=""):
-    line = f"POST /v1/buckets/{bucket.name}/move/b{query}"
-    move = request(bucket.token, line, {"bucket": bucket.name, "key": "a"}, idempotency_key="k")
-    answers = bucket.store.begin_sending(move, port=API_PORT)
-    bucket.store.cluster.until(lambda: pauses, "the move pauses")
-    return answers
 
 
 @pytest.mark.parametrize("origin", ["put", "s3", "one part", "parts"])
