@@ -102,6 +102,9 @@ class RouteDescription:
     lists_one_folder: bool = False
     """True for a listing that policies see with the delimiter `/`."""
 
+    needs_signed_body: bool = False
+    """True if the body chooses the files to act on, so that a presigned URL must cover it."""
+
     has_head: bool = False
     """True to document HEAD as a separate operation."""
 

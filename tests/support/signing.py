@@ -67,7 +67,8 @@ class Signer:
             **{name.replace("_", "-"): value for name, value in query.items()},
         }
         text = "&".join(f"{name}={quote(given[name], safe='-_.~')}" for name in sorted(given))
-        _, signature = self._sign(time, method, path, text, signed, "UNSIGNED-PAYLOAD")
+        payload = signed.get("x-amz-content-sha256", "UNSIGNED-PAYLOAD")
+        _, signature = self._sign(time, method, path, text, signed, payload)
         return f"{path}?{text}&X-Amz-Signature={signature}"
 
     def _sign(

@@ -19,6 +19,7 @@ from dynamo.features.access.limited_access import (
 )
 from dynamo.features.access.request_values import read_rest_arguments
 from dynamo.features.access.rules.s3_actions import ACTIONS
+from dynamo.features.access.rules.signature_v4 import ClientSignature
 from dynamo.http.request import Request
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.interfaces import ClusterView
@@ -140,6 +141,8 @@ class AccessGate:
         client = access.client
         if permission != "identity":
             access.require_usable_key()
+        if request.description.needs_signed_body and isinstance(client.signature, ClientSignature):
+            client.signature.require_body_of_signer()
         if permission in REST_ACTIONS or permission in ACTIONS:
             return _authorize_route_action(access, request, arguments)
         if permission == "own bucket":

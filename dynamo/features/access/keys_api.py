@@ -538,7 +538,12 @@ class KeysApi:
 
     @app.route("/v1/links", methods=["POST"])
     @describe(
-        "Keys", needs="signer", body=_NewLinkJson, responses={200: _LinkJson}, unaudited=READ_ONLY
+        "Keys",
+        needs="signer",
+        body=_NewLinkJson,
+        needs_signed_body=True,
+        responses={200: _LinkJson},
+        unaudited=READ_ONLY,
     )
     async def create_link(self, request: Request) -> HttpResponse:
         """Create a presigned URL for one file, signed with the client's access key."""

@@ -88,6 +88,7 @@ class RestoreApi:
         "Versions",
         needs="any key",
         body=_RestoreJson,
+        needs_signed_body=True,
         responses={200: _RestoredJson},
         errors=(NoSuchFile, NoSuchVersion, BadRequest("no_versioning", "Versioning is paused.")),
         unaudited=FILE_WRITE,

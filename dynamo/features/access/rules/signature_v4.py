@@ -110,6 +110,19 @@ class ClientSignature(msgspec.Struct, frozen=True):
             for path in paths
         )
 
+    def require_body_of_signer(self) -> None:
+        """Reject a presigned URL whose holder could choose the body.
+
+        A signature in a header is sent by the signer, who may leave the body's integrity to TLS.
+        """
+        if self.is_link and self.payload == UNSIGNED:
+            raise AccessDenied(
+                "bad_link",
+                "The body of this request names files, but the presigned URL does not cover it. "
+                "Sign the body's SHA-256 in place of UNSIGNED-PAYLOAD, and send it as "
+                "X-Amz-Content-SHA256. Or send the request with an Authorization header.",
+            )
+
     def describe(self, line: SignedRequestParts) -> dict[str, bytes]:
         """Return the expected StringToSign and CanonicalRequest, for error responses."""
         return {
