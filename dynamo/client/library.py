@@ -356,7 +356,10 @@ class Client:
     def delete_version(
         self, bucket: str, key: str, version: str, *, bypass_governance: bool = False
     ) -> None:
-        """Erase a version or a delete marker for good, if it exists."""
+        """Erase a version or a delete marker for good, if it exists. "null" includes all siblings.
+
+        A sibling's id erases only that one, or raises `NotFound`. The others may get new ids.
+        """
         file = _file_path(bucket, key)
         require_value(version, "version")
         with _suppress_replaced_error(), self._node_client() as client:

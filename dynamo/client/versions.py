@@ -24,6 +24,19 @@ def list_file_versions(client: NodeClient, file: StoredPath) -> Iterator[dict[st
         yield {"key": file.key, **entry}
 
 
+def list_sibling_ids(client: NodeClient, file: StoredPath) -> list[str]:
+    """Return the ids of a file's siblings, of which there may be only one."""
+    response = client.request("GET", file.url, headers={"If-None-Match": "*"}, accept=(400, 404))
+    if response.status == 300:
+        return [sibling["id"] for sibling in response.json()["versions"]]
+    only_id = client.request("HEAD", file.url, accept=(400, 404)).headers["X-Dynamo-Version"]
+    return [only_id] if only_id else []
+
+
+def is_sibling_id(version: str) -> bool:
+    return "." in version
+
+
 def delete_version(
     client: NodeClient, file: StoredPath, version: str, *, bypass_governance: bool
 ) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 from collections.abc import Callable
 from functools import partial
 from itertools import islice
@@ -38,7 +39,12 @@ from dynamo.client.session import (
 )
 from dynamo.client.terminal import ProgressBar
 from dynamo.client.threads import run_in_threads
-from dynamo.client.versions import delete_version, list_file_versions
+from dynamo.client.versions import (
+    delete_version,
+    is_sibling_id,
+    list_file_versions,
+    list_sibling_ids,
+)
 from dynamo.text.phrases import escape_control_chars, format_count, render_names
 
 CONCURRENT_FILES = 4
@@ -50,7 +56,7 @@ COUNTED_MAX = 10_000
 @click.argument("places", nargs=-1, required=True, type=STORED_PATH, metavar="BUCKET/KEY...")
 @click.option("--recursive", "-r", "deep", is_flag=True, help="Delete folders recursively.")
 @click.option("--dry-run", is_flag=True, help="List the files, and delete nothing.")
-@click.option("--version", metavar="ID", help="Delete this version or delete marker for good.")
+@click.option("--version", metavar="ID", help="Delete this version, marker or sibling for good.")
 @click.option(
     "--bypass-governance", is_flag=True, help="Delete the version despite a governance retention."
 )
@@ -103,8 +109,8 @@ def _remove_paths(
         return
     # Confirm everything before deleting anything, so that "no" changes nothing.
     for path in targets:
-        if not path.is_folder:
-            _confirm_sibling_delete(client, path, yes)
+        if not path.is_folder and _check_for_siblings(client, path, yes):
+            confirm_or_warn(f"This deletes all siblings of {path}.", yes)
     confirmed_files = {
         path: _confirm_folder_delete(client, path, yes) for path in targets if path.is_folder
     }
@@ -146,38 +152,69 @@ def _remove_version(
     yes: bool,
 ) -> None:
     client = session.client()
-    label = f"version {escape_control_chars(version)} of {file}"
+    noun = "sibling" if is_sibling_id(version) else "version"
+    label = f"{noun} {escape_control_chars(version)} of {file}"
     lookup = Probe(partial(_has_version, version), client, file)
     if lookup.refusal and dry_run:
         raise lookup.refusal
     if lookup.refusal:
-        warn(f"Your key may not list versions, so it is unknown whether {label} exists.")
+        warn(f"Your key may not list {noun}s, so it is unknown whether {label} exists.")
     elif not lookup.result:
         raise Failure(
-            f"There is no {label}. Use an id from the column VERSION of `dynamo versions`.",
+            f"There is no {label}. `dynamo versions {shlex.quote(str(file))}` lists the ids.",
             EXIT_NOT_FOUND,
         )
+    if version == "null" and _check_for_siblings(client, file, yes):
+        warn(
+            f"This deletes all siblings of {file}. To delete one, use its id from the column "
+            "SIBLING of `dynamo versions`."
+        )
+        label += " with all its siblings"
     if dry_run:
         if session.as_json:
             click.echo(json.dumps({**file._asdict(), "version": version}))
         click.echo(f"Would delete {label}. Nothing was changed.", err=True)
         return
     confirm(f"Delete {label} for good?", yes)
-    delete_version(client, file, version, bypass_governance=bypass_governance)
+    if is_sibling_id(version):
+        _remove_sibling(client, file, version)
+    else:
+        delete_version(client, file, version, bypass_governance=bypass_governance)
+
+
+def _remove_sibling(client: NodeClient, file: StoredPath, sibling_id: str) -> None:
+    old_ids = Probe(list_sibling_ids, client, file).result or []
+    name = shlex.quote(str(file))
+    try:
+        delete_version(client, file, sibling_id, bypass_governance=False)
+    except Failure as failure:
+        if failure.code != "bad_parameter":
+            raise
+        raise Failure(
+            "Nothing was deleted. A sibling's id needs release 0.11.0 on the node, and a bucket "
+            f"without versioning. `dynamo cp --version ID {name} {name}` keeps just one sibling.",
+            code=failure.code,
+            document=failure.document,
+        ) from None
+    if len(old_ids) > 2 and set(list_sibling_ids(client, file)) - set(old_ids):
+        click.echo(f"Other siblings have new ids. `dynamo versions {name}` lists them.", err=True)
 
 
 def _has_version(version: str, client: NodeClient, file: StoredPath) -> bool:
+    if is_sibling_id(version):
+        return version in list_sibling_ids(client, file)
     return any(entry["id"] == version for entry in list_file_versions(client, file))
 
 
-def _confirm_sibling_delete(client: NodeClient, file: StoredPath, yes: bool) -> None:
+def _check_for_siblings(client: NodeClient, file: StoredPath, yes: bool) -> bool:
+    """Return True if a file has siblings. With `yes`, only warn if that cannot be found out."""
     try:
-        if has_siblings(client, file):
-            confirm_or_warn(f"This deletes all siblings of {file}.", yes)
+        return has_siblings(client, file)
     except Failure as failure:
         if failure.code != "quorum_not_met" or not yes:
             raise
         warn(f"{file} cannot be checked for siblings. {failure.message}")
+        return False
 
 
 def _print_dry_run(session: Session, client: NodeClient, paths: list[StoredPath]) -> None:

@@ -1,12 +1,16 @@
-"""The `/v1` route that permanently deletes a version."""
+"""The `/v1` route that permanently deletes a version or a sibling."""
 
 from __future__ import annotations
 
+import re
+
 import attrs
 
-from dynamo.errors import BadRequest, CallersFault, LockChanged
+from dynamo.errors import BadRequest, CallersFault, LockChanged, NoSuchVersion
 from dynamo.features.access.permissions import access_of
+from dynamo.features.access.rules.operation import Arguments
 from dynamo.features.object_lock.rules import lock_reason
+from dynamo.features.versioning.sibling_deletion import delete_sibling
 from dynamo.features.versioning.version_deletion import VersionDeletion
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request import Request
@@ -19,14 +23,20 @@ from dynamo.http.route_description import (
 )
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.model.formats.versions import is_version_id
+from dynamo.kernel.model.formats.versions import NULL, has_versions, is_version_id
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.model.record import Version
-from dynamo.rest.parameters import IDEMPOTENCY_HEADER, read_flag, read_query
+from dynamo.rest.parameters import (
+    IDEMPOTENCY_HEADER,
+    read_flag,
+    read_idempotent_attempt,
+    read_query,
+)
 from dynamo.rest.write_headers import reject_unsupported_headers
 
+_SIBLING_ID = re.compile(r".+\.[0-9]+")
 _QUERY: ParameterTypes = {
-    "version": documented(str, "The id of a version or of a delete marker."),
+    "version": documented(str, "The id of a version, a delete marker or a sibling."),
     "bypass_governance": documented(
         bool, "Ignore a GOVERNANCE retention. Requires `s3:BypassGovernanceRetention`."
     ),
@@ -54,15 +64,20 @@ class VersionDeletionApi:
         required_query=("version",),
         headers=IDEMPOTENCY_HEADER,
         responses={204: ResponseSpec(None, "The version was deleted, or did not exist.")},
-        errors=(VersionLocked, LockChanged),
+        errors=(VersionLocked, LockChanged, NoSuchVersion),
         unaudited=FILE_DELETE,
     )
     async def delete_version(self, request: Request, bucket: str, key: str) -> HttpResponse:
-        """Delete one version permanently. If it is the newest, the one before becomes current."""
+        """Delete one version permanently. If it is the newest, the one before becomes current.
+
+        The version `null` includes all siblings. If one sibling is deleted, others may get new ids.
+        """
         file = decode_bucket(bucket), decode_key(key)
         query = read_query(request, _QUERY)
         version_id = query.get("version", "")
-        if not is_version_id(version_id):
+        properties = (await self.coordinator.find_bucket(file[0])).properties
+        is_sibling = _SIBLING_ID.fullmatch(version_id) and not has_versions(properties)
+        if not (is_sibling or is_version_id(version_id)):
             raise BadRequest(
                 "bad_parameter", "version must be an id from the list of the file's versions."
             )
@@ -77,7 +92,16 @@ class VersionDeletionApi:
         with request.record_deletion(*file, version_id):
             if bypass:
                 access_of(request).require("BypassGovernanceRetention", *file)
-            await VersionDeletion(
-                self.coordinator, request, *file, version_id, require_unlocked
-            ).run()
+            if is_sibling:
+                # A policy that protects the null version protects each of its siblings.
+                arguments = Arguments(version_id=NULL)
+                access_of(request).require("DeleteObjectVersion", *file, None, arguments)
+                attempt = read_idempotent_attempt(request, version_id.encode())
+                await delete_sibling(
+                    self.coordinator, *file, version_id, attempt, request.check_client_left
+                )
+            else:
+                await VersionDeletion(
+                    self.coordinator, request, *file, version_id, require_unlocked
+                ).run()
         return HttpResponse(204, [])

@@ -5,8 +5,8 @@ A newer version that is written concurrently is always preserved.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from contextlib import ExitStack
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import ExitStack, asynccontextmanager
 
 from msgspec.structs import replace
 
@@ -101,15 +101,14 @@ async def _write_change(
             read_at = clock.seconds()
             read_result = await _read_version(coordinator, version_ref, options)
         read_result, version, draft = _edit_version(coordinator, read_result, edit, write_id)
-        pinned_body = await _pin_chunks(coordinator, read_result, version, draft, options, scope)
-        try:
+        async with _keep_chunks(coordinator, read_result, version, draft, options):
             if clock.seconds() > read_at + READ_AGE_MAX_S / 2:
                 # Pinning the chunks was slow, so reread the version in case it changed.
                 read_at = clock.seconds()
                 version_ref = (*version_ref[:2], read_result.version_id)
                 read_result = await _read_version(coordinator, version_ref, options)
                 read_result, _, draft = _edit_version(coordinator, read_result, edit, write_id)
-                if draft.chunks != pinned_body.draft.chunks:
+                if draft.chunks != version.chunks:
                     raise NotReady("The file was replaced during this change. Try again.")
             await replace_version(
                 coordinator,
@@ -119,13 +118,6 @@ async def _write_change(
                 attempt=attempt,
                 client_left=require_recent_read(clock, client_left, read_at),
             )
-        except BaseException:
-            coordinator.bodies.discard(pinned_body)
-            raise
-        quorum = coordinator.replicas.quorum_for(read_result.bucket, options, "write")
-        coordinator.contents.release_fallbacks(
-            pinned_body, read_result.bucket, _record_key_of(read_result), quorum
-        )
     return read_result.version_id
 
 
@@ -166,6 +158,43 @@ def _edit_version(
         raise ConcurrentVersions(bucket, key, len(siblings))
     notes = _updated_attributes(siblings[0], edit(siblings[0]), coordinator.replicas.stamp())
     return read_result, siblings[0], siblings[0].change(write_id, notes)
+
+
+async def renew_dot(
+    coordinator: Coordinator,
+    read_result: ReadResult,
+    version: Version,
+    *,
+    options: RequestOptions,
+    client_left: Callable[[], bool],
+) -> None:
+    """Write a sibling again under a new dot. This supersedes all earlier dots of its actor."""
+    draft = version.change(coordinator.replicas.write_id(None), ())
+    base = replace(read_result, record=Record({version.actor: version.counter}))
+    async with _keep_chunks(coordinator, read_result, version, draft, options):
+        await replace_version(coordinator, base, draft, options=options, client_left=client_left)
+
+
+@asynccontextmanager
+async def _keep_chunks(
+    coordinator: Coordinator,
+    read_result: ReadResult,
+    version: Version,
+    draft: Version,
+    options: RequestOptions,
+) -> AsyncIterator[None]:
+    """Keep the chunks of `version` while the block stores its revision `draft`."""
+    with ExitStack() as scope:
+        pinned_body = await _pin_chunks(coordinator, read_result, version, draft, options, scope)
+        try:
+            yield
+        except BaseException:
+            coordinator.bodies.discard(pinned_body)
+            raise
+        quorum = coordinator.replicas.quorum_for(read_result.bucket, options, "write")
+        coordinator.contents.release_fallbacks(
+            pinned_body, read_result.bucket, _record_key_of(read_result), quorum
+        )
 
 
 async def _pin_chunks(

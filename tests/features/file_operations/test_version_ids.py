@@ -80,7 +80,7 @@ def test_the_versions_of_a_folder_come_in_pages(store):
     assert problem(bucket.call("GET versions?start_after=d/a")) == (400, "bad_parameter")
 
 
-@pytest.mark.parametrize("query", ["", "?version=", "?version=n1.1", "?version=null&x=1"])
+@pytest.mark.parametrize("query", ["", "?version=", "?version=n1", "?version=null&x=1"])
 def test_a_delete_without_a_valid_id_deletes_nothing(store, query):
     bucket = store.add_bucket()
     bucket.put("a", b"x")
