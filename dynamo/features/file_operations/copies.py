@@ -8,11 +8,23 @@ import attrs
 from blake3 import blake3
 from msgspec.structs import replace
 
-from dynamo.errors import BadRequest, NoSuchBucket, NoSuchFile, NoSuchVersion, TooLarge
+from dynamo.errors import (
+    AccessDenied,
+    BadRequest,
+    NoSuchBucket,
+    NoSuchFile,
+    NoSuchVersion,
+    TooLarge,
+)
 from dynamo.features.access.permissions import access_of, object_permissions
+from dynamo.features.access.rules.acl import decode_acl
+from dynamo.features.access.rules.bucket_rules import ACL, rules_of
 from dynamo.features.access.rules.operation import Arguments
 from dynamo.features.encryption.service import CLUSTER_KEY, Encryption, default_key
+from dynamo.features.file_operations.restored_metadata import RestoreMetadataBuilder
 from dynamo.features.s3.copy_source import CopySource, authorize_copy, select_content_meta
+from dynamo.features.s3.redirects import REDIRECT_META
+from dynamo.features.s3.storage_classes import STORAGE_CLASS_META
 from dynamo.features.tags.rules import tags_of
 from dynamo.features.versioning.version_changes import ConcurrentVersions
 from dynamo.http.request import Request
@@ -23,11 +35,12 @@ from dynamo.kernel.coordinator.requests import ReadResult, RequestOptions, Uploa
 from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.formats.metadata import KEY_META, TAGS_ATTRIBUTE, visible_meta
 from dynamo.kernel.model.formats.parts import PARTS_META
-from dynamo.kernel.model.formats.versions import is_delete_marker, is_version_id
+from dynamo.kernel.model.formats.versions import has_versions, is_delete_marker, is_version_id
 from dynamo.kernel.model.record import Version
 from dynamo.rest.siblings import find_sibling
 
 _BLAKE3_ETAG = re.compile("[0-9a-f]{64}")
+_S3_HEADER_META = (REDIRECT_META, STORAGE_CLASS_META)
 
 
 @attrs.frozen
@@ -39,6 +52,8 @@ class FileCopier:
     request: Request
     bucket: str
     key: str
+    warnings: list[str] = attrs.field(factory=list, init=False)
+    """The attributes that the described file has lost, in sentences for the client."""
 
     async def find_source(
         self, bucket: str, key: str, public_id: str, options: RequestOptions, *, copies_tags: bool
@@ -77,11 +92,61 @@ class FileCopier:
         return _with_attributes(content, version, copies_tags=copies_tags)
 
     async def describe_moved_file(self, source: CopySource) -> Upload:
+        """Return the source without its ACL and locks."""
+        acl = text_of(source.version.notes, ACL)
+        if acl and not decode_acl(acl).is_private and rules_of(source.read_result.bucket).has_acls:
+            self.warnings.append(
+                "A move drops the file's ACL, and the access that it gave. Set it again with S3's "
+                "PutObjectAcl."
+            )
+        return await self._keep_file(source)
+
+    async def describe_self_copy(self, source: CopySource, *, keeps_tags: bool) -> Upload:
+        """Return the source with all attributes that a restore would keep.
+
+        The current tags and ACL need no permission, since they do not change.
+        """
+        version = source.version
+        if not keeps_tags:
+            other_notes = tuple(note for note in version.notes if note.name != TAGS_ATTRIBUTE)
+            version = replace(version, notes=other_notes)
+        if await self._is_current(source.read_result):
+            unchanged_notes = {name: text_of(version.notes, name) for name in (TAGS_ATTRIBUTE, ACL)}
+        else:
+            unchanged_notes = {}
+        restored_notes = tuple(note for note in version.notes if note.name not in unchanged_notes)
+        notes = self._restore_notes(source.read_result, replace(version, notes=restored_notes))
+        notes = {name: text for name, text in (notes | unchanged_notes).items() if text}
+        return replace(await self._keep_file(source), notes=notes)
+
+    async def _is_current(self, file: ReadResult) -> bool:
+        if not has_versions(file.bucket.properties):
+            return True
+        options = RequestOptions(brief=True)
+        current = await self.coordinator.get(self.bucket, self.key, options=options)
+        return current.version_id == file.version_id
+
+    def _restore_notes(self, file: ReadResult, version: Version) -> dict[str, str]:
+        if not any(note.text for note in version.notes):
+            return {}
+        arguments = Arguments(version_id=file.version_id or None)
+        access = access_of(self.request)
+        metadata = RestoreMetadataBuilder(access, file.bucket, self.key, version, arguments)
+        try:
+            metadata.collect_attributes(self.coordinator.wall_ms())
+        except AccessDenied as error:
+            self.warnings.append(f"Tags, ACL or locks stay only on the old version. {error}")
+        self.warnings.extend(remark.detail for remark in metadata.remarks)
+        return metadata.notes
+
+    async def _keep_file(self, source: CopySource) -> Upload:
         """Return the source as it is, but encrypted if the target bucket demands that."""
         encryption_key = default_key(await self.coordinator.find_bucket(self.bucket))
         if KEY_META in source.version.meta:
             encryption_key = CLUSTER_KEY
         content = await self._keep_content(source, encryption_key)
+        meta = {name: text for name, text in source.version.meta.items() if name in _S3_HEADER_META}
+        content = replace(content, meta={**meta, **content.meta})
         return _with_attributes(content, source.version, copies_tags=True)
 
     async def _keep_content(self, source: CopySource, encryption_key: bytes | None) -> Upload:

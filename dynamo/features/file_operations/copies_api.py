@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 import attrs
 import msgspec
-from msgspec import Meta
-from msgspec.structs import replace
+from msgspec import UNSET, Meta, UnsetType
+from msgspec.structs import asdict, replace
 
 from dynamo.errors import FileExists, NoSuchFile, NoSuchVersion
 from dynamo.features.encryption.service import Encryption
@@ -37,9 +37,10 @@ from dynamo.rest.v1.file_writes import (
     STORED_RESPONSE,
     WRITE_ERRORS,
     StoredFileJson,
+    describe_put,
     describe_stored_file,
     make_put_request,
-    put_response,
+    stored_file_response,
 )
 from dynamo.rest.write_headers import CONTEXT_HEADERS, SUPPORTED_ON_DELETE
 
@@ -63,11 +64,19 @@ class _CopySource(_MoveSource):
     version: Annotated[str, Meta(min_length=1)] | None = None
     """The id of a version or of a sibling. The default is the current version."""
 
-    tags: bool = True
-    """False leaves the tags out, and needs no permission for them."""
+    tags: bool | Literal["keep"] = True
+    """False leaves the tags out, and needs no permission for them. `keep` needs none either, and
+    leaves them out unless the file is copied onto itself."""
 
 
-class _MovedFile(StoredFileJson):
+class _CopiedFile(StoredFileJson, kw_only=True):
+    """The ID, size and ETag of the target."""
+
+    warnings: list[str] | UnsetType = UNSET
+    """What a move, or a copy of a file onto itself, has not kept."""
+
+
+class _MovedFile(_CopiedFile):
     """The ID, size and ETag of the target."""
 
     source_deleted: bool
@@ -88,14 +97,16 @@ class CopiesApi:
         query=_COPY_QUERY,
         headers={**CONTEXT_HEADERS, **IDEMPOTENCY_HEADER},
         body=_CopySource,
-        responses={200: STORED_RESPONSE, 202: SLOW_RESPONSE},
+        needs_signed_body=True,
+        responses={200: attrs.evolve(STORED_RESPONSE, body=_CopiedFile), 202: SLOW_RESPONSE},
         errors=(*_ERRORS, NoSuchVersion),
         unaudited=FILE_WRITE,
     )
     async def copy_file(self, request: Request, bucket: str, key: str) -> HttpResponse | None:
         """Copy a file to this name, with its type, metadata and tags.
 
-        The context and the conditions apply to the target.
+        The context and the conditions apply to the target. A copy onto itself also keeps the
+        encryption, the ACL and the locks.
         """
         copier = await self._make_copier(request, bucket, key)
         query = read_query(request, _COPY_QUERY)
@@ -108,11 +119,14 @@ class CopiesApi:
             check_key(body.key),
             body.version or "",
             replace(options, n=None, w=None),
-            copies_tags=body.tags,
+            copies_tags=body.tags is True,
         )
 
         async def copy() -> HttpResponse:
-            upload = await copier.describe_copy(source, copies_tags=body.tags)
+            if (body.bucket, body.key) == (copier.bucket, copier.key):
+                upload = await copier.describe_self_copy(source, keeps_tags=bool(body.tags))
+            else:
+                upload = await copier.describe_copy(source, copies_tags=body.tags is True)
             put = await make_put_request(
                 request, self.coordinator, copier.bucket, copier.key, upload, options
             )
@@ -120,7 +134,9 @@ class CopiesApi:
                 # Where siblings are kept, a concurrent write becomes one.
                 put = replace(put, expect="absent", context=put.context or {})
             result = await self.coordinator.put(put)
-            return put_response(self.coordinator, put, result)
+            file = describe_put(self.coordinator, put, result)
+            warnings = copier.warnings or UNSET
+            return stored_file_response(_CopiedFile(**asdict(file), warnings=warnings), result)
 
         return await respond_patiently(request, query, copy)
 
@@ -131,6 +147,7 @@ class CopiesApi:
         query=KEEPALIVE,
         headers=IDEMPOTENCY_HEADER,
         body=_MoveSource,
+        needs_signed_body=True,
         responses={200: _MovedFile, 202: SLOW_RESPONSE},
         errors=(*_ERRORS, TargetChanged),
         unaudited=FILE_DELETE,
@@ -152,7 +169,11 @@ class CopiesApi:
                 self.coordinator, copier.bucket, result.version, result.version_id
             )
             return json_response(
-                _MovedFile(file.id, file.size, file.etag, result.is_source_deleted)
+                _MovedFile(
+                    **asdict(file),
+                    source_deleted=result.is_source_deleted,
+                    warnings=copier.warnings or UNSET,
+                )
             )
 
         return await respond_patiently(request, query, run_move)

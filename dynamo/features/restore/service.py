@@ -15,6 +15,7 @@ from dynamo.features.access.permissions import RequestAccess, access_of, object_
 from dynamo.features.access.rules.bucket_rules import ACL
 from dynamo.features.access.rules.operation import Arguments
 from dynamo.features.encryption.service import key_kind, require_key_allowed
+from dynamo.features.file_operations.restored_metadata import Remark, RestoreMetadataBuilder
 from dynamo.features.lifecycle.rules import expiry_of
 from dynamo.features.restore.contents import (
     make_restore_upload,
@@ -22,7 +23,6 @@ from dynamo.features.restore.contents import (
     read_histories,
     verify_chunks_readable,
 )
-from dynamo.features.restore.metadata import Remark, RestoreMetadataBuilder
 from dynamo.features.restore.rules import FileHistory, Finding, VersionRetention
 from dynamo.features.tags.rules import TAGS
 from dynamo.features.versioning.rules.file_versions import FileVersion, versioning_of

@@ -8,7 +8,7 @@ from dynamo.features.s3.call import Headers, S3Call
 from dynamo.features.s3.errors import S3Error, not_implemented
 from dynamo.kernel.model.formats.metadata import SYSTEM_META_PREFIX
 
-_STORAGE_CLASS_META = SYSTEM_META_PREFIX + "storage-class"
+STORAGE_CLASS_META = SYSTEM_META_PREFIX + "storage-class"
 _STANDARD = "STANDARD"
 _REDUCED = "REDUCED_REDUNDANCY"
 _ONLY_ON_AWS = (
@@ -26,13 +26,13 @@ def check_storage_class(name: str) -> None:
 
 
 def storage_class_meta(call: S3Call) -> dict[str, str]:
-    return {_STORAGE_CLASS_META: _REDUCED} if call.header("x-amz-storage-class") == _REDUCED else {}
+    return {STORAGE_CLASS_META: _REDUCED} if call.header("x-amz-storage-class") == _REDUCED else {}
 
 
 def storage_class_of(meta: Mapping[str, str]) -> str:
-    return _REDUCED if _STORAGE_CLASS_META in meta else _STANDARD
+    return _REDUCED if STORAGE_CLASS_META in meta else _STANDARD
 
 
 def storage_class_headers(meta: Mapping[str, str]) -> Headers:
     """Return the response header with the storage class, which S3 omits for the default."""
-    return [(b"X-Amz-Storage-Class", _REDUCED.encode())] if _STORAGE_CLASS_META in meta else []
+    return [(b"X-Amz-Storage-Class", _REDUCED.encode())] if STORAGE_CLASS_META in meta else []

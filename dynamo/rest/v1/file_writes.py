@@ -87,7 +87,14 @@ def describe_stored_file(
 
 
 def put_response(coordinator: Coordinator, put: PutRequest, result: WriteResult) -> HttpResponse:
+    return stored_file_response(describe_put(coordinator, put, result), result)
+
+
+def describe_put(coordinator: Coordinator, put: PutRequest, result: WriteResult) -> StoredFileJson:
     assert result.version is not None, "a put makes a version"
-    file = describe_stored_file(coordinator, put.bucket_name, result.version, result.version_id)
+    return describe_stored_file(coordinator, put.bucket_name, result.version, result.version_id)
+
+
+def stored_file_response(file: StoredFileJson, result: WriteResult) -> HttpResponse:
     replica_headers = node_headers(result.coordinator, result.replicas)
     return json_response(file, 200, [(b"ETag", b'"%s"' % file.etag.encode()), *replica_headers])
