@@ -4,10 +4,39 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from dynamo.client.failure import Failure
+from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import Probe, StoredPath, find_file, has_files, is_file, not_found_error
 from dynamo.client.session import warn
+
+
+class FolderContents(StoredPath):
+    """A folder that was written as `FOLDER/.`, whose files are copied without its name."""
+
+
+def resolve_final_dot(client: NodeClient, path: StoredPath) -> StoredPath:
+    """Take `FOLDER/.` for the folder, unless something in it is really called `.`."""
+    if path.last_segment != ".":
+        return path
+    if probe_file(client, path).result or Probe(has_files, client, path.as_folder()).result:
+        warn(f"{path} is taken literally, since it exists. For its folder, leave out the dot.")
+        return path
+    return FolderContents(path.bucket, path.key.removesuffix("."))
+
+
+def resolve_target_dots(target: StoredPath) -> StoredPath:
+    """Take `FOLDER/.` for the folder. Elsewhere, dots are part of the name, as in S3."""
+    if target.last_segment == "..":
+        raise Failure(
+            f"In {target}, the dots do not mean the parent folder. Write that folder's name, with "
+            "a final slash.",
+            EXIT_USAGE,
+        )
+    if target.last_segment == ".":
+        target = StoredPath(target.bucket, target.key.removesuffix("."))
+    if {".", ".."}.intersection(target.key.split("/")):
+        warn(f"In {target}, the dots become a folder's name. Leave them out unless you mean that.")
+    return target
 
 
 def warn_of_unchecked_folder(path: StoredPath) -> None:

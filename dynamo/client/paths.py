@@ -59,6 +59,10 @@ class StoredPath(NamedTuple):
         """Return True if this can only be a folder or a bucket."""
         return not self.key or self.key.endswith("/")
 
+    @property
+    def last_segment(self) -> str:
+        return self.key.rpartition("/")[2]
+
     def as_folder(self) -> StoredPath:
         """Return this path with a trailing slash."""
         return self if self.is_folder else StoredPath(self.bucket, self.key + "/")
@@ -171,6 +175,9 @@ def not_found_error(path: StoredPath, file_refusal: Failure | None = None) -> Fa
     if file_refusal is not None:
         message = f"There are no files in {path.as_folder()}. {file_refusal.message}"
         return Failure(message, file_refusal.exit_code, file_refusal.code)
+    if path.last_segment == ".":
+        message = f"There is no file {path} (a dot). For the folder, leave out the dot."
+        return Failure(message, EXIT_NOT_FOUND)
     return Failure(f"There is no {path}.", EXIT_NOT_FOUND)
 
 

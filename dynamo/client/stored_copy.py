@@ -39,27 +39,48 @@ class StoredCopy:
         self._target = target
         self._version = version or None
         self._version_option = version_option
+        self.warnings: list[str] = []
+        """What a copy of a file onto itself has not kept."""
 
     def run(self, on_progress: ProgressCallback, *, tags: bool = False) -> NodeAnswer:
         """Copy the content, the stored headers and the metadata. Only the server copies `tags`."""
+        try:
+            return self._copy_on_server(on_progress, tags)
+        except Failure as failure:
+            if not _can_relay(failure) or (tags and self._may_have_tags()):
+                raise
+        if tags and self._source == self._target.path:
+            return self._relay_onto_itself(on_progress)
+        return self._relay(self._target, on_progress)
+
+    def rewrite(self, on_progress: ProgressCallback) -> NodeAnswer | None:
+        """Copy a file onto itself with all attributes. Return None if it is left as it is."""
+        try:
+            return self._copy_on_server(on_progress, "keep")
+        except Failure as failure:
+            # Release 0.10.0 would drop attributes, and refuses "keep".
+            is_old_node = failure.code == "bad_body" or is_unknown_route(failure)
+            if not (is_old_node or _can_relay(failure)):
+                raise
+        if is_old_node and not self._version:
+            self.warnings.append(
+                "The file stays as it is. A node before release 0.11.0 would drop its attributes "
+                "in a copy onto itself."
+            )
+            return None
+        return self._relay_onto_itself(on_progress)
+
+    def _copy_on_server(self, on_progress: ProgressCallback, tags: bool | str) -> NodeAnswer:
         if self._source == self._target.path and not self._target.headers:
             self._add_context()
         body: dict[str, object] = {**self._source._asdict(), "tags": tags}
         if self._version:
             body["version"] = self._version
-        try:
-            url = self._target.url("copy")
-            response = post_with_keepalive(self._client, url, body, self._headers)
-        except Failure as failure:
-            if not _can_relay(failure) or (tags and self._may_have_tags()):
-                raise
-        else:
-            on_progress(response.json()["size"])
-            return response
-        for _ in range(RESTARTS_MAX):
-            with suppress(FileReplaced):
-                return self._relay(on_progress)
-        raise overwritten_error()
+        response = post_with_keepalive(self._client, self._target.url("copy"), body, self._headers)
+        result = response.json()
+        on_progress(result["size"])
+        self.warnings += result.get("warnings", [])
+        return response
 
     def _add_context(self) -> None:
         url = self._source.url_with(version=self._version)
@@ -75,9 +96,23 @@ class StoredCopy:
     def _download(self) -> Download:
         return Download(self._client, self._source, self._version, self._version_option)
 
-    def _relay(self, on_progress: ProgressCallback) -> NodeAnswer:
+    def _relay_onto_itself(self, on_progress: ProgressCallback) -> NodeAnswer:
+        target = self._target._replace(query={**self._target.query, "keep_attributes": "true"})
+        self.warnings.append(
+            "The node could not make this copy, so the content was uploaded again. That drops an "
+            "ACL, and does not bring back the tags or encryption of an old version."
+        )
+        return self._relay(target, on_progress)
+
+    def _relay(self, target: UploadTarget, on_progress: ProgressCallback) -> NodeAnswer:
+        for _ in range(RESTARTS_MAX):
+            with suppress(FileReplaced):
+                return self._relay_once(target, on_progress)
+        raise overwritten_error()
+
+    def _relay_once(self, target: UploadTarget, on_progress: ProgressCallback) -> NodeAnswer:
         file = self._download()
-        target = self._target._replace(headers=stored_headers(file.headers) | self._headers)
+        target = target._replace(headers=stored_headers(file.headers) | self._headers)
         unread_downloads = [file]
 
         def read_blocks() -> Iterator[bytes]:

@@ -223,7 +223,12 @@ async def test_a_folder_is_renamed_but_never_into_itself(bucket):
     page.click_button("Rename", ".tools")
     page.write("typed")
     page.wait_for_text("/a/typed/")
-    for name, reason in (("a/b", "its present name"), ("a/b/c", "cannot go into itself")):
+    for name, reason in (
+        ("a/b", "its present name"),
+        ("a/..", "Dots do not"),
+        ("a/b/.", "its present name"),
+        ("a/b/c", "cannot go into itself"),
+    ):
         fill(page, name=name)
         assert reason in page.text("dialog")
         assert page.js(IS_REFUSED)

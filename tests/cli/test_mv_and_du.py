@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 
 import pytest
 from click.testing import Result
@@ -33,6 +34,9 @@ def make_versioned_bucket(store: ScriptedNode) -> None:
         ("photos/cat s3://photos/ab/f photos/n/", {"cat": "n/cat", "ab/f": "n/f"}),
         ("-r photos/a/x photos/a/xx", {"a/x/f": "a/xx/f", "a/x/x/f": "a/xx/x/f"}),
         ("-r photos/a/y/ photos/", {"a/y/g": "y/g"}),
+        ("photos/cat photos/ab/f photos/n/.", {"cat": "n/cat", "ab/f": "n/f"}),
+        ("photos/ab/f photos/.", {"ab/f": "f"}),
+        ("-r photos/ab/. photos/n/", {"ab/f": "n/f"}),
         ("-r photos/a/y photos/a", {"a/y/g": "a/g"}),
     ],
 )
@@ -55,6 +59,7 @@ def test_a_doubtful_move_changes_nothing(store: ScriptedNode) -> None:
         "photos/a/x/f photos/ab/f photos/n/": "would both go to photos/n/f",
         "photos/cat photos/ab/f photos/n": "with a slash",
         "photos/a photos/n": "Add -r to move",
+        "photos/cat photos/a/..": "do not mean the parent",
         "photos/cat dog": "only within the store",
     }.items():
         assert message in dynamo(store, f"mv {arguments}", 2).stderr
@@ -151,3 +156,113 @@ def test_rm_deletes_only_a_confirmed_version(store: ScriptedNode) -> None:
     dynamo(store, f"{line} --yes")
     assert store.files("docs") == {"f": b"old"}
     dynamo(store, f"{line} --yes", 3)
+
+
+def test_a_forgotten_slash_costs_no_file(store: ScriptedNode) -> None:
+    store.fill({"old/dec": b"12", "jan": b"1", "feb": b"2"})
+    assert "write photos/old/ with" in dynamo(store, "mv photos/jan photos/old").stderr
+    for options in ("", "-r", "--json"):
+        assert "add --yes" in dynamo(store, f"mv {options} photos/feb photos/old", 2).stderr
+    # The file appears after the command has looked for it.
+    store.prepare("GET /v1/buckets/photos/objects/old", problem(404, "no_such_file", "None."))
+    assert "Add --yes" in dynamo(store, "mv photos/feb photos/old", 1).stderr
+    store.prepared.clear()
+    assert store.files() == {"old/dec": b"12", "old": b"1", "feb": b"2"}
+    dynamo(store, "mv photos/feb photos/old --yes")
+    assert store.files() == {"old/dec": b"12", "old": b"2"}
+
+
+@pytest.mark.parametrize("paths", ["photos/a/f photos/a/g photos/b/", "-r photos/a photos/b"])
+def test_one_of_many_targets_is_also_a_folder(store: ScriptedNode, paths: str) -> None:
+    store.fill({"a/f": b"1", "a/g": b"2", "b/f": b"3", "b/f/x": b"4", "b/h/x": b"5"})
+    assert "existing file photos/b/f?" in dynamo(store, f"mv {paths}", 2).stderr
+    assert not store.requests("POST")
+    assert dynamo(store, f"cp {paths}").stderr.count("also a folder") == 1
+    assert store.files()["b/f"] == b"1"
+
+
+@pytest.mark.parametrize(
+    "reply", [problem(403, "access_denied", "No."), problem(503, "quorum_not_met", "Down.")]
+)
+def test_an_overwrite_needs_no_listing(store: ScriptedNode, reply: Reply) -> None:
+    store.fill({"a": b"1", "b": b"2"})
+    store.prepare("GET /v1/buckets/photos/objects", reply)
+    assert not dynamo(store, "cp - photos/a", data=b"3").stderr
+    assert sum(request.path.endswith("/objects") for request in store.seen) == 1
+    assert bool(dynamo(store, "mv photos/a photos/b").stderr) == (reply.status == 503)
+    assert store.files() == {"b": b"3"}
+
+
+def test_a_final_dot_means_the_folder(store: ScriptedNode) -> None:
+    Path("f").write_bytes(b"1")
+    dynamo(store, "cp f photos/a/.")
+    dynamo(store, "cp - photos/a/.", 2)
+    assert "leave out the dot" in dynamo(store, "rm -ry photos/a/.", 3).stderr
+    assert store.files() == {"a/f": b"1"}
+    for command in ("ls", "du"):
+        assert "1 B" in dynamo(store, f"{command} photos/a/.").stdout
+    dynamo(store, "cp -r photos/a/. ./out/")
+    assert Path("out/f").read_bytes() == b"1"
+
+
+def test_names_with_dots_stay_usable(store: ScriptedNode) -> None:
+    store.fill({"a/.": b"1", "a/f": b"2"})
+    assert "dots become a folder's name" in dynamo(store, "mv photos/a/. photos/./g").stderr
+    assert store.files() == {"./g": b"1", "a/f": b"2"}
+
+
+@pytest.mark.parametrize("is_old_node", [False, True])
+def test_a_copy_onto_itself_warns_and_keeps_tags(store: ScriptedNode, is_old_node: bool) -> None:
+    store.fill({"f": b"stored"})
+    Path("photos").mkdir()
+    Path("photos/f").write_bytes(b"local")
+    if is_old_node:
+        store.prepare("POST /v1/buckets/photos/copy/f", problem(400, "bad_body", "Not keep."))
+    with Client(store.url) as client:
+        client.set_tags("photos", "f", {"a": "b"})
+        warnings = dynamo(store, "cp photos/f s3://photos/").stderr
+        assert "write ./photos/f" in warnings
+        assert ("stays as it is" in warnings) == is_old_node
+        version = client.stat("photos", "f").version
+        warnings = dynamo(store, f"cp --version {version} s3://photos/f photos/").stderr
+        assert bool(warnings) == is_old_node
+        assert client.tags("photos", "f") == {"a": "b"}
+
+
+def test_rm_deletes_one_sibling_and_warns_before_all(store: ScriptedNode) -> None:
+    with Client(store.url) as client:
+        write_siblings(client, "f", b"1", b"2", b"3")
+        for options, status in (("", 2), ("--dry-run", 0)):
+            result = dynamo(store, f"rm photos/f --version null {options}", status)
+            assert "deletes all siblings" in result.stderr
+        for contents in ([b"3", b"2", b"1"], [b"2", b"1"], [b"1"]):
+            siblings = client.get("photos", "f").siblings
+            assert [sibling.data for sibling in siblings] == contents
+            line = f"rm photos/f --version {siblings[0].version}"
+            dynamo(store, line, 2)
+            assert ("new ids" in dynamo(store, f"{line} --yes").stderr) == (len(contents) == 3)
+            dynamo(store, f"{line} --yes", 3)
+    assert store.files() == {}
+
+
+@pytest.mark.parametrize("line", ["mv docs/a/f docs/b/f", "mv -r docs/a docs/b"])
+def test_the_advice_at_a_full_quota_works(store: ScriptedNode, line: str) -> None:
+    dynamo(store, "bucket make docs --max 10KiB")
+    dynamo(store, "cp - docs/a/f", data=bytes(6000))
+    store.real.cluster.pass_time(5)
+    advice = dynamo(store, line, 1).stderr
+    assert "Repeat the command" not in advice
+    dynamo(store, advice.split("`")[1].removeprefix("dynamo"))
+    dynamo(store, line)
+
+
+@pytest.mark.parametrize("line", ["mv photos/a/f photos/b/f", "mv -r photos/a photos/b"])
+def test_a_move_warns_of_replicas_and_of_what_it_drops(store: ScriptedNode, line: str) -> None:
+    store.fill({"a/f": bytes(2_000_000), "a/small": bytes(100_000)})
+    code = {"in_use": "2+1", "after_s": 3600, "copies": 3, "disk_per_byte": 1.5}
+    store.prepare("GET /v1/buckets/photos/code", Reply(200, code))
+    result = {"size": 1, "source_deleted": True, "warnings": ["No ACL."]}
+    store.prepare("POST /v1/buckets/photos/move/b%2Ff", Reply(200, result))
+    warnings = dynamo(store, line).stderr.splitlines()
+    assert "6 MB of disk space instead of 3 MB" in warnings[0]
+    assert warnings[1] == "Warning: photos/b/f: No ACL."

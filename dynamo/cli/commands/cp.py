@@ -19,7 +19,7 @@ from dynamo.cli.copying.plan import (
     needs_recursive_error,
     parse_copy_path,
 )
-from dynamo.cli.copying.siblings import confirm_sibling_overwrite
+from dynamo.cli.copying.target_checks import TargetCheck, describe_folder_clash
 from dynamo.client.download import RESTARTS_MAX, Download, FileReplaced, overwritten_error
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.local_target import DownloadDirectory, DownloadSink, StreamSink
@@ -27,7 +27,7 @@ from dynamo.client.multipart import UploadTarget
 from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.option_types import SIZE
 from dynamo.client.paths import ANY_PATH, Probe, StoredPath, has_files, is_file
-from dynamo.client.session import Session, with_cluster, with_yes_option
+from dynamo.client.session import Session, warn, with_cluster, with_yes_option
 from dynamo.client.stored_copy import StoredCopy
 from dynamo.client.terminal import ProgressBar
 from dynamo.client.threads import run_in_threads
@@ -65,7 +65,7 @@ def command(
         pg_dump | dynamo cp - backups/db.sql   the standard input
 
     BUCKET/KEY is a path in the store. Names without a slash, or with ./ or / in front, are on this
-    machine. If TARGET ends in a slash, the copies keep their names in that folder. Otherwise TARGET
+    machine. If TARGET ends in / or /., the copies keep their names in that folder. Otherwise TARGET
     is the name of the copy. To copy files into an existing folder on this machine, you can leave
     out the slash. The command asks before it overwrites a file that has siblings.
 
@@ -115,8 +115,15 @@ def _copy_all(
         parse_copy_path(target),
         recursive=recursive,
     )
-    target_files = (item.target for item in plan.items())
-    confirm_sibling_overwrite(client, plan.stored_targets(), target_files, yes=yes)
+    stored_targets = list(plan.stored_targets())
+    if stored_targets:
+        _warn_of_local_paths(sources)
+    check = TargetCheck(
+        client, stored_targets, (item.target for item in plan.items()), retries=False
+    )
+    for file in check.files_named_like_folders:
+        warn(describe_folder_clash(file, "copy"))
+    check.confirm_sibling_overwrite(yes=yes)
     stream = _open_stream_sink(plan, target)
     is_bar_hidden = target == "-" and sys.stdout.isatty()
     folder = DownloadDirectory(plan.folder) if plan.folder and stream is None else None
@@ -219,7 +226,10 @@ class _CopyJob:
             return upload_path(self._uploader, source, target, on_progress)
         if isinstance(target, StoredPath):
             copy = StoredCopy(self._uploader, source, UploadTarget(target), self._version)
-            return copy.run(on_progress)
+            response = copy.rewrite(on_progress) if source == target else copy.run(on_progress)
+            for warning in copy.warnings:
+                warn(f"{target}: {escape_control_chars(warning)}")
+            return response
         self._download(source, target, on_progress)
         return None
 
@@ -268,6 +278,15 @@ def _is_stored_folder(session: Session, argument: str) -> bool:
     client = session.client()
     has_folder = bool(Probe(has_files, client, path.as_folder()).result)
     return has_folder and not Probe(is_file, client, path).result
+
+
+def _warn_of_local_paths(sources: tuple[str, ...]) -> None:
+    """Warn of a copy within the store that may be meant as an upload."""
+    for source in map(escape_control_chars, filter(_is_ambiguous_path, sources)):
+        warn(
+            f"{source} means the path in the store, so it is not uploaded. For the one on this "
+            f"machine, write ./{source}."
+        )
 
 
 def _is_ambiguous_path(argument: str) -> bool:

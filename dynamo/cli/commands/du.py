@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from dynamo.cli.path_lookup import warn_of_unchecked_file
+from dynamo.cli.path_lookup import resolve_final_dot, warn_of_unchecked_file
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import (
@@ -44,7 +44,7 @@ def command(session: Session, place: str | None, versions: bool) -> None:
         buckets = client.request("GET", "/v1/buckets").json()["buckets"]
         paths = [StoredPath(bucket["name"], "") for bucket in buckets]
     else:
-        paths = [parse_path(place)]
+        paths = [resolve_final_dot(client, parse_path(place))]
     total = Counter[str]()
     folders = defaultdict[str, Counter[str]](Counter)
     with ProgressBar(session.timing) as bar:

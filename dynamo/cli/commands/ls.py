@@ -7,7 +7,11 @@ from typing import Any
 import click
 
 from dynamo.cli.commands.bucket import print_buckets
-from dynamo.cli.path_lookup import warn_of_unchecked_file, warn_of_unchecked_folder
+from dynamo.cli.path_lookup import (
+    resolve_final_dot,
+    warn_of_unchecked_file,
+    warn_of_unchecked_folder,
+)
 from dynamo.client.failure import Failure
 from dynamo.client.paths import (
     SCHEME,
@@ -35,8 +39,8 @@ def command(session: Session, place: str | None, deep: bool) -> None:
     if place is None or place == SCHEME:
         print_buckets(session)
         return
-    path = parse_path(place)
     client = session.client()
+    path = resolve_final_dot(client, parse_path(place))
     file = None if path.is_folder else Probe(find_file, client, path)
     has_matches = False
     if file is not None and file.result is not None:

@@ -11,7 +11,7 @@ from itertools import permutations
 from typing import NamedTuple
 
 from dynamo.cli.copying.plan import base_name, needs_recursive_error
-from dynamo.cli.path_lookup import find_folder_and_file
+from dynamo.cli.path_lookup import find_folder_and_file, resolve_final_dot, resolve_target_dots
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import (
@@ -40,6 +40,8 @@ class MovePlan:
         *,
         recursive: bool,
     ) -> None:
+        sources = [resolve_final_dot(client, source) for source in sources]
+        self.target = target = resolve_target_dots(target)
         if len(sources) > 1 and not target.is_folder:
             raise Failure(f"To move several files, write {target}/ with a slash.", EXIT_USAGE)
         self._client = client
@@ -80,6 +82,16 @@ class MovePlan:
                             EXIT_USAGE,
                         )
                 yield move
+
+    def sizes(self) -> Iterator[int]:
+        """Yield the size of each file that is still to be moved."""
+        for source, _ in self.roots:
+            if source.is_folder:
+                yield from (entry["size"] or 0 for entry in list_folder(self._client, source))
+                continue
+            response = self._client.request("HEAD", source.url, accept=(404,))
+            if response.status == 200:
+                yield int(response.headers["Content-Length"])
 
     def _list_files(self, root: Move) -> Iterator[Move]:
         source, target = root

@@ -11,7 +11,14 @@ import os
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from dynamo.cli.path_lookup import probe_file, warn_of_unchecked_file, warn_of_unchecked_folder
+from dynamo.cli.path_lookup import (
+    FolderContents,
+    probe_file,
+    resolve_final_dot,
+    resolve_target_dots,
+    warn_of_unchecked_file,
+    warn_of_unchecked_folder,
+)
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import (
@@ -61,6 +68,12 @@ class CopyPlan:
     def __init__(
         self, client: NodeClient, sources: Sequence[CopyPath], target: CopyPath, *, recursive: bool
     ) -> None:
+        sources = [
+            source if isinstance(source, str) else resolve_final_dot(client, source)
+            for source in sources
+        ]
+        if isinstance(target, StoredPath):
+            target = resolve_target_dots(target)
         self._client = client
         self._sources = sources
         self._target = target
@@ -257,6 +270,8 @@ def base_name(path: CopyPath) -> str:
     if isinstance(path, str):
         name = os.path.basename(path.rstrip("/"))
         return "" if name in (".", "..") else name
+    if isinstance(path, FolderContents):
+        return ""
     return path.key.removesuffix("/").rpartition("/")[2] if path.key else path.bucket
 
 

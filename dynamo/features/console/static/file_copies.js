@@ -48,7 +48,8 @@ function askForTarget(action, bucket, {name, isFolder}, targetBuckets, started =
       <p class="effect" role="status">${outlook(targetOf(fields))}</p>
       ${action === RENAME ? html`<p><b>Renaming is not atomic.</b> ${isFolder ? "Each" : "The"} file is copied and then deleted, so others may
         see both names for a while. If it is interrupted, rename again to finish.</p>` : nothing}
-      <p class="dim">You are asked before an existing file is replaced.
+      <p class="dim">You are asked before an existing file is replaced. An ACL is not kept.
+        ${isFolder ? "With erasure coding, large files take the space of full replicas until they are converted again." : ""}
         ${isVersioned() ? "Old versions stay under the present name." : ""}</p>`,
     act: fields => {
       action.queue.add([(isFolder ? wholeFolderTask : fileTask)(action, source, targetOf(fields))]);
@@ -58,7 +59,8 @@ function askForTarget(action, bucket, {name, isFolder}, targetBuckets, started =
 }
 
 /** End a folder's new name with a slash. A file keeps its own name if only a folder is given. */
-function completeName(text, oldName, isFolder) {
+function completeName(typedText, oldName, isFolder) {
+  const text = typedText.replace(/\/\.$/, "/");
   if (isFolder) return !text || text.endsWith("/") ? text : `${text}/`;
   return text.endsWith("/") ? text + oldName.slice(folderOf(oldName).length) : text;
 }
@@ -68,6 +70,7 @@ const isInside = (file, folder) => file.bucket === folder.bucket && file.key.sta
 /** Return why a target is not possible, or "". */
 function findObstacle(source, target, isFolder) {
   if (!target.key) return "Type a name.";
+  if (/(^|\/)\.\.?\/?$/.test(target.key)) return "Dots do not stand for a folder here. Type the whole name.";
   if (!isInside(target, source)) return "";
   if (target.key === source.key) return "This is its present name. Type another one.";
   return isFolder ? "A folder cannot go into itself. Type a name outside it." : "";
