@@ -15,7 +15,7 @@ from dynamo.sim.shell import Cluster
 from dynamo.sim.world.reactor import Reactor
 from dynamo.sim.world.world import API_PORT, World
 from tests.support.aged import job_tombstones
-from tests.support.simulated import finish, make_bucket, pause_sweeps, start_world
+from tests.support.simulated import finish, make_bucket, start_world
 
 pytestmark = pytest.mark.long
 
@@ -172,7 +172,6 @@ def test_a_cluster_is_given_a_secret_and_then_another_one_without_downtime() -> 
                 assert len(found.siblings) == 1
                 cluster.put("k", f"{number} {name} {at}", at=then, context=found.context)
             cluster.start(name)
-            pause_sweeps(world)
             world.run_for(6)
             assert cluster.get("k", at=name).siblings == [f"{number} {name} {other}".encode()]
             for each in names:

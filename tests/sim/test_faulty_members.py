@@ -14,7 +14,7 @@ from dynamo.sim.world.plan import PlannedFault
 from dynamo.sim.world.world import World
 from tests.sim.test_access import REFUSED, UNAVAILABLE, KeyCluster, keys_of
 from tests.support.sim_probe import FakeOracle
-from tests.support.simulated import finish, make_bucket, pause_sweeps, put, read
+from tests.support.simulated import finish, make_bucket, put, read
 
 pytestmark = pytest.mark.long
 
@@ -55,7 +55,6 @@ def founded(members: int, spare: int = 0) -> World:
     world = World(5, members + spare, settings={"cluster": {"partitions": 16}})
     for name in world.names[:members]:
         world.start(name)
-    pause_sweeps(world)
     world.run_for(4.0)
     make_bucket(world)
     for number in range(10):

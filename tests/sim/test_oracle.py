@@ -23,7 +23,6 @@ from dynamo.sim.world.history import History
 from dynamo.sim.world.plan import Plan
 from dynamo.sim.world.tally import InvariantTally
 from dynamo.sim.world.world import World
-from tests.support.simulated import pause_sweeps
 
 pytestmark = pytest.mark.long
 
@@ -53,7 +52,6 @@ class Run:
         self.oracle = Oracle(world, history, self.tally, self.clients)
         for name in world.names:
             world.start(name)
-        pause_sweeps(world)
         world.run_for(8)
         self.clients.create_buckets()
         if fault is None:

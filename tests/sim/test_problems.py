@@ -28,7 +28,7 @@ pytestmark = pytest.mark.long
 
 def world_of(size: int = 3) -> World:
     settings = {"partitions": 32, "secret": "s"}
-    return start_world(7, size, seconds=20, sweeps=True, cluster=settings)  # Pauses are reported.
+    return start_world(7, size, seconds=20, cluster=settings)
 
 
 def told(world: World, name: str) -> dict[str, Problem]:

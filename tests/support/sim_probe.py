@@ -12,7 +12,6 @@ from dynamo.sim.world.network import Machine
 from dynamo.sim.world.plan import PlannedFault
 from dynamo.sim.world.reactor import Reactor
 from dynamo.sim.world.world import World
-from tests.support.simulated import pause_sweeps
 
 UDP_PORT, TCP_PORT = 9001, 9002
 
@@ -109,7 +108,6 @@ class Bench:
         if nodes:
             for name in self.world.names:
                 self.world.start(name)
-            pause_sweeps(self.world)
         machines = [self.world.hosts[name].machine for name in self.world.names]
         machines += [self.world.client_machine(f"c{n}", n) for n in range(1, clients + 1)]
         for machine in machines:

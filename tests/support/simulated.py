@@ -24,34 +24,13 @@ PATIENCE_S = 30.0
 """Longest virtual time in seconds for one request."""
 
 
-SWEEPS = ("sweep", "scrub")
-"""The tasks that look for damaged and forgotten files."""
-
-
-def start_world(
-    seed: int, size: int, *, seconds: float = 5.0, sweeps: bool = False, **settings: Any
-) -> World:
-    """Return a cluster whose nodes have run for some seconds, so that they know each other.
-
-    Without `sweeps`, the disks are only swept by nodes that start again later.
-    """
+def start_world(seed: int, size: int, *, seconds: float = 5.0, **settings: Any) -> World:
+    """Return a cluster whose nodes have run for some seconds, so that they know each other."""
     world = World(seed, size, settings=settings)
     for name in world.names:
         world.start(name)
-    if not sweeps:
-        pause_sweeps(world)
     world.run_for(seconds)
     return world
-
-
-def pause_sweeps(world: World) -> None:
-    """Let all running nodes leave their disks unswept.
-
-    After its start, a node spends more time on the 256 folders of its disk than on all the rest.
-    """
-    for name in world.running():
-        for task in SWEEPS:
-            world.node(name).background.runner.pause(task)
 
 
 def stall(world: World, path: Link, seconds: float) -> None:

@@ -16,7 +16,7 @@ from dynamo.features.encryption.rules.sealing import unwrap
 from dynamo.features.secret_rotation.rules import ACCEPT, DROP, USE
 from dynamo.kernel.hosts import host_of
 from dynamo.sim.shell import Cluster
-from tests.support.simulated import finish, pause_sweeps
+from tests.support.simulated import finish
 
 OLD = "the secret in the settings of all nodes"
 NAMES = ("n1", "n2", "n3")
@@ -33,7 +33,6 @@ class Rotating(Cluster):
         super().__init__(
             3, processes=processes, cluster={"partitions": 8, "secret": OLD, **cluster}
         )
-        pause_sweeps(self.world)
         keys = self.world.node("n1").access_setup.keys
         self.key = finish(self.world, keys.make("k", None, create_buckets=False))
 

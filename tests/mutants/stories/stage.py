@@ -18,7 +18,6 @@ from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.shell import BUCKET, Cluster
 from dynamo.sim.world.reactor import current_machine
 from dynamo.sim.world.world import API_PORT
-from tests.support.simulated import pause_sweeps
 
 STORIES: dict[str, Callable[[], None]] = {}
 """The story that shows each mutant, by the mutant's name."""
@@ -75,10 +74,6 @@ class Stage(Cluster):
         super().__init__(size, processes=processes, cluster=ring, repair=repair)
         self._founded = self.view("n1").layout.version
         self.pause_tasks()
-
-    def _make_bucket(self) -> None:
-        pause_sweeps(self.world)  # The nodes have just started.
-        super()._make_bucket()
 
     # Clients.
 
