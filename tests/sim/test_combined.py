@@ -9,6 +9,7 @@ import pytest
 
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.rebalance import record_review
+from dynamo.kernel.storage.records.version_pins import VersionPinTracker
 from dynamo.sim.combined import sizes
 from dynamo.sim.combined.ledger import Excuse, Ledger, SettingChange
 from dynamo.sim.combined.overlaps import OverlapRecorder, list_missing_partners
@@ -54,10 +55,20 @@ SEEDS = [
 
 
 @pytest.mark.parametrize(("preset", "seed"), SEEDS)
-def test_a_seed_violates_no_invariant(preset: str, seed: int) -> None:
-    tally = run(draw(seed, preset)).tally
+def test_a_seed_violates_no_invariant(preset: str, seed: int, monkeypatch) -> None:
+    leases = []
+    renew = VersionPinTracker.renew
+
+    def record_lease(tracker, reader_id, lease):
+        leases.append(lease)
+        return renew(tracker, reader_id, lease)
+
+    monkeypatch.setattr(VersionPinTracker, "renew", record_lease)
+    plan = draw(seed, preset)
+    tally = run(plan).tally
     assert [violation.message for violation in tally.violations] == []
     assert all(tally.exercised[name] for name in ("I1", "I15", "I26", "I27", "I28", "I29", "I31"))
+    assert any(leases) == ("kernel:LISTED_CHUNKS_MAX" in plan.sizes)
 
 
 @pytest.mark.long
@@ -91,6 +102,7 @@ def test_the_plans_have_every_step_feature_and_size_of_cluster() -> None:
     plans = list(map(draw, SAMPLE))
     assert {step.kind for plan in plans for step in plan.faults} == set(KINDS)
     assert {feature for plan in plans for feature in plan.features} == {*INCIDENTS, *OPTIONS}
+    assert {constant for plan in plans for constant in plan.sizes} >= {*sizes.LARGE_FILE_CONSTANTS}
     plans = list(map(draw, range(100)))
     assert {plan.founders for plan in plans} == {1, 2, 3, 4, 5}
     assert {bucket.n for plan in plans for bucket in plan.operator_buckets} == {1, 2, 3}
@@ -103,7 +115,7 @@ def test_an_excuse_quotes_the_manual(excuse: Excuse) -> None:
 
 
 def test_every_size_names_a_constant_of_the_product() -> None:
-    constants = (*sizes.CONSTANTS, sizes.JOURNAL)
+    constants = (*sizes.CONSTANTS, *sizes.LARGE_FILE_CONSTANTS, sizes.JOURNAL)
     assert [constant for constant in constants if not sizes.list_modules(constant)] == []
 
 

@@ -13,7 +13,7 @@ import pytest
 from dynamo.features.erasure_coding import evidence
 from dynamo.kernel.membership.cluster_clock import AgreedClock
 from dynamo.kernel.storage.records import purged_versions, row_keys
-from dynamo.sim.combined import sizes, tolerance_check
+from dynamo.sim.combined import overwrites, sizes, tolerance_check
 from dynamo.sim.combined.ledger import Excuse, Write
 from dynamo.sim.combined.plan import DAY_S
 from dynamo.sim.combined.run import CombinedRun, make_settings
@@ -111,12 +111,42 @@ def test_only_a_loss_excuses_an_orphan(monkeypatch, cause, is_excused):
     monkeypatch.setattr(evidence.superseded_contents, "add_evidence", lambda *_: None)
     manual = ManualRun(3, CODED)
     write = next(manual.list_large_writes())
-    with manual.cluster.destroying(["n1"], cause):
-        manual.world.run_for(3)
+    manual.world.run_for(3)
+    with manual.cluster.destroying(["n1", "n2", "n3"], cause):
+        pass
     manual.delete(write)
     manual.check_space(write)
     assert manual.list_violations() == ([] if is_excused else ["I31"])
     assert manual.checks.excused["orphan after loss"] == is_excused
+
+
+@pytest.mark.parametrize("has_record", [False, True])
+def test_a_lost_drive_excuses_only_the_orphans_of_its_own_records(monkeypatch, has_record):
+    monkeypatch.setattr(evidence.superseded_contents, "add_evidence", lambda *_: None)
+    manual = ManualRun(3, CODED)
+    manual.world.run_for(3)
+    write = next(manual.list_large_writes())
+    drives = manual.checks.read_drives()
+    drive = next(drive for drive in drives if (write.number in drive.writes) == has_record)
+    with manual.cluster.destroying([drive.member]):
+        pass
+    manual.delete(write)
+    manual.check_space(write)
+    assert manual.list_violations() == ([] if has_record else ["I31"])
+
+
+@pytest.mark.parametrize("has_siblings", [False, True])
+@pytest.mark.parametrize("has_fault", [False, True])
+def test_only_a_clock_that_was_ahead_excuses_a_future_date(monkeypatch, has_siblings, has_fault):
+    manual = ManualRun(1, attrs.evolve(PLAIN, has_siblings=has_siblings))
+    if has_fault:
+        manual.take_step("clock_jump", 7, 3600)
+        manual.world.run_for(15)
+    parse_date = overwrites.parse_date
+    monkeypatch.setattr(overwrites, "parse_date", lambda text: parse_date(text) + 1800)
+    write = next(manual.ledger.writes("stored"))
+    assert manual.world.schedule.wait(manual._runners["overwrite"]._check_overwrite("n1", write))
+    assert manual.list_violations() == ([] if has_fault else ["I34"])
 
 
 @pytest.mark.parametrize("is_newer", [True, False])

@@ -101,6 +101,8 @@ class OperatedCluster:
         """The operator adds each new secret, and keeps the earlier ones for snapshots."""
         self.clock_error_s = 0.0
         """The sum of the jumps and drifts that faults have given the clocks so far."""
+        self.latest_clock_s = -inf
+        """The latest time that a node's own or agreed clock has shown so far."""
         self.requires_keys = world.hosts["n1"].config.access == "keys"
         self.observer: DamageObserver | None = None
         self.reactor = Reactor(world.client_machine("operator", 1))
@@ -240,6 +242,7 @@ class OperatedCluster:
         """Start and stop processes to match the ring, the disk lists and the active faults."""
         world = self.world
         self._follow_nodes()
+        self._follow_clocks()
         self._joined_members.update(self.layout.names())
         for name in self.layout.removed:
             if not self.layout.is_evicted(name):
@@ -294,6 +297,12 @@ class OperatedCluster:
                 secret = directory.secrets.secrets[0]
                 if secret not in self.configured_secrets:
                     self.configured_secrets = (secret, *self.configured_secrets)
+
+    def _follow_clocks(self) -> None:
+        for name in self.world.running():
+            clock = self.world.node(name).kernel.cluster.agreed_clock
+            time_s = max(clock.wall_clock(), clock.peek_ms() / 1000)
+            self.latest_clock_s = max(self.latest_clock_s, time_s)
 
     def _start_member(self, name: str) -> None:
         now = self.world.elapsed()

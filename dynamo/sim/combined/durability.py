@@ -67,8 +67,8 @@ class DurabilityChecker:
         """Those of them that restored nodes have served. They may be set aside, but not erased."""
         self._lost_removals: dict[Write, Excuse] = {}
         self._expired_writes: set[Write] = set()
-        self._keys_before_loss: set[str] = set()
-        """The files that were written before a drive last lost records."""
+        self._keys_on_lost_drives: set[str] = set()
+        """The files whose record or evidence a drive had when it lost records."""
         self.first_creations: set[int] = set()
         self._first_writes: set[Write] = set()
         self._first_layout = cluster.layout
@@ -106,11 +106,13 @@ class DurabilityChecker:
         """Check that a loss or a restore explains each reported orphan. Return their ids."""
         orphans = self._cluster.get_json(host, "/v1/orphans").get("files", ())
         for orphan in orphans:
-            if orphan["key"] in self._keys_before_loss:
+            if orphan["key"] in self._keys_on_lost_drives:
                 self._count_label("orphan after loss", is_needed=True)
             else:
                 message = f"{orphan['bucket']}/{orphan['key']} has orphaned fragments"
-                self.record_check("I31", f"{message}, but no drive has lost data since its upload.")
+                self.record_check(
+                    "I31", f"{message}, but no drive has lost its record or evidence."
+                )
         return [orphan["id"] for orphan in orphans]
 
     def record_first_writes(self) -> None:
@@ -228,7 +230,7 @@ class DurabilityChecker:
         if cause == "fault":
             self.damaged_hosts |= hosts
         if cause in ("fault", "removal"):
-            self._keys_before_loss.update(file.key for file in self._ledger.files)
+            self._note_lost_drives(members, drives_before, drives)
         if cause != "corruption":
             for change in self._ledger.changes():
                 change.damaged_hosts |= hosts if since < change.acknowledged_at else set()
@@ -236,6 +238,17 @@ class DurabilityChecker:
             self._assess_damage(write, cause, hosts, drives_before, drives)
         event = "has left with" if cause == "departure" else "was removed without consent, and had"
         self.check_recoverable(f"{', '.join(members)} {event}")
+
+    def _note_lost_drives(
+        self,
+        members: Collection[str],
+        drives_before: Sequence[DriveContents],
+        drives: Sequence[DriveContents],
+    ) -> None:
+        """A fault may also have changed the other disks of a host, or have taken a clone."""
+        for drive in drives_before:
+            if drive.member in members or drive not in drives:
+                self._keys_on_lost_drives |= self.inspector.list_known_files(drive)
 
     def _assess_damage(
         self,

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from math import inf
-
 import attrs
 from twisted.internet.defer import Deferred, gatherResults
 
@@ -78,7 +76,8 @@ class OverwriteRunner(StepRunner):
             self.checks.judge("I34", is_backdated, write.loss_excuse, write, symptom)
             latest_s = max(max(times) + DRIFT_MS_MAX / 1000, old_date_s)
         else:
-            latest_s = inf
+            # Each overwrite may have advanced a future date by a second.
+            latest_s = max(self.cluster.latest_clock_s, *times) + len(file.writes)
         self._judge_date(write, date_s, min(times), latest_s)
         return True
 

@@ -11,7 +11,7 @@ from random import Random
 
 from dynamo.sim.combined.clock_corrections import add_clock_correction
 from dynamo.sim.combined.episodes import DISK_SIZES, EpisodeBuilder
-from dynamo.sim.combined.sizes import draw_sizes
+from dynamo.sim.combined.sizes import draw_large_file_sizes, draw_sizes
 from dynamo.sim.world.plan import Plan, PlannedBucket
 
 INCIDENTS = {
@@ -113,7 +113,7 @@ def draw(seed: int, preset: str = "") -> Plan:
         chunk_bytes=CHUNK_BYTES,
         operator_buckets=buckets,
         features=features,
-        sizes=draw_sizes(rng) if "sizes" in features else {},
+        sizes=draw_sizes(rng) | draw_large_file_sizes(seed) if "sizes" in features else {},
     )
     return plan if preset else add_clock_correction(plan)
 

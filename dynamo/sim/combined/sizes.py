@@ -51,12 +51,24 @@ CONSTANTS = (
 )
 """Each names a package or module, and a constant in any of its modules."""
 
+LARGE_FILE_CONSTANTS = (
+    "kernel:CHUNKS_PER_JOB",
+    "kernel:HUGE_FILE_CHUNKS",
+    "kernel:LISTED_CHUNKS_MAX",
+)
+"""The numbers of chunks above which a file takes other paths, such as a lease on its version."""
+
 
 def draw_sizes(rng: Random) -> dict[str, int]:
     sizes = {constant: rng.choice((1, 2, 2, 3)) for constant in CONSTANTS if rng.random() < 0.5}
     if rng.random() < 0.5:
         sizes[JOURNAL] = rng.choice((1, 300))
     return sizes
+
+
+def draw_large_file_sizes(seed: int) -> dict[str, int]:
+    rng = Random(f"{seed}:large files")
+    return {constant: rng.choice((1, 2)) for constant in LARGE_FILE_CONSTANTS if rng.random() < 0.5}
 
 
 def list_modules(constant: str) -> list[ModuleType]:

@@ -13,7 +13,13 @@ from dynamo.kernel.model.purge_evidence import JournalRound, unpack_entries
 from dynamo.kernel.model.record import Record, Version
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.disk.engine import View
-from dynamo.kernel.storage.records import fragment_rows, purge_journal, record_rows, set_aside
+from dynamo.kernel.storage.records import (
+    fragment_rows,
+    purge_journal,
+    record_rows,
+    set_aside,
+    superseded_contents,
+)
 from dynamo.kernel.storage.records.record_rows import StoredRecord
 from dynamo.kernel.storage.records.row_keys import BASE_BYTES
 from dynamo.kernel.storage.row_codec import FRAGMENT
@@ -51,6 +57,9 @@ class DriveContents:
     rounds: dict[tuple[int, int], JournalRound] = attrs.field(factory=dict)
     """The rounds of the purge journal, by generation and id."""
 
+    superseded: list[bytes] = attrs.field(factory=list)
+    """The row prefixes of the fragments for whose freeing it has evidence."""
+
     def add_round(self, journal_round: JournalRound) -> None:
         self.rounds[journal_round.generation, journal_round.round_id] = journal_round
         for _, key, record in unpack_entries(journal_round.entries):
@@ -72,6 +81,9 @@ class DriveInspector:
 
     _record_chunks: dict[bytes, set[bytes]] = attrs.field(factory=dict)
     _fragment_chunks: dict[bytes, Chunks] = attrs.field(factory=dict)
+    _fragment_rows: dict[bytes, str] = attrs.field(factory=dict)
+    """The file of each fragment row that has been seen."""
+
     _cache: dict[MonitoredDrive, tuple[object, DriveContents]] = attrs.field(factory=dict)
 
     def written_contents(self, drives: Mapping[str, MonitoredDrive]) -> list[DriveContents]:
@@ -108,6 +120,13 @@ class DriveInspector:
         """Return the drives that have the record or a fragment of a write."""
         content = self.contents_by_write.get(number)
         return [drive for drive in drives if number in drive.writes or content in drive.fragments]
+
+    def list_known_files(self, drive: DriveContents) -> set[str]:
+        """Return the keys of the files of which a drive has a record, or evidence of a delete."""
+        keys = set(map(_file_key_of, (*drive.records, *drive.journal)))
+        prefixes = tuple(drive.superseded)
+        keys.update(key for row, key in self._fragment_rows.items() if row.startswith(prefixes))
+        return keys
 
     def list_referenced_chunks(self, rows: Set[bytes]) -> set[bytes]:
         """Return the chunks that these rows of records and fragments had while they were intact."""
@@ -175,9 +194,11 @@ class DriveInspector:
             if fragment := FRAGMENT.decode_intact(row, data):
                 contents.fragments.setdefault(fragment.chunks, []).append(fragment)
                 self._fragment_chunks[row] = fragment.own_chunks
+                self._fragment_rows[row] = _file_key_of(fragment.key)
             else:  # Only its row says which chunks a fragment consists of.
                 replicated = (version.chunks for _, version in versions if not version.coded)
                 flipped_chunks |= set(self._fragment_chunks.get(row, ())).difference(*replicated)
+        contents.superseded.extend(superseded_contents.list_prefixes(view))
         for journal_round in walk_rounds(view):
             contents.add_round(journal_round)
         return contents
@@ -205,6 +226,10 @@ def walk_rounds(view: View) -> Iterator[JournalRound]:
     while position is not None:
         _, rounds, position = purge_journal.read_page(view, position)
         yield from rounds
+
+
+def _file_key_of(record_key: bytes) -> str:
+    return record_key.partition(b"\0")[0].decode(errors="replace")
 
 
 def _number_of(version: Version) -> int:
