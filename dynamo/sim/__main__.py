@@ -39,7 +39,6 @@ PRESETS = {
     "--identity": _combined_preset("identity", "replaced, cloned and restored nodes"),
     "--rebuild": _combined_preset("rebuild", "evictions and returns"),
     "--undelete": _combined_preset("undelete", "deleted buckets"),
-    "--moves": _combined_preset("moves", "moves of files beside writers and crashes"),
     "--diagnosis": _combined_preset("diagnosis", "lasting faults, and check their diagnosis"),
     "--replication": Preset("concurrent clients, and check every commit", running.plan),
     "--retries": Preset("frequent client retries", running.plan_with_retries),
@@ -99,6 +98,8 @@ def _build_parser() -> _Parser:
             default="",
             help=f"simulate {PRESETS[flag].description}",
         )
+    # Release 0.10.0 had this preset. The common plan includes it.
+    presets.add_argument("--moves", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("--trace", action="store_true", help="print every simulated event")
     parser.add_argument("--plan", metavar="FILE", help="run a plan that --shrink has saved")
     parser.add_argument(

@@ -34,6 +34,7 @@ from tests.mutants import (
     of_hosts,
     of_members,
     of_mistakes,
+    of_moves,
     of_operator,
     of_quorums,
     of_records,
@@ -70,6 +71,7 @@ _MODULES = (
     of_feeds,
     of_operator,
     of_mistakes,
+    of_moves,
 )
 
 SITUATIONS = {
@@ -79,6 +81,7 @@ SITUATIONS = {
     **of_feeds.SITUATIONS_OF,
     **of_clocks.SITUATIONS_OF,
     **of_mistakes.SITUATIONS_OF,
+    **of_moves.SITUATIONS_OF,
     **of_recoveries.SITUATIONS_OF,
     **of_stalls.SITUATIONS_OF,
     **of_syncs.SITUATIONS_OF,
@@ -94,7 +97,7 @@ MUTANTS: dict[str, Mutant] = {
 
 PRESETS = {
     **{mutant.name: "operator" for mutant in of_operator.MUTANTS},
-    **{mutant.name: "" for mutant in of_clocks.MUTANTS},
+    **{mutant.name: "" for mutant in (*of_clocks.MUTANTS, *of_moves.MUTANTS)},
     **{mutant.name: "" for mutant in (*of_recoveries.MUTANTS, *of_mistakes.MUTANTS)},
 }
 """The mutants that need combined runs, and their presets."""

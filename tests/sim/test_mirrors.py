@@ -7,6 +7,7 @@ import pytest
 from dynamo.sim.mirrors.scenario import MirrorScenario
 from dynamo.sim.mirrors.sites import MirrorViolation
 from tests.mutants.of_mirrors import MUTANTS
+from tests.mutants.of_moves import ORDERED_IN_THE_PAST
 from tests.mutants.patch import applied
 from tests.support.random_seeds import find_seed, limit_seeds
 
@@ -39,4 +40,15 @@ def describe_violation(seed):
 def test_seed_detects_an_unsafe_mirror(mutant):
     with applied(mutant):
         seed = find_seed(lambda seed: SYMPTOMS[mutant.name] in describe_violation(seed))
+    assert describe_violation(seed) == ""
+
+
+def test_seed_detects_a_move_that_is_ordered_in_the_past():
+    def hides_a_file(seed):
+        setup = MirrorScenario(seed).setup
+        is_checked = setup.bucket_type == "versions" and setup.mode != "labels"
+        return is_checked and "An earlier version hides" in describe_violation(seed)
+
+    with applied(ORDERED_IN_THE_PAST):
+        seed = find_seed(hides_a_file, 200, likely=9)
     assert describe_violation(seed) == ""

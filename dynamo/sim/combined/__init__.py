@@ -13,7 +13,7 @@ directories  restores, unmounts, copies and moves data directories
 commands     sends the operator's commands
 mistakes     deletes too much, renews disks, and relies on a restore
 overwrites   checks the order and the date of new versions (I34)
-moves        moves files beside a writer
+moves        moves and copies files beside writers, failed uploads and restored backups
 truth        reads from the drives which files can be recovered
 journal_gaps notes which deletes a purge journal has given up
 durability   notices each loss when it happens, and decides if a fault has caused it (I26, I27)

@@ -9,7 +9,6 @@ from __future__ import annotations
 from base64 import b64encode
 from collections import Counter
 from hashlib import md5
-from itertools import count
 from random import Random
 
 import attrs
@@ -44,12 +43,13 @@ def list_served(file: ClientFile, response: Response) -> list[Write]:
 class FileClient:
     """Sends the requests for files, and enters their outcomes into the ledger."""
 
-    def __init__(self, cluster: OperatedCluster, ledger: Ledger, plan: Plan) -> None:
+    def __init__(
+        self, cluster: OperatedCluster, ledger: Ledger, plan: Plan, stream: str = "files"
+    ) -> None:
         self._cluster = cluster
         self._ledger = ledger
         self._features = plan.features
-        self._rng = Random(f"{plan.seed}:files")
-        self._numbers = count(1)
+        self._rng = Random(f"{plan.seed}:{stream}")
         self.response_counts: Counter[str] = Counter()
         self.pending_count = 0
 
@@ -57,7 +57,7 @@ class FileClient:
         """Create, overwrite or delete a file through a random host."""
         rng = self._rng
         ledger = self._ledger
-        buckets = [bucket for bucket in ledger.buckets if bucket.name not in ledger.closed_buckets]
+        buckets = ledger.list_open_buckets()
         writes = ledger.list_changeable()
         choice = rng.random()
         self.pending_count += 1
@@ -77,7 +77,7 @@ class FileClient:
         prefix = TRANSIENT_PREFIX if is_transient else EXPIRING_PREFIX * is_expiring
         file = self._ledger.add_file(bucket, prefix)
         file.has_marker = is_expiring
-        write = self._add_write(file)
+        write = self.add_write(file)
         if "multipart" in self._features and rng.random() < 0.3:
             response = await self._upload_parts(write)
         else:
@@ -90,8 +90,17 @@ class FileClient:
 
     async def upload(self, host: str, file: ClientFile, query: str = "") -> None:
         """Write a file that has no content."""
-        write = self._add_write(file)
-        self._record_upload(write, await self._put(host, write, "", query))
+        await self.store(host, self.add_write(file), "", query)
+
+    async def store(self, host: str, write: Write, context: str, query: str = "") -> None:
+        self._record_upload(write, await self._put(host, write, context, query))
+
+    async def erase(self, host: str, write: Write, context: str = "") -> bool:
+        """Delete a write without a marker, and leave it uncertain. Return True on success."""
+        write.state = "uncertain"
+        query = write.version_id and f"versionId={write.version_id}"
+        response = await self._request(host, "DELETE", write.file, query, _with_context(context))
+        return response.status == 204
 
     async def delete(self, write: Write) -> None:
         """Delete a write. In a versioned bucket, sometimes add a delete marker instead."""
@@ -106,10 +115,7 @@ class FileClient:
         elif write.is_held:
             await self._request(host, "DELETE", file, f"versionId={write.version_id}")
         else:
-            write.state = "uncertain"
-            query = write.version_id and f"versionId={write.version_id}"
-            response = await self._request(host, "DELETE", file, query, _with_context(context))
-            if response.status != 204:
+            if not await self.erase(host, write, context):
                 return
             write.state = "removed"
         file.is_changeable = bool(write.version_id)
@@ -150,10 +156,10 @@ class FileClient:
         """Return the new write, or None if the host does not serve the old one."""
         if (context := await self._claim(host, old_write)) is None:
             return None
-        write = self._add_write(old_write.file)
+        write = self.add_write(old_write.file)
         if not old_write.version_id:
             old_write.successor = write
-        self._record_upload(write, await self._put(host, write, context))
+        await self.store(host, write, context)
         if write.state == "stored" and not old_write.version_id:
             old_write.state = "removed"
             old_write.successor = None
@@ -168,13 +174,11 @@ class FileClient:
             return None
         return response.context
 
-    def _add_write(self, file: ClientFile) -> Write:
+    def add_write(self, file: ClientFile) -> Write:
         rng = self._rng
         size = rng.randint(CHUNK_BYTES + 1, CHUNKS_MAX * CHUNK_BYTES)
         body = rng.randbytes(INLINE_BYTES if rng.random() < INLINE_SHARE else size)
-        write = Write(file, next(self._numbers), body)
-        file.writes.append(write)
-        return write
+        return self._ledger.add_write(file, body)
 
     def _record_upload(self, write: Write, response: Response) -> None:
         file = write.file

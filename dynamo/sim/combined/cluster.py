@@ -140,7 +140,8 @@ class OperatedCluster:
         """Send a request. Paths outside `/v1` go to the S3 API."""
         method, target, _ = request.split(b" ", 2)
         if key_id and self.requires_keys:
-            is_command = target.startswith(b"/v1/") and b"/objects" not in target
+            is_for_files = any(route in target for route in (b"/objects", b"/move/", b"/copy/"))
+            is_command = target.startswith(b"/v1/") and not is_for_files
             token = ADMIN_TOKEN if is_command else f"{key_id}.{KEY_SECRET}"
             header = f"\r\nAuthorization: Bearer {token}\r\n"
             request = request.replace(b"\r\n", header.encode(), 1)

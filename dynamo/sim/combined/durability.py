@@ -15,7 +15,7 @@ import attrs
 from dynamo.kernel.hosts import host_of
 from dynamo.sim.combined.cluster import Cause, OperatedCluster
 from dynamo.sim.combined.journal_gaps import JournalGaps
-from dynamo.sim.combined.ledger import Excuse, Ledger, Write
+from dynamo.sim.combined.ledger import ClientFile, Excuse, Ledger, Write
 from dynamo.sim.combined.truth import (
     DriveContents,
     DriveInspector,
@@ -110,10 +110,11 @@ class DurabilityChecker:
                 self._count_label("orphan after loss", is_needed=True)
             else:
                 message = f"{orphan['bucket']}/{orphan['key']} has orphaned fragments"
-                self.record_check(
-                    "I31", f"{message}, but no drive has lost its record or evidence."
-                )
+                self.record_check("I31", f"{message}, but no lost drive knew of the file.")
         return [orphan["id"] for orphan in orphans]
+
+    def was_on_lost_drive(self, file: ClientFile) -> bool:
+        return file.key in self._keys_on_lost_drives
 
     def record_first_writes(self) -> None:
         """Note the writes that have reached all owners before the first step."""
@@ -156,6 +157,7 @@ class DurabilityChecker:
         """Check that every write can be recovered, and that a corrupt one keeps its record."""
         drives = self.read_drives()
         self._note_expiries(drives)
+        self._follow_moves(drives)
         trial_writes = [w for w in self._ledger.trial_writes if w not in self._expired_writes]
         for write in (*self._ledger.writes("stored"), *trial_writes):
             if write.loss_excuse or _survives(write, drives):
@@ -187,6 +189,23 @@ class DurabilityChecker:
             ):
                 self._assess_removal(write, drives)
             write.return_excuse = write.return_excuse or self._find_return_excuse(write, drives)
+
+    def _follow_moves(self, drives: Sequence[DriveContents]) -> None:
+        """Require the copy of each write that a move has deleted, whatever it has responded."""
+        for write in self._ledger.writes("stored"):
+            copy = write.moved_to
+            if copy is None or write.version_id:
+                continue
+            has_removal = self.inspector.has_removal(write.number, drives)
+            if not has_removal and any(write.number in drive.writes for drive in drives):
+                continue
+            write.state = "uncertain"
+            is_moved = has_removal or not self._is_being_purged(write)
+            if is_moved and copy.stored_at == inf and not write.loss_excuse:
+                self._world.trace.add("sim", f"a move has deleted {write}, so {copy} must exist")
+                copy.state = "stored"
+                copy.stored_at = self._world.elapsed()
+                copy.version_id = self.inspector.find_version_id(copy.number)
 
     def _note_repeated_purges(
         self, late_drive: DriveContents, drives: Sequence[DriveContents]
@@ -341,7 +360,7 @@ class DurabilityChecker:
         for write in self._ledger.writes("stored"):
             bucket = buckets.get(write.file.bucket.name)
             is_known = write.loss_excuse in (None, Excuse.LAST_COPY_CORRUPT) and not (
-                write.successor or write.file.key in corrupt_keys
+                write.successor or write.moved_to or write.file.key in corrupt_keys
             )
             if write.stored_at > started_at - REPLICATION_S or bucket is None or not is_known:
                 continue

@@ -172,7 +172,7 @@ class FinalCheck:
         for drive in inspector.written_contents(drives):
             pins = world.node(drive.member).kernel.storage.records.pins
             for write in self.gone_writes:
-                chunks = drive.chunks_of(inspector.contents_by_write.get(write.number, ()))
+                chunks = inspector.list_own_chunks(write.number, drive)
                 if inspector.list_holders(write.number, [drive]):
                     yield write, None
                 elif chunks and all(map(pins.has_reader, chunks)):

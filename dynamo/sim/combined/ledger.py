@@ -34,7 +34,7 @@ class Excuse(Enum):
 
 @attrs.define(eq=False)
 class ClientFile:
-    """A key. It has one request at a time, and none after one with an unknown outcome."""
+    """A key. `FileClient` sends one request at a time, and none after an unknown outcome."""
 
     bucket: PlannedBucket
     key: str
@@ -72,6 +72,9 @@ class Write:
 
     successor: Write | None = None
     """An unacknowledged write that may have replaced this one."""
+
+    moved_to: Write | None = None
+    """The copy that a move must store before it deletes this write."""
 
     damaged_at: float = -inf
     """When a fault last destroyed one of its copies, or struck during its upload."""
@@ -135,6 +138,8 @@ class Ledger:
     trial_writes: list[Write] = attrs.field(factory=list)
     """The acknowledged writes that are uncertain until their trial machines have merged."""
 
+    _write_count: int = attrs.field(default=0, init=False)
+
     def writes(self, *states: str) -> Iterator[Write]:
         """Yield the writes in these states, or all."""
         for file in self.files:
@@ -143,6 +148,14 @@ class Ledger:
     def add_file(self, bucket: PlannedBucket, prefix: str = "") -> ClientFile:
         self.files.append(ClientFile(bucket, f"{prefix}f{len(self.files):03}"))
         return self.files[-1]
+
+    def add_write(self, file: ClientFile, body: bytes) -> Write:
+        self._write_count += 1
+        file.writes.append(Write(file, self._write_count, body))
+        return file.writes[-1]
+
+    def list_open_buckets(self) -> list[PlannedBucket]:
+        return [bucket for bucket in self.buckets if bucket.name not in self.closed_buckets]
 
     def list_changeable(self) -> list[Write]:
         return [

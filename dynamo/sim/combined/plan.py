@@ -50,10 +50,11 @@ OPTIONS = {
     "keys": 0.5,
     "random_preference": 0.5,
     "chunk_sizes": 0.5,
+    "moves": 0.4,
 }
 """The features that last for a whole run. With `single_writes`, a bucket has `w: 1`."""
 
-INDEPENDENT_OPTIONS = ("random_preference", "chunk_sizes")
+INDEPENDENT_OPTIONS = ("random_preference", "chunk_sizes", "moves")
 """The options that are drawn from a stream of their own, and change nothing else in a plan."""
 
 PRESETS = {
@@ -61,7 +62,6 @@ PRESETS = {
     "identity": ("identities", "restores", "late_volumes"),
     "rebuild": ("eviction", "processes", "codes", "single_writes"),
     "undelete": ("undelete", "commands", "versioning", "encryption", "codes"),
-    "moves": ("processes", "network", "versioning", "encryption", "moves"),
     "diagnosis": ("diagnosis", "single_writes"),
 }
 

@@ -24,7 +24,6 @@ from dynamo.sim.combined.collisions import CollisionWatch
 from dynamo.sim.combined.commands import CommandRunner
 from dynamo.sim.combined.durability import DurabilityChecker
 from dynamo.sim.combined.ledger import (
-    WRITE_META,
     Excuse,
     Ledger,
     SettingChange,
@@ -125,7 +124,7 @@ class SimulatedOperator:
                 body = {"member": member, "ids": [file["id"]]}
                 response = cluster.request(cluster.pick_host(), "POST", "/v1/aside/restore", body)
                 if b'"restored"' in response.body and not file["is_internal"]:
-                    numbers.append(int(file["meta"].get(WRITE_META, 0)))
+                    numbers.append(self.checks.inspector.identify(file["key"], file["meta"]))
         self.checks.check_recoverable("`aside restore` has erased")
         return [write for write in self.ledger.writes() if write.number in numbers]
 
@@ -327,11 +326,12 @@ class SimulatedOperator:
         """Return the writes that have a record, but not all of their content."""
         drives = self.checks.read_drives()
         contents = {number: content for drive in drives for number, content in drive.writes.items()}
-        return [
-            write
-            for write in self.ledger.writes()
-            if write.number in contents and not has_content(contents[write.number], drives)
-        ]
+
+        def is_damaged(number: int) -> bool:
+            sources = [d for d in drives if self.checks.inspector.list_own_chunks(number, d)]
+            return number in contents and not has_content(contents[number], sources)
+
+        return [write for write in self.ledger.writes() if is_damaged(write.number)]
 
     def _list_lost_files(self) -> Iterator[BlockingFault]:
         drives = self.checks.read_drives()
@@ -398,7 +398,7 @@ class SimulatedOperator:
                 # An overwritten one stays until there is room for its replacement.
                 if (write.version_id or write.file.writes[-1].state == "removed")
                 and not write.return_excuse
-                and drive.chunks_of(inspector.contents_by_write.get(write.number, ()))
+                and inspector.list_own_chunks(write.number, drive)
                 and self._may_free(write, drive)
             ]:
                 return f"{drive.member} is full, and keeps the deleted {', '.join(descriptions)}."
@@ -410,10 +410,22 @@ class SimulatedOperator:
             return False  # Only the operator discards it.
         if write.number not in drive.writes:
             pins = self.cluster.world.node(drive.member).kernel.storage.records.pins
+            if self._is_receiving_copy(write, drive):
+                return False
             return not (drive.corrupt_keys or pins.evicted)  # Either may need any chunk.
         layout = self.cluster.layout
         ring_drives = [other for other in self.checks.read_drives() if layout.in_ring(other.member)]
         return self.checks.inspector.has_removal(write.number, ring_drives)
+
+    def _is_receiving_copy(self, write: Write, drive: DriveContents) -> bool:
+        """Return True if a write's chunks on a drive await the record of its copy."""
+        inspector = self.checks.inspector
+        pins = self.cluster.world.node(drive.member).kernel.storage.records.pins
+        chunks = inspector.list_own_chunks(write.number, drive)
+        return all(map(pins.has_replication_pin, chunks)) and any(
+            chunks.issubset(inspector.contents_by_write.get(other.number, ()))
+            for other in self.ledger.writes("stored", "uncertain")
+        )
 
 
 def _quote(problems: list[Any]) -> str:

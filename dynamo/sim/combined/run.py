@@ -86,7 +86,7 @@ class CombinedRun:
         self._client = FileClient(cluster, ledger, plan)
         self._checks = DurabilityChecker(cluster, ledger, tally, plan)
         self._collisions = CollisionWatch(cluster, ledger, self._checks)
-        self._mover = MoveClient(cluster, self._checks, plan)
+        self._mover = MoveClient(cluster, ledger, self._checks, plan)
         self._commands = commands.CommandRunner(cluster, ledger)
         self._faults = faults.FaultRunner(cluster)
         runners = {
@@ -128,7 +128,7 @@ class CombinedRun:
             seed=self._plan.seed,
             size=len(self._world.present_nodes()),
             seconds=self._world.elapsed(),
-            operations=self._client.response_counts,
+            operations=self._client.response_counts + self._mover.response_counts,
             faults=self._step_counts,
             tally=self._tally,
             excused=self._checks.excused,
@@ -173,7 +173,7 @@ class CombinedRun:
                 "I15", f"The new cluster was not ready after {READY_TIMEOUT_S:g} s."
             )
             return False
-        open_buckets = [b for b in buckets if b.name not in self._ledger.closed_buckets]
+        open_buckets = self._ledger.list_open_buckets()
         for number in range(INITIAL_FILES):
             world.schedule.spawn(self._client.create(open_buckets[number % len(open_buckets)]))
             world.run_for(0.05)
@@ -187,11 +187,11 @@ class CombinedRun:
         """Execute the steps at their planned intervals. A slow command delays the later ones."""
         world = self._world
         self._send_operations()
+        self._mover.start()
         previous_time = 0.0
         for step in self._plan.faults:
             self._wait(step.at - previous_time)
-            if "moves" in self._plan.features:
-                self._mover.start_burst()
+            self._mover.prepare_for(step)
             started_at = world.elapsed()
             description = f"{step.kind} {', '.join(step.targets)} for {step.seconds:g} s"
             world.trace.add("fault", description)
@@ -204,8 +204,9 @@ class CombinedRun:
             previous_time = step.at
         self._wait(self._plan.seconds - previous_time)
         self._faults.heal_links()
-        self._has_workload = False
+        self._has_workload = self._mover.is_active = False
         world.run_until(lambda: not self._client.pending_count, 0.5, 10 * REQUEST_TIMEOUT_S)
+        world.run_until(lambda: not self._mover.pending_count, 0.5, 10 * REQUEST_TIMEOUT_S)
         world.trace.add("sim", "all steps are over")
 
     def _send_operations(self) -> None:
@@ -213,8 +214,6 @@ class CombinedRun:
             schedule = self._world.schedule
             schedule.callLater(self._rng.expovariate(OPERATIONS_PER_S), self._send_operations)
             schedule.spawn(self._client.run_random_operation())
-            if "moves" in self._plan.features:
-                schedule.spawn(self._mover.race())
 
     def _wait(self, seconds: float) -> None:
         world = self._world

@@ -9,6 +9,7 @@ import attrs
 
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.formats.fragments import Fragment
+from dynamo.kernel.model.formats.versions import NULL, version_id_of
 from dynamo.kernel.model.purge_evidence import JournalRound, unpack_entries
 from dynamo.kernel.model.record import Record, Version
 from dynamo.kernel.storage.disk.chunks import digest_of
@@ -23,7 +24,7 @@ from dynamo.kernel.storage.records import (
 from dynamo.kernel.storage.records.record_rows import StoredRecord
 from dynamo.kernel.storage.records.row_keys import BASE_BYTES
 from dynamo.kernel.storage.row_codec import FRAGMENT
-from dynamo.sim.combined.ledger import WRITE_META
+from dynamo.sim.combined.ledger import WRITE_META, Write
 from dynamo.sim.world.memory_tables import StoreView
 from dynamo.sim.world.monitored_disk import MonitoredDrive
 
@@ -86,6 +87,26 @@ class DriveInspector:
 
     _cache: dict[MonitoredDrive, tuple[object, DriveContents]] = attrs.field(factory=dict)
 
+    _origins: dict[int, int] = attrs.field(factory=dict)
+    """For each copy, the number in its metadata, which is that of the original upload."""
+
+    _copies: dict[tuple[str, int], int] = attrs.field(factory=dict)
+    """The copies by their file's key and their origin."""
+
+    def expect_copy(self, source: Write, copy: Write) -> None:
+        origin = self._origins[copy.number] = self._origins.get(source.number, source.number)
+        self._copies[copy.file.key, origin] = copy.number
+
+    def identify(self, key: str, meta: Mapping[str, str]) -> int:
+        """Return the number of the write that a file has with this metadata, or 0."""
+        number = int(meta.get(WRITE_META, 0))
+        return self._copies.get((key, number), number)
+
+    def find_version_id(self, number: int) -> str:
+        """Return an id under which a write has been seen, or "" if it has none."""
+        ids = {version_id_of(key.decode()) for key, _, _ in self._dots.get(number, ())}
+        return min(ids - {NULL}, default="")
+
     def written_contents(self, drives: Mapping[str, MonitoredDrive]) -> list[DriveContents]:
         """Return the drives' contents, including chunks with undetected corruption."""
         return self._read_without(
@@ -118,8 +139,22 @@ class DriveInspector:
 
     def list_holders(self, number: int, drives: Sequence[DriveContents]) -> list[DriveContents]:
         """Return the drives that have the record or a fragment of a write."""
-        content = self.contents_by_write.get(number)
-        return [drive for drive in drives if number in drive.writes or content in drive.fragments]
+        content = self.contents_by_write.get(number, ())
+        keys = {key for key, _, _ in self._dots.get(number, ())}
+        return [
+            drive
+            for drive in drives
+            if number in drive.writes
+            or any(fragment.key in keys for fragment in drive.fragments.get(content, ()))
+        ]
+
+    def list_own_chunks(self, number: int, drive: DriveContents) -> set[bytes]:
+        """Return a write's chunks on a drive, except those that it has only for a copy."""
+        chunks = drive.chunks_of(self.contents_by_write.get(number, ()))
+        if chunks and not self.list_holders(number, [drive]):
+            for content in (*drive.writes.values(), *drive.fragments):
+                chunks -= drive.chunks_of(content)
+        return chunks
 
     def list_known_files(self, drive: DriveContents) -> set[str]:
         """Return the keys of the files of which a drive has a record, or evidence of a delete."""
@@ -170,24 +205,29 @@ class DriveInspector:
             contents.append(attrs.evolve(cached, member=name, chunks=chunks))
         return contents
 
+    def _number_of(self, record_key: bytes, version: Version) -> int:
+        return 0 if version.deleted else self.identify(_file_key_of(record_key), version.meta)
+
     def _read_drive(self, drive: MonitoredDrive) -> DriveContents:
         view = drive.view()
         files = drive.chunks_written
         flipped_chunks = {digest for digest, data in files.items() if digest_of(data) != digest}
         contents = DriveContents(drive.name, {}, {}, set(files), flipped_chunks)
         versions = [(file.key, file.version) for _, file in set_aside.walk_files(view)]
-        contents.set_aside.update(_number_of(version) for _, version in versions)
+        contents.set_aside.update(self._number_of(key, version) for key, version in versions)
         for row, stored in _walk_records(view):
             key = row[BASE_BYTES:]
             self._record_chunks.setdefault(row, set()).update(stored.record.chunk_digests())
             contents.records.setdefault(key, []).append(stored.record)
             versions += [(key, version) for version in stored.record.versions]
-            contents.set_aside.difference_update(map(_number_of, stored.record.versions))
+            contents.set_aside.difference_update(
+                self._number_of(key, version) for version in stored.record.versions
+            )
             if stored.is_unmarked:
                 contents.corrupt_keys.add(key.partition(b"\0")[0])
         for key, version in versions:
             # The marker of an incomplete upload has the metadata of its file.
-            if (number := _number_of(version)) and not key.startswith(b"\0"):
+            if (number := self._number_of(key, version)) and not key.startswith(b"\0"):
                 contents.writes[number] = self.contents_by_write[number] = version.chunks
                 self._dots.setdefault(number, set()).add((key, version.actor, version.counter))
         for row, data in view.scan(fragment_rows.FRAGMENTS, b""):
@@ -230,10 +270,6 @@ def walk_rounds(view: View) -> Iterator[JournalRound]:
 
 def _file_key_of(record_key: bytes) -> str:
     return record_key.partition(b"\0")[0].decode(errors="replace")
-
-
-def _number_of(version: Version) -> int:
-    return 0 if version.deleted else int(version.meta.get(WRITE_META, 0))
 
 
 def is_recoverable(number: int, drives: Sequence[DriveContents]) -> bool:

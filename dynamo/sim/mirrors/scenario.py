@@ -4,6 +4,7 @@
   that has it, or a fault destroys the only site that has it.
 - A mirror holds back files only after a rollback, a rebuild or writes to the target.
 - After `resume --fetch`, the mirror catches up and has every file.
+- A moved or copied file ends as an upload at that time would. No earlier version hides it.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from dynamo.sim.world.tally import InvariantTally
 
 KEYS = "abcd"
 FAULTS_PER_RUN = 3
+WAYS_TO_WRITE = ("PUT", "PUT", "PUT", "MOVE", "MOVE", "COPY")
 
 SKEW_S = 0.2
 """Changes on different sites within this interval may be ordered either way."""
@@ -72,6 +74,11 @@ class MirrorScenario:
         """The key and description of each body that must survive, by ETag."""
         self._changed_at: dict[tuple[MirrorSite, str], float] = {}
         """The time of the last change of each file at each site."""
+        self._newest_etags: dict[str, str] = {}
+        """For each file whose last change was clearly a write, the ETag of that write."""
+        self._way_rng = Random(f"{seed}:mirrored moves")
+        self._quorum = self._way_rng.choice(("strict", "strict", "sloppy"))
+        """Only with a strict quorum is a move a conditional write."""
         self._may_hold = False
 
     def play(self) -> None:
@@ -120,7 +127,8 @@ class MirrorScenario:
         if self.setup.bucket_type == "siblings" and site is self.primary:
             site.request_json("PUT", f"/v1/buckets/{BUCKET}", {})
         else:
-            site.request_json("PUT", f"/v1/buckets/{BUCKET}", {"conflicts": "latest"})
+            properties = {"conflicts": "latest", "quorum": self._quorum}
+            site.request_json("PUT", f"/v1/buckets/{BUCKET}", properties)
         if self.setup.bucket_type == "versions":
             site.request_with_retries("PUT", f"/{BUCKET}?versioning", _VERSIONING)
         if self.setup.mode == "labels" and site is self.secondary:
@@ -159,17 +167,28 @@ class MirrorScenario:
                     lambda required_etag: self._is_replaced(required_etag, key, site, versions)
                 )
         body = content.encode() if method == "PUT" else b""
-        response = site.request(method, path, body, coordinator=rng.choice(site.names))
+        coordinator = rng.choice(site.names)
+        if body:
+            method = self._way_rng.choice(WAYS_TO_WRITE)
+            response = site.write_by(method, key, body, coordinator)
+        else:
+            response = site.request(method, path, coordinator=coordinator)
         self._log_step(f"{site.names[0]}: {method} {path} {body.decode()}: {response.status}")
+        self._record_change(site, key, body if response.status == 200 else b"")
+
+    def _record_change(self, site: MirrorSite, key: str, stored_body: bytes) -> None:
         now = self.world.schedule.now
         other_site = self.secondary if site is self.primary else self.primary
-        is_tie = now - self._changed_at.get((other_site, key), 0.0) < SKEW_S and not has_versions
+        is_tie = now - self._changed_at.get((other_site, key), 0.0) < SKEW_S
         self._changed_at[site, key] = now
-        if method == "PUT" and response.status == 200 and not is_tie:
-            self._must_survive[md5(body, usedforsecurity=False).hexdigest()] = (
-                key,
-                f"{site.url} {content}",
-            )
+        self._newest_etags.pop(key, None)
+        if not stored_body:
+            return
+        etag = md5(stored_body, usedforsecurity=False).hexdigest()
+        if not is_tie:
+            self._newest_etags[key] = etag
+        if not is_tie or self.setup.bucket_type == "versions":
+            self._must_survive[etag] = key, f"{site.url} {stored_body.decode()}"
 
     def _is_replaced(
         self, etag: str, key: str, site: MirrorSite, versions: list[tuple[str, str, str]]
@@ -263,6 +282,10 @@ class MirrorScenario:
         for etag, (key, description) in self._must_survive.items():
             if etag not in etags:
                 raise MirrorViolation(f"The file {key} from {description} is at neither site.")
+        # A generic S3 target orders versions by their arrival.
+        if self.setup.bucket_type == "versions" and self.setup.mode != "labels":
+            self._check_current_versions(self.primary)
+            self._check_current_versions(self.secondary)
         for source, _ in self._mirror_pairs():
             state = source.mirror_status()
             self._log_step(f"{source.names[0]}: {state['state']}, holds {state.get('held_keys')}")
@@ -271,6 +294,13 @@ class MirrorScenario:
                     f"The mirror holds files without a reason: {state['last_error']}"
                 )
             self.event_counts["checks with held files"] += bool(state["held"])
+
+    def _check_current_versions(self, site: MirrorSite) -> None:
+        versions = site.list_versions()
+        for key, newest_etag in self._newest_etags.items():
+            etags = [etag for version_key, _, etag in versions if version_key == key]
+            if newest_etag in etags and etags[0] != newest_etag:
+                raise MirrorViolation(f"An earlier version hides the file {key} at {site.url}.")
 
     def _resume_mirrors(self) -> None:
         """Run `resume --fetch` on each mirror, and wait for it to catch up."""

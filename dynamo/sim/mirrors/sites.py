@@ -19,6 +19,9 @@ from dynamo.text.xml_tree import parse_xml_tree
 
 BUCKET = "box"
 
+STAGED = "staged/"
+"""The prefix of the sources of moves and copies, which do not stand in for their targets."""
+
 TIMEOUT_S = 60.0
 """Maximum time for which a cluster may be unavailable."""
 
@@ -83,18 +86,26 @@ class MirrorSite:
             raise MirrorViolation(f"{failure_message} within {TIMEOUT_S:g} s.")
 
     def request(
-        self, method: str, path: str, body: bytes = b"", *, coordinator: str = ""
+        self,
+        method: str,
+        path: str,
+        body: bytes = b"",
+        *,
+        coordinator: str = "",
+        copy_source: str = "",
     ) -> Response:
         """Send a request, to the S3 API if its path begins with the bucket."""
         port = S3_PORT if path.startswith(f"/{BUCKET}") else API_PORT
         headers = [(b"Content-Type", b"application/json")]
+        if copy_source:
+            headers.append((b"x-amz-copy-source", copy_source.encode()))
         request = request_bytes(method.encode(), path.encode(), headers, body)
         address = self.world.address(coordinator or self.names[0], port)
         response = self.world.schedule.wait(
             self._client.send(address, request, timeout_s=TIMEOUT_S)
         )
         return (
-            self.request(method, path, body, coordinator=coordinator)
+            self.request(method, path, body, coordinator=coordinator, copy_source=copy_source)
             if response.stale
             else response
         )
@@ -135,7 +146,21 @@ class MirrorSite:
         ]
 
     def etags(self) -> set[str]:
-        return {etag for _, _, etag in self.list_versions()}
+        return {etag for key, _, etag in self.list_versions() if not key.startswith(STAGED)}
+
+    def write_by(self, way: str, key: str, body: bytes, coordinator: str) -> Response:
+        """Write a file with `PUT`, or upload it under another name and `COPY` or `MOVE` it."""
+        path = f"/{BUCKET}/{key}"
+        if way == "PUT":
+            return self.request("PUT", path, body, coordinator=coordinator)
+        source_key = STAGED + body.hex()
+        source_path = f"/{BUCKET}/{source_key}"
+        self.request("PUT", source_path, body, coordinator=coordinator)
+        if way == "COPY":
+            return self.request("PUT", path, coordinator=coordinator, copy_source=source_path)
+        source = msgspec.json.encode({"bucket": BUCKET, "key": source_key})
+        move_path = f"/v1/buckets/{BUCKET}/move/{key}"
+        return self.request("POST", move_path, source, coordinator=coordinator)
 
     def mirror_to(self, target: MirrorSite) -> None:
         """Configure mirroring of the bucket to the other site. Idempotent."""

@@ -1,0 +1,56 @@
+"""Mutants of moves, and their scripts."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import attrs
+
+from dynamo.sim.world.plan import Plan, PlannedBucket
+from tests.mutants.operator_scripts import is_passing, make_script
+from tests.mutants.patch import Edit, Mutant
+
+MOVE = "dynamo.features.file_operations.moves:Move"
+
+ORDERED_IN_THE_PAST = Mutant(
+    "move-is-ordered-in-the-past",
+    "A moved file is ordered directly after its target's visible version, so older data beats it.",
+    ("I1", "I26"),
+    (Edit(f"{MOVE}._store_copy", "TargetChanged, order_stamp)", "TargetChanged, 0)"),),
+)
+
+DELETE_PLAINLY = """\
+    await self.coordinator.delete(self.bucket, self.key, options=_OPTIONS)
+    return True
+"""
+
+DELETES_A_LATER_WRITE = Mutant(
+    "move-deletes-a-later-write",
+    "A move deletes its source like a client, even if that was written after the copy.",
+    ("I1", "I26"),
+    (Edit(f"{MOVE}._delete_source", "    coordinator = self.coordinator\n", DELETE_PLAINLY),),
+)
+
+MUTANTS = (ORDERED_IN_THE_PAST, DELETES_A_LATER_WRITE)
+
+LATEST = PlannedBucket("plain", 3, "", is_strict=True)
+VERSIONED = PlannedBucket("versions", 3, "", is_strict=True, is_versioned=True)
+
+
+def make_moves_script(
+    hosts: int, bucket: PlannedBucket, kind: str, *, count: int, seconds: float
+) -> Plan:
+    """Build a plan that repeats a fault of n1. A burst of moves and uploads precedes each."""
+    steps = [(number * (1.2 * seconds + 1), kind, "n1") for number in range(count)]
+    plan = make_script(hosts, bucket, *steps)
+    faults = tuple(attrs.evolve(step, seconds=seconds) for step in plan.faults)
+    return attrs.evolve(plan, faults=faults, features=("moves",))
+
+
+SCRIPTS = {
+    ORDERED_IN_THE_PAST: make_moves_script(3, LATEST, "partition", count=4, seconds=15),
+    DELETES_A_LATER_WRITE: make_moves_script(1, LATEST, "pause", count=20, seconds=0.3),
+}
+SITUATIONS_OF = {
+    mutant.name: partial(is_passing, mutant, script) for mutant, script in SCRIPTS.items()
+}
