@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -10,6 +11,7 @@ from dynamo.bounds import BoundedMap, backoff
 STEPS = st.tuples(st.sampled_from(["set", "touch", "pop"]), st.integers(0, 5), st.integers(1, 12))
 
 
+@pytest.mark.long
 def test_backoff_doubles_up_to_its_limit_and_never_overflows() -> None:
     assert [backoff(retries, 0.5, 3) for retries in (0, 1, 2, 3, 10**6)] == [0.5, 1, 2, 3, 3]
 

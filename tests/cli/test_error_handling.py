@@ -21,6 +21,7 @@ def run_process(store, *args, **env):
     return subprocess.run(command, env=env, capture_output=True, check=False)
 
 
+@pytest.mark.long
 def test_unencodable_character_is_printed_as_a_placeholder(store):
     store.fill({"é😀": b"x"}, "b")
     assert b"\xe9\\U0001f600\n" in run_process(store, "ls", "b", PYTHONIOENCODING="latin-1").stdout

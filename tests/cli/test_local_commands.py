@@ -96,6 +96,7 @@ def test_names_from_the_cluster_complete_a_line(store: ScriptedNode) -> None:
     assert complete(store, "dynamo ring leave x") == []
 
 
+@pytest.mark.long
 def test_files_on_this_machine_complete_a_copy(store: ScriptedNode) -> None:
     """The shell itself looks for them."""
     assert complete(store, "dynamo cp ph") == ["file,ph", "photos/"]

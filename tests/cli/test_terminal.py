@@ -47,6 +47,7 @@ def on_terminal(
     return shown.decode().replace("\r\n", "\n")
 
 
+@pytest.mark.long
 def test_a_table_fits_the_terminal(store: ScriptedNode) -> None:
     store.members += [member("node-with-a-very-long-name", zone="a-zone-with-a-long-name")]
     shown = click.unstyle(on_terminal(store, "status", columns=50))
@@ -56,6 +57,7 @@ def test_a_table_fits_the_terminal(store: ScriptedNode) -> None:
     assert "…" in rows[2]
 
 
+@pytest.mark.long
 def test_colours_can_be_switched_off(store: ScriptedNode) -> None:
     trouble = {"code": "x", "severity": "bad", "about": "n1", "says": "Oh.", "means": "", "do": []}
     store.problems = [trouble]

@@ -43,6 +43,7 @@ def test_every_hunt_has_an_outcome_and_a_process_of_its_own() -> None:
     assert len({kills[name].cpu for name in "abc"} | {float(os.getpid())}) == 4
 
 
+@pytest.mark.long
 def test_hunt_stops_at_the_first_violation_but_normal_runs_continue() -> None:
     """This saves time. Outside of a hunt, a run continues after a violation."""
     schedule, tally = VirtualTimeScheduler(), InvariantTally()

@@ -247,6 +247,7 @@ def test_a_step_that_is_larger_than_a_reserved_budget_borrows_or_runs_alone() ->
     assert reserved.try_take(30) is None
 
 
+@pytest.mark.long
 def test_a_long_queue_of_streams_that_end_at_once_is_served() -> None:
     budget = MemoryBudget(Clock(), 100)
     lease = budget.hold(75)

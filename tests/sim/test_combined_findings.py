@@ -326,6 +326,7 @@ def test_a_store_does_not_yield_to_a_trial_that_its_machines_met_without_volumes
     assert not fleet.view(1).identity.buckets.get("b").properties.public
 
 
+@pytest.mark.long
 def test_a_corrupt_file_does_not_prolong_the_handover_after_a_merge():
     members = (1, 2, 3, 4)
     fleet = MachineFleet(1, 4)
@@ -455,6 +456,7 @@ def read_problems(cluster, host):
     return {p["code"]: p for p in cluster.get_json(host, "/v1/problems")["problems"]}
 
 
+@pytest.mark.long
 def test_a_disk_whose_process_has_missed_a_rotation_is_used_after_the_advised_restart():
     disks = {"n1": (0, 2**30)}
     cluster = start_operated_cluster(1, processes={"n1": 2}, processes_max=3, disks=disks)

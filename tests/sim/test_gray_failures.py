@@ -115,6 +115,7 @@ def p99(latencies):
 
 
 @pytest.mark.parametrize("fault", ["stalls", "distance"])
+@pytest.mark.long
 def test_reads_avoid_a_slow_node_and_return_to_it_when_it_recovers(fault):
     cluster = GrayCluster(3, {})
 
@@ -143,6 +144,7 @@ def test_tail_latency_stays_low(fault, size, properties, file_size):
 
 
 @pytest.mark.parametrize("size", [3, pytest.param(6, marks=pytest.mark.long)])
+@pytest.mark.long
 def test_listings_avoid_a_slow_node(size):
     cluster = GrayCluster(size, STRICT)
     with cluster.distance():
@@ -165,6 +167,7 @@ def test_a_distant_replica_gets_chunked_files_without_hints():
 
 
 @pytest.mark.parametrize("file_size", [30_000, CHUNKED])
+@pytest.mark.long
 def test_content_stays_in_the_zone(file_size, monkeypatch):
     cluster = GrayCluster(6, STRICT, file_size, zones=3)
     crossing = []
@@ -200,6 +203,7 @@ def test_overlapping_writes_create_no_siblings_when_the_slow_owner_changes():
     assert node.coordinator.replicas.writer.affinity == IssuerAffinity()
 
 
+@pytest.mark.long
 def test_metrics_show_the_slow_peer_and_an_unchanged_hedge_delay():
     cluster = GrayCluster(3, STRICT)
     with cluster.stalls():

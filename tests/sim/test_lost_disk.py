@@ -347,6 +347,7 @@ def test_the_nodes_of_a_new_cluster_recover_nothing() -> None:
     assert all(world.node(name).view.joined for name in world.names)
 
 
+@pytest.mark.long
 def test_an_operator_sees_the_progress_of_a_disk_recovery(world: World) -> None:
     expected = fill(world)
     lose(world)

@@ -23,6 +23,7 @@ def machines():
 
 
 @pytest.mark.parametrize("seeds_are", ["down", "copies", "another cluster"])
+@pytest.mark.long
 def test_an_image_whose_seeds_name_no_member_waits(machines, seeds_are):
     for machine in (1, 2):
         machines.start(machine)

@@ -45,6 +45,7 @@ def shared_bucket(users: Users, *, has_versions: bool) -> str:
     return bucket
 
 
+@pytest.mark.long
 def test_any_name_is_stored_in_a_form_that_mirrors_of_older_releases_take() -> None:
     rng = random.Random(1)
     for _ in range(300):

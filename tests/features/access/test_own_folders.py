@@ -72,6 +72,7 @@ def office(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Office]:
 
 
 @pytest.mark.parametrize("by_policy", [False, True])
+@pytest.mark.long
 def test_the_own_folder_needs_no_slash(office: Office, by_policy: bool) -> None:
     if by_policy:
         office.set_policy(*PRIVATE_FOLDERS)

@@ -104,6 +104,7 @@ def test_dry_run_prints_the_differences_and_writes_nothing(app) -> None:
     assert json.loads(app.apply(GUARDED, "--json").stdout)["changes"] == planned
 
 
+@pytest.mark.long
 def test_interrupted_run_exceeds_no_permission_and_can_be_repeated(cluster, app) -> None:
     app.apply(GUARDED)
     for write_count in range(len(list_writes(cluster))):
@@ -311,6 +312,7 @@ def test_run_ends_if_another_client_undoes_its_changes(app) -> None:
     assert len(list_writes(app.cluster)) == command.PASSES_MAX
 
 
+@pytest.mark.long
 def test_run_waits_for_a_starting_cluster_but_not_forever(app) -> None:
     app.cluster.is_reachable = False
     started_at = app.cluster.reactor.seconds()
@@ -336,6 +338,7 @@ def test_open_access_is_named() -> None:
     app.assert_matches(GUARDED)
 
 
+@pytest.mark.long
 def test_each_bucket_and_key_costs_the_same_number_of_requests(cluster) -> None:
     def count_requests(size: int) -> int:
         names = [f"BUCKET-{number}" for number in range(size)]

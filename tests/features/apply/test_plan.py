@@ -156,6 +156,7 @@ def test_every_prefix_of_a_plan_is_safe_and_resumable(earlier, declaration) -> N
 
 
 @given(declarations, declarations, st.randoms(use_true_random=False))
+@pytest.mark.long
 def test_interleaved_plans_end_in_the_declared_state(earlier, declaration, rng) -> None:
     model = Model().apply(earlier)
     runs = [model.plan(declaration), model.plan(declaration)]

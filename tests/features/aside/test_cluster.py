@@ -134,6 +134,7 @@ def test_fragments_stay_while_the_node_is_evicted(ending, monkeypatch):
     cluster.check_restore()
 
 
+@pytest.mark.long
 def test_a_node_that_waits_as_outdated_is_reached_and_not_called_down(tmp_path, monkeypatch):
     async def wait(_):
         return None

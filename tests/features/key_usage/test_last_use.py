@@ -245,6 +245,7 @@ def test_a_node_that_has_lost_its_record_says_so(loss):
     store.assert_gap(used_at)
 
 
+@pytest.mark.long
 def test_peers_reveal_the_restore_of_a_stopped_node():
     """Only the simulator's links carry the commit numbers by which they do."""
     cluster = SimulatedStore()
@@ -274,6 +275,7 @@ def test_a_lone_node_doubts_a_long_downtime():
     store.assert_gap(used_at)
 
 
+@pytest.mark.long
 def test_a_removed_node_leaves_a_gap():
     store = Store(4)
     store.use("n4")
@@ -378,6 +380,7 @@ def test_an_imported_key_may_have_been_used_before():
     assert store.last_use("ann")[0] == "not_since"
 
 
+@pytest.mark.long
 def test_a_restored_key_may_have_been_used_before(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("DYNAMO_BACKUP_PASSPHRASE", "open sesame")

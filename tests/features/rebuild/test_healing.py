@@ -40,6 +40,7 @@ class OperatedHealing(RebuildScenarioCluster, CommandedCluster):
         self.await_members_purged(self.members_except(absent))
 
 
+@pytest.mark.long
 def test_a_second_failure_after_a_rebuild_fails_no_request():
     cluster = OperatedHealing()
     cluster.fail("n4")

@@ -35,6 +35,7 @@ class ReturnFleet(OperatedFleet):
         self.await_members_purged(self.layout.names())
 
 
+@pytest.mark.long
 def test_a_node_that_does_not_fit_stays_evicted_and_delivers_its_writes():
     cluster = ReturnFleet()
     links = cluster.cut_off(["n4"])

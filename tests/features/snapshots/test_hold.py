@@ -156,6 +156,7 @@ def test_a_conversion_in_flight_frees_nothing_until_the_hold_ends(task, monkeypa
     cluster.wait_until(lambda: chunks - cluster.list_chunks(), "The conversion did not resume")
 
 
+@pytest.mark.long
 def test_a_hold_is_bounded_never_shortened_and_expires():
     cluster = SnapshotFleet()
     assert "a second to a day" in cluster.say("snapshot hold 2d", 2)
@@ -168,6 +169,7 @@ def test_a_hold_is_bounded_never_shortened_and_expires():
     assert "take all snapshots again" in cluster.say("snapshot release", 1)
 
 
+@pytest.mark.long
 def test_the_command_fails_unless_every_running_member_has_stored_the_hold(monkeypatch):
     cluster = SnapshotFleet()
     drive = cluster.world.hosts["n4"].drive

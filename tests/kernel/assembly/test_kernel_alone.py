@@ -14,6 +14,8 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+import pytest
+
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
@@ -147,6 +149,7 @@ def live_through_a_death_and_a_return() -> None:
     cluster.ask("n4", post_fields(b"/delete/bucket/", name="b"))
 
 
+@pytest.mark.long
 def test_form_api_survives_node_failure_and_recovery_without_features() -> None:
     root = Path(__file__).parents[3]
     done = subprocess.run(

@@ -215,6 +215,7 @@ def count_timeouts(coordinators):
     raise AssertionError("The retries make no progress.")
 
 
+@pytest.mark.long
 def test_a_retry_gets_further_also_through_another_node(small_batches):
     assert 1 < count_timeouts(["n1", "n2", "n3"]) <= count_timeouts(["n1"])
 

@@ -146,6 +146,7 @@ def list_pages(cluster, at, limit, **query):
 
 @pytest.mark.parametrize("is_versioned", [False, True])
 @pytest.mark.parametrize("seed", limit_seeds(range(60), in_ci=8))
+@pytest.mark.long
 def test_a_listing_equals_the_merge_of_all_records(seed, is_versioned, monkeypatch):
     rng = Random(seed)
     if seed % 2:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from functools import partial
 
+import pytest
+
 from dynamo.kernel.quorum.round_trip import PERIOD_S, MinRttEstimator
 from tests.support.distant_sites import KIB, DistantSites
 
@@ -26,6 +28,7 @@ def test_sustained_queueing_does_not_make_a_peer_distant() -> None:
         assert estimate.seconds == 0.001
 
 
+@pytest.mark.long
 def test_round_trips_of_s3_requests() -> None:
     sites = DistantSites()
     count = sites.count_round_trips

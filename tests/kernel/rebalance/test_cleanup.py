@@ -452,6 +452,7 @@ def test_the_cleanup_works_in_batches_at_a_limited_rate(monkeypatch: pytest.Monk
     assert cluster.clock.seconds() - began > len(keys) / 21
 
 
+@pytest.mark.long
 def test_a_batch_covers_as_many_tree_leaves_as_it_needs() -> None:
     """If leaves have only a key or two, many are listed together. If they have many keys,
     few are."""
@@ -477,6 +478,7 @@ def test_a_batch_covers_as_many_tree_leaves_as_it_needs() -> None:
 
 
 @pytest.mark.parametrize("size", [10, 100_000])
+@pytest.mark.long
 def test_surplus_replicas_are_dropped_without_further_writes(size: int) -> None:
     """A request may ask for more copies than its bucket keeps."""
     s3, path = S3Cluster(5), "/v1/buckets/b/objects"

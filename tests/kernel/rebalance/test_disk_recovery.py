@@ -70,6 +70,7 @@ def test_all_records_and_chunks_come_back_in_batches() -> None:
     assert node.node_state.has_all_data
 
 
+@pytest.mark.long
 def test_a_recovery_counts_as_restoring_until_it_has_ended() -> None:
     cluster = TestCluster(3)
     for i in range(300):

@@ -165,6 +165,7 @@ def test_an_empty_owner_gets_all_its_records_back() -> None:
     assert all(equal(cluster, f"k{i}") for i in range(400))
 
 
+@pytest.mark.long
 def test_long_key_lists_are_read_in_several_requests(monkeypatch: pytest.MonkeyPatch) -> None:
     """If an answer was cut off, the next request continues after its last key."""
     monkeypatch.setattr("dynamo.kernel.replica.tree_responder.KEYS_MAX", 2)

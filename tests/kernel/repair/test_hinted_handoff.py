@@ -96,6 +96,7 @@ def test_a_batch_with_large_bodies_has_fewer_hints() -> None:
     assert missing(cluster, "n3", 4) == 0
 
 
+@pytest.mark.long
 def test_one_large_file_does_not_block_the_other_hints() -> None:
     """It is sent in pieces, between which the others have their turn."""
     cluster = TestCluster(3)
