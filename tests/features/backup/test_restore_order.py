@@ -37,6 +37,33 @@ def test_only_overwrite_hides_a_later_conditional_write(old):
     assert (old.s3.get("k").body, old.s3.history()[1:]) == (b"erased", history)
 
 
+def test_an_undeleted_file_stays_but_a_copy_of_the_bucket_gets_the_marker(old, new):
+    old.s3.keep_versions()
+    old.s3.put("other")
+    old.s3.put("k", b"kept")
+    old.run("make dir")
+    new.run("restore dir")
+    marker = old.s3.ask("DELETE", f"/{BUCKET}/k")
+    old.run("make dir")
+    erase(old.s3, marker)
+    old.run("restore dir", 1)
+    new.run("restore dir")
+    assert (old.s3.get("k").body, new.s3.get("k").status) == (b"kept", 404)
+
+
+def test_the_advice_for_hidden_files_also_covers_those_that_were_left_out(old):
+    old.s3.put("hidden", b"saved")
+    etag = save_and_erase(old)
+    old.s3.cluster.pass_time(1)
+    old.s3.put("k", b"later", if_match=etag)
+    old.s3.put("hidden", b"later")
+    advice = old.run("restore dir", 1).stderr.partition("--overwrite, and then run: ")[2]
+    old.run("restore dir --overwrite --yes", 1)
+    as_of = advice.splitlines()[0].split()[-1]
+    old.s3.call("POST", f"/v1/buckets/{BUCKET}/restore", {"prefix": "", "as_of": as_of})
+    assert old.s3.contents() == {"hidden": b"saved", "k": b"erased"}
+
+
 def test_a_file_that_was_moved_away_does_not_return(old):
     save_and_erase(old)
     old.s3.call("POST", f"/v1/buckets/{BUCKET}/move/moved", {"bucket": BUCKET, "key": "k"})

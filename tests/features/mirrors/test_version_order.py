@@ -39,7 +39,7 @@ def test_a_retained_version_is_not_served_unnoticed(monkeypatch, is_native, chan
         totals = VerificationTotals()
         totals.add_page(here.call("POST", f"/v1/buckets/box/mirrors/{mirror}/verify", {}))
         advice = totals.format_summary(has_read=False, has_repaired=False)
-        assert "Upload or delete such a file again" in advice
+        assert "Erase that version on the target" in advice
         assert "--repair" not in advice
         here.ask("DELETE" if change == "move" else "PUT", "/box/k")
         settle(here)

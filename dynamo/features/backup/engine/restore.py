@@ -187,7 +187,15 @@ class RestoreRun:
         conflicts = OrderConflicts()
         if target is not None and target.document(VERSIONING):
             saved_records = self.snapshots.list_records(state.indexes, options.prefix)
-            conflicts = find_order_conflicts(saved_records, self._list_records(target))
+            births = set(self.snapshots.selected.catalog.births)
+            is_saved_bucket = (
+                target.id == state.bucket.id
+                and not births.isdisjoint(self.cluster.births)
+                and not target.document(restoring.RESTORING)
+            )
+            conflicts = find_order_conflicts(
+                saved_records, self._list_records(target), is_saved_bucket=is_saved_bucket
+            )
         return BucketRestorer(
             self.client,
             self.snapshots,
@@ -239,7 +247,8 @@ class RestoreRun:
         if is_new and not options.is_passive:
             lifecycle = lifecycle or desired.document(LIFECYCLE)
         if lifecycle or destination.document(VERSIONING):
-            self._check_visibility(state, desired.name, target, lifecycle)
+            is_partial = counts["differs"] > counts_before["differs"]
+            self._check_visibility(state, desired.name, target, lifecycle, is_partial=is_partial)
         if target is None or options.is_dry_run:
             return
         restored_count = counts["restored"] - counts_before["restored"]
@@ -250,7 +259,13 @@ class RestoreRun:
             self._finish_bucket(desired, target)
 
     def _check_visibility(
-        self, state: BucketState, name: str, target: SavedBucket | None, lifecycle: str
+        self,
+        state: BucketState,
+        name: str,
+        target: SavedBucket | None,
+        lifecycle: str,
+        *,
+        is_partial: bool,
     ) -> None:
         prefix = self.options.prefix
         has_hidden = False
@@ -266,8 +281,11 @@ class RestoreRun:
             path = f"{name}/{prefix}"
             if prefix and not prefix.endswith("/") and key != prefix:
                 path = path.rpartition("/")[0] + "/"
+            # `dynamo restore` would replace a version that was left out by an older one.
+            first_step = "repeat this command with --overwrite, and then " if is_partial else ""
             warn(
-                f"To make the saved versions in {path} current, run: dynamo restore {quote(path)} "
+                f"To make the saved versions in {path} current, {first_step}"
+                f"run: dynamo restore {quote(path)} "
                 f"--as-of {timestamp(self.snapshots.selected.time_ms)}"
             )
 

@@ -34,10 +34,7 @@ HUGE_SEGMENT_BYTES = 256 * 1024 * 1024
 
 Outcome = Literal["restored", "same", "differs", "locked", "failed"]
 
-HIDES_CURRENT_REASON = (
-    "It would hide the current version, which this snapshot lacks. To get both, restore with "
-    "--as NAME."
-)
+HIDES_CURRENT_REASON = "It would hide the current version. To get both, restore with --as NAME."
 
 _Logout = tuple[
     Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{32}$")],

@@ -37,18 +37,20 @@ class OrderConflicts:
 
 
 def find_order_conflicts(
-    saved: Iterable[SavedRecord], existing: Iterable[SavedRecord]
+    saved: Iterable[SavedRecord], existing: Iterable[SavedRecord], *, is_saved_bucket: bool
 ) -> OrderConflicts:
-    """Compare the sorted listings of a versioned bucket before its restore."""
+    """Compare the sorted listings of a versioned bucket before its restore.
+
+    If the saved bucket itself lacks a saved delete marker, a client has undeleted the file. A copy
+    of the bucket has yet to receive that marker.
+    """
     conflicts = OrderConflicts()
     for history, current in _pair_files(saved, existing):
         newest = history[-1]
-        if (
-            current is not None
-            and current.rank < newest.rank
-            and not _is_replaced(current, history)
-        ):
-            conflicts.protected_ranks[newest.key] = current.rank
+        if current is not None and current.rank < newest.rank:
+            is_undeleted = is_saved_bucket and newest.is_deleted and not current.is_deleted
+            if is_undeleted or not _is_replaced(current, history):
+                conflicts.protected_ranks[newest.key] = current.rank
         stamps = [file.version.stamp for file in history]
         if stamps != sorted(stamps):
             conflicts.latest_stamps[newest.key] = max(stamps)

@@ -170,7 +170,7 @@ class VerificationTotals:
         if self.hidden:
             sentences.append(
                 f"For {format_count(self.hidden, 'file')}, the target serves a version that it "
-                "retains. Upload or delete such a file again at the source, without a condition, "
-                "or erase that version on the target with `dynamo rm --version`."
+                "retains. Erase that version on the target with `dynamo rm --version`, or upload "
+                "the file to the source again, without a condition."
             )
         return " ".join(sentences)
