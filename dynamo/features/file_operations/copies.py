@@ -23,8 +23,7 @@ from dynamo.features.access.rules.operation import Arguments
 from dynamo.features.encryption.service import CLUSTER_KEY, Encryption, default_key
 from dynamo.features.file_operations.restored_metadata import RestoreMetadataBuilder
 from dynamo.features.s3.copy_source import CopySource, authorize_copy, select_content_meta
-from dynamo.features.s3.redirects import REDIRECT_META
-from dynamo.features.s3.storage_classes import STORAGE_CLASS_META
+from dynamo.features.s3.header_meta import REDIRECT_META, STORAGE_CLASS_META
 from dynamo.features.tags.rules import tags_of
 from dynamo.features.versioning.version_changes import ConcurrentVersions
 from dynamo.http.request import Request

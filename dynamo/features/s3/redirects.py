@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from dynamo.features.s3.call import Headers, S3Call
 from dynamo.features.s3.errors import S3Error
-from dynamo.kernel.model.formats.metadata import SYSTEM_META_PREFIX
+from dynamo.features.s3.header_meta import REDIRECT_META
 from dynamo.kernel.model.record import Version
 from dynamo.rest.object_response import encode_header_value
 
-REDIRECT_META = SYSTEM_META_PREFIX + "redirect"
 REDIRECT_HEADER = "X-Amz-Website-Redirect-Location"
 BYTES_MAX = 2048
 

@@ -6,9 +6,8 @@ from collections.abc import Mapping
 
 from dynamo.features.s3.call import Headers, S3Call
 from dynamo.features.s3.errors import S3Error, not_implemented
-from dynamo.kernel.model.formats.metadata import SYSTEM_META_PREFIX
+from dynamo.features.s3.header_meta import STORAGE_CLASS_META
 
-STORAGE_CLASS_META = SYSTEM_META_PREFIX + "storage-class"
 _STANDARD = "STANDARD"
 _REDUCED = "REDUCED_REDUNDANCY"
 _ONLY_ON_AWS = (
