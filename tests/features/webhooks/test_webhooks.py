@@ -196,6 +196,8 @@ def test_a_receiver_that_fails_is_shown_and_gets_all_later(status: int | None) -
     assert (shown["state"], shown["waiting"]) == ("failing", 12)
     assert shown["behind_s"] > 35
     assert "webhook_fails" in store.problems()
+    store.cluster.nodes["n1"].kill()
+    store.cluster.pass_time(0.1)  # A request in flight would be accepted, and then repeated.
     store.restart("n1")
     store.receiver.answer = lambda posted: 200
     assert store.settle(8) == [(PUT, f"{number:02}") for number in range(12)]
