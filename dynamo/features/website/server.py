@@ -14,7 +14,7 @@ from dynamo.features.s3.access.cors import add_vary_header, apply_cors, handle_p
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.encryption import check_customer_key
 from dynamo.features.s3.errors import S3Error, status_and_code_of
-from dynamo.features.s3.redirects import REDIRECT_META
+from dynamo.features.s3.header_meta import REDIRECT_META
 from dynamo.features.s3.store import META_HEADER_PREFIX, S3Store
 from dynamo.features.s3.uploads import DEFAULT_TYPE
 from dynamo.features.s3.version_lookup import find_version
