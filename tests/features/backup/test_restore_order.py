@@ -73,7 +73,9 @@ def test_a_file_that_was_moved_away_does_not_return(old):
 
 def test_an_erased_version_returns_above_the_one_that_it_had_replaced(old):
     save_and_erase(old)
-    assert old.counts("restore dir") == {"same": 1, "restored": 1}
+    assert old.counts("restore dir --dry-run") == {"same": 1, "restored": 1}
+    assert "makes it current again" in old.run("restore dir").stderr
+    assert old.counts("restore dir") == {"same": 2}
     assert old.s3.get("k").body == b"erased"
 
 

@@ -187,12 +187,8 @@ class RestoreRun:
         conflicts = OrderConflicts()
         if target is not None and target.document(VERSIONING):
             saved_records = self.snapshots.list_records(state.indexes, options.prefix)
-            births = set(self.snapshots.selected.catalog.births)
-            is_saved_bucket = (
-                target.id == state.bucket.id
-                and not births.isdisjoint(self.cluster.births)
-                and not target.document(restoring.RESTORING)
-            )
+            is_new = bool(target.document(restoring.RESTORING))
+            is_saved_bucket = self.access.is_saved_bucket(state.bucket, target) and not is_new
             conflicts = find_order_conflicts(
                 saved_records, self._list_records(target), is_saved_bucket=is_saved_bucket
             )

@@ -28,6 +28,9 @@ class OrderConflicts:
     protected_ranks: dict[str, Rank] = attrs.field(factory=dict)
     """The rank of the bucket's current version, if the snapshot must not hide it."""
 
+    lost_versions: dict[str, str] = attrs.field(factory=dict)
+    """The id of a newest version that the saved bucket has lost, so that it serves an older one."""
+
     latest_stamps: dict[str, int] = attrs.field(factory=dict)
     """See `RecordsToRestore.latest_stamps`."""
 
@@ -51,6 +54,8 @@ def find_order_conflicts(
             is_undeleted = is_saved_bucket and newest.is_deleted and not current.is_deleted
             if is_undeleted or not _is_replaced(current, history):
                 conflicts.protected_ranks[newest.key] = current.rank
+            elif is_saved_bucket and not current.is_deleted:
+                conflicts.lost_versions[newest.key] = newest.version_id
         stamps = [file.version.stamp for file in history]
         if stamps != sorted(stamps):
             conflicts.latest_stamps[newest.key] = max(stamps)
