@@ -1,7 +1,7 @@
-"""The `@describe` decorator, which declares a route's permission and OpenAPI metadata.
+"""The `@describe` decorator, which declares a route's permission, balancing and OpenAPI metadata.
 
     @app.route("/v1/keys", methods=["POST"])
-    @describe("Keys", body=_NewKey, responses={201: MadeKeyJson}, errors=(SettingsFull,))
+    @describe("Keys", balancing="once", body=_NewKey, responses={201: MadeKeyJson})
     async def create_key(self, request: Request) -> HttpResponse:
         '''Create an access key.'''
 
@@ -34,6 +34,20 @@ Tag = Literal[
     "Cluster",
     "Node",
 ]
+
+Balancing = Literal["once", "repeat", "stream", "slow", "keepalive"]
+"""How a load balancer treats a request.
+
+once        It is never sent again, and may take minutes.
+repeat      It moves on from a failed or silent node. It must only read, or honor the
+            `Idempotency-Key`.
+stream      Like `repeat`, but its body is a file, which the balancer need not keep.
+slow        Like `repeat`, but a healthy node may be silent for a minute.
+keepalive   Like `repeat` with `?keepalive=true`, and otherwise like `once`.
+
+Installed balancer files treat a new path as `once`, except for reads. So a client that moves an
+existing job to a new path loses its retries.
+"""
 
 ParameterTypes = Mapping[str, Any]
 """Maps parameter or header names to their types, usually annotated with `documented`."""
@@ -73,12 +87,14 @@ def _to_response_specs(responses: Mapping[int, type | ResponseSpec]) -> dict[int
 
 @attrs.frozen
 class RouteDescription:
-    """A route's permission and OpenAPI metadata. Apply it as a decorator below `@app.route`."""
+    """A route's permission, balancing and OpenAPI metadata. Apply it below `@app.route`."""
 
     tag: Tag
 
     needs: str = "admin"
     """The required permission (`dynamo.http.gate`)."""
+
+    balancing: Balancing = attrs.field(kw_only=True)
 
     responses: Mapping[int, ResponseSpec] = attrs.field(converter=_to_response_specs, kw_only=True)
     """Responses by status. A bare type means a JSON body of that type."""
@@ -122,7 +138,7 @@ class RouteDescription:
 
 
 describe = RouteDescription
-UNDESCRIBED = describe("Node", responses={200: ResponseSpec()})
+UNDESCRIBED = describe("Node", balancing="once", responses={200: ResponseSpec()})
 
 
 def description_of(endpoint: Callable[..., Any]) -> RouteDescription:

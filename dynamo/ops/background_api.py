@@ -59,6 +59,7 @@ class _BackgroundJson(msgspec.Struct):
 
 _DESCRIBE_COMMAND = describe(
     "Node",
+    balancing="once",
     path={"task": documented(str, "The name of a task in `/v1/background`.")},
     responses={200: _Task},
     headers=NODE_HEADER,
@@ -82,7 +83,13 @@ class BackgroundApi:
     app = ApiRoutes()
 
     @app.route("/v1/background", methods=["GET"])
-    @describe("Node", headers=NODE_HEADER, responses={200: _BackgroundJson}, errors=(OTHER_NODE,))
+    @describe(
+        "Node",
+        balancing="repeat",
+        headers=NODE_HEADER,
+        responses={200: _BackgroundJson},
+        errors=(OTHER_NODE,),
+    )
     async def list_tasks(self, request: Request) -> HttpResponse:
         """List the background tasks of this node."""
         require_addressee(request, self.processes.process_name)

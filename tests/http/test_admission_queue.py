@@ -205,7 +205,7 @@ class Routes:
     app = ApiRoutes()
 
     @app.route("/v1/cluster")
-    @describe("Cluster", responses={200: ResponseSpec()})
+    @describe("Cluster", balancing="repeat", responses={200: ResponseSpec()})
     def cluster(self, request):
         return b"admin"
 

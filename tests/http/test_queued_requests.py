@@ -52,7 +52,7 @@ class BusyNode:
     @app.route("/status/")
     @app.route("/v1/access")
     @app.route("/v1/codes")
-    @describe("Node", needs="greeting", responses={200: ResponseSpec()})
+    @describe("Node", needs="greeting", balancing="repeat", responses={200: ResponseSpec()})
     def greet(self, request):
         return b"hello"
 

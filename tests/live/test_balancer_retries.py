@@ -109,11 +109,15 @@ async def test_a_write_is_sent_again_with_the_same_key(scene):
         (REST, "PUT /v1/buckets/b"),
         (REST, "PUT /v1/buckets/b/objects/../../../keys"),
         (REST, "DELETE /v1/buckets/b/objects/k"),
+        (REST, "PUT /v1/buckets/b/uploads/k"),
+        (REST, "PUT /v1/buckets/b/parts/k"),
+        (REST, "POST /v1/buckets/b/parts/k"),
+        (REST, "POST /v1/buckets/b/move/k"),
         (S3, "PUT /b/k"),
         (S3, "POST /v1/keys"),
     ):
         for fault in ("close", "503"):
-            line = f"{route}?{fault}"
+            line = f"{route}?{fault}&keepalive=true"
             assert scene.send(port, line, fault).getresponse().status == 200, line
             first, second = scene.attempts[line]
             assert first == second
@@ -127,6 +131,7 @@ async def test_an_administrative_change_skips_a_stopped_node_but_is_sent_only_on
         "POST /v1/keys/k/rotate",
         "POST /v1/cluster/remove",
         "POST /v1/buckets/objects/restore",
+        "POST /v1/buckets/b/copy/without-keepalive",
         "PUT /v1/token",
         "DELETE /v1/keys/k",
     ):

@@ -82,7 +82,7 @@ class AccessApi:
     app = ApiRoutes()
 
     @app.route("/v1/access", methods=["GET"])
-    @describe("Keys", needs="identity", responses={200: _AccessJson})
+    @describe("Keys", needs="identity", balancing="repeat", responses={200: _AccessJson})
     def get_access(self, request: Request) -> HttpResponse:
         """Check a credential, and get the addresses of other nodes.
 

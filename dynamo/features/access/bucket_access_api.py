@@ -82,7 +82,7 @@ class BucketAccessApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/access", methods=["GET"])
-    @describe("Keys", needs="own bucket", responses={200: _BucketAccessJson})
+    @describe("Keys", needs="own bucket", balancing="repeat", responses={200: _BucketAccessJson})
     async def list_bucket_clients(self, request: Request, bucket: str) -> HttpResponse:
         """List who can use a bucket, by grants, policies, its ACL and public access together."""
         read_query(request, NO_PARAMETERS)

@@ -291,6 +291,7 @@ class KeysApi:
     @app.route("/v1/keys", methods=["POST"])
     @describe(
         "Keys",
+        balancing="once",
         body=_NewKeyJson,
         responses={201: _MadeKeyJson, 204: ResponseSpec(None, "The dry run found no obstacle.")},
         errors=(KeyExists, KeyRevoked, PolicyError, SettingsFull, UnsupportedFeature),
@@ -325,6 +326,7 @@ class KeysApi:
     @app.route("/v1/keys/<key_id>/rotate", methods=["POST"])
     @describe(
         "Keys",
+        balancing="once",
         path=KEY_ID,
         body=_KeyRotationJson,
         responses={200: _MadeKeyJson},
@@ -343,6 +345,7 @@ class KeysApi:
     @app.route("/v1/keys/<key_id>/expiry", methods=["PUT"])
     @describe(
         "Keys",
+        balancing="once",
         path=KEY_ID,
         body=_KeyExpiryJson,
         responses={204: ResponseSpec(None, "All nodes that are up apply the new expiry.")},
@@ -367,7 +370,7 @@ class KeysApi:
         return json_response(content, status, [(b"Cache-Control", b"no-store")])
 
     @app.route("/v1/keys", methods=["GET"])
-    @describe("Keys", responses={200: _KeysJson})
+    @describe("Keys", balancing="repeat", responses={200: _KeysJson})
     async def list_keys(self, request: Request) -> HttpResponse:
         """List the access keys, without their secrets."""
         read_query(request, NO_PARAMETERS)
@@ -386,6 +389,7 @@ class KeysApi:
     @app.route("/v1/keys/<key_id>", methods=["DELETE"])
     @describe(
         "Keys",
+        balancing="once",
         path=KEY_ID,
         headers=IDEMPOTENCY_HEADER,
         responses={200: _RevokedKeyJson},
@@ -404,6 +408,7 @@ class KeysApi:
     @app.route("/v1/token", methods=["PUT"])
     @describe(
         "Keys",
+        balancing="once",
         body=_NewTokenJson,
         responses={
             204: ResponseSpec(None, "All nodes that are up accept the new token, and not the old.")
@@ -422,7 +427,7 @@ class KeysApi:
         return HttpResponse(204, [])
 
     @app.route("/v1/buckets/<bucket>/keys", methods=["GET"])
-    @describe("Keys", needs="own bucket", responses={200: _RightsJson})
+    @describe("Keys", needs="own bucket", balancing="repeat", responses={200: _RightsJson})
     async def list_rights(self, request: Request, bucket: str) -> HttpResponse:
         """List the grants in a bucket."""
         read_query(request, NO_PARAMETERS)
@@ -443,6 +448,7 @@ class KeysApi:
     @describe(
         "Keys",
         needs="own bucket",
+        balancing="repeat",
         path=KEY_ID,
         headers=IDEMPOTENCY_HEADER,
         body=_NewRightJson,
@@ -457,6 +463,7 @@ class KeysApi:
     @app.route("/v1/keys/<key_id>/rights", methods=["PUT"])
     @describe(
         "Keys",
+        balancing="once",
         path=KEY_ID,
         headers=IDEMPOTENCY_HEADER,
         body=_NewRightJson,
@@ -497,6 +504,7 @@ class KeysApi:
     @describe(
         "Keys",
         needs="own bucket",
+        balancing="repeat",
         path=KEY_ID,
         query=_GRANT_FILTERS,
         headers=IDEMPOTENCY_HEADER,
@@ -513,6 +521,7 @@ class KeysApi:
     @app.route("/v1/keys/<key_id>/rights", methods=["DELETE"])
     @describe(
         "Keys",
+        balancing="once",
         path=KEY_ID,
         query=_GRANT_FILTERS,
         headers=IDEMPOTENCY_HEADER,
@@ -540,6 +549,7 @@ class KeysApi:
     @describe(
         "Keys",
         needs="signer",
+        balancing="repeat",
         body=_NewLinkJson,
         needs_signed_body=True,
         responses={200: _LinkJson},

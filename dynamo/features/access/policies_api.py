@@ -110,6 +110,7 @@ class PoliciesApi:
     @app.route("/v1/keys/<key_id>/policy", methods=["PUT"])
     @describe(
         "Keys",
+        balancing="once",
         path=KEY_ID,
         body=_PolicyDocumentJson,
         responses={204: _APPLIED_RESPONSE},
@@ -131,7 +132,13 @@ class PoliciesApi:
         return HttpResponse(204, [])
 
     @app.route("/v1/keys/<key_id>/policy", methods=["DELETE"])
-    @describe("Keys", path=KEY_ID, responses={204: _APPLIED_RESPONSE}, errors=(NoSuchKey,))
+    @describe(
+        "Keys",
+        balancing="once",
+        path=KEY_ID,
+        responses={204: _APPLIED_RESPONSE},
+        errors=(NoSuchKey,),
+    )
     async def remove_key_policy(self, request: Request, key_id: str) -> HttpResponse:
         """Remove the identity policy of an access key. Its grants stay."""
         read_query(request, NO_PARAMETERS)
@@ -143,6 +150,7 @@ class PoliciesApi:
     @app.route("/v1/keys/<key_id>/import", methods=["PUT"])
     @describe(
         "Keys",
+        balancing="once",
         path=KEY_ID,
         body=_KeyImportJson,
         responses={200: ImportResult},
@@ -166,6 +174,7 @@ class PoliciesApi:
     @app.route("/v1/keys/<key_id>/disable", methods=["POST"])
     @describe(
         "Keys",
+        balancing="once",
         path=KEY_ID,
         body=_KeyDisablingJson,
         responses={204: _APPLIED_RESPONSE},
@@ -182,6 +191,7 @@ class PoliciesApi:
     @app.route("/v1/keys/<key_id>/check", methods=["POST"])
     @describe(
         "Keys",
+        balancing="once",
         path=KEY_ID,
         body=_AccessCheckJson,
         responses={200: _CheckResultJson},

@@ -59,7 +59,7 @@ class ApplyApi:
     app = ApiRoutes()
 
     @app.route("/v1/apply/survey", methods=["GET"])
-    @describe("Buckets", responses={200: AccessSurvey})
+    @describe("Buckets", balancing="repeat", responses={200: AccessSurvey})
     async def survey_access(self, request: Request) -> HttpResponse:
         """List the public buckets, and the keys and settings that `dynamo apply` does not make."""
         read_query(request, NO_PARAMETERS)
@@ -84,6 +84,7 @@ class ApplyApi:
     @app.route("/v1/apply/check", methods=["POST"])
     @describe(
         "Buckets",
+        balancing="once",
         body=_PlannedStepsJson,
         responses={200: _StepRefusalsJson},
         unaudited="It changes nothing.",

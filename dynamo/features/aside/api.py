@@ -101,7 +101,11 @@ class AsideApi:
 
     @app.route("/v1/aside", methods=["GET"])
     @describe(
-        "Cluster", query=_LISTING_PARAMETERS, responses={200: AsidePage}, errors=_MEMBER_ERRORS
+        "Cluster",
+        balancing="repeat",
+        query=_LISTING_PARAMETERS,
+        responses={200: AsidePage},
+        errors=_MEMBER_ERRORS,
     )
     async def list_set_aside(self, request: Request) -> HttpResponse:
         """List the files that a member has set aside after a rollback of its data directory."""
@@ -112,6 +116,7 @@ class AsideApi:
     @app.route("/v1/aside/files/<file_id>", methods=["GET"])
     @describe(
         "Cluster",
+        balancing="repeat",
         path={"file_id": documented(str, "The `id` of a listed file.")},
         query=_CONTENT_PARAMETERS,
         responses={
@@ -153,6 +158,7 @@ class AsideApi:
     @app.route("/v1/aside/restore", methods=["POST"])
     @describe(
         "Cluster",
+        balancing="once",
         body=_AsideRestoreJson,
         responses={200: _AsideRestoredJson},
         errors=_MEMBER_ERRORS,
@@ -169,6 +175,7 @@ class AsideApi:
     @app.route("/v1/aside/discard", methods=["POST"])
     @describe(
         "Cluster",
+        balancing="once",
         body=_DiscardJson,
         responses={200: _DiscardedJson},
         errors=(*_MEMBER_ERRORS, OperationRefused(*_CHANGED)),

@@ -121,7 +121,7 @@ class AuditApi:
     app = ApiRoutes()
 
     @app.route("/v1/audit", methods=["GET"])
-    @describe("Cluster", query=_PARAMETERS, responses={200: _AuditPageJson})
+    @describe("Cluster", balancing="slow", query=_PARAMETERS, responses={200: _AuditPageJson})
     async def search_audit_log(self, request: Request) -> HttpResponse:
         """Search the audit logs of all nodes."""
         params = read_query(request, _PARAMETERS)

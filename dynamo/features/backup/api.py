@@ -51,6 +51,7 @@ def _describe_route(
 ) -> RouteDescription:
     return describe(
         "Backups",
+        balancing="once",
         body=_BYTES,
         responses=_RESPONSES,
         errors=(NoSuchBucket, *errors),
@@ -67,7 +68,7 @@ class BackupApi:
     app = ApiRoutes()
 
     @app.route("/v1/backup/catalog", methods=["GET"])
-    @describe("Backups", responses=_RESPONSES)
+    @describe("Backups", balancing="slow", responses=_RESPONSES)
     async def read_catalog(self, request: Request) -> HttpResponse:
         """Export all buckets, settings, access keys and permissions, including secrets."""
         access_of(request).require_permanent_key("back up or restore the cluster")
@@ -75,7 +76,7 @@ class BackupApi:
         return await self._export_catalog(request, None)
 
     @app.route("/v1/backup/catalog", methods=["POST"])
-    @describe("Backups", body=_BYTES, responses=_RESPONSES)
+    @describe("Backups", balancing="once", body=_BYTES, responses=_RESPONSES)
     async def read_catalog_changes(self, request: Request) -> HttpResponse:
         """Export the same, but of the revocations only some that a backup lacks."""
         return await self._export_catalog(

@@ -28,7 +28,7 @@ class LastBackupApi:
     app = ApiRoutes()
 
     @app.route("/v1/backup/last", methods=["POST"])
-    @describe("Backups", body=LastBackup, responses={200: LastBackup})
+    @describe("Backups", balancing="once", body=LastBackup, responses={200: LastBackup})
     async def record_backup(self, request: Request) -> HttpResponse:
         """Record a complete backup, for `dynamo status` and the metrics."""
         access_of(request).require_permanent_key("back up or restore the cluster")

@@ -43,7 +43,9 @@ class SettingsApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/settings", methods=["GET"])
-    @describe("Buckets", needs="handler", query=_ONLY, responses={200: Settings})
+    @describe(
+        "Buckets", needs="handler", balancing="repeat", query=_ONLY, responses={200: Settings}
+    )
     async def get_settings(self, request: Request, bucket: str) -> HttpResponse:
         """Get a bucket's versioning, lifecycle, CORS, policy and other settings."""
         name = decode_bucket_name(bucket)
@@ -70,6 +72,7 @@ class SettingsApi:
     @describe(
         "Buckets",
         needs="any key",
+        balancing="repeat",
         headers=IDEMPOTENCY_HEADER,
         body=SettingsChange,
         responses={200: Settings},

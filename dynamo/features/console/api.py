@@ -94,6 +94,7 @@ class ConsoleApi:
     @describe(
         "Node",
         needs="greeting",
+        balancing="repeat",
         responses={
             200: ResponseSpec(
                 {JSON.decode(): _Greeting, _HTML_TYPE: str}, "Links, or the console."
@@ -113,6 +114,7 @@ class ConsoleApi:
     @describe(
         "Node",
         needs="greeting",
+        balancing="repeat",
         responses={
             200: _Greeting,
             303: ResponseSpec(
@@ -134,7 +136,7 @@ class ConsoleApi:
         return json_response(content, headers=[_VARY_HEADER])
 
     @app.route("/console", methods=["GET"])
-    @describe("Node", needs="nothing", responses={303: _CONSOLE_REDIRECT})
+    @describe("Node", needs="nothing", balancing="repeat", responses={303: _CONSOLE_REDIRECT})
     def find_console(self, request: Request) -> HttpResponse:
         """Redirect to the console."""
         return _redirect_to_console(request)
@@ -143,6 +145,7 @@ class ConsoleApi:
     @describe(
         "Node",
         needs="nothing",
+        balancing="repeat",
         path={"file": documented(str, "The file name, such as `style.css`.")},
         headers=IF_NONE_MATCH_HEADER,
         responses={

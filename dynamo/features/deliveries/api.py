@@ -40,14 +40,16 @@ class DeliveriesApi:
     app = ApiRoutes()
 
     @app.route("/v1/deliveries", methods=["GET"])
-    @describe("Changes", headers=MAX_AGE_HEADER, responses={200: _Deliveries})
+    @describe("Changes", balancing="repeat", headers=MAX_AGE_HEADER, responses={200: _Deliveries})
     async def list_all_deliveries(self, request: Request) -> HttpResponse:
         """Get the state of the webhooks and mirrors of all buckets."""
         await self.coordinator.list_buckets()  # Fails if this node has not joined yet.
         return json_response(_Deliveries(await self._statuses.get(read_max_age(request))))
 
     @app.route("/v1/buckets/<bucket>/deliveries", methods=["GET"])
-    @describe("Changes", needs="GetBucketNotification", responses={200: _Deliveries})
+    @describe(
+        "Changes", needs="GetBucketNotification", balancing="repeat", responses={200: _Deliveries}
+    )
     async def list_deliveries(self, request: Request, bucket: str) -> HttpResponse:
         """Get the state of the webhooks and mirrors of a bucket."""
         source = await self.coordinator.find_bucket(decode_bucket_name(bucket))

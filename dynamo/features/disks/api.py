@@ -38,6 +38,7 @@ class DisksApi:
     @app.route("/v1/disks", methods=["POST"])
     @describe(
         "Node",
+        balancing="once",
         body=DiskChange,
         responses={200: ResponseSpec(DiskPlan, "A dry run."), 202: DiskPlan},
         errors=(_REFUSED,),
@@ -54,6 +55,7 @@ class DisksApi:
     @app.route("/v1/disks/salvage", methods=["POST"])
     @describe(
         "Node",
+        balancing="once",
         body=SalvageRequest,
         responses={200: _PROGRESS},
         errors=(_REFUSED,),

@@ -218,7 +218,11 @@ class ErasureCodingApi:
 
     @app.route("/v1/codes", methods=["GET"])
     @describe(
-        "Buckets", needs="any key", headers={**_PREFER, **MAX_AGE_HEADER}, responses={200: _Codes}
+        "Buckets",
+        needs="any key",
+        balancing="repeat",
+        headers={**_PREFER, **MAX_AGE_HEADER},
+        responses={200: _Codes},
     )
     async def list_codes(self, request: Request) -> HttpResponse:
         """List the erasure coding scheme and space savings of each bucket that has one."""
@@ -232,7 +236,13 @@ class ErasureCodingApi:
         return json_response(_Codes(await self._describe_buckets(buckets, measures=measures)))
 
     @app.route("/v1/buckets/<bucket>/code", methods=["GET"])
-    @describe("Buckets", needs="see bucket", query=_PREVIEW_QUERY, responses={200: _Code})
+    @describe(
+        "Buckets",
+        needs="see bucket",
+        balancing="repeat",
+        query=_PREVIEW_QUERY,
+        responses={200: _Code},
+    )
     async def get_code(self, request: Request, bucket: str) -> HttpResponse:
         """Get a bucket's erasure coding scheme, or preview another scheme."""
         params = read_query(request, _PREVIEW_QUERY)
@@ -249,6 +259,7 @@ class ErasureCodingApi:
     @describe(
         "Buckets",
         needs="configure",
+        balancing="repeat",
         headers=IDEMPOTENCY_HEADER,
         body=CodeChange,
         responses={200: _Code},
@@ -264,7 +275,13 @@ class ErasureCodingApi:
         return json_response((await self._describe_buckets([updated_bucket]))[0])
 
     @app.route("/v1/buckets/<bucket>/fragments/<rest:key>", methods=["GET"])
-    @describe("Cluster", needs="read", query=_VERSION_QUERY, responses={200: _Fragments})
+    @describe(
+        "Cluster",
+        needs="read",
+        balancing="repeat",
+        query=_VERSION_QUERY,
+        responses={200: _Fragments},
+    )
     async def list_fragments(self, request: Request, bucket: str, key: str) -> HttpResponse:
         """Get the fragments of a file, and the members that have them."""
         coordinator = self.coordinator

@@ -54,7 +54,13 @@ class OrphansApi:
     app = ApiRoutes()
 
     @app.route("/v1/orphans", methods=["GET"])
-    @describe("Cluster", query=_PAGE_QUERY, responses={200: _OrphanPage}, errors=(_TOO_OLD,))
+    @describe(
+        "Cluster",
+        balancing="repeat",
+        query=_PAGE_QUERY,
+        responses={200: _OrphanPage},
+        errors=(_TOO_OLD,),
+    )
     async def list_orphans(self, request: Request) -> HttpResponse:
         """List the files that have fragments, but no record and no evidence of a delete."""
         cursor = read_query(request, _PAGE_QUERY).get("cursor", "")
@@ -65,7 +71,13 @@ class OrphansApi:
         return json_response(_OrphanPage([entries[i] for i in ids], next_cursor))
 
     @app.route("/v1/orphans/discard", methods=["POST"])
-    @describe("Cluster", body=_OrphanDiscard, responses={200: _OrphansAccepted}, errors=(_TOO_OLD,))
+    @describe(
+        "Cluster",
+        balancing="once",
+        body=_OrphanDiscard,
+        responses={200: _OrphansAccepted},
+        errors=(_TOO_OLD,),
+    )
     async def discard_orphans(self, request: Request) -> HttpResponse:
         """Permanently free the fragments of listed orphans."""
         read_query(request, NO_PARAMETERS)

@@ -78,6 +78,7 @@ class ChangesApi:
     @describe(
         "Changes",
         needs="list",
+        balancing="slow",
         query=_PARAMETERS,
         responses={200: _ChangePage},
         errors=(PositionExpired,),

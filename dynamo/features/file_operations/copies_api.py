@@ -94,6 +94,7 @@ class CopiesApi:
     @describe(
         "Files",
         needs="handler",
+        balancing="keepalive",
         query=_COPY_QUERY,
         headers={**CONTEXT_HEADERS, **IDEMPOTENCY_HEADER},
         body=_CopySource,
@@ -144,6 +145,7 @@ class CopiesApi:
     @describe(
         "Files",
         needs="handler",
+        balancing="keepalive",
         query=KEEPALIVE,
         headers=IDEMPOTENCY_HEADER,
         body=_MoveSource,

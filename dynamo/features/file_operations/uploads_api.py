@@ -190,7 +190,7 @@ class UploadsApi:
     app = ApiRoutes()
 
     @app.route("/v1/limits", methods=["GET"])
-    @describe("Files", needs="identity", responses={200: _UploadLimits})
+    @describe("Files", needs="identity", balancing="repeat", responses={200: _UploadLimits})
     async def get_limits(self, request: Request) -> HttpResponse:
         """Get the limits on uploads."""
         read_query(request, NO_PARAMETERS)
@@ -212,6 +212,7 @@ class UploadsApi:
     @describe(
         "Files",
         needs="handler",
+        balancing="repeat",
         query=_CREATE_QUERY,
         headers={**IDEMPOTENCY_HEADER, **STORED_HEADER_TYPES},
         responses={201: _NewUpload},
@@ -248,6 +249,7 @@ class UploadsApi:
     @describe(
         "Files",
         needs="write",
+        balancing="stream",
         query=PUT_PARAMETERS,
         headers={**CONTEXT_HEADERS, **IDEMPOTENCY_HEADER, **FILE_HEADERS},
         body={OCTET_STREAM: Binary},
@@ -271,7 +273,11 @@ class UploadsApi:
 
     @app.route("/v1/buckets/<bucket>/uploads", methods=["GET"])
     @describe(
-        "Files", needs="ListBucketMultipartUploads", query=_LIST_QUERY, responses={200: _UploadPage}
+        "Files",
+        needs="ListBucketMultipartUploads",
+        balancing="repeat",
+        query=_LIST_QUERY,
+        responses={200: _UploadPage},
     )
     async def list_uploads(self, request: Request, bucket: str) -> HttpResponse:
         """List the unfinished multipart uploads."""
@@ -297,6 +303,7 @@ class UploadsApi:
     @describe(
         "Files",
         needs="handler",
+        balancing="stream",
         query=_PART_QUERY,
         required_query=("upload", "part"),
         headers={**IDEMPOTENCY_HEADER, **DIGEST_HEADER_TYPES},
@@ -324,6 +331,7 @@ class UploadsApi:
     @describe(
         "Files",
         needs="ListMultipartUploadParts",
+        balancing="repeat",
         query=_UPLOAD,
         required_query=("upload",),
         responses={200: _StoredParts},
@@ -341,6 +349,7 @@ class UploadsApi:
     @describe(
         "Files",
         needs="handler",
+        balancing="keepalive",
         query=_COMPLETE_QUERY,
         required_query=("upload",),
         headers={**CONTEXT_HEADERS, **IDEMPOTENCY_HEADER},
@@ -378,6 +387,7 @@ class UploadsApi:
     @describe(
         "Files",
         needs="AbortMultipartUpload",
+        balancing="repeat",
         query=_UPLOAD,
         required_query=("upload",),
         headers=IDEMPOTENCY_HEADER,

@@ -60,6 +60,7 @@ class VersionDeletionApi:
     @describe(
         "Versions",
         needs="DeleteObjectVersion",
+        balancing="repeat",
         query=_QUERY,
         required_query=("version",),
         headers=IDEMPOTENCY_HEADER,

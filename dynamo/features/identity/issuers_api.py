@@ -148,7 +148,7 @@ class IssuersApi:
     app = ApiRoutes()
 
     @app.route("/v1/issuers", methods=["GET"])
-    @describe("Keys", responses={200: _Issuers})
+    @describe("Keys", balancing="repeat", responses={200: _Issuers})
     def list_issuers(self, request: Request) -> HttpResponse:
         """List the OpenID Connect issuers and their trust rules."""
         read_query(request, NO_PARAMETERS)
@@ -158,6 +158,7 @@ class IssuersApi:
     @app.route("/v1/issuers/<issuer>", methods=["PUT"])
     @describe(
         "Keys",
+        balancing="once",
         path=ISSUER_NAME,
         body=_NewIssuer,
         responses={200: _Issuer},
@@ -194,6 +195,7 @@ class IssuersApi:
     @app.route("/v1/issuers/<issuer>", methods=["DELETE"])
     @describe(
         "Keys",
+        balancing="once",
         path=ISSUER_NAME,
         responses={204: ResponseSpec(description="The issuer was removed.")},
     )
@@ -208,6 +210,7 @@ class IssuersApi:
     @app.route("/v1/issuers/<issuer>/logout", methods=["POST"])
     @describe(
         "Keys",
+        balancing="once",
         path=ISSUER_NAME,
         body=_Logout,
         responses={200: _LoggedOut},
@@ -234,6 +237,7 @@ class IssuersApi:
     @app.route("/v1/trust-rules", methods=["POST"])
     @describe(
         "Keys",
+        balancing="once",
         body=_NewTrustRule,
         responses={200: _TrustRule},
         errors=(
@@ -265,6 +269,7 @@ class IssuersApi:
     @app.route("/v1/trust-rules/<rule_id>", methods=["DELETE"])
     @describe(
         "Keys",
+        balancing="once",
         path={"rule_id": documented(str, "The ID of a trust rule.")},
         responses={204: ResponseSpec(description="The rule was removed.")},
     )

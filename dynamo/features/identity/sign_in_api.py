@@ -105,7 +105,7 @@ class SignInApi:
     app = ApiRoutes()
 
     @app.route("/v1/sign-in", methods=["GET"])
-    @describe("Keys", needs="identity", responses={200: _SignInOptions})
+    @describe("Keys", needs="identity", balancing="repeat", responses={200: _SignInOptions})
     def list_sign_in_options(self, request: Request) -> HttpResponse:
         """List the issuers that the console's login page offers."""
         read_query(request, NO_PARAMETERS)
@@ -118,6 +118,7 @@ class SignInApi:
     @describe(
         "Keys",
         needs="identity",
+        balancing="once",
         path=ISSUER_NAME,
         body=_SignInStart,
         responses={200: _SignInRedirect},
@@ -150,6 +151,7 @@ class SignInApi:
     @describe(
         "Keys",
         needs="identity",
+        balancing="once",
         path=ISSUER_NAME,
         body=_SignInCode,
         responses={200: _SignInSessions},

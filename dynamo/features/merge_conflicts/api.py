@@ -64,7 +64,11 @@ class MergeConflictsApi:
 
     @app.route("/v1/cluster/merge", methods=["GET"])
     @describe(
-        "Cluster", query=_CONSENT_QUERY, responses={200: MergePreview}, errors=_CONSENT_ERRORS
+        "Cluster",
+        balancing="repeat",
+        query=_CONSENT_QUERY,
+        responses={200: MergePreview},
+        errors=_CONSENT_ERRORS,
     )
     async def preview_merge(self, request: Request) -> HttpResponse:
         """Show which store collides with this one, and what their merge would replace."""
@@ -73,7 +77,13 @@ class MergeConflictsApi:
         return json_response(preview)
 
     @app.route("/v1/cluster/merge", methods=["POST"])
-    @describe("Cluster", body=_Consent, responses={202: MergePreview}, errors=_CONSENT_ERRORS)
+    @describe(
+        "Cluster",
+        balancing="once",
+        body=_Consent,
+        responses={202: MergePreview},
+        errors=_CONSENT_ERRORS,
+    )
     async def merge_stores(self, request: Request) -> HttpResponse:
         """Merge a store that collides with this one. This cannot be undone."""
         read_query(request, NO_PARAMETERS)
@@ -81,7 +91,9 @@ class MergeConflictsApi:
         return json_response(await self.consent.consent(consent.keep, consent.address), 202)
 
     @app.route("/v1/merge-conflicts/<bucket>", methods=["GET"])
-    @describe("Cluster", responses={200: _MergeDifferences}, errors=[NoMergeConflict])
+    @describe(
+        "Cluster", balancing="repeat", responses={200: _MergeDifferences}, errors=[NoMergeConflict]
+    )
     async def get_merge_conflict(self, request: Request, bucket: str) -> HttpResponse:
         """List the settings in which a bucket differed between two merged clusters."""
         read_query(request, NO_PARAMETERS)
@@ -89,7 +101,13 @@ class MergeConflictsApi:
         return json_response(_MergeDifferences(list_open_differences(state.properties)))
 
     @app.route("/v1/merge-conflicts/<bucket>", methods=["POST"])
-    @describe("Cluster", body=_MergeChoice, responses={200: _MergeChoice}, errors=[NoMergeConflict])
+    @describe(
+        "Cluster",
+        balancing="once",
+        body=_MergeChoice,
+        responses={200: _MergeChoice},
+        errors=[NoMergeConflict],
+    )
     async def settle_merge_conflict(self, request: Request, bucket: str) -> HttpResponse:
         """Apply the settings of one of two merged clusters to all files of a bucket."""
         read_query(request, NO_PARAMETERS)

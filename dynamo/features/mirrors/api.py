@@ -156,7 +156,7 @@ class MirrorsApi:
     app = ApiRoutes()
 
     @app.route("/v1/mirrors", methods=["GET"])
-    @describe("Mirrors", needs="any key", responses={200: _Mirrors})
+    @describe("Mirrors", needs="any key", balancing="repeat", responses={200: _Mirrors})
     async def list_mirrors(self, request: Request) -> HttpResponse:
         """List the mirrors."""
         read_query(request, NO_PARAMETERS)
@@ -173,6 +173,7 @@ class MirrorsApi:
     @describe(
         "Mirrors",
         needs="PutReplicationConfiguration",
+        balancing="once",
         body=_NewMirror,
         responses={200: _AddedMirror},
         errors=(REMOTE_FAILED, SettingsFull),
@@ -229,6 +230,7 @@ class MirrorsApi:
     @describe(
         "Mirrors",
         needs="PutReplicationConfiguration",
+        balancing="once",
         path=_ID_PARAMETER,
         responses={204: ResponseSpec(description="The mirror was removed.")},
         errors=(_NO_MIRROR,),
@@ -260,6 +262,7 @@ class MirrorsApi:
     @describe(
         "Mirrors",
         needs="PutReplicationConfiguration",
+        balancing="once",
         path=_ID_PARAMETER,
         body=_Resumption,
         responses={200: _Mirror},
@@ -303,6 +306,7 @@ class MirrorsApi:
     @describe(
         "Mirrors",
         needs="PutReplicationConfiguration",
+        balancing="once",
         path=_ID_PARAMETER,
         body=_Verification,
         responses={200: _VerifiedPage},

@@ -99,7 +99,7 @@ class RemotesApi:
     app = ApiRoutes()
 
     @app.route("/v1/remotes", methods=["GET"])
-    @describe("Mirrors", responses={200: _Remotes})
+    @describe("Mirrors", balancing="repeat", responses={200: _Remotes})
     def list_remotes(self, request: Request) -> HttpResponse:
         """List the remotes that mirrors can replicate to."""
         read_query(request, NO_PARAMETERS)
@@ -111,6 +111,7 @@ class RemotesApi:
     @app.route("/v1/remotes/<name>", methods=["PUT"])
     @describe(
         "Mirrors",
+        balancing="once",
         path=_NAME_PARAMETER,
         body=_NewRemote,
         responses={200: RemoteJson},
@@ -124,6 +125,7 @@ class RemotesApi:
     @app.route("/v1/remotes", methods=["POST"])
     @describe(
         "Mirrors",
+        balancing="once",
         body=_NewRemote,
         responses={200: RemoteJson},
         errors=(NoSuchBucket, REMOTE_FAILED),
@@ -152,6 +154,7 @@ class RemotesApi:
     @app.route("/v1/remotes/<name>", methods=["DELETE"])
     @describe(
         "Mirrors",
+        balancing="once",
         path=_NAME_PARAMETER,
         responses={204: ResponseSpec(description="The remote was removed.")},
     )

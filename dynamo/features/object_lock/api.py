@@ -94,6 +94,7 @@ class FileLocksApi:
     @describe(
         "Versions",
         needs="GetObjectRetention",
+        balancing="repeat",
         query=_QUERY,
         responses={200: _VersionRetention},
         errors=_ERRORS,
@@ -107,6 +108,7 @@ class FileLocksApi:
     @describe(
         "Versions",
         needs="PutObjectRetention",
+        balancing="repeat",
         query=_QUERY,
         headers=IDEMPOTENCY_HEADER,
         body=_RetentionChange,
@@ -131,6 +133,7 @@ class FileLocksApi:
     @describe(
         "Versions",
         needs="GetObjectLegalHold",
+        balancing="repeat",
         query=_QUERY,
         responses={200: _VersionLegalHold},
         errors=_ERRORS,
@@ -145,6 +148,7 @@ class FileLocksApi:
     @describe(
         "Versions",
         needs="PutObjectLegalHold",
+        balancing="repeat",
         query=_QUERY,
         headers=IDEMPOTENCY_HEADER,
         body=_LegalHoldChange,

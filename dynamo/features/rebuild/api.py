@@ -39,7 +39,7 @@ class RebuildApi:
     app = ApiRoutes()
 
     @app.route("/v1/rebuild/pause", methods=["PUT"])
-    @describe("Cluster", body=_PauseRequest, responses={200: _RebuildPause})
+    @describe("Cluster", balancing="once", body=_PauseRequest, responses={200: _RebuildPause})
     async def pause_rebuilds(self, request: Request) -> HttpResponse:
         """Suspend or resume automatic rebuilds. One that has begun continues."""
         read_query(request, NO_PARAMETERS)

@@ -87,6 +87,7 @@ class RestoreApi:
     @describe(
         "Versions",
         needs="any key",
+        balancing="once",
         body=_RestoreJson,
         needs_signed_body=True,
         responses={200: _RestoredJson},

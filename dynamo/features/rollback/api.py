@@ -55,7 +55,7 @@ class RollbackApi:
     app = ApiRoutes()
 
     @app.route("/v1/rollback", methods=["GET"])
-    @describe("Cluster", responses={200: _RollbackJson})
+    @describe("Cluster", balancing="repeat", responses={200: _RollbackJson})
     async def get_rollback(self, request: Request) -> HttpResponse:
         """Ask all nodes, and get the oldest release that can run the cluster."""
         read_query(request, NO_PARAMETERS)

@@ -98,6 +98,7 @@ class ScrubApi:
     @app.route("/v1/scrub", methods=["GET"])
     @describe(
         "Cluster",
+        balancing="repeat",
         query=PARAMETERS,
         responses={200: _ScrubbedSlice},
         errors=(NoSuchMember, NoSuchBucket, _MEMBER_UNAVAILABLE),
@@ -134,7 +135,7 @@ class ScrubApi:
         )
 
     @app.route("/v1/scrub/files", methods=["POST"])
-    @describe("Cluster", body=_FileIds, responses={200: _FileStates})
+    @describe("Cluster", balancing="once", body=_FileIds, responses={200: _FileStates})
     async def get_file_states(self, request: Request) -> HttpResponse:
         """Get the current redundancy of files that a scrub has found damaged."""
         files = [

@@ -76,7 +76,7 @@ class SecretApi:
     app = ApiRoutes()
 
     @app.route("/v1/secret", methods=["GET"])
-    @describe("Cluster", responses={200: _SecretStateJson})
+    @describe("Cluster", balancing="repeat", responses={200: _SecretStateJson})
     async def get_secret_change(self, request: Request) -> HttpResponse:
         """Get the state of the latest rotation of the cluster secret."""
         read_query(request, NO_PARAMETERS)
@@ -85,6 +85,7 @@ class SecretApi:
     @app.route("/v1/secret/rotate", methods=["POST"])
     @describe(
         "Cluster",
+        balancing="once",
         body=_SecretRotationJson,
         responses={200: _SecretStateJson},
         errors=(_NOT_CHANGED,),
@@ -95,7 +96,7 @@ class SecretApi:
         return await self._describe()
 
     @app.route("/v1/secret/ca", methods=["GET"])
-    @describe("Cluster", responses={200: _ClusterAuthorityJson})
+    @describe("Cluster", balancing="repeat", responses={200: _ClusterAuthorityJson})
     async def get_ca(self, request: Request) -> HttpResponse:
         """Get the CA with which a client of a load balancer can verify the nodes behind it."""
         read_query(request, NO_PARAMETERS)
@@ -103,7 +104,9 @@ class SecretApi:
         return json_response(_ClusterAuthorityJson(ca.decode()))
 
     @app.route("/v1/secret/ca", methods=["DELETE"])
-    @describe("Cluster", responses={200: _SecretStateJson}, errors=(_NOT_CHANGED,))
+    @describe(
+        "Cluster", balancing="once", responses={200: _SecretStateJson}, errors=(_NOT_CHANGED,)
+    )
     async def drop_former_ca(self, request: Request) -> HttpResponse:
         """Retire the CA of an earlier secret. Clients must already trust `next_ca`."""
         read_query(request, NO_PARAMETERS)

@@ -33,7 +33,7 @@ class SharedSettingsApi:
     app = ApiRoutes()
 
     @app.route("/v1/cluster/settings", methods=["GET"])
-    @describe("Cluster", responses={200: _SharedSettings})
+    @describe("Cluster", balancing="repeat", responses={200: _SharedSettings})
     def get_shared_settings(self, request: Request) -> HttpResponse:
         """Get the settings that a new node needs, without secrets."""
         read_query(request, NO_PARAMETERS)

@@ -48,6 +48,7 @@ class SnapshotHoldApi:
     @app.route("/v1/snapshot/hold", methods=["PUT"])
     @describe(
         "Cluster",
+        balancing="once",
         body=_SnapshotHoldRequest,
         responses={200: _ConfirmedHold},
         errors=[OperationRefused("older_members", "A node runs a release before 0.8.0.")],
@@ -59,7 +60,7 @@ class SnapshotHoldApi:
         return json_response(_ConfirmedHold(timestamp(until_ms), self.service.list_down_members()))
 
     @app.route("/v1/snapshot/hold", methods=["DELETE"])
-    @describe("Cluster", responses={200: _ReleasedHold})
+    @describe("Cluster", balancing="once", responses={200: _ReleasedHold})
     async def release_snapshot_hold(self, request: Request) -> HttpResponse:
         """End the hold for snapshots before it expires."""
         read_query(request, NO_PARAMETERS)

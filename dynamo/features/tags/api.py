@@ -53,6 +53,7 @@ class FileTagsApi:
     @describe(
         "Files",
         needs="GetObjectTagging",
+        balancing="repeat",
         responses={200: _FileTags},
         errors=(NoSuchFile, ConcurrentVersions),
     )
@@ -76,6 +77,7 @@ class FileTagsApi:
     @describe(
         "Files",
         needs="PutObjectTagging",
+        balancing="repeat",
         headers=IDEMPOTENCY_HEADER,
         body=_FileTags,
         responses={204: ResponseSpec(None, "The tags were replaced.")},

@@ -114,6 +114,7 @@ class VersionsApi:
     @describe(
         "Versions",
         needs="ListBucketVersions",
+        balancing="repeat",
         query=_VERSIONS_QUERY,
         responses={200: _VersionPage},
         errors=(NoSuchFile,),
@@ -157,6 +158,7 @@ class VersionsApi:
     @describe(
         "Versions",
         needs="ListBucketVersions",
+        balancing="repeat",
         query=_ALL_VERSIONS_QUERY,
         responses={200: _BucketVersionPage},
     )
@@ -194,6 +196,7 @@ class VersionsApi:
     @describe(
         "Versions",
         needs="ListBucketVersions",
+        balancing="repeat",
         lists_one_folder=True,
         query=_DELETED_QUERY,
         responses={200: _DeletedPageJson},

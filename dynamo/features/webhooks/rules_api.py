@@ -82,7 +82,9 @@ class WebhookRulesApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/webhooks", methods=["GET"])
-    @describe("Changes", needs="GetBucketNotification", responses={200: _RulesJson})
+    @describe(
+        "Changes", needs="GetBucketNotification", balancing="repeat", responses={200: _RulesJson}
+    )
     async def list_webhook_rules(self, request: Request, bucket: str) -> HttpResponse:
         """List a bucket's notification rules."""
         read_query(request, NO_PARAMETERS)
@@ -92,6 +94,7 @@ class WebhookRulesApi:
     @describe(
         "Changes",
         needs="PutBucketNotification",
+        balancing="once",
         body=_NewRuleJson,
         responses={200: _RulesJson},
         errors=(SettingsFull,),
@@ -130,6 +133,7 @@ class WebhookRulesApi:
     @describe(
         "Changes",
         needs="PutBucketNotification",
+        balancing="once",
         path=WEBHOOK_NAME,
         responses={
             204: ResponseSpec(description="The bucket's rules for this webhook were removed.")

@@ -84,7 +84,7 @@ class WebhooksApi:
     app = ApiRoutes()
 
     @app.route("/v1/webhooks", methods=["GET"])
-    @describe("Changes", responses={200: _WebhooksJson})
+    @describe("Changes", balancing="repeat", responses={200: _WebhooksJson})
     def list_webhooks(self, request: Request) -> HttpResponse:
         """List the webhooks to which buckets may send their events."""
         read_query(request, NO_PARAMETERS)
@@ -96,6 +96,7 @@ class WebhooksApi:
     @app.route("/v1/webhooks", methods=["POST"])
     @describe(
         "Changes",
+        balancing="once",
         body=_NewWebhookJson,
         responses={200: WebhookJson},
         errors=(NoSuchBucket, UnsupportedFeature),
@@ -110,6 +111,7 @@ class WebhooksApi:
     @app.route("/v1/webhooks/<name>", methods=["PUT"])
     @describe(
         "Changes",
+        balancing="once",
         path=WEBHOOK_NAME,
         body=_NewWebhookJson,
         responses={200: WebhookJson},
@@ -123,6 +125,7 @@ class WebhooksApi:
     @app.route("/v1/webhooks/<name>", methods=["DELETE"])
     @describe(
         "Changes",
+        balancing="once",
         path=WEBHOOK_NAME,
         responses={204: ResponseSpec(description="The webhook was deleted.")},
     )

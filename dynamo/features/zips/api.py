@@ -67,7 +67,14 @@ class ZipsApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/zip", methods=["GET"])
-    @describe("Files", needs="list", query=_FOLDER, responses={200: _ZIP}, errors=(NoSuchFile,))
+    @describe(
+        "Files",
+        needs="list",
+        balancing="slow",
+        query=_FOLDER,
+        responses={200: _ZIP},
+        errors=(NoSuchFile,),
+    )
     async def zip_folder(self, request: Request, bucket: str) -> None:
         """Download a folder as a zip file.
 
@@ -80,6 +87,7 @@ class ZipsApi:
     @describe(
         "Files",
         needs="list",
+        balancing="slow",
         query=_FOLDER,
         body={"application/x-www-form-urlencoded": _ZipChoiceJson},
         responses={200: _ZIP},
@@ -93,7 +101,7 @@ class ZipsApi:
         await self._send_zip(request, decode_bucket(bucket), prefix, names)
 
     @app.route("/v1/buckets/<bucket>/zip/link", methods=["GET"])
-    @describe("Files", needs="list", query=_FOLDER, responses={200: _ZipLink})
+    @describe("Files", needs="list", balancing="repeat", query=_FOLDER, responses={200: _ZipLink})
     async def get_zip_link(self, request: Request, bucket: str) -> HttpResponse:
         """Get a presigned URL for downloading a zip file with POST."""
         name = decode_bucket(bucket)

@@ -93,7 +93,7 @@ class OperatorApi:
     app = ApiRoutes()
 
     @app.route("/healthz", methods=["GET"])
-    @describe("Node", needs="greeting", responses={200: HealthJson})
+    @describe("Node", needs="greeting", balancing="repeat", responses={200: HealthJson})
     def check_health(self, request: Request) -> HttpResponse:
         """Check that the process is up."""
         return json_response(HealthJson("up", node=self._visible_name(request)))
@@ -102,6 +102,7 @@ class OperatorApi:
     @describe(
         "Node",
         needs="greeting",
+        balancing="repeat",
         responses={
             200: HealthJson,
             503: ResponseSpec(HealthJson, "The node cannot serve clients now."),
@@ -136,6 +137,7 @@ class OperatorApi:
     @describe(
         "Node",
         needs="metrics",
+        balancing="repeat",
         responses={200: ResponseSpec({"text/plain": str}, "Prometheus' text format.")},
     )
     async def get_metrics(self, request: Request) -> HttpResponse:
@@ -147,13 +149,13 @@ class OperatorApi:
         return HttpResponse(200, METRICS_HEADERS, await self.self_check.processes.metrics_page())
 
     @app.route("/v1/room", methods=["GET"])
-    @describe("Cluster", headers=MAX_AGE_HEADER, responses={200: RoomJson})
+    @describe("Cluster", balancing="repeat", headers=MAX_AGE_HEADER, responses={200: RoomJson})
     async def get_room(self, request: Request) -> HttpResponse:
         """Get the used and free capacity, the largest buckets, and a forecast."""
         return json_response(await self._capacity.get(read_max_age(request)))
 
     @app.route("/v1/cluster", methods=["GET"])
-    @describe("Cluster", headers=MAX_AGE_HEADER, responses={200: ClusterJson})
+    @describe("Cluster", balancing="repeat", headers=MAX_AGE_HEADER, responses={200: ClusterJson})
     async def get_cluster(self, request: Request) -> HttpResponse:
         """Get all known nodes, and the ring change in progress."""
         await self._handshakes.get(read_max_age(request))
@@ -218,7 +220,13 @@ class OperatorApi:
         )
 
     @app.route("/v1/repair", methods=["GET"])
-    @describe("Node", headers=NODE_HEADER, responses={200: RepairJson}, errors=(OTHER_NODE,))
+    @describe(
+        "Node",
+        balancing="repeat",
+        headers=NODE_HEADER,
+        responses={200: RepairJson},
+        errors=(OTHER_NODE,),
+    )
     async def get_repair(self, request: Request) -> HttpResponse:
         """Get the time at which each partition was last in sync on all its owners."""
         require_addressee(request, self.view.name)
@@ -239,7 +247,7 @@ class OperatorApi:
             separator = b","
 
     @app.route("/v1/ring/<bucket>/<rest:key>", methods=["GET"])
-    @describe("Cluster", needs="read", responses={200: PlacementJson})
+    @describe("Cluster", needs="read", balancing="repeat", responses={200: PlacementJson})
     async def locate_file(self, request: Request, bucket: str, key: str) -> HttpResponse:
         """Get the owners of a file, and the siblings that each node holds."""
         name = decode_bucket(bucket)

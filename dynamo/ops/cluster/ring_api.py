@@ -248,6 +248,7 @@ class RingApi:
     @app.route("/v1/ring/plan", methods=["GET"])
     @describe(
         "Cluster",
+        balancing="slow",
         query=PARAMETERS,
         responses={200: _PlanJson},
         errors=(
@@ -310,6 +311,7 @@ class RingApi:
     @app.route("/v1/cluster/leave", methods=["POST"])
     @describe(
         "Cluster",
+        balancing="once",
         headers=NODE_HEADER,
         body=_LeaveJson,
         responses={202: _StartedChangeJson},
@@ -337,6 +339,7 @@ class RingApi:
     @app.route("/v1/cluster/remove", methods=["POST"])
     @describe(
         "Cluster",
+        balancing="once",
         body=_RemoveJson,
         responses={202: _StartedChangeJson},
         errors=(NoSuchMember, _REFUSED),

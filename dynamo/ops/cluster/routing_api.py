@@ -67,7 +67,13 @@ class RoutingApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/ring", methods=["GET"])
-    @describe("Buckets", needs="see bucket", query=PARAMETERS, responses={200: _BucketRingJson})
+    @describe(
+        "Buckets",
+        needs="see bucket",
+        balancing="repeat",
+        query=PARAMETERS,
+        responses={200: _BucketRingJson},
+    )
     async def get_bucket_ring(self, request: Request, bucket: str) -> HttpResponse:
         """Get the owners of a bucket's partitions, for partition-aware clients.
 

@@ -67,7 +67,9 @@ class EventsApi:
     app = ApiRoutes()
 
     @app.route("/v1/events", methods=["GET"])
-    @describe("Cluster", query=PARAMETERS, headers=_LAST_ID, responses={200: _RESPONSE})
+    @describe(
+        "Cluster", balancing="slow", query=PARAMETERS, headers=_LAST_ID, responses={200: _RESPONSE}
+    )
     async def get_events(self, request: Request) -> Any:
         """Stream cluster events as server-sent events, until the client disconnects.
 

@@ -66,7 +66,9 @@ class HealthApi:
     app = ApiRoutes()
 
     @app.route("/v1/cluster/health", methods=["GET"])
-    @describe("Cluster", headers=MAX_AGE_HEADER, responses={200: ClusterHealthJson})
+    @describe(
+        "Cluster", balancing="repeat", headers=MAX_AGE_HEADER, responses={200: ClusterHealthJson}
+    )
     async def get_cluster_health(self, request: Request) -> HttpResponse:
         """Ask all nodes, and list their problems and their readiness."""
         read_query(request, NO_PARAMETERS)

@@ -39,6 +39,7 @@ class BucketFormRoutes:
     @describe(
         "Forms",
         needs="handler",
+        balancing="repeat",
         headers=IDEMPOTENCY_HEADER,
         body={MULTIPART: _BucketForm},
         responses={200: Success},
@@ -57,6 +58,7 @@ class BucketFormRoutes:
     @describe(
         "Forms",
         needs="handler",
+        balancing="repeat",
         headers=IDEMPOTENCY_HEADER,
         body={MULTIPART: _BucketForm},
         responses={200: Success},

@@ -57,6 +57,7 @@ class FileDownloadRoutes:
     @describe(
         "Forms",
         needs="read",
+        balancing="repeat",
         headers=READ_HEADERS,
         responses={
             **download_response_specs({**READ_RESULT_HEADERS, **SIBLING_COUNT}),

@@ -93,6 +93,7 @@ class FileFormRoutes:
     @describe(
         "Forms",
         needs="handler",
+        balancing="stream",
         headers=IDEMPOTENCY_HEADER,
         body={MULTIPART: _CreateForm},
         responses={200: _WrittenJson},
@@ -107,6 +108,7 @@ class FileFormRoutes:
     @describe(
         "Forms",
         needs="handler",
+        balancing="stream",
         headers=IDEMPOTENCY_HEADER,
         body={MULTIPART: _UpdateForm},
         responses={200: _WrittenJson},
@@ -121,6 +123,7 @@ class FileFormRoutes:
     @describe(
         "Forms",
         needs="handler",
+        balancing="repeat",
         headers=IDEMPOTENCY_HEADER,
         body={MULTIPART: _DeleteForm},
         responses={200: Success},
@@ -153,6 +156,7 @@ class FileFormRoutes:
     @describe(
         "Forms",
         needs="handler",
+        balancing="repeat",
         body={MULTIPART: _FileForm},
         responses={200: _FoundFileJson},
         errors=(NoSuchBucket, NoSuchFile),

@@ -27,6 +27,7 @@ class StatusFormRoutes:
     @describe(
         "Forms",
         needs="any key",
+        balancing="repeat",
         responses={200: ResponseSpec(_MEMBERS, "The state of each node, by name.")},
         unaudited=READ_ONLY,
     )

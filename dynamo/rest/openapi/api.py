@@ -43,6 +43,7 @@ class OpenApiRoutes:
     @describe(
         "Node",
         needs="nothing",
+        balancing="repeat",
         headers=IF_NONE_MATCH_HEADER,
         responses={
             200: ResponseSpec({JSON.decode(): dict[str, Any]}, "OpenAPI 3.1.", ETAG_HEADER),

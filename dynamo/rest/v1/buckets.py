@@ -91,7 +91,7 @@ class BucketsApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets", methods=["GET"])
-    @describe("Buckets", needs="any key", responses={200: _BucketsJson})
+    @describe("Buckets", needs="any key", balancing="repeat", responses={200: _BucketsJson})
     async def list_buckets(self, request: Request) -> HttpResponse:
         """List the buckets."""
         read_query(request, NO_PARAMETERS)
@@ -106,6 +106,7 @@ class BucketsApi:
     @describe(
         "Buckets",
         needs="make bucket",
+        balancing="repeat",
         headers=IDEMPOTENCY_HEADER,
         body=BucketChangeJson,
         responses={
@@ -130,7 +131,9 @@ class BucketsApi:
         return json_response(content, 201 if is_new else 200, _coordinator_headers(node))
 
     @app.route("/v1/buckets/<bucket>", methods=["GET"])
-    @describe("Buckets", needs="see bucket", responses={200: _CountedBucketJson})
+    @describe(
+        "Buckets", needs="see bucket", balancing="repeat", responses={200: _CountedBucketJson}
+    )
     async def get_bucket(self, request: Request, bucket: str) -> HttpResponse:
         """Get the properties and the size of a bucket."""
         name = decode_bucket(bucket)
@@ -143,6 +146,7 @@ class BucketsApi:
     @describe(
         "Buckets",
         needs="DeleteBucket",
+        balancing="repeat",
         query=_PURGE,
         headers=IDEMPOTENCY_HEADER,
         responses={204: ResponseSpec(None, "The bucket was deleted.", COORDINATOR_HEADER)},

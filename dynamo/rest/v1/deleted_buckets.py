@@ -61,7 +61,7 @@ class DeletedBucketsApi:
     app = ApiRoutes()
 
     @app.route("/v1/deleted-buckets", methods=["GET"])
-    @describe("Buckets", needs="admin", responses={200: _DeletedBucketsJson})
+    @describe("Buckets", needs="admin", balancing="repeat", responses={200: _DeletedBucketsJson})
     async def list_deleted_buckets(self, request: Request) -> HttpResponse:
         """List the deleted buckets that can be restored."""
         read_query(request, NO_PARAMETERS)
@@ -89,6 +89,7 @@ class DeletedBucketsApi:
     @describe(
         "Buckets",
         needs="admin",
+        balancing="once",
         query=_ID_PARAMETER,
         headers=IDEMPOTENCY_HEADER,
         responses={204: ResponseSpec(None, "The bucket exists again.")},
@@ -110,6 +111,7 @@ class DeletedBucketsApi:
     @describe(
         "Buckets",
         needs="admin",
+        balancing="once",
         query=_ID_PARAMETER,
         responses={204: ResponseSpec(None, "The data is being freed.")},
         errors=(NoSuchDeletedBucket,),

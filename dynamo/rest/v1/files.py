@@ -101,6 +101,7 @@ class FilesApi:
     @describe(
         "Files",
         needs="write",
+        balancing="stream",
         query=PUT_PARAMETERS,
         headers={**CONTEXT_HEADERS, **IDEMPOTENCY_HEADER, **FILE_HEADERS},
         body={OCTET_STREAM: Binary},
@@ -121,6 +122,7 @@ class FilesApi:
     @describe(
         "Files",
         needs="DeleteObject",
+        balancing="repeat",
         query=WRITE_OPTIONS,
         headers={**CONTEXT_HEADERS, **IDEMPOTENCY_HEADER},
         responses={
@@ -156,6 +158,7 @@ class FilesApi:
     @describe(
         "Files",
         needs="read",
+        balancing="repeat",
         query=_GET_PARAMETERS,
         headers=READ_HEADERS,
         responses={

@@ -73,7 +73,13 @@ class ListingApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/objects", methods=["GET"])
-    @describe("Files", needs="list", query=_LIST_PARAMETERS, responses={200: _FilePageJson})
+    @describe(
+        "Files",
+        needs="list",
+        balancing="repeat",
+        query=_LIST_PARAMETERS,
+        responses={200: _FilePageJson},
+    )
     async def list_objects(self, request: Request, bucket: str) -> HttpResponse:
         """List the files of a bucket."""
         bucket_name = decode_bucket(bucket)

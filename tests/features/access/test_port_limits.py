@@ -33,7 +33,7 @@ def test_the_clients_of_one_key_cannot_use_up_all_connections() -> None:
     waiting: list[Deferred[HttpResponse]] = []
 
     @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["GET"])
-    @describe("Files", needs="read", responses={})
+    @describe("Files", needs="read", balancing="repeat", responses={})
     def wait(request: Request, **_: str) -> Deferred[HttpResponse]:
         waiting.append(Deferred())
         return waiting[-1]

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 from dynamo.features.s3.commands.balancers.durations import DURATIONS
-from dynamo.features.s3.commands.balancers.routes import REPEATABLE_ROUTES, SLOW_ROUTES
+from dynamo.features.s3.commands.balancers.routes import (
+    KEEPALIVE_ROUTES,
+    REPEATABLE_ROUTES,
+    SLOW_ROUTES,
+)
 from dynamo.features.s3.commands.balancers.upstreams import CA_FILE, Upstreams, find_host_name
 from dynamo.timeouts import BURST_S, REQUEST_S, SHORT_QUEUE_S
 
@@ -27,6 +31,7 @@ def render_config(upstreams: Upstreams) -> str:
     config += _REST % {
         **_render_shared_sections("nodes", api_addresses, upstreams, _REST_ERROR),
         "repeatable": _render_acl("is_repeatable", REPEATABLE_ROUTES),
+        "keepalive": _render_acl("offers_keepalive", KEEPALIVE_ROUTES),
         "slow": _render_acl("is_slow", SLOW_ROUTES),
         "checked": _render_servers(api_addresses, "check", upstreams),
     }
@@ -233,7 +238,11 @@ frontend dynamo
     http-request set-var(txn.path) path
     http-request set-var(txn.route) 'method,concat(" ",txn.path)'
 %(repeatable)s
-    use_backend nodes_once if is_large || !is_repeatable%(divert)s
+    http-request set-var(txn.repeat) bool(true) if is_repeatable
+    # Without keepalives, a node that copies a large file is as silent as a frozen one.
+%(keepalive)s
+    http-request set-var(txn.repeat) bool(true) if offers_keepalive { urlp(keepalive) -m str true }
+    use_backend nodes_once if is_large || !{ var(txn.repeat) -m found }%(divert)s
     default_backend nodes
 
 backend nodes
@@ -252,8 +261,7 @@ backend nodes_once
     timeout server %(upload_s)s  # just above limits.silence_timeout
     http-request set-timeout server %(backlog_s)s if { var(txn.backlog) -m found } \
 || { be_conn gt %(unqueued)s }
-%(repeatable)s
-    http-request set-timeout server %(admin_s)s unless is_repeatable
+    http-request set-timeout server %(admin_s)s unless { var(txn.repeat) -m found }
 %(tracking)s
 """
 

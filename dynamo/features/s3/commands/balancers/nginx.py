@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 from dynamo.features.s3.commands.balancers.durations import DURATIONS
-from dynamo.features.s3.commands.balancers.routes import REPEATABLE_ROUTES, SLOW_ROUTES
+from dynamo.features.s3.commands.balancers.routes import (
+    KEEPALIVE_ROUTES,
+    REPEATABLE_ROUTES,
+    SLOW_ROUTES,
+)
 from dynamo.features.s3.commands.balancers.upstreams import CA_FILE, Upstreams, find_host_name
 
 TRIES_MAX = 6
@@ -13,6 +17,7 @@ def render_config(upstreams: Upstreams) -> str:
     """Return a file for `/etc/nginx/conf.d`."""
     rules = [f'    "~{pattern}" @slow;' for pattern in SLOW_ROUTES]
     rules += [f'    "~{pattern}" $dynamo_by_size;' for pattern in REPEATABLE_ROUTES]
+    rules += [f'    "~{pattern}" $dynamo_by_keepalive;' for pattern in KEEPALIVE_ROUTES]
     config = _HEAD + _REST % {
         "rules": "\n".join(rules),
         **_render_shared_sections("dynamo", [node.api for node in upstreams.nodes], upstreams),
@@ -218,6 +223,12 @@ _REST = """
 # Unlike $uri, this path is not normalized. File names may contain "../".
 map $request_uri $dynamo_path {
     "~^([^?]*)" $1;
+}
+
+# Without keepalives, a node that copies a large file is as silent as a frozen one.
+map $arg_keepalive $dynamo_by_keepalive {
+    true    $dynamo_by_size;
+    default @once;
 }
 
 map "$request_method $dynamo_path" $dynamo_location {
