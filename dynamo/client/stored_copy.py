@@ -15,9 +15,12 @@ from dynamo.client.results import stored_headers
 from dynamo.client.upload import Uploader, verify_etag
 from dynamo.client.upload_source import ProgressCallback, StreamSource
 
-_RELAYED_CODES = ("", "too_large", "not_implemented", "concurrent_versions")
+_RELAYED_CODES = ("", "too_large", "not_implemented", "concurrent_versions", "bad_body")
 """Errors of the server's copy that a GET and a PUT may avoid, or explain better. A proxy's error
-has no code."""
+has no code, and an older node refuses a new field."""
+
+_BODY_FIELDS = {"content-type": "content_type", "cache-control": "cache_control"}
+"""The headers of the target that replace those of the source."""
 
 
 class StoredCopy:
@@ -63,6 +66,8 @@ class StoredCopy:
             if not (is_old_node or _can_relay(failure)):
                 raise
         if is_old_node and not self._version:
+            if _BODY_FIELDS.keys() & self._headers.keys():
+                raise Failure("Changing a file's headers needs release 0.11.0 on all nodes.")
             self.warnings.append(
                 "The file stays as it is. A node before release 0.11.0 would drop its attributes "
                 "in a copy onto itself."
@@ -71,12 +76,17 @@ class StoredCopy:
         return self._relay_onto_itself(on_progress)
 
     def _copy_on_server(self, on_progress: ProgressCallback, tags: bool | str) -> NodeAnswer:
-        if self._source == self._target.path and not self._target.headers:
+        is_conditional = bool(self._target.select_headers(for_completion=True))
+        if self._source == self._target.path and not is_conditional:
             self._add_context()
         body: dict[str, object] = {**self._source._asdict(), "tags": tags}
         if self._version:
             body["version"] = self._version
-        response = post_with_keepalive(self._client, self._target.url("copy"), body, self._headers)
+        headers = dict(self._headers)
+        body |= {
+            field: headers.pop(name) for name, field in _BODY_FIELDS.items() if name in headers
+        }
+        response = post_with_keepalive(self._client, self._target.url("copy"), body, headers)
         result = response.json()
         on_progress(result["size"])
         self.warnings += result.get("warnings", [])

@@ -25,9 +25,12 @@ from dynamo.http.request import Request
 from dynamo.http.route_description import FILE_DELETE, FILE_WRITE, ParameterTypes, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import Upload
+from dynamo.kernel.model.formats.metadata import HTTP_HEADER_PREFIX
 from dynamo.kernel.model.names import check_bucket, check_key, decode_bucket, decode_key
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import (
+    CONTENT_TYPE_CHARS_MAX,
     IDEMPOTENCY_HEADER,
     WRITE_OPTIONS,
     read_query,
@@ -47,6 +50,7 @@ from dynamo.rest.write_headers import CONTEXT_HEADERS, SUPPORTED_ON_DELETE
 _BODY_BYTES_MAX = 16 * 1024
 _COPY_QUERY: ParameterTypes = {**WRITE_OPTIONS, **KEEPALIVE}
 _ERRORS = (NoSuchFile, FileExists, ConcurrentVersions, *WRITE_ERRORS)
+_HeaderValue = Annotated[str, Meta(max_length=CONTENT_TYPE_CHARS_MAX, pattern="^[ -~]+$")]
 
 
 class _MoveSource(msgspec.Struct, forbid_unknown_fields=True):
@@ -67,6 +71,12 @@ class _CopySource(_MoveSource):
     tags: bool | Literal["keep"] = True
     """False leaves the tags out, and needs no permission for them. `keep` needs none either, and
     leaves them out unless the file is copied onto itself."""
+
+    content_type: _HeaderValue | None = None
+    """The type of the copy. The default is that of the source."""
+
+    cache_control: _HeaderValue | None = None
+    """The `Cache-Control` of the copy. The default is that of the source."""
 
 
 class _CopiedFile(StoredFileJson, kw_only=True):
@@ -128,6 +138,7 @@ class CopiesApi:
                 upload = await copier.describe_self_copy(source, keeps_tags=bool(body.tags))
             else:
                 upload = await copier.describe_copy(source, copies_tags=body.tags is True)
+            upload = _with_headers(upload, body)
             put = await make_put_request(
                 request, self.coordinator, copier.bucket, copier.key, upload, options
             )
@@ -186,3 +197,13 @@ class CopiesApi:
         access = await prepare_write_check(request, *target)
         access.require("write", *target, scope="unread")
         return FileCopier(self.coordinator, self.encryption, request, *target)
+
+
+def _with_headers(upload: Upload, body: _CopySource) -> Upload:
+    # The pattern of these fields lets a final line break pass.
+    if body.content_type:
+        upload = replace(upload, content_type=body.content_type.strip())
+    if body.cache_control:
+        header = {HTTP_HEADER_PREFIX + "cache-control": body.cache_control.strip()}
+        upload = replace(upload, meta={**upload.meta, **header})
+    return upload
