@@ -213,8 +213,8 @@ class TooLarge(CallersFault):
     code = "too_large"
     http_status = 413
 
-    def __init__(self, label: str, limit: int) -> None:
-        super().__init__(f"The {label} is larger than the {limit} bytes this node accepts.")
+    def __init__(self, label: str, limit: int, receiver: str = "this node") -> None:
+        super().__init__(f"The {label} is larger than the {limit} bytes {receiver} accepts.")
 
 
 class TooManyVersions(CallersFault):

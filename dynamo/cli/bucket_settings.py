@@ -36,7 +36,7 @@ def describe_settings(bucket: Json, settings: Json) -> Iterator[Row]:
         yield "keep-old", _describe_retention(settings)
         yield from _list_rows("lifecycle", _describe_lifecycle(settings))
     if "cors" in settings:
-        yield from _list_rows("cors", [_describe_cors_rule(rule) for rule in settings["cors"]])
+        yield from _list_rows("cors", [describe_cors_rule(rule) for rule in settings["cors"]])
     yield from _describe_protection(settings)
 
 
@@ -70,7 +70,7 @@ def _describe_lifecycle(settings: Json) -> list[str]:
     return expiries + [f"rule {rule_id}" for rule_id in settings["other_rules"]]
 
 
-def _describe_cors_rule(rule: Json) -> str:
+def describe_cors_rule(rule: Json) -> str:
     clauses = [f"{', '.join(rule['methods'])} from {', '.join(rule['origins'])}"]
     clauses += [
         f"{name} {', '.join(rule[name])}" for name in ("headers", "exposed") if name in rule

@@ -6,7 +6,7 @@
     tls             TLS transport, also used for outgoing peer connections
     channel         parses the connection: `request_head`, `body_framing`, `request_body`
     channel_state   what a connection waits for, and for how long
-    router          applies `browser_guard` and the authorization `gate`, then calls Klein
+    router          applies `browser_guard`, `cors` and the authorization `gate`, then calls Klein
     admission_queue delays client requests on a busy node, and refuses them during `overload`
     admission_limit how many of the queued requests may run at once
     request         request and response API (`response_channel`, `chunked_response`)

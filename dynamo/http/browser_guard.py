@@ -1,6 +1,7 @@
 """Protection against CSRF, DNS rebinding and misdirected requests.
 
-- CSRF: writes are rejected if `Origin` or `Sec-Fetch-Site` indicates another site.
+- CSRF: writes are rejected if `Origin` or `Sec-Fetch-Site` indicates another site, unless a CORS
+  rule allows them (`dynamo.http.cors`).
 - DNS rebinding: the Host header must be an IP address, `localhost` or a configured name.
 - Cross-port replay: a path means different things on the REST and S3 ports. Signatures cover the
   Host header, so a request whose Host header names the other port is rejected.
@@ -12,6 +13,8 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Container, Iterable, Mapping
 from functools import lru_cache
+
+from msgspec.structs import replace
 
 from dynamo.errors import BadRequest
 from dynamo.http.request_head import SAFE_METHODS, RequestHead
@@ -123,6 +126,18 @@ def find_subdomain(header: bytes, host_names: frozenset[str]) -> str:
     return ".".join(labels[: next(starts, 0)])
 
 
+def without_page_origin(head: RequestHead) -> RequestHead:
+    """Return a request that a guard checks for everything but CSRF."""
+    fields = {name: value for name, value in head.fields.items() if name not in PAGE_ORIGIN_HEADERS}
+    return replace(head, fields=fields)
+
+
+def is_from_browser(fields: Mapping[bytes, bytes]) -> bool:
+    """Guess whether a browser has sent a request. Over plain HTTP, only its name shows that."""
+    has_browser_name = fields.get(b"user-agent", b"").startswith(b"Mozilla/")
+    return has_browser_name or not PAGE_ORIGIN_HEADERS.isdisjoint(fields)
+
+
 def is_from_other_site(fields: Mapping[bytes, bytes]) -> bool:
     """Return True if the headers indicate a cross-site browser request."""
     return _is_cross_site(fields, fields.get(b"host", b""), frozenset())
@@ -163,7 +178,7 @@ def require_json(fields: Mapping[bytes, bytes]) -> None:
     """Reject a browser request whose Content-Type is not JSON.
 
     Pages may send types such as `text/plain` to any site. JSON requires a CORS preflight, which the
-    node never grants.
+    node grants only for the routes of files.
     """
     content_type = fields.get(b"content-type", b"").partition(b";")[0].strip().lower()
     from_browser = not PAGE_ORIGIN_HEADERS.isdisjoint(fields)

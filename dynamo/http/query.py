@@ -50,3 +50,8 @@ def count_parameters(query: bytes) -> int:
 
 def find_values(query: bytes, name: bytes) -> list[bytes]:
     return [value for parameter_name, value in parse_query(query) if parameter_name == name]
+
+
+def has_signature(query: bytes) -> bool:
+    """Return True for the query of a presigned URL (SigV4), without verifying it."""
+    return b"X-Amz-Signature=" in query

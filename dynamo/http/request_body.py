@@ -236,6 +236,25 @@ class StreamingBody:
             self._sender.resume_sender()
 
 
+class LimitedBody:
+    """Raises `error` for a body above `max_bytes`: at once if its length is known."""
+
+    def __init__(self, source: ByteSource, max_bytes: int, error: Exception) -> None:
+        if source.length is not None and source.length > max_bytes:
+            raise error
+        self.length = source.length
+        self._source = source
+        self._remaining_bytes = max_bytes
+        self._error = error
+
+    async def read(self, size: int) -> bytes:
+        data = await self._source.read(size)
+        self._remaining_bytes -= len(data)
+        if self._remaining_bytes < 0:
+            raise self._error
+        return data
+
+
 def incomplete_body_error() -> BadRequest:
     """Return the error for a client that stopped sending before the end of the body."""
     return BadRequest("incomplete_body", "The body ended before all announced bytes had arrived.")

@@ -19,6 +19,8 @@ from werkzeug.routing import Map, MapAdapter, Rule
 from dynamo.errors import ClientLeft, DynamoError, marking_rejections
 from dynamo.http import error_handlers
 from dynamo.http.admission_queue import AdmissionQueue, reject_overloaded
+from dynamo.http.browser_guard import without_page_origin
+from dynamo.http.cors import CorsPolicy, intended_method
 from dynamo.http.gate import Gate
 from dynamo.http.request import Request
 from dynamo.http.request_head import SAFE_METHODS
@@ -113,7 +115,7 @@ class Router:
         if not is_candidate or path.startswith(b"/v1/buckets/"):
             return False  # Avoid matching the common requests twice.
         try:
-            *_, route, description = self._match_route(request)
+            *_, route, description = self._match_route(request, request.method)
         except HTTPException:
             return False
         if description is UNDESCRIBED:
@@ -129,37 +131,76 @@ class Router:
             request.timeline = timeline.RequestTimeline(site.reactor.seconds, request.queued_at)
         context_token = timeline.current.set(request.timeline)
         try:
-            site.guard(request.head)
-            route_match = self._static_matches.get(
-                (request.method, request.path)
-            ) or self._match_route(request)
-            app, endpoint, arguments, request.route, request.description = route_match
-            authorization = self._admit(request, arguments)
-            execute: Callable[..., Any] = app.execute_endpoint
-            if authorization is None:
-                result = execute(endpoint, request, **arguments)
+            route_match = (
+                self._match_cors_route(request) if b"origin" in request.head.fields else None
+            )
+            if route_match is None:
+                site.guard(request.head)
+                route_match = self._static_matches.get(
+                    (request.method, request.path)
+                ) or self._match_route(request, request.method)
+                app = route_match[0]
+                result = self._run_route(request, route_match)
             else:
-                run_handler = partial(execute, endpoint, request, **arguments)
-                result = Deferred.fromCoroutine(_run_when_authorized(authorization, run_handler))
+                app = route_match[0]
+                result = Deferred.fromCoroutine(self._run_cors_route(request, route_match))
         except Exception:
             result = Failure()
         timeline.current.reset(context_token)
         _respond(result, request, _iter_error_handlers(app))
 
-    def _match_route(self, request: Request) -> RouteMatch:
+    def _run_route(self, request: Request, route_match: RouteMatch) -> Any:
+        """Authorize a request, and return its handler's result, which may be a Deferred."""
+        app, endpoint, arguments, request.route, request.description = route_match
+        if request.site.cors is not None:
+            request.site.cors.add_vary_header(request, arguments)
+        authorization = self._admit(request, arguments)
+        execute: Callable[..., Any] = app.execute_endpoint
+        if authorization is None:
+            return execute(endpoint, request, **arguments)
+        run_handler = partial(execute, endpoint, request, **arguments)
+        return Deferred.fromCoroutine(_run_when_authorized(authorization, run_handler))
+
+    def _match_cors_route(self, request: Request) -> RouteMatch | None:
+        """Return the route of a page's request or preflight, if CORS rules can open it."""
+        cors: CorsPolicy | None = request.site.cors
+        method = intended_method(request)
+        # Werkzeug would match other spellings of a method too, and each would enter the cache.
+        if cors is None or not (method.isalpha() and method.isupper()):
+            return None
+        try:
+            route_match = self._match_route(request, method)
+        except HTTPException:
+            return None
+        _, _, arguments, _, description = route_match
+        return route_match if cors.covers(request, description, arguments) else None
+
+    async def _run_cors_route(self, request: Request, route_match: RouteMatch) -> Any:
+        """Answer a preflight, or run a route. A matching rule lifts only the check for CSRF."""
+        cors: CorsPolicy = request.site.cors
+        _, _, arguments, _, _ = route_match
+        with marking_rejections():
+            request.site.guard(without_page_origin(request.head))
+            if request.method == b"OPTIONS":
+                return await cors.answer_preflight(request, arguments)
+            if not await cors.admit(request, arguments):
+                request.site.guard(request.head)
+        result = self._run_route(request, route_match)
+        return await result if isinstance(result, Deferred) else result
+
+    def _match_route(self, request: Request, method: bytes) -> RouteMatch:
         """Return the route of a request. Raise Werkzeug's `NotFound` or `MethodNotAllowed`."""
         # `request_head` has escaped all bytes that are not ASCII.
-        method = request.method.decode("ascii")
         path = request.path.decode("ascii")
         if path.startswith("//"):
             # Werkzeug would drop the extra slash, which could bypass a proxy's path rules.
             raise NotFound
-        rule, arguments = self._routes.match(path, method, return_rule=True)
+        rule, arguments = self._routes.match(path, method.decode("ascii"), return_rule=True)
         index, endpoint = rule.endpoint
         app = self._apps[index]
         route_match = app, endpoint, arguments, rule.rule, description_of(app.endpoints[endpoint])
         if not arguments and rule.rule == path and rule.methods is not None:
-            self._static_matches[request.method, request.path] = route_match
+            self._static_matches[method, request.path] = route_match
         return route_match
 
     def _admit(self, request: Request, arguments: Mapping[str, Any]) -> Awaitable[None] | None:

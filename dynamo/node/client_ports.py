@@ -8,6 +8,7 @@ from typing import Any
 
 from dynamo.config import Address, Config
 from dynamo.config.client_certificates import issue_chain
+from dynamo.features.access.rest_cors import RestCorsPolicy
 from dynamo.features.s3.error_responses import describe_api_port_error, describe_error
 from dynamo.features.secret_rotation.member import MemberSecrets
 from dynamo.features.website.hosts import WebsiteHostResolver
@@ -47,11 +48,14 @@ def build_client_ports(
     sites: list[tuple[Address, Site]] = []
     node = settings.node.host
     describe_api_error = partial(describe_api_port_error, node=node if gate is None else "")
+    cors = RestCorsPolicy(kernel.coordinator, requires_keys=gate is not None)
     gate = gate or inherited_access
     if listen.admin is not None:
         sites.append((listen.admin, make_site(apps, api_guard, gate, describe_api_error)))
         gate = NoAdminGate(gate)
-    sites.append((listen.api, make_site(apps, api_guard, gate, describe_api_error)))
+    api_site = make_site(apps, api_guard, gate, describe_api_error)
+    api_site.cors = cors
+    sites.append((listen.api, api_site))
     for _, site in sites:
         site.describe_authenticated_error = partial(describe_api_port_error, node=node)
     if listen.s3 is not None and s3 is not None:

@@ -15,7 +15,7 @@ from typing import Annotated, Literal
 from msgspec import Meta
 
 from dynamo.errors import BadRequest
-from dynamo.http.query import Parameters, count_parameters, parse_query
+from dynamo.http.query import Parameters, count_parameters, has_signature, parse_query
 from dynamo.http.request import Request
 from dynamo.http.retries import BALANCER_KEY_PREFIX, may_be_resent
 from dynamo.http.route_description import ParameterTypes, ResponseSpec, documented
@@ -117,14 +117,18 @@ def parse_urlencoded(encoded: bytes, code: str) -> Parameters:
     return parse_query(encoded)
 
 
-def read_query(request: Request, allowed: Collection[str]) -> dict[str, str]:
-    """Return the query parameters by name, rejecting any that are not in `allowed`."""
+def read_query(
+    request: Request, allowed: Collection[str], ignored: re.Pattern[bytes] | None = None
+) -> dict[str, str]:
+    """Return the `allowed` query parameters by name. Reject others, unless they match `ignored`."""
     query = request.head.query
     if not query:
         return {}
     params: dict[str, str] = {}
-    is_presigned = b"X-Amz-Signature=" in query
+    is_presigned = has_signature(query)
     for raw_name, raw_value in parse_urlencoded(query, "bad_parameter"):
+        if ignored and raw_name.decode("latin-1") not in allowed and ignored.fullmatch(raw_name):
+            continue
         try:
             name = raw_name.decode()
             value = raw_value.decode()

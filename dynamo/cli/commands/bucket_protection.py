@@ -1,13 +1,15 @@
-"""The subcommands `dynamo bucket lock`, `policy` and `access`."""
+"""The subcommands `dynamo bucket lock`, `policy`, `cors` and `access`."""
 
 from __future__ import annotations
 
 import json
+import re
 from typing import Any, BinaryIO
 
 import click
 
 from dynamo.cli.bucket_requests import fetch_settings
+from dynamo.cli.bucket_settings import describe_cors_rule
 from dynamo.client.change_warnings import print_warnings
 from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.client.node_client import NodeClient, quote_segment
@@ -30,6 +32,7 @@ from dynamo.text.phrases import escape_control_chars, format_access_key
 Json = dict[str, Any]
 
 _LOCK_FIELDS = ("locks", "default_retention")
+_ORIGIN = re.compile(r"\*|[a-z][a-z0-9+.-]*://[a-z0-9*._:\[\]-]+")
 
 
 @click.command("lock")
@@ -154,6 +157,62 @@ def _print_policy(settings: Json, *, as_json: bool) -> None:
         click.echo(json.dumps(json.loads(settings["policy"]), indent=2))
 
 
+@click.command("cors")
+@click.argument("name", type=BUCKET_NAME)
+@click.option(
+    "--origin",
+    "origins",
+    metavar="URL",
+    multiple=True,
+    help="Add a rule for pages of this origin, such as https://app.example.com. Repeatable.",
+)
+@click.option("--upload", is_flag=True, help="Let the new rule allow uploads as well as downloads.")
+@click.option("--remove", is_flag=True, help="Remove all rules.")
+@with_cluster
+def cors(session: Session, name: str, origins: tuple[str, ...], upload: bool, remove: bool) -> None:
+    """Show, add or remove the CORS rules of a bucket.
+
+    A rule lets the scripts of another web site use presigned URLs and public files. `dynamo apply`
+    sets rules with other methods or headers.
+    """
+    if origins and remove:
+        raise click.UsageError("Give either --origin or --remove.")
+    if upload and not origins:
+        raise click.UsageError("--upload needs --origin.")
+    new_rule = {
+        "origins": [_read_origin(origin) for origin in origins],
+        "methods": ["GET", "HEAD", "PUT", "POST"] if upload else ["GET", "HEAD"],
+        "headers": ["*"],
+        "exposed": ["ETag", "Accept-Ranges", "Content-Range", "Content-Disposition"],
+    }
+    client = session.client()
+    rules = [] if remove else fetch_settings(client, _bucket_path(name), "cors").get("cors")
+    if rules is None:
+        raise _older_release_failure("show CORS rules, except through S3")
+    if origins and new_rule not in rules:
+        rules.append(new_rule)
+    if origins or remove:
+        print_warnings(client.request("PUT", _bucket_route(name, "settings"), body={"cors": rules}))
+    if session.as_json:
+        click.echo(json.dumps({"cors": rules}))
+    elif not rules:
+        click.echo("The bucket has no CORS rules.", err=True)
+    else:
+        for rule in rules:
+            print_text(describe_cors_rule(rule))
+
+
+def _read_origin(text: str) -> str:
+    """Return an origin as browsers send it, because a rule matches only that spelling."""
+    origin = text.lower().removesuffix("/")
+    if not _ORIGIN.fullmatch(origin):
+        raise click.UsageError(
+            f"{text!r} is no origin. Give the scheme and the host without a path, such as "
+            "https://app.example.com."
+        )
+    return origin.removesuffix(":443" if origin.startswith("https:") else ":80")
+
+
 @click.command("access")
 @click.argument("name", type=BUCKET_NAME)
 @with_cluster
@@ -193,4 +252,4 @@ def _older_release_failure(activity: str) -> Failure:
     return Failure(f"This node's release cannot {activity}. Upgrade it first.")
 
 
-SUBCOMMANDS = (lock, policy, access)
+SUBCOMMANDS = (lock, policy, cors, access)

@@ -11,7 +11,9 @@ and grants are stored in the kernel's replicated bucket table.
     request_values    parses a request's connection, signature and arguments
     policy_problems   the policies that `dynamo doctor` reports
     key_limits        per-key limits on connections and memory
-    keys, keys_api    manage keys, grants, the admin token and presigned URLs
+    keys, keys_api    manage keys, grants and the admin token
+    links_api         creates presigned URLs
+    bucket_cors       applies a bucket's CORS rules; `rest_cors` says where under `/v1`
     policies_api      sets, checks and imports identity policies
     imported_keys     merges a key from MinIO with local changes
     access_api        `/v1/access`

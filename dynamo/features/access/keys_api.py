@@ -1,4 +1,4 @@
-"""REST routes for access keys, grants, the admin token and presigned URLs."""
+"""REST routes for access keys, grants and the admin token."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from dynamo.config.validation import TOKEN_CHARS_MIN
-from dynamo.errors import AccessDenied, BadRequest, ResultReplaced, SettingsFull, UnsupportedFeature
+from dynamo.errors import BadRequest, ResultReplaced, SettingsFull, UnsupportedFeature
 from dynamo.features.access.keys import (
     AccessKeyManager,
     FormerToken,
@@ -40,7 +40,6 @@ from dynamo.features.key_usage.survey import LastUseJson, survey_key_use
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import (
-    READ_ONLY,
     ParameterTypes,
     ResponseSpec,
     describe,
@@ -49,14 +48,9 @@ from dynamo.http.route_description import (
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.formats.versions import is_version_id
 from dynamo.kernel.model.names import (
-    check_bucket,
-    check_key,
     decode_bucket,
     decode_path,
-    encode_key,
-    encode_segment,
 )
 from dynamo.kernel.wire.protocol import ADMIN_TOKEN_ROTATION
 from dynamo.ops.cluster.survey import SilentNode
@@ -69,7 +63,6 @@ from dynamo.rest.parameters import (
     read_query,
 )
 from dynamo.rest.write_headers import reject_unsupported_headers
-from dynamo.text.keys import LINK_S_MAX
 from dynamo.text.setting_changes import ChangeWarning
 from dynamo.text.timestamps import read_deadline, timestamp
 from dynamo.text.values import SECONDS
@@ -78,13 +71,6 @@ OVERLAP_S_MAX = 366 * 86400
 
 _NEW_KEY_BYTES_MAX = BODY_BYTES_MAX + 2 * POLICY_BYTES_MAX
 """Escaping may double the size of the policy."""
-
-_LINK_SECONDS = msgspec.Meta(
-    ge=1,
-    le=LINK_S_MAX,
-    description=f"1 to {LINK_S_MAX}, because a presigned URL lasts at most 7 days",
-)
-
 
 KEY_ID: ParameterTypes = {"key_id": documented(str, "The id of an access key.")}
 _GRANT_FILTERS: ParameterTypes = {
@@ -146,16 +132,6 @@ class _NewRightJson(msgspec.Struct, forbid_unknown_fields=True):
     right: RightName
     prefix: str | None = None
     """Restricts the grant to files with this prefix."""
-
-
-class _NewLinkJson(msgspec.Struct, forbid_unknown_fields=True):
-    bucket: str
-    key: str
-    version: str | None = None
-    """The ID of a sibling, or None for the file's content at the time the URL is used."""
-
-    method: Annotated[str, msgspec.Meta(extra_json_schema={"enum": ["GET", "PUT"]})] = "GET"
-    seconds: Annotated[int, _LINK_SECONDS, SECONDS] = 3600
 
 
 class _RightOfKeyJson(msgspec.Struct):
@@ -260,15 +236,6 @@ class _RightsJson(msgspec.Struct):
 
     in_all_buckets: list[_RightInBucketJson]
     """Grants that apply to all buckets. Only the admin can change them."""
-
-
-class _LinkJson(msgspec.Struct):
-    """A presigned URL for reading or writing one file."""
-
-    url: str
-    method: str
-    until: Timestamp | None
-    """The expiry time. None if access is open, in which case the URL does not expire."""
 
 
 class KeysApi:
@@ -544,46 +511,6 @@ class KeysApi:
             if selected_grant == (right.right, right.prefix):
                 await keys.disallow(right, attempt=attempt, client_left=request.check_client_left)
         return HttpResponse(204, [])
-
-    @app.route("/v1/links", methods=["POST"])
-    @describe(
-        "Keys",
-        needs="signer",
-        balancing="repeat",
-        body=_NewLinkJson,
-        needs_signed_body=True,
-        responses={200: _LinkJson},
-        unaudited=READ_ONLY,
-    )
-    async def create_link(self, request: Request) -> HttpResponse:
-        """Create a presigned URL for one file, signed with the client's access key."""
-        params = await read_json(request, _NewLinkJson)
-        bucket = check_bucket(params.bucket)
-        key = check_key(params.key)
-        if params.method not in ("GET", "PUT"):
-            raise _bad_parameter("method must be GET or PUT.")
-        path = f"/v1/buckets/{encode_segment(bucket)}/objects/{encode_key(key)}".encode()
-        if params.version is not None and params.method != "GET":
-            raise _bad_parameter("version is only for the method GET.")
-        query = [] if params.version is None else [(b"version", params.version.encode())]
-        url = request.source.origin.encode("latin-1") + path
-        if request.access.is_limited:
-            if params.method == "PUT":
-                await access_of(request).load_and_require("write", bucket, key)
-            else:
-                version_id = (
-                    params.version if params.version and is_version_id(params.version) else ""
-                )
-                await access_of(request).require_readable(bucket, key, version_id)
-            if not request.access.key_id:
-                raise AccessDenied(
-                    "access_denied", "Only an access key can create a presigned URL."
-                )
-        method = params.method.encode()
-        signed_query, until_ms = access_of(request).presign(method, path, query, params.seconds)
-        url += b"?" + signed_query if signed_query else b""
-        expires_at = None if until_ms is None else timestamp(until_ms)
-        return json_response(_LinkJson(url.decode("latin-1"), params.method, expires_at))
 
     def describe(self, key_id: str, candidates: Iterable[Bucket] | None = None) -> KeyJson:
         """Describe a key. `candidates` are the buckets that it may own, by default all."""

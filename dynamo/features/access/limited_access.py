@@ -192,7 +192,12 @@ class EnforcedRequestAccess(RequestAccess):
         return self._state.credentials.frame_signer(self.client)
 
     def presign(
-        self, method: bytes, path: bytes, parameters: Parameters, seconds: int
+        self,
+        method: bytes,
+        path: bytes,
+        parameters: Parameters,
+        seconds: int,
+        host: bytes | None = None,
     ) -> tuple[bytes, int | None]:
         if not self.key_id:
             return super().presign(method, path, parameters, seconds)
@@ -209,7 +214,7 @@ class EnforcedRequestAccess(RequestAccess):
             expires_at = min(expires_at, client.session.expires_s)
             seconds = max(min(seconds, client.session.expires_s - int(now)), 1)
             parameters = [*parameters, (b"X-Amz-Security-Token", client.session_token.encode())]
-        host = self._request.head.fields.get(b"host", b"")
+        host = host or self._request.head.fields.get(b"host", b"")
         query = presign_query(
             method, path, host, signer_id, client.secret, now, seconds, parameters
         )

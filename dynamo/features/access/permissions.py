@@ -70,11 +70,17 @@ class RequestAccess(ClientPermissions):
         return KeyAuthor(self.subject or self.kind, self.issuer, self.display_name)
 
     def presign(
-        self, method: bytes, path: bytes, parameters: Parameters, seconds: int
+        self,
+        method: bytes,
+        path: bytes,
+        parameters: Parameters,
+        seconds: int,
+        host: bytes | None = None,
     ) -> tuple[bytes, int | None]:
         """Return the query of a presigned URL, and its expiry in milliseconds since the epoch.
 
         It is signed with the secret that the client used, and becomes invalid when that does.
+        `host` is its Host header, by default that of this request.
         """
         return urlencode(parameters, quote_via=quote).encode(), None
 

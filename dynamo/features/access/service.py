@@ -12,6 +12,7 @@ from dynamo.features.access.credentials import Credentials
 from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.keys import AccessKeyManager
 from dynamo.features.access.keys_api import KeysApi
+from dynamo.features.access.links_api import LinksApi
 from dynamo.features.access.openapi import CredentialSchemes
 from dynamo.features.access.policies_api import PoliciesApi
 from dynamo.features.access.policy_problems import PolicyProblemSource
@@ -77,7 +78,7 @@ class AccessControl:
         policies = PoliciesApi(self.keys, self.gate, cluster.agreed_clock)
         access = AccessApi(keys_api, s3, config.cluster.name, nodes)
         report = BucketAccessApi(self.keys.table, self._kernel.coordinator, cluster.agreed_clock)
-        return keys_api.app, policies.app, access.app, report.app
+        return keys_api.app, LinksApi().app, policies.app, access.app, report.app
 
 
 def _list_api_addresses(view: Membership) -> Iterator[str]:

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from twisted.internet.defer import CancelledError
 
 from dynamo.errors import NoSuchBucket, QuorumNotMet
+from dynamo.features.access.bucket_cors import add_vary_header
 from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.rules.s3_actions import ACTIONS, VERSION_ACTIONS
 from dynamo.features.access.rules.signature_v2 import require_signed_subresources
@@ -160,7 +161,7 @@ class S3Api:
         except S3Error:
             call, _ = read_bucket_call(request, self._host_names)
             local_bucket = self._store.coordinator.buckets.table.states.get(call.bucket)
-            cors.add_vary_header(request, local_bucket)
+            add_vary_header(request, local_bucket)
             await cors.apply_cors(self._store, call, is_open=False)  # It is refused anyway.
             raise
 
@@ -184,7 +185,7 @@ class S3Api:
         request = call.request
         request.foreground = True
         local_bucket = self._store.coordinator.buckets.table.states.get(call.bucket)
-        cors.add_vary_header(request, local_bucket)
+        add_vary_header(request, local_bucket)
         if call.method == "OPTIONS":
             request.operation = "Preflight"
             return cors.handle_preflight
@@ -224,7 +225,7 @@ class S3Api:
                     return handler
                 raise
             if call.known_bucket is not local_bucket:
-                cors.add_vary_header(request, call.known_bucket)
+                add_vary_header(request, call.known_bucket)
             check_expected_owner(call, call.known_bucket, "x-amz-expected-bucket-owner")
             is_change = call.key and ACTIONS[action].replaces
             if is_change and call.access.is_guest_writer(call.bucket, call.key):

@@ -29,6 +29,7 @@ from dynamo.features.s3.validation.headers import check_headers
 from dynamo.features.s3.xml import child_text, element, parse_xml
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request import AuditNote
+from dynamo.http.request_body import LimitedBody
 from dynamo.http.route_description import FILE_WRITE
 from dynamo.kernel.model.names import decode_text
 from dynamo.rest.conditional_requests import WRITE_PRECONDITIONS
@@ -81,7 +82,7 @@ async def post_object(store: S3Store, call: S3Call) -> HttpResponse:
     body: ByteSource = file
     if policy is not None:
         policy.check({**fields, "bucket": call.bucket}, store.coordinator.wall_ms() / 1000)
-        body = _SizeLimitedBody(file, *policy.size_range())
+        body = _limit_size(file, *policy.size_range())
     forwarded_headers = {
         name: request.head.fields[name]
         for name in _FORWARDED_HEADERS
@@ -219,13 +220,20 @@ def _missing_field(name: str) -> S3Error:
     )
 
 
+def _limit_size(file: ByteSource, min_bytes: int, max_bytes: int | None) -> ByteSource:
+    """Enforce a POST policy's content-length-range."""
+    if max_bytes is not None:
+        detail = f"The policy allows a file of at most {max_bytes} bytes."
+        file = LimitedBody(file, max_bytes, S3Error(400, "EntityTooLarge", detail))
+    return _MinimumSizeBody(file, min_bytes)
+
+
 @attrs.define(eq=False)
-class _SizeLimitedBody:
-    """A `ByteSource` that enforces a POST policy's content-length-range."""
+class _MinimumSizeBody:
+    """A `ByteSource` that fails if it ends too early."""
 
     _source: ByteSource
     _min_bytes: int
-    _max_bytes: int | None
     _received_bytes: int = 0
 
     length = None
@@ -234,12 +242,6 @@ class _SizeLimitedBody:
         """Return the next `size` bytes, fewer at the end. Raise `S3Error` for a wrong size."""
         data = await self._source.read(size)
         self._received_bytes += len(data)
-        if self._max_bytes is not None and self._received_bytes > self._max_bytes:
-            raise S3Error(
-                400,
-                "EntityTooLarge",
-                f"The policy allows a file of at most {self._max_bytes} bytes.",
-            )
         if len(data) < size and self._received_bytes < self._min_bytes:
             raise S3Error(
                 400,

@@ -8,9 +8,10 @@ from http import HTTPStatus
 import attrs
 
 from dynamo.errors import AccessDenied, BadRequest, DynamoError, NoSuchFile
+from dynamo.features.access.bucket_cors import add_vary_header
 from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.permissions import object_permissions
-from dynamo.features.s3.access.cors import add_vary_header, apply_cors, handle_preflight
+from dynamo.features.s3.access.cors import apply_cors, handle_preflight
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.encryption import check_customer_key
 from dynamo.features.s3.errors import S3Error, status_and_code_of

@@ -23,7 +23,8 @@ from dynamo.rest.parameters import (
     read_request_options,
 )
 from dynamo.rest.permissions import permissions_of
-from dynamo.rest.v1.kept_attributes import PUT_PARAMETERS, keep_attributes
+from dynamo.rest.v1.kept_attributes import keep_attributes
+from dynamo.rest.v1.link_parameters import apply_upload_limits
 from dynamo.rest.write_headers import SUPPORTED_ON_PUT, read_upload, reject_unsupported_headers
 
 WRITE_ERRORS = (ResultReplaced, TooManyVersions, PreconditionFailed)
@@ -46,10 +47,10 @@ async def read_put_request(
     """Parse the path, query and headers of a request whose body is a file."""
     bucket = decode_bucket(raw_bucket)
     key = decode_key(raw_key)
-    query = read_query(request, PUT_PARAMETERS)
+    query = read_query(request, request.description.query)
     options = read_request_options(query)
     reject_unsupported_headers(request.head.fields, SUPPORTED_ON_PUT)
-    upload = read_upload(request, coordinator.bodies.in_thread)
+    upload = apply_upload_limits(read_upload(request, coordinator.bodies.in_thread), query)
     request.foreground = True
     if "keep_attributes" in query:
         upload = await keep_attributes(request, coordinator, bucket, key, upload, query)

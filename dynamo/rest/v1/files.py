@@ -68,6 +68,13 @@ from dynamo.rest.v1.file_writes import (
     read_put_request,
 )
 from dynamo.rest.v1.kept_attributes import PUT_PARAMETERS
+from dynamo.rest.v1.link_parameters import (
+    DOWNLOAD_NAME,
+    UPLOAD_LIMITS,
+    WRONG_TYPE,
+    download_overrides,
+    read_download_query,
+)
 from dynamo.rest.v1.listing import ListingApi
 from dynamo.rest.write_headers import (
     CONTEXT_HEADERS,
@@ -79,6 +86,7 @@ from dynamo.rest.write_headers import (
 _GET_PARAMETERS: ParameterTypes = {
     "version": documented(str, "The ID of a sibling or of an object version."),
     **READ_OPTIONS,
+    **DOWNLOAD_NAME,
 }
 _VERSION: ParameterTypes = {"X-Dynamo-Version": documented(str, "The id of this version.")}
 
@@ -102,11 +110,11 @@ class FilesApi:
         "Files",
         needs="write",
         balancing="stream",
-        query=PUT_PARAMETERS,
+        query={**PUT_PARAMETERS, **UPLOAD_LIMITS},
         headers={**CONTEXT_HEADERS, **IDEMPOTENCY_HEADER, **FILE_HEADERS},
         body={OCTET_STREAM: Binary},
         responses={200: STORED_RESPONSE},
-        errors=(NoSuchFile, *WRITE_ERRORS),
+        errors=(NoSuchFile, WRONG_TYPE, *WRITE_ERRORS),
         unaudited=FILE_WRITE,
     )
     async def put_object(self, request: Request, bucket: str, key: str) -> HttpResponse:
@@ -183,7 +191,7 @@ class FilesApi:
             return await ListingApi(self.coordinator).list_objects(request, bucket)
         bucket_name = decode_bucket(bucket)
         object_key = decode_key(key)
-        params = read_query(request, _GET_PARAMETERS)
+        params = read_download_query(request, _GET_PARAMETERS)
         request.foreground = True
         return await serve_retrying_overwrites(
             lambda: self._serve_file(request, bucket_name, object_key, params)
@@ -223,8 +231,9 @@ class FilesApi:
         )
         headers.append((b"X-Dynamo-Version", encode_header_value(version_id)))
         content_type = version.content_type or OCTET_STREAM
+        overrides = download_overrides(version, params)
         return await serve_version(
-            request, self.coordinator, read_result, version, content_type, headers
+            request, self.coordinator, read_result, version, content_type, headers, overrides
         )
 
     async def _serve_object_version(
@@ -247,6 +256,7 @@ class FilesApi:
         headers = read_result_headers(self.coordinator, contextless_read)
         headers.append((b"X-Dynamo-Version", encode_header_value(version_id)))
         content_type = version.content_type or OCTET_STREAM
+        overrides = download_overrides(version, params)
         return await serve_version(
-            request, self.coordinator, read_result, version, content_type, headers
+            request, self.coordinator, read_result, version, content_type, headers, overrides
         )

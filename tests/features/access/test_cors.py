@@ -31,10 +31,10 @@ def test_first_matching_rule_applies(
 
 
 def test_credentials_are_only_for_named_origins() -> None:
-    own = dict(RULES[0].response_headers("https://a.example.com"))
+    own = dict(RULES[0].response_headers("https://a.example.com", allows_credentials=True))
     assert own["Access-Control-Allow-Origin"] == "https://a.example.com"
     assert own["Access-Control-Allow-Credentials"] == "true"
-    for_all = dict(RULES[1].response_headers("https://a.example.com"))
+    for_all = dict(RULES[1].response_headers("https://a.example.com", allows_credentials=True))
     assert for_all["Access-Control-Allow-Origin"] == "*"
     assert "Access-Control-Allow-Credentials" not in for_all
 

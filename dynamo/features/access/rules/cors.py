@@ -59,11 +59,11 @@ class CorsRule(msgspec.Struct, frozen=True, omit_defaults=True):
         patterns = [pattern.lower() for pattern in self.headers]
         return all(any(matches_pattern(pattern, name) for pattern in patterns) for name in names)
 
-    def response_headers(self, origin: str) -> list[tuple[str, str]]:
+    def response_headers(self, origin: str, *, allows_credentials: bool) -> list[tuple[str, str]]:
         """Return the Access-Control-* headers for an allowed origin."""
         allows_any_origin = "*" in self.origins
         headers = [("Access-Control-Allow-Origin", "*" if allows_any_origin else origin)]
-        if not allows_any_origin:
+        if allows_credentials and not allows_any_origin:
             headers.append(("Access-Control-Allow-Credentials", "true"))
         headers.append(("Access-Control-Allow-Methods", ", ".join(self.methods)))
         if self.exposed:

@@ -4,7 +4,12 @@ from __future__ import annotations
 
 from xml.etree import ElementTree
 
-from dynamo.errors import NoSuchBucket
+from dynamo.features.access.bucket_cors import (
+    cors_headers,
+    load_rules,
+    preflight_response,
+    read_requested_headers,
+)
 from dynamo.features.access.rules.cors import (
     CORS,
     CorsRule,
@@ -15,7 +20,7 @@ from dynamo.features.access.rules.cors import (
     find_rule,
 )
 from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
-from dynamo.features.s3.call import Headers, S3Call
+from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error, malformed_xml
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
@@ -23,23 +28,9 @@ from dynamo.features.s3.uploads import read_verified_body
 from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
 from dynamo.http.browser_guard import is_from_other_site
 from dynamo.http.errors import HttpResponse
-from dynamo.http.request import Request
 from dynamo.http.request_head import FIELDS_MAX
-from dynamo.kernel.model.bucket import Bucket
-
-_VARY = (b"Vary", b"Origin, Access-Control-Request-Headers, Access-Control-Request-Method")
 
 operations = Operations()
-
-
-def add_vary_header(request: Request, bucket: Bucket | None) -> None:
-    """Tell caches that the response depends on the origin, if the bucket has CORS rules.
-
-    A response without CORS headers needs this too, or a cache would hand it to an allowed page.
-    """
-    has_rules = bucket is not None and bucket.properties.document(CORS) and bucket.exists
-    if has_rules and _VARY not in request.extra_headers:
-        request.extra_headers += (_VARY,)
 
 
 async def handle_preflight(store: S3Store, call: S3Call) -> HttpResponse:
@@ -50,23 +41,17 @@ async def handle_preflight(store: S3Store, call: S3Call) -> HttpResponse:
         raise _incomplete_preflight("The Origin header is missing.")
     if method is None:
         raise _incomplete_preflight("The Access-Control-Request-Method header is missing.")
-    requested_headers = call.header("access-control-request-headers") or ""
-    headers = [name.strip() for name in requested_headers.split(",") if name.strip()]
+    headers = read_requested_headers(call.request)
     if len(headers) > FIELDS_MAX:
         # Matching thousands of header names against the rules would take seconds.
         raise _cors_forbidden(f"A request has at most {FIELDS_MAX} headers.")
-    rules = await _find_rules(store, call)
+    rules = await load_rules(store.coordinator, call.request, call.bucket)
     if not rules:
         raise _cors_forbidden("CORS is not enabled for this bucket.")
     rule = find_rule(rules, origin, method, headers)
     if rule is None:
         raise _cors_forbidden("No CORS rule of this bucket allows this origin, method and headers.")
-    response_headers = _cors_headers(rule, origin)
-    if headers:
-        response_headers.append(
-            (b"Access-Control-Allow-Headers", ", ".join(headers).lower().encode())
-        )
-    return HttpResponse(200, response_headers)
+    return preflight_response(rule, origin, headers, allows_credentials=True)
 
 
 async def apply_cors(store: S3Store, call: S3Call, *, is_open: bool) -> None:
@@ -79,14 +64,14 @@ async def apply_cors(store: S3Store, call: S3Call, *, is_open: bool) -> None:
     is_allowed = False
     origin = call.header("origin")
     if origin is not None and call.bucket:
-        rules = await _find_rules(store, call)
+        rules = await load_rules(store.coordinator, request, call.bucket)
         rule = find_rule(rules, origin, call.method)
         is_allowed = rule is not None
         if method := call.header("access-control-request-method"):
             # AWS honours this header outside preflights too. Scripts cannot set it.
             rule = find_rule(rules, origin, method)
         if rule is not None:
-            request.extra_headers += tuple(_cors_headers(rule, origin))
+            request.extra_headers += cors_headers(rule, origin, allows_credentials=True)
     is_change = call.method not in ("GET", "HEAD")
     if is_open and not is_allowed and is_change and is_from_other_site(request.head.fields):
         raise S3Error(403, "AccessDenied", "No CORS rule allows this cross-origin request.")
@@ -121,17 +106,6 @@ async def delete_cors(store: S3Store, call: S3Call) -> HttpResponse:
     return HttpResponse(204, [])
 
 
-async def _find_rules(store: S3Store, call: S3Call) -> tuple[CorsRule, ...]:
-    if not call.bucket:
-        return ()
-    try:
-        bucket = await store.coordinator.find_bucket(call.bucket)
-    except NoSuchBucket:
-        return ()
-    add_vary_header(call.request, bucket)
-    return decode_rules(bucket.properties.document(CORS))
-
-
 def _read_rule(rule: ElementTree.Element) -> CorsRule:
     tags = {"ID", "AllowedOrigin", "AllowedMethod", "AllowedHeader", "ExposeHeader"}
     texts = {name: tuple(child.text or "" for child in rule.findall(name)) for name in tags}
@@ -160,10 +134,6 @@ def _rule_xml(rule: CorsRule) -> str:
     if rule.max_age_s is not None:
         elements.append(element("MaxAgeSeconds", rule.max_age_s))
     return element("CORSRule", None, *elements)
-
-
-def _cors_headers(rule: CorsRule, origin: str) -> Headers:
-    return [(name.encode(), value.encode()) for name, value in rule.response_headers(origin)]
 
 
 def _incomplete_preflight(detail: str) -> S3Error:

@@ -5,7 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Collection
 from functools import lru_cache
+from urllib.parse import unquote_to_bytes
 
+from dynamo.errors import BadRequest
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import invalid_argument, not_implemented
 from dynamo.features.s3.validation.rules import (
@@ -17,6 +19,7 @@ from dynamo.features.s3.validation.rules import (
 )
 from dynamo.http.query import count_parameters, find_values
 from dynamo.kernel.model.formats.versions import is_version_id
+from dynamo.rest.v1.link_parameters import UPLOAD_LIMITS
 
 _FILTERS = ("prefix", "delimiter")
 _CURSORS = {
@@ -106,6 +109,7 @@ _KNOWN_PARAMETERS = re.compile(
 
 def check_parameters(call: S3Call, operation: str, sub_resources: Collection[str]) -> None:
     """Raise `S3Error` for a parameter that the operation with this AWS name must not ignore."""
+    _reject_rest_link(call)
     query = call.request.head.query
     has_repeats = count_parameters(query) > len(call.query)
     selectors = (*_FILTERS, *_CURSORS[operation]) if operation in _CURSORS else ()
@@ -119,6 +123,15 @@ def check_parameters(call: S3Call, operation: str, sub_resources: Collection[str
                 raise not_implemented(f"The parameter {name} is not supported in {operation}.")
             if not is_known:
                 call.record_ignored("parameter", name)
+
+
+def _reject_rest_link(call: S3Call) -> None:
+    """Reject a link for `/v1` with limits. Its signature is valid here if it names no port."""
+    has_limits = not UPLOAD_LIMITS.keys().isdisjoint(call.query)
+    if has_limits and unquote_to_bytes(call.request.head.path).startswith(b"/v1/buckets/"):
+        raise BadRequest(
+            "misdirected", "This URL is for the port of the REST API, not for S3.", 421
+        )
 
 
 @lru_cache(maxsize=200)  # A client sends the same names with each request.
