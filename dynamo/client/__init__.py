@@ -2,6 +2,8 @@
 
     library, results                     `Client`, and what it returns and raises
     request_headers, bucket_properties   its arguments
+    reads, open_file                     `stat` and `get`, and the file object of `open`
+    put_content                          the `data` and `length` of `put`
     derived_metadata                     what an update must not carry over
     node_client, attempts, node_list     retries and failover
     balanced_client, balanced_nodes      the address of each file
@@ -11,7 +13,8 @@
     download, paths, versions            streaming, names and listings
     upload, multipart                    the choice between one PUT and parts, and the parts
     upload_source, upload_limits         what an upload reads, and how large it may be
-    stored_copy, newer_routes            copies, and requests that older nodes lack
+    stored_copy, stored_move             copies and moves
+    newer_routes                         requests that older nodes lack
     login, failure                       credentials and errors
 
 The other modules serve only the command line: its options, terminal and shell completion.
@@ -23,6 +26,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from dynamo.client.failure import Failure
     from dynamo.client.library import Client
+    from dynamo.client.open_file import OpenFile
     from dynamo.client.results import (
         CommonPrefix,
         ConditionFailed,
@@ -41,7 +45,8 @@ else:
         """Import the library on first use, so that the command line starts without it."""
         if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        module = {"Client": "library", "Failure": "failure"}.get(name, "results")
+        modules = {"Client": "library", "Failure": "failure", "OpenFile": "open_file"}
+        module = modules.get(name, "results")
         return getattr(import_module(f"{__name__}.{module}"), name)
 
 
@@ -57,5 +62,6 @@ __all__ = [
     "FileStat",
     "FileVersion",
     "NotFound",
+    "OpenFile",
     "PutResult",
 ]

@@ -11,6 +11,7 @@ from blake3 import blake3
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import BLOCK_BYTES, NodeClient, read_all
 from dynamo.client.paths import StoredPath
+from dynamo.client.request_headers import format_range
 from dynamo.text.phrases import escape_control_chars, format_count, render_local_time, render_size
 
 if TYPE_CHECKING:
@@ -50,7 +51,9 @@ class Download:
         That error tells the user to choose one with `version_option`.
         """
         self._client = client
-        self._path = path
+        self.path = path
+        self._version = version
+        self._r = r
         self._version_option = version_option
         self._target = path.url_with(version=version or None, r=r)
         self._response = self._open({"Range": byte_range} if byte_range else {})
@@ -70,6 +73,31 @@ class Download:
             yield from self._read_blocks()
         finally:
             self._response.close()
+
+    def close(self) -> None:
+        """Abandon the rest."""
+        self._response.close()
+
+    def restart_at(self, offset: int) -> Download:
+        """Close this download, and return one from `offset` to the end of the same content."""
+        self.close()
+        try:
+            download = Download(
+                self._client,
+                self.path,
+                self._version,
+                self._version_option,
+                byte_range=format_range(offset, None),
+                r=self._r,
+            )
+        except Failure as failure:
+            if failure.code == "unsatisfiable_range":
+                raise FileReplaced from None
+            raise
+        if download.etag != self.etag:
+            download.close()
+            raise FileReplaced
+        return download
 
     def _read_blocks(self) -> Iterator[bytes]:
         received_bytes = resumes = 0
@@ -125,7 +153,7 @@ class Download:
             for version in versions
         ]
         return (
-            f"{self._path} has {format_count(len(versions), 'sibling')}, because clients wrote "
+            f"{self.path} has {format_count(len(versions), 'sibling')}, because clients wrote "
             f"it at the same time. Choose one with {self._version_option}:\n" + "\n".join(lines)
         )
 

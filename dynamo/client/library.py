@@ -5,33 +5,35 @@ from __future__ import annotations
 import builtins
 import os
 import secrets
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from functools import partial
-from io import BytesIO, TextIOBase
-from typing import Any, Literal, Self, cast, overload
+from typing import Any, Literal, Self, overload
 
 from dynamo.client.balanced_client import BalancedClient
 from dynamo.client.balanced_nodes import BalancedNodeList
 from dynamo.client.bucket_properties import find_differences
 from dynamo.client.derived_metadata import headers_for_update
 from dynamo.client.download import Download, FileReplaced
-from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_TEMPFAIL, EXIT_USAGE, Failure
+from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.login import check_credential, effective_login, read_ca
 from dynamo.client.multipart import UploadTarget
 from dynamo.client.network_errors import ErrorAdvice
 from dynamo.client.newer_routes import explain_old_node, with_idempotency_key
 from dynamo.client.node_client import (
-    BLOCK_BYTES,
     NodeAnswer,
     NodeClient,
     Timing,
     quote_segment,
 )
 from dynamo.client.node_list import node_url
+from dynamo.client.open_file import OpenFile
 from dynamo.client.partition_aware import PartitionAwareClient
 from dynamo.client.paths import StoredPath, list_pages
+from dynamo.client.put_content import ExactLengthReader, as_readable, read_bytes
+from dynamo.client.reads import RACES_MAX, fetch_file, stat_file
 from dynamo.client.request_headers import (
+    check_version,
+    content_headers,
     format_range,
     metadata_headers,
     require_value,
@@ -39,32 +41,27 @@ from dynamo.client.request_headers import (
 )
 from dynamo.client.results import (
     CommonPrefix,
-    ConditionFailed,
-    Conflict,
     FetchedFile,
     FileInfo,
     FileStat,
     FileVersion,
     NotFound,
     PutResult,
+    contention_error,
     parse_entry,
-    parse_multipart,
     parse_put_result,
-    parse_sibling,
-    parse_stat,
     parse_version,
+    specific_errors,
 )
 from dynamo.client.session import DEFAULT_NODE, REAL_TIME
 from dynamo.client.stored_copy import StoredCopy
+from dynamo.client.stored_move import require_source_deleted, send_move
 from dynamo.client.upload import Uploader
-from dynamo.client.upload_source import IterableReader, ProgressCallback, Readable
+from dynamo.client.upload_source import ProgressCallback, Readable
 from dynamo.client.versions import delete_version, list_file_versions, list_versions
 
 Quorum = int | Literal["quorum"] | None
 """A number of replicas, a majority of them, or None for the bucket's setting."""
-
-RACES_MAX = 100
-"""How often a read or an update starts over because another client has changed the file."""
 
 BUCKET_CACHE_S = 10.0
 """How long `update` remembers whether a bucket keeps siblings."""
@@ -76,12 +73,6 @@ _ADVICE = ErrorAdvice(
     use_tls="Use https://{node}.",
     trust="set DYNAMO_CA or pass ca=",
 )
-_ERRORS: dict[str, type[Failure]] = {
-    **dict.fromkeys(("no_such_bucket", "no_such_file", "no_such_version"), NotFound),
-    "precondition_failed": ConditionFailed,
-    "siblings": Conflict,
-    "concurrent_versions": Conflict,
-}
 _REPLACED = PutResult("", "", 0, is_replaced=True)
 
 
@@ -210,36 +201,53 @@ class Client:
     ) -> FileStat:
         """Describe a file without reading it. Raise `NotFound` if it does not exist."""
         file = _file_path(bucket, key)
-        sibling = version
         with self._node_client() as client:
-            for _ in range(RACES_MAX):
-                head = _send_head(client, file.url_with(version=sibling, r=r))
-                if head is not None:
-                    return parse_stat(key, head.headers)
-                # Only a GET has an error code or a list of siblings. This one transfers no content.
-                url = file.url_with(version=version, r=r)
-                response = client.request("GET", url, headers={"If-None-Match": "*"})
-                sibling = (
-                    response.json()["versions"][0]["id"] if response.status == 300 else version
-                )
-        raise _contention_error(bucket, key)
+            return stat_file(client, file, version, r)
+
+    def exists(
+        self, bucket: str, key: str, *, version: str | None = None, r: Quorum = None
+    ) -> bool:
+        """Return True if a file exists. A missing bucket raises `NotFound`."""
+        try:
+            self.stat(bucket, key, version=version, r=r)
+        except NotFound as not_found:
+            if not_found.code == "no_such_bucket":
+                raise
+            return False
+        return True
 
     def get(
-        self, bucket: str, key: str, *, offset: int = 0, length: int | None = None, r: Quorum = None
+        self,
+        bucket: str,
+        key: str,
+        *,
+        version: str | None = None,
+        offset: int = 0,
+        length: int | None = None,
+        r: Quorum = None,
     ) -> FetchedFile:
         """Read a file with all its siblings into memory. Raise `NotFound` if it does not exist.
 
         `offset` and `length` select a byte range as in `stream`, of a file without siblings.
+        `version` selects one version or sibling.
         """
         file = _file_path(bucket, key)
+        check_version(version)
         byte_range = format_range(offset, length)
         with self._node_client() as client:
-            for _ in range(RACES_MAX):
-                with suppress(FileReplaced):
-                    if byte_range:
-                        return _read_range(client, file, byte_range, r)
-                    return _read_siblings(client, file, r)
-        raise _contention_error(bucket, key)
+            return fetch_file(client, file, version, byte_range, r)
+
+    def open(
+        self, bucket: str, key: str, *, version: str | None = None, r: Quorum = None
+    ) -> OpenFile:
+        """Open a file of any size for reading. A broken download resumes on the next node.
+
+        Unlike `stream`, this raises errors such as `NotFound` and `Conflict` at once.
+        """
+        file = _file_path(bucket, key)
+        check_version(version)
+        with self._node_client() as client:
+            return OpenFile(Download(client, file, version, "version=", r=r))
 
     def stream(
         self,
@@ -250,7 +258,7 @@ class Client:
         offset: int = 0,
         length: int | None = None,
         r: Quorum = None,
-    ) -> Iterator[bytes]:
+    ) -> Generator[bytes, None, None]:
         """Yield a file of any size in blocks. A broken download resumes on the next node.
 
         Read at most `length` bytes from `offset` on. A negative offset counts from the end.
@@ -262,7 +270,7 @@ class Client:
             try:
                 yield from Download(client, file, version, "version=", byte_range=byte_range, r=r)
             except FileReplaced:
-                raise _contention_error(bucket, key) from None
+                raise contention_error(file) from None
 
     def put(
         self,
@@ -271,7 +279,10 @@ class Client:
         data: bytes | bytearray | memoryview | Readable | Iterable[bytes],
         *,
         context: str | None = None,
-        content_type: str = "",
+        length: int | None = None,
+        content_type: str | None = "",
+        cache_control: str | None = None,
+        content_disposition: str | None = None,
         metadata: Mapping[str, str] | None = None,
         if_match: str | None = None,
         if_absent: bool = False,
@@ -282,7 +293,8 @@ class Client:
         """Store bytes, or stream an iterable of bytes or the rest of a binary file object.
 
         With the `context` of a read, this replaces only what that read returned. `if_match` (an
-        ETag) and `if_absent` are conditions, which raise `ConditionFailed`.
+        ETag) and `if_absent` are conditions, which raise `ConditionFailed`. Content that is shorter
+        or longer than `length` bytes is not stored, and raises a `Failure` with `wrong_length`.
 
         Content above `part_size` bytes, or too large for one request, is sent in parallel parts.
         `progress` is called with the bytes sent so far, perhaps from another thread.
@@ -292,6 +304,9 @@ class Client:
         )
         if content_type:
             headers["Content-Type"] = content_type
+        headers |= content_headers(cache_control, content_disposition)
+        if length is not None:
+            data = ExactLengthReader(as_readable(data), length)
         target = UploadTarget(_file_path(bucket, key), headers, {"w": w})
         return self._upload(target, data, part_size, progress)
 
@@ -317,8 +332,7 @@ class Client:
         source = _file_path(bucket, key)
         headers = write_condition_headers(context, if_match, if_absent)
         target = UploadTarget(_file_path(to_bucket, to_key), headers, {"w": w})
-        if version is not None:
-            require_value(version, "version")
+        check_version(version)
         with (
             _suppress_replaced_error(),
             self._node_client() as client,
@@ -327,6 +341,21 @@ class Client:
             copy = StoredCopy(Uploader(client), source, target, version, "version=")
             return parse_put_result(copy.run(_ignore_progress, tags=tags).json())
         return _REPLACED
+
+    def move(
+        self, bucket: str, key: str, to_bucket: str, to_key: str, *, overwrite: bool = True
+    ) -> PutResult:
+        """Copy a file on the server, without its ACL, and then delete what was copied.
+
+        If both files exist after an interruption, a repeat finishes the move. A source that is
+        written meanwhile stays, and raises a `Failure` with `source_changed`. Without `overwrite`,
+        an existing target raises one with `file_exists`.
+        """
+        source, target = _file_path(bucket, key), _file_path(to_bucket, to_key)
+        with self._node_client() as client:
+            response = send_move(client, source, target, overwrite=overwrite)
+        require_source_deleted(response, target)
+        return parse_put_result(response.json())
 
     def delete(
         self,
@@ -376,10 +405,31 @@ class Client:
             client.request("PUT", url, body={"tags": dict(tags)})
 
     def presign(
-        self, bucket: str, key: str, *, method: Literal["GET", "PUT"] = "GET", seconds: int = 3600
+        self,
+        bucket: str,
+        key: str,
+        *,
+        method: Literal["GET", "PUT"] = "GET",
+        seconds: int = 3600,
+        public_url: str | None = None,
+        download_name: str | None = None,
+        content_type: str | None = None,
+        max_bytes: int | None = None,
     ) -> str:
-        """Return a URL with which anyone can read or write one file, for up to 7 days."""
+        """Return a URL with which anyone can read or write one file, for up to 7 days.
+
+        `public_url` is the store's address for the URL's holder. A browser saves a GET as
+        `download_name`. A PUT must have the `content_type`, and at most `max_bytes`.
+        """
+        options = {
+            "public_url": public_url,
+            "download_name": download_name,
+            "content_type": content_type,
+            "max_bytes": max_bytes,
+        }
         link = {"bucket": bucket, "key": key, "method": method, "seconds": seconds}
+        # A node before release 0.11.0 refuses the options, even if they are null.
+        link |= {name: value for name, value in options.items() if value is not None}
         with self._node_client() as client:
             return str(client.request("POST", "/v1/links", body=link).json()["url"])
 
@@ -417,7 +467,7 @@ class Client:
                 etag = newest_sibling.etag
                 context = file.context
             new_content = change(old_content)
-            data = _read_bytes(new_content)
+            data = read_bytes(new_content)
             headers = (
                 headers_for_update(newest_sibling.headers, newest_sibling.data, data)
                 if newest_sibling
@@ -434,7 +484,7 @@ class Client:
                 if failure.code not in ("precondition_failed", "no_such_file", "too_many_versions"):
                     raise
             self._timing.sleep(secrets.randbelow(10 * (attempt + 1)) / 1000)
-        raise _contention_error(bucket, key)
+        raise contention_error(_file_path(bucket, key))
 
     def request(
         self,
@@ -472,7 +522,7 @@ class Client:
         part_size: int | None = None,
         progress: ProgressCallback | None = None,
     ) -> PutResult:
-        file = _as_readable(data)
+        file = as_readable(data)
         with _suppress_replaced_error(), self._node_client() as client:
             uploader = Uploader(client, part_size)
             response = uploader.upload_file(file, target, progress or _ignore_progress)
@@ -504,14 +554,10 @@ class Client:
     def _node_client(self) -> Iterator[NodeClient]:
         """Provide this process's `NodeClient`, and raise its failures as their specific classes."""
         pid = os.getpid()
-        try:
+        with specific_errors():
             yield self._clients_by_pid.get(pid) or self._clients_by_pid.setdefault(
                 pid, self._new_client()
             )
-        except Failure as error:
-            if type(error) is Failure and error.code in _ERRORS:
-                raise _ERRORS[error.code](error.message, error.exit_code, error.code) from None
-            raise
 
     def _new_client(self) -> NodeClient:
         nodes = BalancedNodeList(self._urls, self._timing.now)
@@ -521,56 +567,6 @@ class Client:
 
 def _ignore_progress(sent_bytes: int) -> None:
     pass
-
-
-def _send_head(client: NodeClient, url: str) -> NodeAnswer | None:
-    """Return the response to a HEAD request if its status is 200."""
-    try:
-        response = client.request("HEAD", url)
-    except Failure as failure:
-        if failure.ends_all or failure.code:
-            raise
-        return None
-    return response if response.status == 200 else None
-
-
-def _read_range(client: NodeClient, file: StoredPath, byte_range: str, r: Quorum) -> FetchedFile:
-    download = Download(client, file, None, "stream(version=)", byte_range=byte_range, r=r)
-    sibling = parse_sibling(download.headers, b"".join(download))
-    return FetchedFile((sibling,), download.headers.get("X-Dynamo-Context", ""))
-
-
-def _read_siblings(client: NodeClient, file: StoredPath, r: Quorum) -> FetchedFile:
-    """Return a file with all its siblings. Raise `FileReplaced` if one is replaced meanwhile."""
-    response = _send_get(client, file.url_with(r=r))
-    context = response.headers.get("X-Dynamo-Context", "")
-    if response.status == 404:
-        failure = client.make_failure(response)
-        not_found = NotFound(failure.message, EXIT_NOT_FOUND, failure.code)
-        not_found.context = context
-        raise not_found if failure.code in _ERRORS else failure
-    if response.status == 200:
-        return FetchedFile((parse_sibling(response.headers, response.body),), context)
-    if boundary := response.headers.get_boundary():
-        return FetchedFile(parse_multipart(response.body, boundary), context)
-    # Nodes before release 0.5.0 only list the siblings.
-    parts = [
-        _send_get(client, file.url_with(version=version["id"], r=r))
-        for version in response.json()["versions"]
-    ]
-    if any(part.status != 200 for part in parts):
-        raise FileReplaced
-    return FetchedFile(tuple(parse_sibling(part.headers, part.body) for part in parts), context)
-
-
-def _send_get(client: NodeClient, url: str) -> NodeAnswer:
-    headers = {"Accept": "multipart/mixed, */*;q=0.5"}
-    response = client.exchange(
-        "GET", url, headers, lambda stream: NodeAnswer(stream.status, stream.headers, stream.read())
-    )
-    if response.status not in (200, 300, 404):
-        raise client.make_failure(response)
-    return response
 
 
 @contextmanager
@@ -583,31 +579,9 @@ def _suppress_replaced_error() -> Iterator[None]:
             raise
 
 
-def _read_bytes(data: object) -> bytes:
-    if isinstance(data, bytes):
-        return data
-    return b"".join(iter(partial(_as_readable(data).read, BLOCK_BYTES), b""))
-
-
-def _as_readable(data: Any) -> Readable:
-    if isinstance(data, bytes | bytearray | memoryview):
-        return BytesIO(data)
-    if not isinstance(data, str | TextIOBase | Mapping):
-        if hasattr(data, "read"):
-            return cast("Readable", data)
-        if isinstance(data, Iterable):
-            return IterableReader(data)
-    raise TypeError(f"The data must be bytes or a binary file, not {type(data).__name__}.")
-
-
 def _bucket_path(bucket: str) -> str:
     return f"/v1/buckets/{quote_segment(require_value(bucket, 'bucket'))}"
 
 
 def _file_path(bucket: str, key: str) -> StoredPath:
     return StoredPath(require_value(bucket, "bucket"), require_value(key, "key"))
-
-
-def _contention_error(bucket: str, key: str) -> Failure:
-    message = f"Other clients changed {StoredPath(bucket, key)} during the request. Try again."
-    return Failure(message, EXIT_TEMPFAIL, "contended")

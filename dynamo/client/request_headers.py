@@ -37,6 +37,14 @@ def metadata_headers(metadata: Mapping[str, str]) -> dict[str, str]:
     }
 
 
+def content_headers(cache_control: str | None, content_disposition: str | None) -> dict[str, str]:
+    values = {"Cache-Control": cache_control, "Content-Disposition": content_disposition}
+    for name, value in values.items():
+        if value and re.search("[\0-\x1f\x7f]", value):
+            raise Failure(f"{name} must have no control characters.", EXIT_USAGE, "bad_header")
+    return {name: value.encode().decode("latin-1") for name, value in values.items() if value}
+
+
 def write_condition_headers(
     context: str | None, if_match: str | None, if_absent: bool = False
 ) -> dict[str, str]:
@@ -46,6 +54,11 @@ def write_condition_headers(
     if if_absent:
         headers["If-None-Match"] = "*"
     return headers
+
+
+def check_version(version: str | None) -> None:
+    if version is not None:
+        require_value(version, "version")
 
 
 def require_value(value: str, label: str) -> str:

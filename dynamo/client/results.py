@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import datetime
 from email.message import Message
@@ -11,7 +12,8 @@ from email.parser import HeaderParser
 from email.utils import parsedate_to_datetime
 from typing import Any
 
-from dynamo.client.failure import Failure
+from dynamo.client.failure import EXIT_TEMPFAIL, Failure
+from dynamo.client.paths import StoredPath
 
 META_PREFIX = "x-dynamo-meta-"
 _STORED_HEADER = re.compile(
@@ -32,6 +34,30 @@ class Conflict(Failure):
 
 class ConditionFailed(Failure):
     """The condition of a write did not hold. Nothing was changed."""
+
+
+ERROR_CLASSES: dict[str, type[Failure]] = {
+    **dict.fromkeys(("no_such_bucket", "no_such_file", "no_such_version"), NotFound),
+    "precondition_failed": ConditionFailed,
+    "siblings": Conflict,
+    "concurrent_versions": Conflict,
+}
+
+
+@contextmanager
+def specific_errors() -> Iterator[None]:
+    """Raise each `Failure` as the class that belongs to its code."""
+    try:
+        yield
+    except Failure as error:
+        if type(error) is Failure and error.code in ERROR_CLASSES:
+            raise ERROR_CLASSES[error.code](error.message, error.exit_code, error.code) from None
+        raise
+
+
+def contention_error(file: StoredPath) -> Failure:
+    message = f"Other clients changed {file} during the request. Try again."
+    return Failure(message, EXIT_TEMPFAIL, "contended")
 
 
 @dataclass(frozen=True)
@@ -63,7 +89,7 @@ class FetchedFile:
     """Newest first. There are several only after concurrent writes."""
 
     context: str
-    """A write with this context replaces exactly these siblings."""
+    """A write with this context replaces exactly these siblings. Empty if a version was named."""
 
     @property
     def data(self) -> bytes:

@@ -1,0 +1,27 @@
+"""Moves one file. The node deletes the source, because it knows what it has copied."""
+
+from __future__ import annotations
+
+from dynamo.client.failure import Failure
+from dynamo.client.newer_routes import explain_old_node, post_with_keepalive
+from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.client.paths import StoredPath
+
+
+def send_move(
+    client: NodeClient, source: StoredPath, target: StoredPath, *, overwrite: bool
+) -> NodeAnswer:
+    """Return the node's response, which `require_source_deleted` must then check."""
+    body: dict[str, object] = source._asdict()
+    if not overwrite:
+        body["overwrite"] = False
+    with explain_old_node("move files"):
+        return post_with_keepalive(client, target.route_url("move"), body, {})
+
+
+def require_source_deleted(response: NodeAnswer, target: StoredPath) -> None:
+    if not response.json()["source_deleted"]:
+        raise Failure(
+            f"The file was written during the move, so it stays. {target} has its earlier content.",
+            code="source_changed",
+        )
