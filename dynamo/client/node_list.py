@@ -14,6 +14,7 @@ from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.known_members import CachedCluster, MemberCache
 from dynamo.runtime.local_addresses import is_local_address
 from dynamo.text.decoding import has_unexpanded_variable, unquote
+from dynamo.text.redaction import redact_url
 
 DEFAULT_PORT = 8001
 
@@ -21,7 +22,8 @@ DEFAULT_PORT = 8001
 def node_url(text: str) -> str:
     """Normalize a URL, HOST:PORT or HOST to a node URL."""
     if has_unexpanded_variable(text := unquote(text)):
-        raise Failure(f"{text!r} has an unexpanded variable. Write its value.", EXIT_USAGE)
+        message = f"{redact_url(text)!r} has an unexpanded variable. Write its value."
+        raise Failure(message, EXIT_USAGE)
     has_scheme = "://" in text
     try:
         parts = urlsplit(text if has_scheme else f"http://{text}")
@@ -37,7 +39,8 @@ def node_url(text: str) -> str:
         or parts.path not in ("", "/")
     ):
         raise Failure(
-            f"{text!r} is not the address of a node. Write it like http://n1.example.com:8001.",
+            f"{redact_url(text)!r} is not the address of a node. "
+            "Write it like http://n1.example.com:8001.",
             EXIT_USAGE,
         )
     if port is None and not has_scheme:

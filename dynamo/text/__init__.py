@@ -12,5 +12,5 @@
 
 Parsers raise `ValueError` with a message that continues after the field and value, such as "is not
 a size; write it like 500MB or 1.5TiB". `phrases` and `json_text` format values for output,
-`commands` for a shell, and `systemd` for unit files.
+`commands` for a shell, and `systemd` for unit files. `redaction` hides secrets.
 """

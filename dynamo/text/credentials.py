@@ -6,14 +6,14 @@ import re
 
 from dynamo.text.decoding import has_unexpanded_variable, unquote
 
-_ID = "DK[A-Z2-7]{20}"
+GENERATED_ID = "DK[A-Z2-7]{20}"
 _MISTAKES = (
     (r"^$", "It is empty, as if its variable were not set."),
     (r"""^["']|["']$""", "It has quotes around it. Leave them out."),
     (r"(?i)^bearer ", "It begins with the word Bearer. Leave that out."),
-    (rf"^{_ID}$", "It is only the id of an access key. Write ID.SECRET."),
-    (rf"^{_ID}[:/ ]", "An access key has a dot between its id and its secret: ID.SECRET."),
-    (rf"[.:]{_ID}$", "The id of an access key comes first: ID.SECRET."),
+    (rf"^{GENERATED_ID}$", "It is only the id of an access key. Write ID.SECRET."),
+    (rf"^{GENERATED_ID}[:/ ]", "An access key has a dot between its id and its secret: ID.SECRET."),
+    (rf"[.:]{GENERATED_ID}$", "The id of an access key comes first: ID.SECRET."),
 )
 
 
@@ -26,5 +26,5 @@ def diagnose_credential(credential: str) -> str:
 
 def normalize_key(text: str) -> str:
     """Normalize a quoted or colon-separated access key to ID.SECRET. Other input is unchanged."""
-    match = re.fullmatch(rf"({_ID})[.:](\S+)", unquote(text))
+    match = re.fullmatch(rf"({GENERATED_ID})[.:](\S+)", unquote(text))
     return f"{match[1]}.{match[2]}" if match else text

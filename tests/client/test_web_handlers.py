@@ -136,11 +136,12 @@ def test_put_stores_only_the_given_length(client, make_source, size, part_size) 
 
 
 def test_a_length_counts_from_the_position_of_a_file_in_each_attempt(client, store) -> None:
-    store.prepare(f"PUT {FILE}", problem(503, "overloaded", "Busy."), None)
+    stored = Reply(200, b'{"id": "1", "etag": "e", "size": 3}')
+    store.prepare(f"PUT {FILE}", problem(503, "overloaded", "Busy."), stored)
     file = io.BytesIO(b"abcd")
     file.seek(1)
     client.put("photos", "f", file, length=3)
-    assert client.get("photos", "f").data == b"bcd"
+    assert [request.body for request in store.requests("PUT")] == [b"bcd", b"bcd"]
 
 
 def test_put_reads_no_further_than_the_length_from_a_connection(client) -> None:

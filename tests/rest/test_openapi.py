@@ -79,6 +79,26 @@ def test_fields_have_their_docstrings(document: Any) -> None:
     assert field["description"] == "The `start_after` for the next page, null on the last one."
 
 
+def test_optional_fields_of_requests_get_plain_optional_types(document: Any) -> None:
+    schemas = document["components"]["schemas"]
+    pending = [operation.get("requestBody") for operation in operations(document).values()]
+    while pending:
+        text = json.dumps(pending.pop())
+        assert '"default":' not in text
+        pending += [schemas[name] for name in re.findall(r"#/components/schemas/(\w+)", text)]
+    field = schemas["MoveSource"]["properties"]["overwrite"]
+    assert field["type"] == "boolean"
+    assert field["description"].endswith("Default: `true`.")
+
+
+def test_the_document_says_what_the_admin_token_can_do(document: Any) -> None:
+    description = document["components"]["securitySchemes"]["adminToken"]["description"]
+    assert "can back up and restore every file" in description
+    for (_, path), operation in operations(document).items():
+        if operation["tags"] == ["Buckets"] or path.endswith("/bucket/"):
+            assert {"adminToken": []} in operation["security"], path
+
+
 def test_feature_errors_are_documented_on_their_routes(document: Any) -> None:
     for code, names in ("bucket_full", FILE_WRITES), ("bucket_locked", BUCKET_DELETES):
         told = [each for each in operations(document).values() if code in json.dumps(each)]

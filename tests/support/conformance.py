@@ -41,6 +41,9 @@ ADDRESS_FIELDS = re.compile("url|proxy|endpoint|address|host")
 NOT_NOW = ("quorum_not_met", "not_implemented", "bucket_full", "settings_full")
 """Codes of the statuses from 500 on that a request may ask for, as with more copies than nodes."""
 
+QUOTED_BOOLEAN = re.compile(r": '(true|false|yes|no|on|off|1|0)'")
+"""A node accepts these in JSON, but the document omits them, so that clients get plain types."""
+
 CHECKS = (
     "status_code_conformance",
     "content_type_conformance",
@@ -217,6 +220,8 @@ def check_operation(subject: Subject, operation: Any, seed: int, examples: int) 
             subject.aim(case)
         subject.confine(case)
         is_invalid = any(getattr(case, name) == part for name, part in invalid.items())
+        if "body" in invalid and QUOTED_BOOLEAN.search(repr(case.body)):
+            is_invalid = False
         wanted = (*CHECKS, "negative_data_rejection") if is_invalid else CHECKS
         headers = {"Authorization": f"Bearer {credential}"} if has_credential else {}
         answer = case.call("http://localhost", subject.session, headers, allow_redirects=False)

@@ -4,7 +4,7 @@
     Authorization: AWS ID:…              SigV2, only on the S3 port
     Authorization: Bearer ID.SECRET      an access key
     Authorization: Bearer TOKEN          the admin token or the metrics token
-    Authorization: Basic …               an access key, for browsers
+    Authorization: Basic …               ID:SECRET, for browsers, or whatever Bearer takes
 
 Bearer and Basic transmit the secret, so they require TLS or a local client. Temporary credentials
 add their session token as `X-Amz-Security-Token`, or append it to the secret after a dot.
@@ -37,6 +37,7 @@ from dynamo.features.key_usage.recorder import KeyUseListener
 from dynamo.http.request import Request
 from dynamo.text.credentials import diagnose_credential
 from dynamo.text.keys import ID_BYTES_MAX, SESSION_ID, decode_credential
+from dynamo.text.redaction import redact_signed_text
 
 PARAMETERS_MAX = 64
 """Maximum number of query parameters."""
@@ -105,7 +106,9 @@ class WrongSignature(AccessDenied):
             f"{changed_parts}.",
         )
         texts = signature.describe(line).items()
-        self.signed_texts = {name: text.decode("utf-8", "replace") for name, text in texts}
+        self.signed_texts = {
+            name: redact_signed_text(text.decode("utf-8", "replace")) for name, text in texts
+        }
         """The server's StringToSign and CanonicalRequest, for the error response."""
 
 
@@ -281,17 +284,21 @@ class Credentials:
 
     def _authenticate_basic(self, credential: bytes, request: Request) -> Principal:
         try:
-            user_password = base64.b64decode(credential, validate=True).decode()
-        except (binascii.Error, UnicodeDecodeError):
+            user_password = decode_credential(base64.b64decode(credential, validate=True))
+        except binascii.Error:
             raise AccessDenied("bad_credentials", "The Basic credentials are malformed.") from None
-        user, _, password = user_password.partition(":")
+        user, colon, password = user_password.partition(":")
+        if not colon:  # Generated clients send their one credential in any scheme of a route.
+            return self._authenticate_bearer(user_password, request)
         if user == "admin":  # A key may have this id too.
             client = self._find_token(password) or self._authenticate_joined_key(user_password, ":")
             return client or self._authenticate_bearer(password, request)
         if self._is_session(user):
             return self._authenticate_session(user, password, request)
-        return self._authenticate_joined_key(user_password, ":") or self._authenticate_key(
-            user, password
+        return (
+            self._authenticate_joined_key(user_password, ":")
+            or self._authenticate_joined_key(user_password, ".")  # The secret has the colon.
+            or self._authenticate_key(user, password)
         )
 
     def _find_token(self, token: str) -> Principal | None:

@@ -55,6 +55,7 @@ from dynamo.kernel.wire.protocol import (
 )
 from dynamo.ops.cluster.roster import list_all_members
 from dynamo.text.keys import ID_RULE, SECRET_RULE, is_key_id, is_key_secret
+from dynamo.text.redaction import describe_unknown_login, redact_key_id
 
 KEY_ID_PREFIX = "DK"
 ID_CHARS = 20
@@ -69,7 +70,7 @@ class NoSuchKey(CallersFault):
     http_status = 404
 
     def __init__(self, key_id: str) -> None:
-        super().__init__(f"There is no access key {key_id!r}.")
+        super().__init__(f"There is no access key {redact_key_id(key_id)!r}.")
 
 
 class KeyExists(CallersFault):
@@ -418,7 +419,7 @@ class AccessKeyManager:
                 f"This node does not know the keys yet. {self.buckets.view.not_joined_reason()}"
             )
         if key is None:
-            raise AccessDenied("unknown_key", f"There is no access key {key_id!r}.")
+            raise AccessDenied("unknown_key", describe_unknown_login(key_id))
         if key.is_disabled:
             raise AccessDenied("unknown_key", f"The access key {key_id!r} is disabled.")
         if key.expires_ms is not None and now * 1000 >= key.expires_ms:

@@ -18,7 +18,7 @@ _SCHEMES: dict[str, dict[str, Any]] = {
         "type": "http",
         "scheme": "basic",
         "description": "An access key, with its id as the user and its secret as the password. "
-        "Only over TLS, or from the node's machine.",
+        "`ID.SECRET` alone works too. Only over TLS, or from the node's machine.",
     },
     "signature": {
         "type": "apiKey",
@@ -30,7 +30,9 @@ _SCHEMES: dict[str, dict[str, Any]] = {
     "adminToken": {
         "type": "http",
         "scheme": "bearer",
-        "description": "The admin token. It operates the cluster, and cannot read files.",
+        "description": "The admin token. It operates the cluster, can create a key for any bucket, "
+        "and can back up and restore every file. Guard it like a root password. The routes for "
+        "single files need an access key.",
     },
     "metricsToken": {
         "type": "http",
@@ -53,8 +55,12 @@ _SCHEMES_BY_NEED: dict[str, tuple[str, ...]] = {
     "any key": (*_KEY_SCHEMES, "adminToken"),
     "make bucket": (*_KEY_SCHEMES, "adminToken"),
     "own bucket": (*_KEY_SCHEMES, "adminToken"),
+    "configure": (*_KEY_SCHEMES, "adminToken", _NOBODY),
     "see bucket": (*_KEY_SCHEMES, "adminToken", _NOBODY),
 }
+
+_BUCKET_HANDLERS = ("create_bucket", "remove_bucket", "get_settings")
+"""The operations that check permissions themselves, and accept the admin token."""
 
 
 @attrs.frozen
@@ -67,7 +73,9 @@ class CredentialSchemes:
     def schemes(self) -> dict[str, dict[str, Any]]:
         return _SCHEMES
 
-    def requirements(self, needs: str) -> list[dict[str, list[str]]]:
+    def requirements(self, needs: str, operation: str) -> list[dict[str, list[str]]]:
+        if operation in _BUCKET_HANDLERS:
+            needs = "configure"
         # A public bucket or a bucket policy can allow anonymous access.
         if needs in _SCHEMES_BY_NEED:
             scheme_names = _SCHEMES_BY_NEED[needs]

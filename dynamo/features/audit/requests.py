@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from urllib.parse import unquote
 
@@ -13,9 +14,12 @@ from dynamo.http.request import Request
 from dynamo.http.request_head import SAFE_METHODS
 from dynamo.kernel.model.formats.authors import decode_author
 from dynamo.rest.permissions import permissions_of
+from dynamo.text.redaction import redact_key_id
 
 TARGET_CHARS_MAX = 1400
 """Long enough for a route, a bucket name and a key."""
+
+_KEY_PATH = re.compile(r"(/v1(?:/buckets/[^/]+)?/keys/)([^/]+)(.*)")
 
 _BUCKET_DELETE_ACTIONS = (
     "DeleteBucket",
@@ -86,13 +90,23 @@ def describe_request(request: Request) -> AuditEntry:
         display_name=client.display_name,
         address=request.source.address,
         action=action,
-        target=((note and note.target) or unquote(request.path.decode("ascii")))[:TARGET_CHARS_MAX],
+        target=((note and note.target) or _describe_path(request, status))[:TARGET_CHARS_MAX],
         outcome=outcome_of(status),
         status=status,
         kind=kind,
         file=_file_of(request)[:TARGET_CHARS_MAX],
         version="" if note is None else note.version_id[:TARGET_CHARS_MAX],
     )
+
+
+def _describe_path(request: Request, status: int) -> str:
+    """Return the decoded path. If it names an access key in vain, that may be ID.SECRET."""
+    path = request.path.decode("ascii")
+    key_match = _KEY_PATH.fullmatch(path)
+    if key_match is None or (request.changes and outcome_of(status) == "done"):
+        return unquote(path)
+    start, key_id, end = map(unquote, key_match.groups())
+    return start + redact_key_id(key_id) + end
 
 
 def _names_undeleted_file(request: Request) -> bool:

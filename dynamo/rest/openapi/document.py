@@ -105,7 +105,7 @@ class SecurityDescriber(Protocol):
     def schemes(self) -> dict[str, dict[str, Any]]:
         """Return the security schemes of OpenAPI, by name."""
 
-    def requirements(self, needs: str) -> list[dict[str, list[str]]]:
+    def requirements(self, needs: str, operation: str) -> list[dict[str, list[str]]]:
         """Return a route's alternative security requirements. An empty one means anonymous."""
 
 
@@ -173,7 +173,7 @@ class _OperationBuilder:
                 "requestBody": route.body and self._describe_request_body(route.body),
                 "responses": self._describe_responses(rule.rule, method, route),
             }
-            security = self._security.requirements(route.needs) if self._security else []
+            security = self._security.requirements(route.needs, name) if self._security else []
             yield method.lower(), {**_omit_empty(operation), "security": security}
 
     def _describe_parameters(self, rule: Rule, route: RouteDescription) -> Iterator[dict[str, Any]]:
@@ -197,6 +197,7 @@ class _OperationBuilder:
 
     def _describe_request_body(self, body: Body) -> dict[str, Any]:
         if isinstance(body, Mapping):
+            self.schemas.mark_forms(body.values())
             # A file may be empty.
             return {"required": OCTET_STREAM not in body, "content": self._describe_content(body)}
         # The body is optional if every field has a default.

@@ -6,7 +6,7 @@ import ast
 import inspect
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import pairwise
 from typing import Any
 
@@ -20,10 +20,6 @@ REF_PREFIX = "#/components/schemas/"
 _JSON_WORDS = {"None": "null", "True": "true", "False": "false"}
 _STRING_SCHEMAS = {
     "number": {"description": "The number in quotes.", "pattern": "[0-9]"},
-    "boolean": {
-        "description": "A boolean in quotes.",
-        "pattern": "^(true|false|yes|no|on|off|1|0)$",
-    },
     "unit": {"description": "A number with a unit, as in `10GB` or `7d`.", "pattern": "[0-9]"},
 }
 
@@ -38,6 +34,7 @@ class SchemaRegistry:
     def __init__(self) -> None:
         self._placeholders: list[tuple[Any, Schema]] = []
         self._request_types: list[Any] = []
+        self._form_types: list[Any] = []
 
     def register(self, annotation: Any) -> Schema:
         """Return the schema of a type. It is empty until `finish` is called."""
@@ -49,6 +46,10 @@ class SchemaRegistry:
         self._request_types.append(annotation)
         return self.register(annotation)
 
+    def mark_forms(self, annotations: Iterable[Any]) -> None:
+        """Note the types of request bodies that `read_json` does not read."""
+        self._form_types += annotations
+
     def finish(self) -> dict[str, Schema]:
         """Fill all schemas, and return the structs to which they refer, by name."""
         registered_types = [annotation for annotation, _ in self._placeholders]
@@ -57,11 +58,14 @@ class SchemaRegistry:
         keys = [reference["$ref"].rpartition("/")[2] for reference in schemas[: len(classes)]]
         names = dict(zip(keys, _schema_names(classes), strict=True))
         request_classes = set(_collect_classes(self._request_types))
+        form_classes = set(_collect_classes(self._form_types))
         docstrings = _FieldDocstringReader()
         for cls, key in zip(classes, keys, strict=True):
             placeholder = components[key]
             placeholder["title"] = names[key]
             _add_descriptions(placeholder, cls, docstrings)
+            if cls in request_classes or cls in form_classes:
+                _move_defaults_to_descriptions(placeholder)
             if cls in request_classes:
                 for field in _list_fields(cls):
                     _add_string_alternative(
@@ -128,6 +132,15 @@ def _add_descriptions(schema: Schema, cls: type, docstrings: _FieldDocstringRead
             )
 
 
+def _move_defaults_to_descriptions(schema: Schema) -> None:
+    """Remove the keyword `default`, with which openapi-typescript makes a field required."""
+    for field in schema["properties"].values():
+        default = field.pop("default", None)
+        if default not in (None, "", [], (), {}):
+            sentence = f"Default: `{msgspec.json.encode(default).decode()}`."
+            field["description"] = f"{field.get('description', '')} {sentence}".lstrip()
+
+
 def _list_fields(cls: type) -> tuple[types.Field, ...]:
     type_info = types.type_info(cls)
     assert isinstance(type_info, types.StructType | types.DataclassType)
@@ -135,7 +148,7 @@ def _list_fields(cls: type) -> tuple[types.Field, ...]:
 
 
 def _string_schema(type_info: types.Type) -> dict[str, str] | None:
-    """Return the schema of the string form that `read_json` accepts for a type, if any."""
+    """Return the schema of the string form that `read_json` accepts for a number."""
     match type_info:
         case types.Metadata(extra={"unit": _}):
             return _STRING_SCHEMAS["unit"]
@@ -145,15 +158,15 @@ def _string_schema(type_info: types.Type) -> dict[str, str] | None:
             return next(filter(None, map(_string_schema, choices)), None)
         case types.IntType() | types.FloatType():
             return _STRING_SCHEMAS["number"]
-    return _STRING_SCHEMAS["boolean"] if isinstance(type_info, types.BoolType) else None
+    return None
 
 
 def _add_string_alternative(field: Schema, type_info: types.Type) -> None:
-    """Extend a numeric or boolean field's schema to accept strings."""
+    """Extend a numeric field's schema to accept strings."""
     if (string_schema := _string_schema(type_info)) is None:
         return
     if "anyOf" not in field:
-        keywords = [name for name in field if name not in ("description", "default")]
+        keywords = [name for name in field if name != "description"]
         field["anyOf"] = [{name: field.pop(name) for name in keywords}]
     field["anyOf"].append({"type": "string", **string_schema, "x-in-quotes": True})
 

@@ -10,6 +10,7 @@ import click
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.text.phrases import escape_control_chars, render_names
+from dynamo.text.redaction import redact_key_id
 
 Json = Mapping[str, Any]
 
@@ -29,7 +30,8 @@ def find_key(client: NodeClient, name_or_id: str) -> Json:
         key for key in keys if name_or_id == key["name"]
     ]
     if not matches:
-        raise Failure(f"There is no key {escape_control_chars(name_or_id)}.", EXIT_NOT_FOUND)
+        name = escape_control_chars(redact_key_id(name_or_id))
+        raise Failure(f"There is no key {name}.", EXIT_NOT_FOUND)
     if len(matches) > 1:
         ids = render_names([key["id"] for key in matches])
         raise Failure(

@@ -1,0 +1,45 @@
+"""Keeps secrets out of errors and logs, also those that a user has put in the wrong place."""
+
+from __future__ import annotations
+
+import re
+
+from dynamo.text.credentials import GENERATED_ID
+from dynamo.text.keys import SECRET_BYTES_MIN
+
+HIDDEN = "(hidden)"
+
+_APPENDED_SECRET = re.compile(rf"(?<=[.:]).{{{SECRET_BYTES_MIN},}}", re.DOTALL)
+_RANDOM_TEXT = re.compile(r"[\w+/=-]{32,}")
+"""Matches a generated secret or token."""
+
+_SECRET_FIELD = re.compile(r"(secret|token|password|url)$")
+_SECRET_HEADER = r"(?:x-amz-security-token|x-amz-[a-z-]+-customer-key|authorization|cookie)"
+_SIGNED_SECRET = re.compile(rf"(?im)(^{_SECRET_HEADER}:).*|((?:^|&){_SECRET_HEADER}=)[^&\n]*")
+
+
+def describe_unknown_login(key_id: str) -> str:
+    """Say that a credential's ID is unknown. A client may have sent any secret in its place."""
+    if re.fullmatch(GENERATED_ID, key_id) or len(key_id.encode()) < SECRET_BYTES_MIN:
+        return f"There is no access key {key_id!r}."
+    return "There is no access key with this ID. Check that ID and secret are not mixed up."
+
+
+def redact_key_id(key_id: str) -> str:
+    """Return the unverified ID or name of a key to manage, without what looks like a secret."""
+    return _RANDOM_TEXT.sub(HIDDEN, _APPENDED_SECRET.sub(HIDDEN, key_id))
+
+
+def redact_url(url: str) -> str:
+    """Hide the user and the password of a URL, which may be malformed."""
+    return re.sub(r"(?s)^(\w+://)?.*@", rf"\1{HIDDEN}@", url)
+
+
+def redact_signed_text(text: str) -> str:
+    """Hide the secret headers and parameters in a canonical request or a string to sign."""
+    return _SIGNED_SECRET.sub(rf"\1\2{HIDDEN}", text)
+
+
+def is_secret_field(path: str) -> bool:
+    """Return True if an error must not show the value of this field. A URL may have a password."""
+    return _SECRET_FIELD.search(path) is not None
