@@ -18,6 +18,10 @@ FIRST_PROBES_MAX = 3
 """The rounds for an address that has never responded, if its probe times out. It may be a load
 balancer that has chosen a frozen node."""
 
+SHORT_WAITS = 2
+"""The timeouts of a request with keepalives before it waits for a queue. Balancer files up to
+release 0.10.0 leave it with a frozen node for minutes, while others answer the health checks."""
+
 BACKOFF_S = 0.5
 """The initial backoff, which doubles with each retry."""
 
@@ -29,7 +33,14 @@ class RetryState:
     """One request, and what it has met so far. `owners` come before the addresses of `nodes`."""
 
     def __init__(
-        self, method: str, path: str, headers: Mapping[str, str], nodes: NodeList, owners: list[str]
+        self,
+        method: str,
+        path: str,
+        headers: Mapping[str, str],
+        nodes: NodeList,
+        owners: list[str],
+        *,
+        has_keepalive: bool = False,
     ) -> None:
         self.method = method
         self.path = path
@@ -47,6 +58,7 @@ class RetryState:
         self._refused_by: set[str] = set()
         """The addresses with an error response, which may be no fault of theirs."""
         self._was_overloaded = False
+        self._short_waits = SHORT_WAITS if has_keepalive else 0
         self.has_queue_timeout = False
         """True once an attempt has timed out although its address responded to health checks."""
         self.errors: dict[str, NetworkError] = {}
@@ -57,6 +69,10 @@ class RetryState:
     @property
     def has_failed(self) -> bool:
         return bool(self.errors or self.refusal)
+
+    @property
+    def may_wait_for_queue(self) -> bool:
+        return not (self.has_queue_timeout or self._short_waits)
 
     def candidates(self) -> list[str]:
         """Return the addresses for the next attempt of this round, best first."""
@@ -93,6 +109,8 @@ class RetryState:
         """Record a network error, and decide whether waiting may help."""
         self.errors[node] = error
         self.is_outcome_unknown |= is_probed and error.is_sent
+        if self._short_waits and is_probed and error.is_timeout:
+            self._short_waits -= 1
         if isinstance(error.cause, QueueTimeout):
             self.has_queue_timeout = True
             summary = f"{display_url(node)} passes health checks, but the request timed out."

@@ -50,8 +50,8 @@ def post_with_keepalive(
     for attempt in range(ROUNDS_MAX):
         if attempt:
             client.timing.sleep(backoff(attempt - 1, BACKOFF_S))
-        response = client.request("POST", url, body=body, headers=headers)
-        response = response._replace(body=response.body.lstrip())
+        response = client.request("POST", url, body=body, headers=headers, has_keepalive=True)
+        response = response._replace(body=response.body.strip())
         result = response.json()
         if "code" not in result:
             return response

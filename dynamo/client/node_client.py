@@ -12,6 +12,7 @@ import secrets
 import threading
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing, suppress
+from functools import partial
 from http.client import HTTPMessage
 from io import BytesIO
 from math import inf
@@ -128,12 +129,13 @@ class NodeClient:
         headers: Mapping[str, str] | None = None,
         accept: tuple[int, ...] = (),
         repeat: bool = True,
+        has_keepalive: bool = False,
     ) -> NodeAnswer:
         """Send a request, with `body` as JSON, and return the response.
 
         Raise `Failure` if the status is an error that is not in `accept`. Unless `repeat`, a
-        request that may have taken effect is not sent again. `blocks` is described at
-        `exchange`.
+        request that may have taken effect is not sent again. `blocks` and `has_keepalive` are
+        described at `exchange`.
         """
         request_headers = dict(headers or {})
         is_new_key = method in ("PUT", "DELETE") and "idempotency-key" not in map(
@@ -149,21 +151,21 @@ class NodeClient:
             }
             blocks = lambda: (data,)  # noqa: E731
         target = f"{path}?{urlencode(query, quote_via=quote)}" if query else path
-        response = self.exchange(
-            method, target, request_headers, read_all, blocks, repeat=repeat, is_new_key=is_new_key
+        exchange = partial(
+            self.exchange,
+            method,
+            target,
+            request_headers,
+            read_all,
+            blocks,
+            repeat=repeat,
+            has_keepalive=has_keepalive,
         )
+        response: NodeAnswer = exchange(is_new_key=is_new_key)
         if _is_denied(response) and self._auth_header(self._last_node, target, 1):
             # If this fails too, the refusal of the credential that suits the request says more.
             with suppress(BodyConsumed):
-                second_response = self.exchange(
-                    method,
-                    target,
-                    request_headers,
-                    read_all,
-                    blocks,
-                    repeat=repeat,
-                    credential_index=1,
-                )
+                second_response = exchange(credential_index=1)
                 if not _is_denied(second_response):
                     response = second_response
         if response.status > 300 and response.status not in (304, *accept):
@@ -202,17 +204,21 @@ class NodeClient:
         repeat: bool = True,
         credential_index: int = 0,
         is_new_key: bool = False,
+        has_keepalive: bool = False,
     ) -> T:
         """Send a request with retries and failover, and return `read(response)`.
 
         Each attempt calls `blocks` for a fresh body, and may call `read`. Without a Content-Length,
         the body uses chunked transfer encoding. `credential_index` selects one of the login's.
         `is_new_key` states that the request's idempotency key has never been sent.
+        `has_keepalive` states that a node is never silent while it runs the request.
         """
         if self.nodes.needs_members:
             self.discover_members()
         path = target.partition("?")[0]
-        attempts = RetryState(method, path, headers, self.nodes, self._find_owners(path))
+        attempts = RetryState(
+            method, path, headers, self.nodes, self._find_owners(path), has_keepalive=has_keepalive
+        )
         self._thread_state.attempts = attempts
         while candidates := attempts.candidates() or attempts.begin_round(self.timing.sleep):
             node = self._thread_state.node = self.nodes.choose(candidates)
@@ -319,8 +325,8 @@ class NodeClient:
         headers: Mapping[str, str],
         body: Iterable[bytes] | None = None,
     ) -> StreamedResponse:
-        """Send a request once. It waits for the node's queue, unless that has failed before."""
-        may_wait = self._waits_for_queue and not self._thread_state.attempts.has_queue_timeout
+        """Send a request once. Its `RetryState` decides whether it waits for the node's queue."""
+        may_wait = self._waits_for_queue and self._thread_state.attempts.may_wait_for_queue
         wait = RequestTimeoutExtender(self, node, self.timing.now) if may_wait else None
         response = self._pools.send(node, method, target, headers, body, self._read_timeout_s, wait)
         self._responded_at[node] = self.timing.now()

@@ -50,6 +50,11 @@ class StoredCopy:
         try:
             return self._copy_on_server(on_progress, tags)
         except Failure as failure:
+            if self._can_relay_unanswered(failure):
+                with suppress(Failure):  # The first error says that the outcome is unknown.
+                    if not (tags and self._may_have_tags()):
+                        return self._relay(self._target, on_progress)
+                raise
             if not _can_relay(failure) or (tags and self._may_have_tags()):
                 raise
         if tags and self._source == self._target.path:
@@ -91,6 +96,16 @@ class StoredCopy:
         on_progress(result["size"])
         self.warnings += result.get("warnings", [])
         return response
+
+    def _can_relay_unanswered(self, failure: Failure) -> bool:
+        """Return True if a proxy has brought no response, and the copy has no condition.
+
+        Nodes of release 0.10.0 send no keepalives through a proxy that speaks HTTP/1.0.
+        """
+        if self._source == self._target.path or self._target.select_headers(for_completion=True):
+            return False
+        is_unanswered = failure.is_temporary and failure.code in ("", "unreachable")
+        return is_unanswered and failure.is_outcome_unknown
 
     def _add_context(self) -> None:
         url = self._source.url_with(version=self._version)

@@ -61,6 +61,10 @@ KEEPALIVE_S = 15.0
 """Keepalive interval. It exceeds `request_timeout`, so that a missed quorum still returns 503.
 MinIO's Python client treats every 200 as success."""
 
+HTTP10_KEEPALIVE_S = 50.0
+"""The same behind a default nginx, which waits for a minute. An early response lacks the version
+id, on which the clients of such a proxy may rely."""
+
 EARLY_RESPONSE = HttpResponse(200, [XML_CONTENT_TYPE], XML_DECLARATION)
 """What a slow operation sends before its result is known."""
 
@@ -144,8 +148,9 @@ class S3Api:
             pending_response = self._run_handler(handler, call)
             is_copy = call.method == "PUT" and b"x-amz-copy-source" in call.fields
             if is_copy or handler is completion.complete_upload:
+                interval_s = HTTP10_KEEPALIVE_S if request.head.http10 else KEEPALIVE_S
                 return await respond_with_keepalive(
-                    request, pending_response, render_error, EARLY_RESPONSE, KEEPALIVE_S
+                    request, pending_response, render_error, EARLY_RESPONSE, interval_s
                 )
             return await pending_response
         except Exception as error:

@@ -77,9 +77,7 @@ class _Line(NodeClient):
         super().__init__(NodeList("http://n1", None), operator.timing)
         self._operator = operator
 
-    def exchange(
-        self, method, target, headers, read, blocks=None, *, repeat=True, is_new_key=False
-    ):
+    def exchange(self, method, target, headers, read, blocks=None, **options):
         operator, route = self._operator, target.rpartition("/")[2]
         body = b"".join(blocks()) if blocks else b""
         with operator.lock:

@@ -73,6 +73,18 @@ def test_a_slow_response_keeps_its_connection_alive(fails: bool) -> None:
     assert b" 404 " in client.wire.value(), "the connection can be used again"
 
 
+def test_under_http_1_0_a_slow_response_is_padded_so_that_a_crash_shows() -> None:
+    slow, clock = Slow(), Clock()
+    client = Client(site(slow.app, reactor=clock, wall_clock=float, body_limit=0))
+    client.send(request_bytes("GET", "/").replace(b"HTTP/1.1", b"HTTP/1.0"))
+    clock.pump([KEEPALIVE_S] * 3)
+    assert client.wire.value().endswith(b"\r\n\r\n" + EARLY_RESPONSE.body + b"  ")
+    slow.outcome.callback(xml_response("Done", ()))
+    head, _, body = client.wire.value().partition(b"\r\n\r\n")
+    assert {b"Content-Length: %d" % len(body), b"X-Accel-Buffering: no"} <= set(head.splitlines())
+    assert ElementTree.fromstring(body).tag.endswith("Done")
+
+
 def unchunked(data: bytes) -> bytes:
     """Return the content of a complete body in chunked coding."""
     whole = b""
