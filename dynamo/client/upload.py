@@ -11,6 +11,7 @@ import json
 import secrets
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from threading import Lock
 from typing import Any
 
@@ -19,6 +20,7 @@ from blake3 import blake3
 from dynamo.client.failure import Failure
 from dynamo.client.multipart import MultipartUpload, UploadTarget, create_upload
 from dynamo.client.node_client import BodyConsumed, BodyFactory, NodeAnswer, NodeClient
+from dynamo.client.pipe_body import PipeBody
 from dynamo.client.upload_limits import (
     MIB,
     PART_BYTES,
@@ -38,7 +40,7 @@ from dynamo.client.upload_source import (
 )
 
 BUFFER_BYTES = 8 * MIB
-"""Smaller content is sent without asking for the limits. Such a stream is buffered for retries."""
+"""Smaller content is sent without asking for the limits."""
 
 SHARED_UPLOAD_CODES = ("invalid_part", "no_such_upload")
 """The errors of a command whose upload another one has taken for interrupted, and resumed."""
@@ -197,20 +199,14 @@ class Uploader:
         """Send a stream as one PUT. If it is too long, the node keeps that as the first part."""
         limits = self._limits
         digest = blake3()
-        is_consumed = False
 
         def read_once() -> Iterator[bytes]:
-            nonlocal is_consumed
-            if is_consumed:
-                raise self._consumed_error()
-            is_consumed = True
             for block in report_progress(source.take(limits.max_request_bytes), on_progress):
                 digest.update(block)
                 yield block
             yield from source.peek(1)  # This tells the node that more follows.
 
-        url = target.url("uploads" if limits.can_use_parts else "objects")
-        response = self._put(url, read_once, dict(target.headers))
+        response = self._put_pipe(target, read_once())
         result = response.json()
         if response.status != 202:
             verify_etag(result["etag"], digest.hexdigest())
@@ -223,12 +219,24 @@ class Uploader:
             upload.adopt_first_part(result["part"])
             return self._send_parts(upload, source, None)
 
-    def _consumed_error(self) -> BodyConsumed:
-        error = BodyConsumed("The connection was lost, and the input cannot be read a second time.")
-        if self._limits.can_use_parts:
-            option = self._observer.part_size_option
-            error.add_advice(f"With {option}, it is sent in parts that can be repeated.")
-        return error
+    def _put_pipe(self, target: UploadTarget, blocks: Iterable[bytes]) -> NodeAnswer:
+        limits = self._limits
+        url = target.url()
+        headers = dict(target.headers)
+        if limits.continues_puts:
+            headers["Prefer"] = "multipart"
+        elif limits.can_use_parts:
+            url = target.url("uploads")  # Balancer files up to release 0.10.0 do not resend this.
+        body = PipeBody()
+        try:
+            return body.send(blocks, partial(self._put, url, headers=headers))
+        except Failure as failure:
+            is_interrupted = isinstance(failure, BodyConsumed) or failure.is_temporary
+            is_lost = is_interrupted and not body.is_repeatable
+            if limits.can_use_parts and (is_lost or failure.code == "request_timeout"):
+                option = self._observer.part_size_option
+                failure.add_advice(f"With {option}, a pipe is sent in parts that can be repeated.")
+            raise
 
     @contextmanager
     def _open_upload(

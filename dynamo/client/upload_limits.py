@@ -35,6 +35,7 @@ class UploadLimits(NamedTuple):
     min_part_bytes: int = PART_BYTES_MIN
     max_parts: int = 1
     multipart: bool = False
+    continues_puts: bool = False
 
     @property
     def can_use_parts(self) -> bool:
@@ -79,7 +80,7 @@ def fetch_limits(client: NodeClient) -> UploadLimits:
     if response.status != 200:
         return UploadLimits()
     limits = response.json()
-    return UploadLimits(*(limits[name] for name in UploadLimits._fields))
+    return UploadLimits(**{name: limits[name] for name in UploadLimits._fields if name in limits})
 
 
 def check_part_size(part_bytes: int | None) -> None:

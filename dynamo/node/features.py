@@ -149,6 +149,7 @@ class FeatureServices:
         coordinator = kernel.coordinator
         assert isinstance(coordinator.extensions.cipher, Encryption)
         self.encryption = coordinator.extensions.cipher
+        self.uploads = UploadsApi(coordinator, self.encryption)
         kernel.storage.records.counter = VersionCounter(kernel.storage.records)
         legacy_requests = FirstReleaseResponder(coordinator.replicas.writer, coordinator.buckets)
         kernel.replica.local.handlers.update(legacy_requests.handlers())
@@ -295,7 +296,7 @@ class FeatureServices:
         coordinator = self._kernel.coordinator
         yield VersionsApi(coordinator).app
         yield VersionDeletionApi(coordinator).app
-        yield UploadsApi(coordinator, self.encryption).app
+        yield self.uploads.app
         yield CopiesApi(coordinator, self.encryption).app
         yield FileLocksApi(coordinator).app
 

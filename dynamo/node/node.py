@@ -89,7 +89,11 @@ class Node(Service):
         certificate = client_certificate(self.config, features.secret.local_secrets, env)
         self._ops = NodeMonitoring(kernel, self.config, features, certificate)
         self.self_check = self._ops.self_check
-        apps = (*rest_apps(kernel.coordinator), *features.routes(), *self._ops.routes())
+        apps = (
+            *rest_apps(kernel.coordinator, features.uploads),
+            *features.routes(),
+            *self._ops.routes(),
+        )
         apps = (
             *apps,
             OpenApiRoutes(apps, env.in_thread, features.access.security, EXTRA_ERRORS).app,

@@ -10,11 +10,13 @@ from dynamo.rest.forms.files import FileFormRoutes
 from dynamo.rest.forms.status import StatusFormRoutes
 from dynamo.rest.v1.buckets import BucketsApi
 from dynamo.rest.v1.deleted_buckets import DeletedBucketsApi
-from dynamo.rest.v1.files import FilesApi
+from dynamo.rest.v1.files import FilesApi, StreamWriter
 from dynamo.rest.v1.listing import ListingApi
 
 
-def rest_apps(coordinator: Coordinator) -> tuple[ApiRoutes, ...]:
+def rest_apps(
+    coordinator: Coordinator, streams: StreamWriter | None = None
+) -> tuple[ApiRoutes, ...]:
     """Return the Klein apps of the forms and of `/v1`, for `dynamo.http.site.site`."""
     return (
         BucketFormRoutes(coordinator).app,
@@ -24,5 +26,5 @@ def rest_apps(coordinator: Coordinator) -> tuple[ApiRoutes, ...]:
         BucketsApi(coordinator).app,
         DeletedBucketsApi(coordinator).app,
         ListingApi(coordinator).app,
-        FilesApi(coordinator).app,
+        FilesApi(coordinator, streams).app,
     )

@@ -169,8 +169,9 @@ def test_the_standard_input_is_stored(store: ScriptedNode, size: int) -> None:
     assert store.files()["x"] == data
 
 
-def test_a_long_input_cannot_be_sent_twice(store: ScriptedNode) -> None:
-    store.prepare("PUT /v1/buckets/photos/uploads/x", Reply(200, b"....", breaks_after=1))
+def test_a_long_input_cannot_be_sent_twice(store: ScriptedNode, monkeypatch) -> None:
+    monkeypatch.setattr("dynamo.client.pipe_body.REPEATABLE_BYTES", BUFFER_BYTES)
+    store.prepare("PUT /v1/buckets/photos/objects/x", Reply(200, b"....", breaks_after=1))
     data = bytes(BUFFER_BYTES + 1)
     result = run_command("cp", "-", "photos/x", url=store.url, input=data)
     assert result.exit_code == 1

@@ -87,7 +87,8 @@ def test_a_command_reports_the_error_of_the_last_live_member(store, dead) -> Non
 
 def test_a_stream_that_cannot_be_resent_reports_the_error(client, store, monkeypatch) -> None:
     monkeypatch.setattr(upload, "BUFFER_BYTES", 2)
-    store.prepare("PUT /v1/buckets/photos/uploads/f", NO_QUORUM)
+    monkeypatch.setattr("dynamo.client.pipe_body.REPEATABLE_BYTES", 2)
+    store.prepare("PUT /v1/buckets/photos/objects/f", NO_QUORUM)
     with pytest.raises(Failure, match="Too few"):
         client.put("photos", "f", iter([b"abc"]))
     assert len(store.requests("PUT")) == 1

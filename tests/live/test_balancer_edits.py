@@ -131,9 +131,10 @@ async def test_an_upload_that_meets_a_backlog_arrives_whole(site, edits):
 @pytest_twisted.ensureDeferred
 async def test_a_streamed_upload_reaches_the_node_before_its_end(site):
     await site.start("nginx", STREAMING)
-    for port in (REST, S3):
+    other_routes = [(REST, FILE.replace("objects", name)) for name in ("uploads", "parts")]
+    for port, path in ((REST, FILE), (S3, FILE), *other_routes):
         connection = site.connect(port)
-        connection.request("PUT", FILE, BODY[:10], {"Content-Length": str(len(BODY))})
+        connection.request("PUT", path, BODY[:10], {"Content-Length": str(len(BODY))})
         assert site.arrivals.get(timeout=ASK_S)["X-Backlog"] is None
         connection.send(BODY[10:])
         assert connection.getresponse().read() == BODY

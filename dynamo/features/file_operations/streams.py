@@ -7,17 +7,19 @@ become the first part of an upload. They need not move, because parts lie with t
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 
 from msgspec.structs import replace
 
-from dynamo.errors import TooLarge
+from dynamo.errors import DynamoError, TooLarge
 from dynamo.features.encryption.service import Encryption
 from dynamo.features.s3.checksums import DEFAULT_ALGORITHM, new_checksum
-from dynamo.features.s3.multipart.assembly import PART_BYTES_MIN
+from dynamo.features.s3.multipart.assembly import PART_BYTES_MIN, abort_upload
 from dynamo.features.s3.multipart.part_writer import PartWriter
 from dynamo.features.s3.multipart.pending import copy_attributes, start_upload
 from dynamo.http.request import Request
+from dynamo.kernel.coordinator.client_disconnects import run_shielded
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, PutRequest, ReceivedContent, WriteResult
 from dynamo.kernel.model.record import Version
@@ -49,7 +51,14 @@ async def store_stream(
         upload = await start_upload(coordinator, file, partial(make_id_suffix, coordinator))
         options = replace(STRICT, w=put.options.w)
         writer = PartWriter(coordinator, encryption, request, upload, options)
-        raise StreamContinues(upload.id, await writer.adopt(1, received, body.checksum.digest()))
+        try:
+            part = await writer.adopt(1, received, body.checksum.digest())
+        except Exception:
+            # The client never learns the id. Without a quorum, the upload stays until it expires.
+            with suppress(DynamoError):
+                await run_shielded(abort_upload(coordinator, upload, None))
+            raise
+        raise StreamContinues(upload.id, part)
 
     upload = replace(put.upload, body=body)
     return await coordinator.put(replace(put, upload=upload, before_write=continue_if_longer))

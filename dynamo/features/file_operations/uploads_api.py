@@ -53,7 +53,7 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, PutRequest, RequestOptions, Upload
 from dynamo.kernel.model.formats.upload_names import parse_marker_key
 from dynamo.kernel.model.names import decode_bucket, decode_key
-from dynamo.kernel.wire.protocol import REST_UPLOADS
+from dynamo.kernel.wire.protocol import CONTINUED_PUTS, REST_UPLOADS
 from dynamo.rest.conditional_requests import parse_write_precondition
 from dynamo.rest.contexts import read_context
 from dynamo.rest.digests import read_digest_claims
@@ -125,6 +125,9 @@ class _UploadLimits(msgspec.Struct):
     max_parts: int
     multipart: bool
     """True if all members serve multipart uploads under `/v1`."""
+
+    continues_puts: bool
+    """True if all members honor `Prefer: multipart` in the PUT of a file."""
 
 
 class _NewUpload(msgspec.Struct):
@@ -203,9 +206,16 @@ class UploadsApi:
             # The list of parts takes one chunk.
             chunked_bytes = FILE_BYTES_MAX if has_large_chunks else BODY_BYTES_MAX - CHUNK_BYTES
             file_bytes = max(request_bytes, min(PARTS_MAX * request_bytes, chunked_bytes))
-        is_supported = self.coordinator.view.protocol.all_support(REST_UPLOADS)
+        protocol = self.coordinator.view.protocol
         return json_response(
-            _UploadLimits(request_bytes, file_bytes, PART_BYTES_MIN, PARTS_MAX, is_supported)
+            _UploadLimits(
+                request_bytes,
+                file_bytes,
+                PART_BYTES_MIN,
+                PARTS_MAX,
+                multipart=protocol.all_support(REST_UPLOADS),
+                continues_puts=protocol.all_support(CONTINUED_PUTS),
+            )
         )
 
     @app.route("/v1/buckets/<bucket>/uploads/<rest:key>", methods=["POST"])
@@ -264,6 +274,10 @@ class UploadsApi:
         byte more. All but that byte then become part 1 of a new multipart upload.
         """
         put = await read_put_request(request, self.coordinator, bucket, key)
+        return await self.write_stream(request, put)
+
+    async def write_stream(self, request: Request, put: PutRequest) -> HttpResponse:
+        """Implement `dynamo.rest.v1.files.StreamWriter`."""
         try:
             result = await store_stream(self.coordinator, self.encryption, request, put)
         except StreamContinues as stream:

@@ -129,7 +129,11 @@ WIDE_SEARCHES = RELEASE_0_10  # A search for fragments can cover more chunks.
 VERSION_LEASES = RELEASE_0_10  # The request `VersionKeep`.
 KEY_USE_RECORDS = RELEASE_0_10  # The request `KeyUseRead`.
 
-SPEAKS = (FIRST_RELEASE, RELEASE_0_10)
+# Release 0.11.0.
+RELEASE_0_11 = 12
+CONTINUED_PUTS = RELEASE_0_11  # Every member honors `Prefer: multipart` in the PUT of a file.
+
+SPEAKS = (FIRST_RELEASE, RELEASE_0_11)
 """The oldest and newest protocol version that this release supports."""
 
 _VERSION_PATTERN = re.compile(rb"v(\d{1,9});")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Protocol
 
 import attrs
 import msgspec
@@ -23,6 +24,7 @@ from dynamo.http.route_description import (
 )
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.requests import PutRequest
 from dynamo.kernel.model.formats.versions import is_delete_marker, is_version_id, public_version_id
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.model.record import EMPTY
@@ -99,9 +101,15 @@ class _SiblingsJson(msgspec.Struct):
     """The causal context. A write that sends it as `X-Dynamo-Context` replaces all siblings."""
 
 
+class StreamWriter(Protocol):
+    async def write_stream(self, request: Request, put: PutRequest) -> HttpResponse:
+        """Carry out a PUT, which begins a multipart upload if its body is too long."""
+
+
 @attrs.define(eq=False)
 class FilesApi:
     coordinator: Coordinator
+    streams: StreamWriter | None = None
 
     app = ApiRoutes()
 
@@ -124,6 +132,9 @@ class FilesApi:
         coordinator. Content-Type and any `X-Dynamo-Meta-NAME` headers are stored with the file.
         """
         put = await read_put_request(request, self.coordinator, bucket, key)
+        # Streams also have a route of their own, which older balancer files do not resend.
+        if self.streams is not None and request.head.fields.get(b"prefer") == b"multipart":
+            return await self.streams.write_stream(request, put)
         return put_response(self.coordinator, put, await self.coordinator.put(put))
 
     @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["DELETE"])

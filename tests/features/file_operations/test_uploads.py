@@ -8,14 +8,21 @@ import pytest
 from blake3 import blake3
 
 from dynamo.features.s3.checksums import encode_digest, new_checksum
+from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
+from dynamo.timeouts import SILENCE_S
 from tests.features.file_operations.store import (
     KINDS,
     REQUEST_BYTES,
     S3,
     Rest,
+    Store,
     decode,
     problem,
 )
+from tests.support.cluster import API_PORT
+from tests.support.http import Client
+from tests.support.keyed_store import ROOT
+from tests.support.s3 import ADMIN, LOOPBACK
 
 LONG = Random(1).randbytes(REQUEST_BYTES + 9)
 
@@ -164,3 +171,50 @@ def test_a_longer_stream_continues_in_parts(store, encryption):
     assert answer.body == LONG
     assert answer.headers["x-amz-checksum-crc64nvme"] == encode_digest(checksum.digest())
     assert ("x-amz-server-side-encryption" in answer.headers) == encryption
+
+
+def open_stream(store, bucket, data):
+    """Begin a chunked PUT of the file `a`, and return the function that sends a further chunk."""
+    sites = {address.port: site for address, site in store.cluster.nodes["n1"].client_ports.sites}
+    client = Client(sites[API_PORT], LOOPBACK)
+
+    def send_chunk(chunk, pause_s=1):
+        client.send(b"%x\r\n%b\r\n" % (len(chunk), chunk))
+        store.cluster.pass_time(pause_s)
+        return client.wire.value()
+
+    client.send(
+        f"PUT /v1/buckets/{bucket.name}/objects/a HTTP/1.1\r\nHost: localhost\r\n"
+        f"Authorization: Bearer {ROOT}\r\nPrefer: multipart\r\n"
+        "Transfer-Encoding: chunked\r\n\r\n".encode()
+    )
+    assert send_chunk(data) == b""
+    return send_chunk
+
+
+def test_a_put_continues_in_parts_only_if_its_client_prefers_that(store):
+    bucket = store.add_bucket()
+    body = LONG[: REQUEST_BYTES + 1]
+    assert problem(bucket.put("a", body)) == (413, "too_large")
+    stream = decode(bucket.put("a", body, prefer="multipart"), 202)
+    assert (bucket.upload_ids(), bucket.get("a").status) == ({stream["upload"]}, 404)
+
+
+def test_a_stream_that_the_quota_refuses_leaves_no_upload(store):
+    bucket = store.add_bucket()
+    decode(store.call(f"PUT /v1/buckets/{bucket.name}", {"max_bytes": 1000}, ADMIN))
+    send_chunk = open_stream(store, bucket, LONG[: REQUEST_BYTES + 1])
+    assert b"bucket_full" in send_chunk(b"")
+    assert bucket.upload_ids() == set()
+
+
+@pytest.mark.long
+def test_a_stream_keeps_its_chunks_through_an_hour_of_single_bytes():
+    store = Store(1)
+    store.cluster.nodes["n1"].coordinator.bodies.max_bytes = 8 * CHUNK_BYTES
+    bucket = store.add_bucket()
+    send_chunk = open_stream(store, bucket, bytes(CHUNK_BYTES))
+    for _ in range(200):
+        send_chunk(b"x", SILENCE_S - 1)
+    assert send_chunk(b"").startswith(b"HTTP/1.1 200")
+    assert bucket.get("a").body == bytes(CHUNK_BYTES) + 200 * b"x"
