@@ -15,10 +15,15 @@ from contextlib import contextmanager, suppress
 from threading import Lock
 from typing import BinaryIO, Protocol
 
+from dynamo.client.download import RESTARTS_MAX, Download, FileReplaced, overwritten_error
 from dynamo.client.failure import Failure
+from dynamo.client.node_client import NodeClient
+from dynamo.client.paths import StoredPath
+from dynamo.client.upload_source import ProgressCallback
 from dynamo.text.phrases import escape_control_chars
 
 _FOLDER_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
+_PATH_CONFLICT = "An existing file, directory or symbolic link conflicts with this path."
 _PATH_CONFLICT_ERRNOS = (errno.EISDIR, errno.ENOTDIR, errno.ENOTEMPTY, errno.EEXIST, errno.ELOOP)
 
 
@@ -61,8 +66,9 @@ class StreamSink:
 class DownloadDirectory:
     """A download directory. As a context manager, it removes incomplete files on exit."""
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, *, replaces: bool = True) -> None:
         self.path = path
+        self._replaces = replaces
         self._lock = Lock()
         self._is_closed = False
         self._drafts: set[_PartialFile] = set()
@@ -89,11 +95,7 @@ class DownloadDirectory:
 
         Raise `Failure` if the path is invalid or would escape this directory.
         """
-        *folders, file_name = name.split("/")
-        if any(part in ("", ".", "..") for part in (*folders, file_name)):
-            raise Failure(
-                "This name is not a valid local path. Copy the file separately under another name."
-            )
+        *folders, file_name = _split_name(name)
         folder_fd = os.dup(self._folder_fd)
         try:
             for part in folders:
@@ -113,7 +115,7 @@ class DownloadDirectory:
             with self._lock:
                 self._drafts.discard(draft)
                 if complete and not self._is_closed:
-                    draft.publish()
+                    draft.publish(replaces=self._replaces)
                 else:
                     draft.remove()
         finally:
@@ -146,15 +148,27 @@ class _PartialFile:
     def finish(self) -> None:
         """Do nothing. `DownloadDirectory.end_file` publishes the file."""
 
-    def publish(self) -> None:
-        """Rename the temporary file into place, replacing any existing file."""
+    def publish(self, *, replaces: bool) -> None:
+        """Rename the temporary file into place."""
+        folder_fd = self._folder_fd
         try:
-            os.replace(
-                self._temp_name, self._name, src_dir_fd=self._folder_fd, dst_dir_fd=self._folder_fd
-            )
+            if replaces or not self._link():
+                os.replace(self._temp_name, self._name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
         except OSError as error:
-            self.remove()
             raise _disk_failure(error) from None
+        finally:
+            self.remove()
+
+    def _link(self) -> bool:
+        """Take the name only if it is free. Return False if the file system has no hard links."""
+        folder_fd = self._folder_fd
+        try:
+            os.link(self._temp_name, self._name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
+        except OSError as error:
+            if error.errno == errno.EEXIST or self._existing_mode() is not None:
+                raise Failure("The file exists.", code="file_exists") from None
+            return False
+        return True
 
     def remove(self) -> None:
         with suppress(OSError):
@@ -171,6 +185,46 @@ class _PartialFile:
         except FileNotFoundError:
             return None
         return stat.S_IMODE(status.st_mode) if stat.S_ISREG(status.st_mode) else None
+
+
+def download_to_sink(
+    source: StoredPath,
+    sink: DownloadSink,
+    client: NodeClient,
+    version: str | None,
+    on_progress: ProgressCallback,
+) -> None:
+    """Download a file into `sink`, restarting if the file is overwritten meanwhile."""
+    for _ in range(RESTARTS_MAX):
+        received_bytes = 0
+        try:
+            for block in Download(client, source, version):
+                sink.write(block)
+                received_bytes += len(block)
+                on_progress(received_bytes)
+            return
+        except FileReplaced:
+            sink.restart()
+    raise overwritten_error()
+
+
+def check_download_path(folder: str, name: str) -> None:
+    """Raise `Failure` if a `DownloadDirectory` would refuse a name, without creating anything."""
+    parts = _split_name(name)
+    with _translate_disk_errors(), suppress(FileNotFoundError):
+        for depth in range(1, len(parts) + 1):
+            is_directory = stat.S_ISDIR(os.lstat(os.path.join(folder, *parts[:depth])).st_mode)
+            if is_directory != (depth < len(parts)):
+                raise Failure(_PATH_CONFLICT)
+
+
+def _split_name(name: str) -> list[str]:
+    parts = name.split("/")
+    if any(part in ("", ".", "..") for part in parts):
+        raise Failure(
+            "This name is not a valid local path. Copy the file separately under another name."
+        )
+    return parts
 
 
 def _open_subfolder(folder_fd: int, name: str) -> int:
@@ -193,6 +247,6 @@ def _translate_disk_errors() -> Iterator[None]:
 
 def _disk_failure(error: OSError) -> Failure:
     if error.errno in _PATH_CONFLICT_ERRNOS:
-        return Failure("An existing file, directory or symbolic link conflicts with this path.")
+        return Failure(_PATH_CONFLICT)
     ends_all = error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EROFS)
     return Failure(f"The file cannot be written: {error.strerror}.", ends_all=ends_all)

@@ -11,7 +11,7 @@ from threading import Thread
 import pytest
 from blake3 import blake3
 
-from dynamo.cli.copying.plan import FAILURES_MAX
+from dynamo.cli.copying.report import FAILURES_MAX
 from dynamo.client.upload import BUFFER_BYTES
 from tests.support.scripted_node import (
     FakeTime,

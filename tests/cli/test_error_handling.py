@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.cli.commands import rm
+from dynamo.cli.removal import files as removal
 from dynamo.client.login import Login, login_file, store_login
 from tests.support.scripted_node import Reply, run_command
 
@@ -74,7 +74,7 @@ def test_login_preserves_the_replaced_key(store, monkeypatch):
 
 def test_rm_deletes_only_confirmed_files(store, monkeypatch):
     store.fill({"old/a": b"x"}, "b")
-    monkeypatch.setattr(rm, "confirm", lambda *_, **__: store.fill({"old/new": b"x"}, "b"))
+    monkeypatch.setattr(removal, "confirm", lambda *_, **__: store.fill({"old/new": b"x"}, "b"))
     run_command("rm", "-r", "b/old/", url=store.url)
     assert list(store.files("b")) == ["old/new"]
 

@@ -6,8 +6,7 @@ import sys
 
 import click
 
-from dynamo.cli.commands.cp import download_to_sink
-from dynamo.client.local_target import StreamSink
+from dynamo.client.local_target import StreamSink, download_to_sink
 from dynamo.client.paths import STORED_PATH, parse_file_path
 from dynamo.client.session import Session, with_cluster
 

@@ -3,38 +3,35 @@
 from __future__ import annotations
 
 import os
-import stat
-import sys
-from contextlib import nullcontext
-from threading import Lock, Thread
+import re
+from typing import Any
 
 import click
 
-from dynamo.cli.copying.local_upload import UploadMessages, report_unfinished_uploads, upload_path
+from dynamo.cli.copying.copy_job import CopyJob, CopyOptions
+from dynamo.cli.copying.exclusions import Exclusions
+from dynamo.cli.copying.local_upload import UploadMessages, report_unfinished_uploads
+from dynamo.cli.copying.options import with_folder_options, with_no_clobber
 from dynamo.cli.copying.plan import (
-    CONCURRENT_FILES,
-    FAILURES_MAX,
-    CopyItem,
     CopyPlan,
     needs_recursive_error,
     parse_copy_path,
 )
 from dynamo.cli.copying.target_checks import TargetCheck, describe_folder_clash
-from dynamo.client.download import RESTARTS_MAX, Download, FileReplaced, overwritten_error
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
-from dynamo.client.local_target import DownloadDirectory, DownloadSink, StreamSink
-from dynamo.client.multipart import UploadTarget
-from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.client.node_client import NodeClient
 from dynamo.client.option_types import SIZE
 from dynamo.client.paths import ANY_PATH, Probe, StoredPath, has_files, is_file
 from dynamo.client.session import Session, warn, with_cluster, with_yes_option
-from dynamo.client.stored_copy import StoredCopy
-from dynamo.client.terminal import ProgressBar
-from dynamo.client.threads import run_in_threads
 from dynamo.client.upload import Uploader
-from dynamo.client.upload_source import ProgressCallback
 from dynamo.runtime.paths import exists
-from dynamo.text.phrases import escape_control_chars, format_count, render_size
+from dynamo.text.phrases import escape_control_chars
+
+
+def _check_header(ctx: click.Context, param: click.Parameter, value: str | None) -> str | None:
+    if value is not None and not re.fullmatch("[!-~][ -~]*", value):
+        raise click.BadParameter("Give one line of ASCII text.")
+    return value
 
 
 @click.command()
@@ -45,6 +42,21 @@ from dynamo.text.phrases import escape_control_chars, format_count, render_size
 @click.option(
     "--part-size", type=SIZE, help="Upload larger files in parts of this size, such as 16MiB."
 )
+@click.option(
+    "--content-type",
+    metavar="TYPE",
+    callback=_check_header,
+    help="Store the copies with this type.",
+)
+@click.option(
+    "--cache-control",
+    metavar="VALUE",
+    callback=_check_header,
+    help="Store the copies with this Cache-Control, such as max-age=3600.",
+)
+@click.option("--skip-unchanged", is_flag=True, help="Skip the files whose content is equal.")
+@with_no_clobber
+@with_folder_options
 @with_yes_option
 @with_cluster
 def command(
@@ -52,9 +64,9 @@ def command(
     sources: tuple[str, ...],
     target: str,
     deep: bool,
-    version: str | None,
-    part_size: int | None,
+    patterns: tuple[str, ...],
     yes: bool,
+    **flags: Any,
 ) -> None:
     """Copy files into the store, out of it, or within it.
 
@@ -73,9 +85,23 @@ def command(
     part is repeated, and the same command resumes an interrupted upload. For a smaller file or a
     pipe, that needs --part-size.
     """
-    uploader = Uploader(session.client(), part_size, UploadMessages(), resumes=True)
+    options = CopyOptions(**flags)
+    client = session.client()
+    uploader = Uploader(client, options.part_size, UploadMessages(), resumes=True)
     try:
-        _copy_all(session, uploader, sources, target, deep, version, yes)
+        plan = CopyPlan(
+            client,
+            [*map(parse_copy_path, sources)],
+            parse_copy_path(target),
+            Exclusions(patterns, len(sources)),
+            recursive=deep,
+        )
+        if isinstance(plan.target, StoredPath):
+            _warn_of_local_paths(sources)
+            _check_targets(client, plan, options, yes=yes)
+        elif options.headers:
+            raise click.UsageError("--content-type and --cache-control need a target in the store.")
+        CopyJob(session, uploader, plan, options).run()
     except Failure as failure:
         is_file_unavailable = failure.code == "no_such_file" or failure.is_refusal
         if is_file_unavailable and not deep and _is_stored_folder(session, sources[0]):
@@ -99,175 +125,13 @@ def command(
         report_unfinished_uploads(uploader)
 
 
-def _copy_all(
-    session: Session,
-    uploader: Uploader,
-    sources: tuple[str, ...],
-    target: str,
-    recursive: bool,
-    version: str | None,
-    yes: bool,
-) -> None:
-    client = uploader.client
-    plan = CopyPlan(
-        client,
-        [parse_copy_path(source) for source in sources],
-        parse_copy_path(target),
-        recursive=recursive,
-    )
-    stored_targets = list(plan.stored_targets())
-    if stored_targets:
-        _warn_of_local_paths(sources)
-    check = TargetCheck(
-        client, stored_targets, (item.target for item in plan.items()), retries=False
-    )
+def _check_targets(client: NodeClient, plan: CopyPlan, options: CopyOptions, *, yes: bool) -> None:
+    files = (item.target for item in plan.items())
+    check = TargetCheck(client, list(plan.stored_targets()), files, retries=False)
     for file in check.files_named_like_folders:
         warn(describe_folder_clash(file, "copy"))
-    check.confirm_sibling_overwrite(yes=yes)
-    stream = _open_stream_sink(plan, target)
-    is_bar_hidden = target == "-" and sys.stdout.isatty()
-    folder = DownloadDirectory(plan.folder) if plan.folder and stream is None else None
-    with (
-        folder or nullcontext(),
-        ProgressBar(session.timing, in_bytes=True, hidden=is_bar_hidden) as bar,
-    ):
-        job = _CopyJob(session, uploader, plan, bar, folder, stream, version)
-        if bar.is_visible:
-            Thread(target=job.measure_total, daemon=True).start()
-        if plan.is_single_file and not plan.folder:
-            # Ctrl-C also ends a pipe's writer. Another thread could take that for the file's end.
-            job.copy_item(next(plan.items()))
-        else:
-            run_in_threads(plan.items(), lambda: job.copy_item, CONCURRENT_FILES)
-    job.print_summary()
-
-
-class _CopyJob:
-    """The state of one `dynamo cp` run, shared by its worker threads."""
-
-    def __init__(
-        self,
-        session: Session,
-        uploader: Uploader,
-        plan: CopyPlan,
-        bar: ProgressBar,
-        folder: DownloadDirectory | None,
-        stream: DownloadSink | None,
-        version: str | None,
-    ) -> None:
-        self._session = session
-        self._uploader = uploader
-        self._plan = plan
-        self._bar = bar
-        self._folder = folder
-        self._stream = stream
-        self._version = version
-        self._lock = Lock()
-        self._copied_files = self._failed_files = self._failed_transfers = self._copied_bytes = 0
-
-    def measure_total(self) -> None:
-        """Compute the total size for the progress bar."""
-        try:
-            total_bytes = sum(item.size or 0 for item in self._plan.items(self._session.client()))
-        except Failure:
-            return
-        self._bar.show(total=total_bytes or None)
-
-    def print_summary(self) -> None:
-        """Print the summary. Raise `Failure` if any file failed."""
-        summary = f"{format_count(self._copied_files, 'file')}, {render_size(self._copied_bytes)}"
-        if self._failed_files:
-            raise Failure(
-                f"{format_count(self._failed_files, 'file')} could not be copied. Copied: "
-                f"{summary}."
-            )
-        if not self._plan.is_single_file:
-            click.echo(f"Copied: {summary}.", err=True)
-
-    def copy_item(self, item: CopyItem) -> None:
-        reported_bytes = 0
-
-        def on_progress(copied_bytes: int) -> None:
-            nonlocal reported_bytes
-            with self._lock:
-                self._copied_bytes += copied_bytes - reported_bytes
-                self._bar.show(
-                    escape_control_chars(str(item.source))[-40:], done=self._copied_bytes
-                )
-            reported_bytes = copied_bytes
-
-        try:
-            if item.fault:
-                raise Failure(item.fault)
-            response = self._transfer(item, on_progress)
-        except Failure as failure:
-            if self._plan.is_single_file or failure.ends_all:
-                raise
-            on_progress(0)
-            with self._lock:
-                self._failed_files += 1
-                self._failed_transfers += not item.fault
-            click.echo(f"{escape_control_chars(str(item.source))}: {failure.message}", err=True)
-            if self._failed_transfers >= FAILURES_MAX:
-                raise Failure(
-                    f"{FAILURES_MAX} files could not be copied. The remaining files were skipped."
-                ) from None
-            return
-        with self._lock:
-            self._copied_files += 1
-        if response is not None and self._session.as_json:
-            self._session.print_response(response)
-
-    def _transfer(self, item: CopyItem, on_progress: ProgressCallback) -> NodeAnswer | None:
-        source = item.source
-        target = item.target
-        if isinstance(source, str):
-            assert isinstance(target, StoredPath), "one of the two is in the store"
-            return upload_path(self._uploader, source, target, on_progress)
-        if isinstance(target, StoredPath):
-            copy = StoredCopy(self._uploader, source, UploadTarget(target), self._version)
-            response = copy.rewrite(on_progress) if source == target else copy.run(on_progress)
-            for warning in copy.warnings:
-                warn(f"{target}: {escape_control_chars(warning)}")
-            return response
-        self._download(source, target, on_progress)
-        return None
-
-    def _download(self, source: StoredPath, name: str, on_progress: ProgressCallback) -> None:
-        client = self._uploader.client
-        if self._stream is not None:
-            download_to_sink(source, self._stream, client, self._version, on_progress)
-            self._stream.finish()
-            return
-        assert self._folder is not None, "a file needs a folder"
-        draft = self._folder.begin_file(name)
-        is_complete = False
-        try:
-            download_to_sink(source, draft, client, self._version, on_progress)
-            is_complete = True
-        finally:
-            self._folder.end_file(draft, complete=is_complete)
-
-
-def download_to_sink(
-    source: StoredPath,
-    sink: DownloadSink,
-    client: NodeClient,
-    version: str | None,
-    on_progress: ProgressCallback,
-) -> None:
-    """Download a file into `sink`, restarting if the file is overwritten meanwhile."""
-    for _ in range(RESTARTS_MAX):
-        received_bytes = 0
-        try:
-            for block in Download(client, source, version):
-                sink.write(block)
-                received_bytes += len(block)
-                on_progress(received_bytes)
-            return
-        except FileReplaced:
-            sink.restart()
-    raise overwritten_error()
+    if not options.no_clobber:
+        check.confirm_sibling_overwrite(yes=yes or options.dry_run)
 
 
 def _is_stored_folder(session: Session, argument: str) -> bool:
@@ -292,17 +156,3 @@ def _warn_of_local_paths(sources: tuple[str, ...]) -> None:
 def _is_ambiguous_path(argument: str) -> bool:
     """Return True if `argument` parses as BUCKET/KEY but also exists as a local path."""
     return isinstance(parse_copy_path(argument), StoredPath) and exists(argument, if_unknown=False)
-
-
-def _open_stream_sink(plan: CopyPlan, target: str) -> DownloadSink | None:
-    """Return a sink if the target is not a regular file, such as standard output or a pipe."""
-    if target == "-":
-        return StreamSink(sys.stdout.buffer)
-    if not plan.folder or not plan.is_single_file:
-        return None
-    try:
-        mode = os.stat(target).st_mode
-        is_special = not (stat.S_ISREG(mode) or stat.S_ISDIR(mode))
-        return StreamSink(open(target, "wb")) if is_special else None
-    except OSError:
-        return None

@@ -2,24 +2,23 @@
 
 from __future__ import annotations
 
-import shlex
-from threading import Lock
+from typing import Any
 
 import click
 
-from dynamo.cli.copying.move_plan import Move, MovePlan
+from dynamo.cli.copying.exclusions import Exclusions
+from dynamo.cli.copying.move_job import MoveJob, MoveOptions
+from dynamo.cli.copying.move_plan import MovePlan
 from dynamo.cli.copying.move_space import advise_on_quota, warn_of_replicas
-from dynamo.cli.copying.plan import CONCURRENT_FILES, FAILURES_MAX, parse_copy_path
+from dynamo.cli.copying.options import with_folder_options, with_no_clobber
+from dynamo.cli.copying.plan import parse_copy_path
 from dynamo.cli.copying.target_checks import TargetCheck, describe_folder_clash
 from dynamo.cli.path_lookup import probe_file
-from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
-from dynamo.client.newer_routes import explain_old_node, post_with_keepalive
+from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import ANY_PATH, StoredPath
 from dynamo.client.session import Session, confirm, warn, with_cluster, with_yes_option
-from dynamo.client.terminal import ProgressBar
-from dynamo.client.threads import run_in_threads
-from dynamo.text.phrases import escape_control_chars, format_count, render_size
+from dynamo.text.phrases import escape_control_chars
 
 _REPEAT_ADVICE = "A move is not atomic. Repeat the command to finish it."
 
@@ -28,10 +27,18 @@ _REPEAT_ADVICE = "A move is not atomic. Repeat the command to finish it."
 @click.argument("sources", nargs=-1, required=True, type=ANY_PATH, metavar="SOURCE...")
 @click.argument("target", type=ANY_PATH)
 @click.option("--recursive", "-r", is_flag=True, help="Move folders recursively.")
+@with_no_clobber
+@with_folder_options
 @with_yes_option
 @with_cluster
 def command(
-    session: Session, sources: tuple[str, ...], target: str, recursive: bool, yes: bool
+    session: Session,
+    sources: tuple[str, ...],
+    target: str,
+    recursive: bool,
+    patterns: tuple[str, ...],
+    yes: bool,
+    **flags: Any,
 ) -> None:
     """Move or rename files within the store.
 
@@ -48,9 +55,14 @@ def command(
     TARGET works as in `dynamo cp`, and existing files are overwritten. The command asks before it
     replaces a file that has the name of a folder.
     """
+    options = MoveOptions(**flags)
     client = session.client()
     plan = MovePlan(
-        client, [*map(_parse_stored_path, sources)], _parse_stored_path(target), recursive=recursive
+        client,
+        [*map(_parse_stored_path, sources)],
+        _parse_stored_path(target),
+        Exclusions(patterns, len(sources)),
+        recursive=recursive,
     )
     # This also checks every target before anything is changed.
     file_count = sum(1 for _ in plan.files())
@@ -61,16 +73,18 @@ def command(
         retries=True,
     )
     warn_of_replicas(client, plan)
-    protected_targets = _confirm_folder_clashes(client, check, yes=yes)
-    check.confirm_sibling_overwrite(yes=yes)
-    job = _MoveJob(session, client, plan, protected_targets)
+    skips_prompts = yes or options.dry_run or options.no_clobber
+    protected_targets = _confirm_folder_clashes(client, check, yes=skips_prompts)
+    if not options.no_clobber:
+        check.confirm_sibling_overwrite(yes=skips_prompts)
+    job = MoveJob(session, client, plan, options, protected_targets)
     try:
         job.run(file_count)
     except KeyboardInterrupt:
         click.echo(_REPEAT_ADVICE, err=True)
         raise
     except Failure as failure:
-        if advice := _choose_advice(client, plan, [*job.failures, failure]):
+        if advice := _choose_advice(client, plan, [*job.report.failures, failure]):
             failure.add_advice(advice)
         raise
 
@@ -102,104 +116,6 @@ def _choose_advice(client: NodeClient, plan: MovePlan, failures: list[Failure]) 
     if any(failure.is_temporary or failure.is_outcome_unknown for failure in failures):
         return _REPEAT_ADVICE
     return "Resolve the errors above, then move again." if len(failures) > 1 else ""
-
-
-class _MoveJob:
-    """Moves files in parallel, and goes on if one of several fails."""
-
-    def __init__(
-        self,
-        session: Session,
-        client: NodeClient,
-        plan: MovePlan,
-        protected_targets: set[StoredPath],
-    ) -> None:
-        self._session = session
-        self._client = client
-        self._plan = plan
-        self._protected_targets = protected_targets
-        self._bar = ProgressBar(session.timing)
-        self._lock = Lock()
-        self._moved_files = 0
-        self._moved_bytes = 0
-        self.failures: list[Failure] = []
-
-    def run(self, file_count: int) -> None:
-        plan = self._plan
-        if plan.is_single_file:
-            self._move_file(plan.roots[0])
-            return
-        for failure in plan.missing_sources:
-            click.echo(failure.message, err=True)
-        with self._bar:
-            self._bar.show("Moving", total=file_count)
-            run_in_threads(plan.files(), lambda: self._move, CONCURRENT_FILES)
-        if self.failures:
-            raise self._incomplete_error()
-        if plan.missing_sources:
-            raise Failure(self._summarize(), EXIT_NOT_FOUND)
-        click.echo(self._summarize(), err=True)
-
-    def _move(self, move: Move) -> None:
-        try:
-            size = self._move_file(move)
-        except Failure as failure:
-            if failure.ends_all:
-                raise
-            click.echo(f"{move.source}: {failure.message}", err=True)
-            with self._lock:
-                self.failures.append(failure)
-            if len(self.failures) >= FAILURES_MAX:
-                raise self._incomplete_error(" The remaining files were skipped.") from None
-            return
-        with self._lock:
-            self._moved_files += 1
-            self._moved_bytes += size
-            self._bar.show(done=self._moved_files)
-
-    def _summarize(self) -> str:
-        files = format_count(self._moved_files, "file")
-        return f"Moved: {files}, {render_size(self._moved_bytes)}."
-
-    def _incomplete_error(self, note: str = "") -> Failure:
-        files = format_count(len(self.failures), "file")
-        return Failure(f"{files} could not be moved.{note} {self._summarize()}")
-
-    def _move_file(self, move: Move) -> int:
-        """Move one file, and return its size."""
-        body: dict[str, object] = move.source._asdict()
-        if move.target in self._protected_targets:
-            body["overwrite"] = False
-        url = move.target.route_url("move")
-        try:
-            with explain_old_node("move files"):
-                response = post_with_keepalive(self._client, url, body, {})
-        except Failure as failure:
-            raise _explain_refusal(move, failure) from None
-        self._session.report_result(response, "")
-        result = response.json()
-        for warning in result.get("warnings", ()):
-            warn(f"{move.target}: {escape_control_chars(warning)}")
-        if not result["source_deleted"]:
-            raise Failure(
-                f"The file was written during the move, so it stays. {move.target} has its earlier "
-                "content."
-            )
-        return int(result["size"])
-
-
-def _explain_refusal(move: Move, failure: Failure) -> Failure:
-    if failure.code == "file_exists":
-        message = f"The file {move.target} exists, so nothing was moved. Add --yes to replace it."
-    elif failure.code == "concurrent_versions":
-        name = shlex.quote(str(move.source))
-        message = (
-            f"The file has siblings, so it stays. `dynamo versions {name}` lists them, and "
-            f"`dynamo cp --version ID {name} {name}` keeps one."
-        )
-    else:
-        return failure
-    return Failure(message, code=failure.code, document=failure.document)
 
 
 def _parse_stored_path(argument: str) -> StoredPath:

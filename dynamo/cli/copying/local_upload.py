@@ -11,7 +11,6 @@ import click
 
 from dynamo.client.multipart import UploadTarget
 from dynamo.client.node_client import NodeAnswer
-from dynamo.client.paths import StoredPath
 from dynamo.client.session import warn
 from dynamo.client.upload import Uploader, UploadObserver
 from dynamo.client.upload_source import ProgressCallback, unreadable_file_error
@@ -37,17 +36,30 @@ class UploadMessages(UploadObserver):
 
 
 def upload_path(
-    uploader: Uploader, path: str, target: StoredPath, on_progress: ProgressCallback
+    uploader: Uploader, path: str, target: UploadTarget, on_progress: ProgressCallback
 ) -> NodeAnswer:
     """Upload a local file, pipe or device. A stream gets the content type that its key suggests."""
     if path == "-":
-        return uploader.upload_stream(sys.stdin.buffer, _with_type(target, target.key), on_progress)
+        return uploader.upload_stream(
+            sys.stdin.buffer, _with_type(target, target.path.key), on_progress
+        )
     try:
         with open(path, "rb") as file:
             if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
-                return uploader.upload_stream(file, _with_type(target, target.key), on_progress)
+                return uploader.upload_stream(
+                    file, _with_type(target, target.path.key), on_progress
+                )
             name = os.path.realpath(path)
             return uploader.upload_file(file, _with_type(target, path), on_progress, name)
+    except OSError as error:
+        raise unreadable_file_error(error) from None
+
+
+def check_readable(path: str) -> None:
+    """Raise `Failure` if a path cannot be opened. A pipe is left alone."""
+    try:
+        if path != "-" and stat.S_ISREG(os.stat(path).st_mode):
+            open(path, "rb").close()
     except OSError as error:
         raise unreadable_file_error(error) from None
 
@@ -61,7 +73,8 @@ def report_unfinished_uploads(uploader: Uploader) -> None:
         )
 
 
-def _with_type(target: StoredPath, name: str) -> UploadTarget:
+def _with_type(target: UploadTarget, name: str) -> UploadTarget:
     content_type, encoding = guess_media_type(name)
-    headers = {"Content-Type": content_type} if content_type and not encoding else {}
-    return UploadTarget(target, headers)
+    if not content_type or encoding or "content-type" in target.headers:
+        return target
+    return target._replace(headers={**target.headers, "Content-Type": content_type})

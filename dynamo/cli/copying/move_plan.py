@@ -10,7 +10,9 @@ from collections.abc import Iterator, Sequence
 from itertools import permutations
 from typing import NamedTuple
 
+from dynamo.cli.copying.exclusions import Exclusions
 from dynamo.cli.copying.plan import base_name, needs_recursive_error
+from dynamo.cli.copying.stored_files import StoredFile, describe_file
 from dynamo.cli.path_lookup import find_folder_and_file, resolve_final_dot, resolve_target_dots
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
@@ -27,6 +29,11 @@ from dynamo.client.paths import (
 class Move(NamedTuple):
     source: StoredPath
     target: StoredPath
+    listed_source: StoredFile | None = None
+
+    @property
+    def size(self) -> int | None:
+        return None if self.listed_source is None else self.listed_source.size
 
 
 class MovePlan:
@@ -37,6 +44,7 @@ class MovePlan:
         client: NodeClient,
         sources: Sequence[StoredPath],
         target: StoredPath,
+        exclusions: Exclusions,
         *,
         recursive: bool,
     ) -> None:
@@ -45,6 +53,7 @@ class MovePlan:
         if len(sources) > 1 and not target.is_folder:
             raise Failure(f"To move several files, write {target}/ with a slash.", EXIT_USAGE)
         self._client = client
+        self._exclusions = exclusions
         self.roots: list[Move] = []
         """The files and folders that the arguments stand for."""
 
@@ -58,6 +67,7 @@ class MovePlan:
                 self.roots += [
                     Move(path, new_path.as_folder() if path.is_folder else new_path)
                     for path in self._look_up(source, recursive=recursive)
+                    if not exclusions.covers_source(path, is_folder=path.is_folder)
                 ]
             except Failure as failure:
                 if failure.exit_code != EXIT_NOT_FOUND or len(sources) == 1:
@@ -74,7 +84,7 @@ class MovePlan:
         """Lazily yield the files to move. Raise `Failure` at one whose target lies in a source."""
         for root in self.roots:
             for move in self._list_files(root):
-                for source, _ in self.roots:
+                for source, _, _ in self.roots:
                     if source.covers(move.target):
                         raise Failure(
                             f"{move.source} would become {move.target}, but {source} is moved too. "
@@ -85,22 +95,24 @@ class MovePlan:
 
     def sizes(self) -> Iterator[int]:
         """Yield the size of each file that is still to be moved."""
-        for source, _ in self.roots:
-            if source.is_folder:
-                yield from (entry["size"] or 0 for entry in list_folder(self._client, source))
-                continue
-            response = self._client.request("HEAD", source.url, accept=(404,))
-            if response.status == 200:
-                yield int(response.headers["Content-Length"])
+        return (self.describe_source(move).size or 0 for move in self.files())
+
+    def describe_source(self, move: Move) -> StoredFile:
+        return move.listed_source or describe_file(self._client, move.source) or StoredFile()
 
     def _list_files(self, root: Move) -> Iterator[Move]:
-        source, target = root
+        source, target, _ = root
         if not source.is_folder:
             yield root
             return
         for entry in list_folder(self._client, source):
-            new_key = target.key + entry["key"].removeprefix(source.key)
-            yield Move(StoredPath(source.bucket, entry["key"]), StoredPath(target.bucket, new_key))
+            name = entry["key"].removeprefix(source.key)
+            if not self._exclusions.covers(source, name):
+                yield Move(
+                    StoredPath(source.bucket, entry["key"]),
+                    StoredPath(target.bucket, target.key + name),
+                    StoredFile.from_entry(entry),
+                )
 
     def _look_up(self, source: StoredPath, *, recursive: bool) -> list[StoredPath]:
         client = self._client
@@ -115,7 +127,7 @@ class MovePlan:
         raise not_found_error(source)
 
     def _check_roots(self) -> None:
-        for source, target in self.roots:
+        for source, target, _ in self.roots:
             if source.covers(target):
                 relation = "onto" if source == target else "into"
                 raise Failure(

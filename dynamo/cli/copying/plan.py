@@ -8,9 +8,13 @@ directory needs no slash, unless the source is a single folder.
 from __future__ import annotations
 
 import os
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from dynamo.cli.copying.exclusions import Exclusions
+from dynamo.cli.copying.local_files import find_local_size, walk_files
+from dynamo.cli.copying.stored_files import StoredFile
 from dynamo.cli.path_lookup import (
     FolderContents,
     probe_file,
@@ -31,12 +35,8 @@ from dynamo.client.paths import (
     not_found_error,
     parse_path,
 )
-from dynamo.runtime.paths import exists, is_dir, lexists
+from dynamo.runtime.paths import is_dir, lexists
 from dynamo.text.phrases import escape_control_chars
-
-CONCURRENT_FILES = 4
-FAILURES_MAX = 100
-"""A copy or move is aborted after this many failed transfers."""
 
 CopyPath = StoredPath | str
 """A path in the store, or a local path. `-` is standard input or output."""
@@ -52,6 +52,9 @@ class CopyItem(NamedTuple):
     fault: str = ""
     """The reason why this cannot be copied, "" for a normal file."""
 
+    listed_source: StoredFile | None = None
+    existing_target: StoredFile | None = None
+
 
 def parse_copy_path(text: str) -> CopyPath:
     """Parse a path argument. It is local if it has no slash, or starts with /, ./, ../ or ~/."""
@@ -66,7 +69,13 @@ class CopyPlan:
     """The files that one `dynamo cp` copies."""
 
     def __init__(
-        self, client: NodeClient, sources: Sequence[CopyPath], target: CopyPath, *, recursive: bool
+        self,
+        client: NodeClient,
+        sources: Sequence[CopyPath],
+        target: CopyPath,
+        exclusions: Exclusions,
+        *,
+        recursive: bool,
     ) -> None:
         sources = [
             source if isinstance(source, str) else resolve_final_dot(client, source)
@@ -76,8 +85,9 @@ class CopyPlan:
             target = resolve_target_dots(target)
         self._client = client
         self._sources = sources
-        self._target = target
+        self.target = target
         self._recursive = recursive
+        self._exclusions = exclusions
         if isinstance(target, str) and any(isinstance(source, str) for source in sources):
             raise Failure(
                 "Both paths are local. A path in the store contains a slash, such as photos/.",
@@ -110,8 +120,8 @@ class CopyPlan:
 
     def _require_unique_names(self) -> None:
         """Raise `Failure` if two sources would overwrite each other."""
-        names = [base_name(source) for source in self._sources]
-        duplicate_name = next((name for name in names if name and names.count(name) > 1), None)
+        counts = Counter(map(base_name, self._sources))
+        duplicate_name = next((name for name in counts if name and counts[name] > 1), None)
         if duplicate_name is not None:
             raise Failure(
                 f"Several sources are called {escape_control_chars(duplicate_name)}. Copy "
@@ -150,6 +160,8 @@ class CopyPlan:
 
     def _list_items(self, client: NodeClient) -> Iterator[CopyItem]:
         for source, is_folder in zip(self._sources, self._is_folder_source, strict=True):
+            if self._exclusions.covers_source(source, is_folder=is_folder):
+                continue
             name = base_name(source) if self._is_target_container else self._name
             if isinstance(source, str):
                 yield from self._local_items(source, name, is_folder)
@@ -163,6 +175,12 @@ class CopyPlan:
             else:
                 yield CopyItem(source, self._file_target(name), None)
 
+    def full_target(self, item: CopyItem) -> CopyPath:
+        """Return the target of an item as a user would name it."""
+        if isinstance(item.target, StoredPath):
+            return item.target
+        return self.target if self._name else os.path.join(self.folder, item.target)
+
     def stored_targets(self) -> Iterator[StoredPath]:
         """Yield the file or folder in the store that each source becomes."""
         for source, is_folder in zip(self._sources, self._is_folder_source, strict=True):
@@ -172,11 +190,11 @@ class CopyPlan:
 
     def _local_items(self, source: str, name: str, is_folder: bool) -> Iterator[CopyItem]:
         if not is_folder:
-            yield CopyItem(source, self._file_target(name), _local_size(source))
+            yield CopyItem(source, self._file_target(name), find_local_size(source))
             return
         prefix = f"{name}/" if name else ""
-        for path, size, fault in _walk_files(source):
-            relative_path = os.path.relpath(path, source).replace(os.sep, "/")
+        for relative_path, size, fault in walk_files(source, self._exclusions):
+            path = os.path.join(source, relative_path)
             yield CopyItem(path, self._path_in_target(prefix + relative_path), size, fault)
 
     def _stored_items(
@@ -188,26 +206,30 @@ class CopyPlan:
             raise Failure(f"{target} is in {source}, so the copy would never end.", EXIT_USAGE)
         for entry in list_folder(client, source):
             relative_key = entry["key"][len(source.key) :]
-            size = None if entry.get("unreadable") else entry["size"]
+            if self._exclusions.covers(source, relative_key):
+                continue
+            listed_file = StoredFile.from_entry(entry)
+            size = listed_file.size
             if isinstance(target, str) and relative_key[-1:] in ("", "/") and size == 0:
                 continue  # Some programs store an empty file to show an empty folder.
             file = StoredPath(source.bucket, entry["key"])
-            yield CopyItem(file, self._path_in_target(prefix + relative_key), size)
+            new_path = self._path_in_target(prefix + relative_key)
+            yield CopyItem(file, new_path, size, listed_source=listed_file)
 
     def _file_target(self, name: str) -> CopyPath:
         """Return the target of a single file."""
         return (
-            self._target
-            if isinstance(self._target, StoredPath) and not self._is_target_container
+            self.target
+            if isinstance(self.target, StoredPath) and not self._is_target_container
             else self._path_in_target(name)
         )
 
     def _path_in_target(self, name: str) -> CopyPath:
         """Return the path of `name` within the target folder."""
-        if isinstance(self._target, str):
+        if isinstance(self.target, str):
             return name
         return StoredPath(
-            self._target.bucket, (self._target.as_folder().key if self._target.key else "") + name
+            self.target.bucket, (self.target.as_folder().key if self.target.key else "") + name
         )
 
     def _check_is_folder(self, source: CopyPath) -> bool:
@@ -273,37 +295,3 @@ def base_name(path: CopyPath) -> str:
     if isinstance(path, FolderContents):
         return ""
     return path.key.removesuffix("/").rpartition("/")[2] if path.key else path.bucket
-
-
-def _local_size(path: str) -> int | None:
-    try:
-        return None if path == "-" else os.path.getsize(path)
-    except OSError:
-        return None
-
-
-def _walk_files(folder: str) -> Iterator[tuple[str, int | None, str]]:
-    """Yield (path, size, error message) for each file under a local directory."""
-    pending_folders = [folder]
-    while pending_folders:
-        path = pending_folders.pop()
-        try:
-            with os.scandir(path) as entries:
-                children = list(entries)
-        except OSError as error:
-            yield path, None, f"It cannot be read: {error.strerror}."
-            continue
-        for entry in children:
-            try:
-                if entry.is_dir(follow_symlinks=False):
-                    pending_folders.append(entry.path)
-                elif entry.is_dir():
-                    yield entry.path, None, "Symbolic links to directories are not followed."
-                elif entry.is_file():
-                    yield entry.path, entry.stat().st_size, ""
-                elif entry.is_symlink() and not exists(entry.path, if_unknown=False):
-                    yield entry.path, None, "This symbolic link is broken."
-                else:
-                    yield entry.path, None, "This is not a regular file."
-            except OSError as error:
-                yield entry.path, None, f"It cannot be read: {error.strerror}."

@@ -7,10 +7,12 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 from urllib.parse import quote, urlencode
 
+from dynamo.cli.copying.listing_cursor import ListingCursor
+from dynamo.cli.copying.stored_files import fetch_bucket
 from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.client.network_errors import NetworkError
 from dynamo.client.node_client import NodeClient
-from dynamo.client.paths import StoredPath, has_siblings, list_folder
+from dynamo.client.paths import StoredPath, has_siblings, list_pages
 from dynamo.client.session import confirm_or_warn
 from dynamo.text.phrases import render_names
 
@@ -38,18 +40,20 @@ class TargetCheck:
         self.folder_failure: Failure | None = None
         """Why folders are unknown, although the key may list them."""
 
+        unchecked_files = [target for target in targets if not target.is_folder]
+        if len(unchecked_files) > 1 and self._check_by_listing(unchecked_files):
+            unchecked_files = []
         try:
             for target in targets:
                 if target.is_folder:
                     self._scan_folder(target)
-                elif has_siblings(client, target):
-                    self._conflicted_files.add(target)
+            self._conflicted_files.update(f for f in unchecked_files if has_siblings(client, f))
         except Failure as failure:
             if failure.code != "quorum_not_met":
                 raise
             self._sibling_failure = failure
         else:
-            self._find_folders([target for target in targets if not target.is_folder])
+            self._find_folders(unchecked_files)
         if candidates := self._conflicted_files | self._folder_names:
             written_files = candidates.intersection(files)
             self._conflicted_files &= written_files
@@ -67,22 +71,31 @@ class TargetCheck:
             confirm_or_warn(f"This overwrites all siblings of {names}.", yes)
 
     def _scan_folder(self, folder: StoredPath) -> None:
+        """Only siblings justify more than one page. A forgotten slash concerns no file in here."""
         try:
-            for entry in list_folder(self._client, folder):
-                key = entry["key"]
-                if entry.get("versions", 1) > 1:
-                    self._conflicted_files.add(StoredPath(folder.bucket, key))
-                while key := key.rpartition("/")[0]:
-                    self._folder_names.add(StoredPath(folder.bucket, key))
+            for number, response in enumerate(list_pages(self._client, folder, recursive=True)):
+                page = response.json()
+                for entry in page["objects"]:
+                    self._add_entry(folder.bucket, entry)
+                if number == 0 and page.get("next") and not self._may_have_siblings(folder):
+                    return
         except Failure as failure:
             if failure.exit_code != EXIT_DENIED:  # A key may be allowed only to upload.
                 raise
 
+    def _may_have_siblings(self, folder: StoredPath) -> bool:
+        return fetch_bucket(self._client, folder).get("conflicts") != "latest"
+
+    def _add_entry(self, bucket: str, entry: dict[str, Any]) -> None:
+        key = entry["key"]
+        if entry.get("versions", 1) > 1:
+            self._conflicted_files.add(StoredPath(bucket, key))
+        while key := key.rpartition("/")[0]:
+            self._folder_names.add(StoredPath(bucket, key))
+
     def _find_folders(self, files: Sequence[StoredPath]) -> None:
         """A listing needs more nodes and permissions than a write, so its failure stops nothing."""
         try:
-            if len(files) > 1:
-                files = self._select_possible_folders(files)
             for file in files:
                 if self._list_page(file.as_folder(), limit=1)["objects"]:
                     self._folder_names.add(file)
@@ -90,13 +103,19 @@ class TargetCheck:
             if failure.is_temporary:
                 self.folder_failure = failure
 
-    def _select_possible_folders(self, files: Sequence[StoredPath]) -> Sequence[StoredPath]:
-        """Save a listing per file if their parent fits one page."""
-        parent = StoredPath(files[0].bucket, files[0].key.rpartition("/")[0]).as_folder()
-        page = self._list_page(parent, delimiter="/")
-        if page.get("next"):
-            return files
-        return [file for file in files if file.as_folder().key in page["prefixes"]]
+    def _check_by_listing(self, files: Sequence[StoredPath]) -> bool:
+        """Save two requests for each file. Return False if their parent cannot be listed."""
+        parent = StoredPath(files[0].bucket, files[0].key.removesuffix(files[0].last_segment))
+        cursor = ListingCursor(lambda key: self._list_page(parent, start_after=key))
+        try:
+            for file in sorted(files):
+                if entry := cursor.find_file(file.key):
+                    self._add_entry(file.bucket, entry)
+                if cursor.has_folder(file.as_folder().key):
+                    self._folder_names.add(file)
+        except (Failure, UnicodeEncodeError):
+            return False
+        return True
 
     def _list_page(self, folder: StoredPath, **parameters: str | int) -> Any:
         query = urlencode({"prefix": folder.key, **parameters}, quote_via=quote)

@@ -1,0 +1,93 @@
+"""Deletes one version, delete marker or sibling for good."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from functools import partial
+
+import click
+
+from dynamo.cli.removal.files import check_for_siblings
+from dynamo.client.failure import EXIT_NOT_FOUND, Failure
+from dynamo.client.node_client import NodeClient
+from dynamo.client.paths import (
+    Probe,
+    StoredPath,
+)
+from dynamo.client.session import (
+    Session,
+    confirm,
+    warn,
+)
+from dynamo.client.versions import (
+    delete_version,
+    is_sibling_id,
+    list_file_versions,
+    list_sibling_ids,
+)
+from dynamo.text.phrases import escape_control_chars
+
+
+def remove_version(
+    session: Session,
+    file: StoredPath,
+    version: str,
+    *,
+    bypass_governance: bool,
+    dry_run: bool,
+    yes: bool,
+) -> None:
+    client = session.client()
+    noun = "sibling" if is_sibling_id(version) else "version"
+    label = f"{noun} {escape_control_chars(version)} of {file}"
+    lookup = Probe(partial(_has_version, version), client, file)
+    if lookup.refusal and dry_run:
+        raise lookup.refusal
+    if lookup.refusal:
+        warn(f"Your key may not list {noun}s, so it is unknown whether {label} exists.")
+    elif not lookup.result:
+        raise Failure(
+            f"There is no {label}. `dynamo versions {shlex.quote(str(file))}` lists the ids.",
+            EXIT_NOT_FOUND,
+        )
+    if version == "null" and check_for_siblings(client, file, yes):
+        warn(
+            f"This deletes all siblings of {file}. To delete one, use its id from the column "
+            "SIBLING of `dynamo versions`."
+        )
+        label += " with all its siblings"
+    if dry_run:
+        click.echo(f"Would delete {label}. Nothing was changed.", err=True)
+    else:
+        confirm(f"Delete {label} for good?", yes)
+        if is_sibling_id(version):
+            _remove_sibling(client, file, version)
+        else:
+            delete_version(client, file, version, bypass_governance=bypass_governance)
+    if session.as_json:
+        click.echo(json.dumps({**file._asdict(), "version": version, "outcome": "deleted"}))
+
+
+def _remove_sibling(client: NodeClient, file: StoredPath, sibling_id: str) -> None:
+    old_ids = Probe(list_sibling_ids, client, file).result or []
+    name = shlex.quote(str(file))
+    try:
+        delete_version(client, file, sibling_id, bypass_governance=False)
+    except Failure as failure:
+        if failure.code != "bad_parameter":
+            raise
+        raise Failure(
+            "Nothing was deleted. A sibling's id needs release 0.11.0 on the node, and a bucket "
+            f"without versioning. `dynamo cp --version ID {name} {name}` keeps just one sibling.",
+            code=failure.code,
+            document=failure.document,
+        ) from None
+    if len(old_ids) > 2 and set(list_sibling_ids(client, file)) - set(old_ids):
+        click.echo(f"Other siblings have new ids. `dynamo versions {name}` lists them.", err=True)
+
+
+def _has_version(version: str, client: NodeClient, file: StoredPath) -> bool:
+    if is_sibling_id(version):
+        return version in list_sibling_ids(client, file)
+    return any(entry["id"] == version for entry in list_file_versions(client, file))
