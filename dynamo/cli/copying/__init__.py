@@ -1,1 +1,1 @@
-"""Copying files into the store, out of it, and within it."""
+"""The parts of `dynamo cp` and `dynamo mv`, and those that they share with `dynamo rm`."""

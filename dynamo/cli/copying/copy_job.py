@@ -48,6 +48,10 @@ class CopyOptions(NamedTuple):
     cache_control: str | None
 
     @property
+    def may_skip(self) -> bool:
+        return self.skip_unchanged or self.no_clobber
+
+    @property
     def headers(self) -> dict[str, str]:
         headers = {"content-type": self.content_type, "cache-control": self.cache_control}
         return {name: value for name, value in headers.items() if value}
@@ -110,13 +114,14 @@ class CopyJob:
             self._bar.show(total=total_bytes or None)
 
     def _list_items(self) -> Iterator[CopyItem]:
-        targets = TargetFiles(self._client, list(self._plan.stored_targets()))
-        may_skip = self._options.skip_unchanged or self._options.no_clobber
-        for item in self._plan.items():
-            if may_skip and isinstance(item.target, StoredPath):
-                yield item._replace(existing_target=targets.find(item.target))
-            else:
-                yield item
+        plan = self._plan
+        if isinstance(plan.target, str) or not self._options.may_skip:
+            yield from plan.items()
+            return
+        targets = TargetFiles(self._client, plan.target, list(plan.stored_targets()))
+        for item in plan.items():
+            assert isinstance(item.target, StoredPath)
+            yield item._replace(existing_target=targets.find(item.target))
 
     def _process(self, item: CopyItem) -> bool:
         """Return False if the file has failed."""
@@ -155,7 +160,7 @@ class CopyJob:
 
     def _find_skip_reason(self, item: CopyItem) -> Outcome | None:
         options = self._options
-        if self._is_streamed or not (options.skip_unchanged or options.no_clobber):
+        if self._is_streamed or not options.may_skip:
             return None
         if isinstance(item.target, str):
             check_download_path(self._plan.folder, item.target)

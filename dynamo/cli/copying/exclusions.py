@@ -23,9 +23,9 @@ class Exclusions:
 
     def covers_source(self, source: StoredPath | str, *, is_folder: bool) -> bool:
         """Return True if an argument is excluded. A folder is only if it is one of several."""
-        if is_folder and not self._has_several_sources:
-            return False
         parent, _, name = _spell(source).rpartition("/")
+        if is_folder and (name in (".", "..") or not self._has_several_sources):
+            return False
         return self._covers(parent, f"{name}/" if is_folder else name)
 
     def covers(self, folder: StoredPath | str, path: str) -> bool:

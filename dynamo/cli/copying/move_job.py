@@ -63,8 +63,9 @@ class MoveJob:
         self.report.finish(is_only_file=plan.is_single_file)
 
     def _list_due_moves(self) -> Iterator[Move]:
-        targets = TargetFiles(self._client, [root.target for root in self._plan.roots])
-        for move in self._plan.files():
+        plan = self._plan
+        targets = TargetFiles(self._client, plan.target, [root.target for root in plan.roots])
+        for move in plan.files():
             if self._options.no_clobber and targets.find(move.target) is not None:
                 self.report.add((move.source, move.target), "exists")
             else:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from os.path import commonprefix
 from typing import Any, NamedTuple
 
 from dynamo.cli.copying.listing_cursor import ListingCursor
@@ -49,9 +48,10 @@ def fetch_bucket(client: NodeClient, path: StoredPath) -> dict[str, Any]:
 class TargetFiles:
     """The existing files among the targets of a command. Only one thread at a time may ask."""
 
-    def __init__(self, client: NodeClient, roots: Sequence[StoredPath]) -> None:
+    def __init__(self, client: NodeClient, target: StoredPath, roots: Sequence[StoredPath]) -> None:
+        """`roots` are the files and folders in `target` that the sources become."""
         self._client = client
-        self._roots = roots
+        self._scope = roots[0] if len(roots) == 1 else target
         self._cursor: ListingCursor | None = ListingCursor(self._fetch_page)
         self._is_unavailable = False
 
@@ -79,6 +79,5 @@ class TargetFiles:
         return None if entry is None else StoredFile.from_entry(entry)
 
     def _fetch_page(self, start_after: str) -> Any:
-        prefix = commonprefix([root.key for root in self._roots])
-        query = {"prefix": prefix, "start_after": start_after, **_MAJORITY}
-        return self._client.request("GET", f"{self._roots[0].bucket_url}/objects", query).json()
+        query = {"prefix": self._scope.key, "start_after": start_after, **_MAJORITY}
+        return self._client.request("GET", f"{self._scope.bucket_url}/objects", query).json()
