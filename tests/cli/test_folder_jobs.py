@@ -81,9 +81,11 @@ def test_a_repeat_copies_only_what_has_changed(box, direction):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("box", ["--s3", "--s3 --encrypt"], indirect=True)
+@pytest.mark.parametrize("is_encrypted", [False, True])
 @pytest.mark.parametrize("writer", ["cp", "parts", "s3"])
-def test_no_changed_byte_is_skipped(box, writer):
+def test_no_changed_byte_is_skipped(box, writer, is_encrypted):
+    settings = json.dumps({"encryption": is_encrypted}).encode()
+    assert box.real.ask("PUT", "/v1/buckets/box/settings", settings, port=API_PORT).status == 200
     random = Random(writer)
     data = bytearray(random.randbytes(5 * MIB + 9 if writer == "parts" else 999))
     for position in (0, random.randrange(len(data)), -1):
