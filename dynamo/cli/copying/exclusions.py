@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from fnmatch import fnmatchcase
-from glob import escape
 
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.paths import SCHEME, StoredPath
@@ -58,7 +57,11 @@ def _list_readings(pattern: str, folder: str) -> set[str]:
     return {
         variant
         for reading in readings
-        for variant in (reading, escape(reading), reading.replace("/**/", "/").removeprefix("**/"))
+        for variant in (
+            reading,
+            reading.replace("[", "[[]"),
+            reading.replace("/**/", "/").removeprefix("**/"),
+        )
     }
 
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from dynamo.cli.copying.exclusions import Exclusions
-from dynamo.runtime.paths import exists
+from dynamo.runtime.paths import exists, is_file
 
 
 class LocalFile(NamedTuple):
@@ -41,7 +41,7 @@ def walk_files(folder: str, exclusions: Exclusions) -> Iterator[LocalFile]:
 def find_local_size(path: str) -> int | None:
     """Return the size of a regular file."""
     with suppress(OSError):
-        if path != "-" and os.path.isfile(path):
+        if path != "-" and is_file(path, if_unknown=False):
             return os.path.getsize(path)
     return None
 

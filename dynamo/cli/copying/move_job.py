@@ -14,10 +14,10 @@ from dynamo.cli.copying.move_plan import Move, MovePlan
 from dynamo.cli.copying.report import JobReport
 from dynamo.cli.copying.stored_files import TargetFiles, fetch_bucket
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
-from dynamo.client.newer_routes import explain_old_node, post_with_keepalive
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
 from dynamo.client.session import Session, warn
+from dynamo.client.stored_move import require_source_deleted, send_move
 from dynamo.client.terminal import ProgressBar
 from dynamo.text.phrases import escape_control_chars
 
@@ -95,20 +95,16 @@ class MoveJob:
         return {"size": file.size or 0}
 
     def _move_file(self, move: Move) -> dict[str, Any]:
-        body: dict[str, object] = move.source._asdict()
-        if self._options.no_clobber or move.target in self._protected_targets:
-            body["overwrite"] = False
-        with explain_old_node("move files"):
-            response = post_with_keepalive(self._client, move.target.route_url("move"), body, {})
+        is_protected = self._options.no_clobber or move.target in self._protected_targets
+        response = send_move(self._client, move.source, move.target, overwrite=not is_protected)
         result: dict[str, Any] = response.json()
         for warning in result.get("warnings", ()):
             warn(f"{move.target}: {escape_control_chars(warning)}")
-        if not result["source_deleted"]:
-            raise Failure(
-                f"The file was written during the move, so it stays. {move.target} has its earlier "
-                "content.",
-                document=response.body if self._as_json else b"",
-            )
+        try:
+            require_source_deleted(response, move.target)
+        except Failure as failure:
+            failure.document = response.body if self._as_json else b""
+            raise
         return result
 
 
