@@ -7,6 +7,7 @@ the truncation.
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import lru_cache
 from typing import Annotated, Any
@@ -47,6 +48,15 @@ _ACCEPT_RANGES = (b"Accept-Ranges", b"bytes")
 # These headers stop browsers from running uploaded HTML's scripts in this node's origin.
 NO_SNIFFING = (b"X-Content-Type-Options", b"nosniff")
 SANDBOX = (b"Content-Security-Policy", b"sandbox")
+_NO_SCRIPTS = (b"Content-Security-Policy", b"script-src 'none'; form-action 'none'")
+_VIEWER_TYPE = re.compile(
+    r"((audio|video)/[\w.-]+|application/(pdf|ogg|x-mpegurl|vnd\.apple\.mpegurl))\s*(;[^/]*)?",
+    re.ASCII | re.IGNORECASE,
+)
+"""Matches the types that a browser opens in a player or viewer, which `SANDBOX` would break.
+
+It excludes those that a browser may render as a page: `video/a+xml`, or `video/mp4;a, text/html`.
+"""
 
 Headers = list[tuple[bytes, bytes]]
 
@@ -179,7 +189,7 @@ async def serve_version(
     headers += meta_headers(version) if stored_headers is None else stored_headers
     headers += ((b"Content-Type", encode_header_value(content_type)), _ACCEPT_RANGES, NO_SNIFFING)
     if overrides.is_sandboxed:
-        headers.append(SANDBOX)
+        headers.append(_NO_SCRIPTS if _VIEWER_TYPE.fullmatch(content_type) else SANDBOX)
     start = 0
     stop = version.size
     status = overrides.status

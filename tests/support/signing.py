@@ -51,7 +51,7 @@ class Signer:
         self,
         method: str,
         path: str,
-        now: float,
+        now: float | None,
         headers: Mapping[str, str] | None = None,
         **query: str,
     ) -> str:

@@ -1,4 +1,4 @@
-"""The options of presigned URLs under `/v1`, and foreign parameters in public links."""
+"""Links to files: their options, foreign parameters, and how browsers may open them."""
 
 from __future__ import annotations
 
@@ -200,3 +200,29 @@ def test_the_command_passes_the_options_on(store):
     assert "?download_name=b&" in store.succeed("link box/a --download-name b", key=OWNER).stdout
     for options in ("--max 1kB", "--content-type a/b", "--upload --download-name b"):
         assert store.dynamo(f"link box/a {options}", key=OWNER).exit_code == 2
+
+
+@pytest.mark.parametrize(
+    ("policy", "content_types"),
+    [
+        (
+            "script-src 'none'; form-action 'none'",
+            ["video/mp4", "Audio/X-WAV", "video/webm;codecs=vp8,opus", "application/pdf"],
+        ),
+        (
+            "sandbox",
+            ["", "image/svg+xml", "video/a+xml", "video/mp4,text/html", "audio/a;b, text/html"],
+        ),
+    ],
+)
+def test_only_players_and_viewers_leave_the_sandbox(store, policy, content_types):
+    for content_type in content_types:
+        store.s3("PUT", "/public/media", b"x", OWNER, Content_Type=content_type)
+        for answer in (
+            store.visit("GET", "/v1/buckets/public/objects/media"),
+            store.visit("GET", "/file/public/media"),
+            store.ask("GET", "/public/media"),
+        ):
+            assert answer.headers["content-security-policy"] == policy, content_type
+        as_page = store.s3("GET", "/public/media?response-content-type=text/html", token=OWNER)
+        assert as_page.headers["content-security-policy"] == "sandbox"
