@@ -59,6 +59,8 @@ class RetryState:
         """The addresses with an error response, which may be no fault of theirs."""
         self._was_overloaded = False
         self._short_waits = SHORT_WAITS if has_keepalive else 0
+        self.has_probe_response = False
+        """True once an address has responded to a probe. A balancer may have further nodes."""
         self.has_queue_timeout = False
         """True once an attempt has timed out although its address responded to health checks."""
         self.errors: dict[str, NetworkError] = {}
@@ -116,7 +118,7 @@ class RetryState:
             summary = f"{display_url(node)} passes health checks, but the request timed out."
             self.refusal = self.refusal or Unreachable(summary, "Run `dynamo doctor`.")
         nodes = self._nodes
-        if nodes.has_responded and not error.is_untrusted:
+        if (nodes.has_responded or self.has_probe_response) and not error.is_untrusted:
             self._rounds_max = ROUNDS_MAX
         elif error.is_sent and error.is_timeout and not is_probed:
             address_count = len(nodes.rank(self.path)) if nodes.is_fixed else 1

@@ -229,7 +229,7 @@ class NodeClient:
                     attempts.postponed_urls.add(node)
                     continue
                 # After a probe, the server is not about to close the connection as idle.
-                self._probe(node, is_forced=not repeat)
+                attempts.has_probe_response |= self._probe(node, is_forced=not repeat)
                 is_probed = True
                 request_headers = {
                     **self._auth_header(node, target, credential_index),
@@ -361,14 +361,17 @@ class NodeClient:
         credentials = self._login.credentials(node, target)
         return {"Authorization": f"Bearer {credentials[index]}"} if len(credentials) > index else {}
 
-    def _probe(self, node: str, *, is_forced: bool = False) -> None:
-        """Raise `NetworkError` if a node is unresponsive or in a different cluster."""
+    def _probe(self, node: str, *, is_forced: bool = False) -> bool:
+        """Raise `NetworkError` if a node is unresponsive or in a different cluster.
+
+        Return False if no probe was needed.
+        """
         expected_cluster = self.nodes.expected_cluster(node)
         is_recent = self.timing.now() - self._responded_at.get(node, -inf) < PROBE_AFTER_S
         if not is_forced and (
             is_recent or (self._read_timeout_s <= PROBE_TIMEOUT_S and not expected_cluster)
         ):
-            return
+            return False
         response = self._send_probe(node, "/", PROBE_TIMEOUT_S)
         if expected_cluster is None:
             if self.nodes.notice_new_cluster(_json_field(response, "cluster_id")):
@@ -380,6 +383,7 @@ class NodeClient:
             if _json_field(response, "cluster") == expected_cluster.name:
                 reason = f"it is not in the same cluster named {expected_cluster.name}"
             raise NetworkError(OSError(reason), is_sent=False)
+        return True
 
     def _is_in_cluster(self, node: str, greeting: NodeAnswer, cluster: CachedCluster) -> bool:
         """Compare the cluster's id, or else its name, with a node's anonymous greeting."""
