@@ -20,6 +20,7 @@ from dynamo.cli.rollout.__main__ import read_authorities
 from dynamo.config import Config, load
 from dynamo.config.client_certificates import derive_client_ca_pems
 from dynamo.kernel.wire.node_info import DiskSpace
+from tests.support.launcher import ROOT
 from tests.support.releases import BY_NAME
 from tests.support.s3 import S3Cluster
 
@@ -216,7 +217,16 @@ def test_the_values_of_0_7_give_the_same_objects(values: dict[str, Any], tmp_pat
 
 @pytest.mark.parametrize(
     ("sizes", "founders"),
-    [((3,), 3), ((1, 3), 1), ((2, 4), 2), ((1, 2, 3), 1), ((1, 3, 5), 1), ((3, 5), 5)],
+    [
+        ((3,), 3),
+        ((1, 3), 1),
+        ((2, 4), 2),
+        ((1, 2, 3), 1),
+        ((1, 3, 5), 1),
+        ((3, 5), 5),
+        ((1, 0, 3), 1),
+        ((2, 3, 0, 3), 2),
+    ],
     ids=str,
 )
 @pytest.mark.long
@@ -229,7 +239,10 @@ def test_added_seeds_only_join(sizes: tuple[int, ...], founders: int, tmp_path: 
     spec: dict[str, Any] = {"replicas": 0}
     for size in sizes:
         old_spec = spec
-        spec = render({"nodes": size}, chart)["StatefulSet/store"]["spec"]
+        if size:
+            spec = render({"nodes": size}, chart)["StatefulSet/store"]["spec"]
+        else:
+            spec = spec | {"replicas": 0}  # As after `kubectl scale`.
         (chart / "live.json").write_text(json.dumps({"spec": spec}))
         if old_spec["replicas"] >= 3:
             assert spec["template"] == old_spec["template"], "no pod restarts"
@@ -243,6 +256,25 @@ def test_added_seeds_only_join(sizes: tuple[int, ...], founders: int, tmp_path: 
 def test_the_initial_nodes_can_be_given_without_a_variable_that_older_images_refuse() -> None:
     default, explicit = (environment_of(pods_of_chart(f"--set=initialNodes={n}")[0]) for n in "01")
     assert explicit == {**default, "_DYNAMO_INITIAL_NODES": "1"}
+
+
+@pytest.mark.parametrize("folder", ["conf/compose", "conf/compose/disks"])
+def test_a_compose_node_can_be_told_to_only_join(folder: str) -> None:
+    services = yaml.safe_load((ROOT / folder / "compose.yaml").read_text())["services"]
+    services.pop("balancer", None)
+    for service in services.values():
+        assert service["environment"]["DYNAMO_CLUSTER_JOIN_ONLY"] == "${JOIN_ONLY:-}"
+    assert "\nJOIN_ONLY=\n" in (ROOT / folder / "env.example").read_text()
+
+
+def test_the_vault_recipe_saves_how_to_reach_vault_but_not_the_token() -> None:
+    guide = (ROOT / "docs/guides/security.md").read_text()
+    saving = guide.partition("/etc/dynamo/vault <<END\n")[2].partition("ROLE_ID")[0]
+    saved = {"VAULT_ADDR": "a", "VAULT_CACERT": "/my ca.pem", "VAULT_NAMESPACE": "n"}
+    script = f"env -i sh <<END\n{saving}env\nEND"
+    environ = {**saved, "VAULT_TOKEN": "t", "PATH": "/usr/bin:/bin"}
+    lines = subprocess.check_output(["sh", "-c", script], env=environ, text=True).splitlines()
+    assert dict(line.split("=") for line in lines if line.startswith("VAULT_")) == saved
 
 
 def make_parent_chart(folder: Path) -> Path:

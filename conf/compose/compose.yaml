@@ -22,6 +22,7 @@ services:
       DYNAMO_ADVERTISE_S3: ${ADDRESS}:9001
       DYNAMO_ADVERTISE_CLUSTER: ${ADDRESS}:7001
       DYNAMO_JOIN: ${SEEDS:?list the first machines in .env}
+      DYNAMO_CLUSTER_JOIN_ONLY: ${JOIN_ONLY:-}
       DYNAMO_CLUSTER_NAME: ${CLUSTER:?give the cluster a name in .env}
       DYNAMO_CLUSTER_SECRET: ${SECRET:?give all machines the same secret in .env}
       DYNAMO_ADMIN_TOKEN: ${ADMIN_TOKEN:?give all machines the same admin token in .env}

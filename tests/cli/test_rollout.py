@@ -252,6 +252,15 @@ def start_on_one_machine() -> Kubernetes:
     return cluster
 
 
+def test_pods_with_a_wrong_secret_are_replaced() -> None:
+    cluster = Kubernetes()
+    for name in cluster.nodes:
+        cluster.nodes[name] = make_unready(name, "cluster_secret_wrong", live=name[-1])
+        cluster.nodes[name].status = NodeStatus("cluster_secret_wrong")
+    cluster.rollout.replace_pods()
+    assert sorted(cluster.removed) == list(cluster.nodes)
+
+
 def test_a_pod_without_a_ring_is_replaced_at_once() -> None:
     cluster = start_on_one_machine()
     cluster.on_sleep = lambda: None if len(cluster.removed) == 3 else pytest.fail("it has waited")

@@ -27,6 +27,7 @@ x-node: &node
     start_period: 5m
   environment:
     DYNAMO_JOIN: disk1:7001,disk2:7001,disk3:7001
+    DYNAMO_CLUSTER_JOIN_ONLY: ${JOIN_ONLY:-}
     DYNAMO_ADVERTISE_NAMES: ${HOST_NAMES:?give the names of this server in .env}
     DYNAMO_CLUSTER_NAME: ${CLUSTER:?give the cluster a name in .env}
     DYNAMO_CLUSTER_SECRET: ${SECRET:?give the cluster a secret in .env}

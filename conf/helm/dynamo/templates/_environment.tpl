@@ -31,13 +31,15 @@
 {{/*
 The number of pods that may create the cluster, or "" for all. It is set when new pods become seeds,
 because only then could they find each other without an old one. That growth restarts the pods
-anyway, and the number stays afterwards, so that it never causes a restart.
+anyway, and the number stays afterwards, so that it never causes a restart. After a scale to 0, only
+the first pod is known to have a volume.
 */}}
 {{- define "dynamo.initialNodes" -}}
 {{- $count := "" }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "dynamo.name" .) }}
-{{- if lt (int .spec.replicas) (int (min 3 $.Values.nodes)) }}
-{{- $count = .spec.replicas }}
+{{- $replicas := max 1 .spec.replicas }}
+{{- if lt (int $replicas) (int (min 3 $.Values.nodes)) }}
+{{- $count = $replicas }}
 {{- end }}
 {{- range .spec.template.spec.containers }}
 {{- range .env }}
