@@ -119,7 +119,7 @@ class NodeMonitoring:
             read_progress,
             env.in_thread,
             replica_count,
-            view.copy_counts,
+            kernel.storage.records.count_bytes_by_copies,
             self._code_forecasts,
         ).app
         yield RedundancyApi(self_check.redundancy).app

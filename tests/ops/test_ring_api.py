@@ -254,7 +254,7 @@ def test_a_plan_warns_if_a_bucket_lacks_a_majority(query, state, replicas, is_wa
     """A removal is the remedy, so it gets no such warning."""
     desk = Desk()
     desk.view.words["d"] = state
-    desk.api.copy_counts = lambda: frozenset({3, replicas})
+    desk.api.bytes_by_copies = lambda: {3: 0, replicas: 0}
     warnings = desk.plan(query).json()["warnings"]
     assert ["lack a majority" in warning for warning in warnings] == [True] * is_warned
 

@@ -236,8 +236,8 @@ class RingApi:
     copies: int
     """The default replication factor (N)."""
 
-    copy_counts: Callable[[], frozenset[int]] = frozenset
-    """Returns the distinct replication factors of all buckets."""
+    bytes_by_copies: Callable[[], Mapping[int, int]] = dict
+    """Returns this node's bytes for each replication factor that a bucket has."""
 
     codes: ErasureCodingForecaster = attrs.field(factory=ErasureCodingForecaster)
 
@@ -280,7 +280,7 @@ class RingApi:
         stored_data = _replicated_data(members.values(), forecast or ErasureCodingForecast())
         ring = self.view.ring
         rates = _transfer_rates(self.change_progress())
-        min_replicas = min(self.copy_counts(), default=None)
+        bytes_by_copies = self.bytes_by_copies()
         refusal = self._find_refusal(change, layout, livenesses)
 
         def compute() -> _PlanJson:
@@ -292,7 +292,7 @@ class RingApi:
                 rates=rates,
                 limit=limit,
                 restoring=restoring,
-                min_copies=min_replicas,
+                bytes_by_copies=bytes_by_copies,
             )
             fragments = FragmentMoveEstimate()
             if forecast is not None:

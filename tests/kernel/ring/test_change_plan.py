@@ -344,7 +344,22 @@ def test_other_changes_are_rejected_only_while_a_ring_is_draining() -> None:
 def test_a_plan_knows_that_a_dead_member_may_have_the_only_replica() -> None:
     ring, known = Ring(plain("abcd"), 64, 3), {"alive": set("abc"), "usage": {}, "rates": RATES}
     lowest = [
-        estimate_change(ring, plain("abc"), limit=0, min_copies=least, **known).lowest_copies
-        for least in (None, 2, 1)
+        estimate_change(
+            ring, plain("abc"), limit=0, bytes_by_copies={least: 0}, **known
+        ).lowest_copies
+        for least in (3, 2, 1)
     ]
     assert lowest == [2, 1, 0]
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "copies", "size"),
+    [("ab", "a", 1, 6000), ("abc", "ab", 2, 6000), ("abc", "ab", 3, 0), ("abc", "abcd", 4, 6000)],
+)
+def test_a_plan_counts_the_replicas_of_each_bucket(before, after, copies, size) -> None:
+    usage = dict.fromkeys(before, DataUsage(60, 6000))
+    known = {"alive": EVERYBODY, "usage": usage, "rates": RATES, "limit": 1}
+    ring = Ring(plain(before), 256, 3)
+    found = estimate_change(ring, plain(after), bytes_by_copies={copies: 1}, **known)
+    assert found.bytes == pytest.approx(size, rel=0.2)
+    assert bool(found.moves) == bool(size)

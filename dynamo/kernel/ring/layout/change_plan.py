@@ -1,13 +1,12 @@
 """Plans a ring change: which data moves, how long that takes, and whether it is allowed.
 
 The old ring stays complete until the new one is, so a change never temporarily reduces redundancy.
-Sizes assume evenly spread data and the default replication factor, so they are inaccurate for a few
-large files.
+Sizes assume evenly spread data, so they are inaccurate for a few large files.
 """
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from shlex import join, quote
@@ -114,7 +113,7 @@ class ChangePlan(msgspec.Struct, frozen=True):
     """The estimated duration, determined by the member that receives the most data."""
 
     moved_share: float
-    """The fraction of all replicas that moves."""
+    """The fraction of the replicas that moves, at the default replication factor."""
 
     ideal_share: float
     """The minimum fraction that must move to reach the new shares."""
@@ -164,38 +163,47 @@ def estimate_change(
     rates: ReceiveRates,
     limit: int,
     restoring: AbstractSet[str] = frozenset(),
-    min_copies: int | None = None,
+    bytes_by_copies: Mapping[int, int] | None = None,
 ) -> ChangePlan:
     """Estimate the cost of changing the ring `before` to `members`. This builds a new ring.
 
     `usage` has the members' reported data sizes, and must omit unreliable reports, as after a disk
-    loss. Members in `restoring` have incomplete replicas. `min_copies` is the lowest replication
-    factor of any bucket. At most `limit` moves are listed.
+    loss. Members in `restoring` have incomplete replicas. `bytes_by_copies` has the replication
+    factors in use, with a sample of the bytes stored under each. At most `limit` moves are
+    listed.
     """
     after = Ring(members, before.partitions, before.copies)
     replica_objects, replica_bytes = _mean_replica_size(before, usage)
     moves: list[Move] = []
-    moves_by_target: Counter[str] = Counter()
+    weights = _weigh_copy_counts(before, {before.copies: 0, **(bytes_by_copies or {})})
+    if max(weights) > before.copies:  # That fills the ring's cache, and this may run in a thread.
+        before = Ring(before.members, before.partitions, before.copies)
+    load_by_target: defaultdict[str, float] = defaultdict(float)
+    move_count = 0
+    default_move_count = 0
     lowest_copies = before.copies
     lacks_majority = False
     for partition in range(before.partitions):
-        old_owners = _owners(before, partition)
-        new_owners = _owners(after, partition)
-        complete_copies = sum(
-            owner in alive and owner not in restoring for owner in old_owners[:min_copies]
-        )
-        lowest_copies = min(
-            lowest_copies,
-            complete_copies,
-            sum(owner in alive for owner in new_owners[:min_copies]),
-        )
-        lacks_majority |= _lacks_majority(alive, old_owners[:min_copies], new_owners[:min_copies])
-        for source, target in _plan_transfers(old_owners, new_owners, alive):
-            moves_by_target[target] += 1
+        sources: dict[str, str | None] = {}
+        loads: defaultdict[str, float] = defaultdict(float)
+        for copies, weight in weights.items():
+            old_owners = _owners(before, partition, copies)
+            new_owners = _owners(after, partition, copies)
+            complete_copies = sum(name in alive and name not in restoring for name in old_owners)
+            live_copies = sum(name in alive for name in new_owners)
+            lowest_copies = min(lowest_copies, complete_copies, live_copies)
+            lacks_majority |= _lacks_majority(alive, old_owners, new_owners)
+            for source, target in _plan_transfers(old_owners, new_owners, alive):
+                sources.setdefault(target, source)
+                loads[target] += weight
+                if copies == before.copies:
+                    default_move_count += 1
+        move_count += len(loads)
+        for target, load in loads.items():
+            load_by_target[target] += load
             if len(moves) < limit:
-                moves.append(Move(partition, source, target, round(replica_bytes)))
-    move_count = moves_by_target.total()
-    most_moves = max(moves_by_target.values(), default=0)
+                moves.append(Move(partition, sources[target], target, round(load * replica_bytes)))
+    most_moves = max(load_by_target.values(), default=0)
     copies = after.partitions * min(after.copies, len(after.hosts))
     # Members copy in parallel, so the one that receives most is the last to finish.
     seconds = most_moves * max(replica_objects / rates.objects, replica_bytes / rates.bytes)
@@ -204,11 +212,11 @@ def estimate_change(
         then=after.version,
         moves=tuple(moves),
         moved=move_count,
-        bytes=round(move_count * replica_bytes),
+        bytes=round(sum(load_by_target.values()) * replica_bytes),
         lowest_copies=lowest_copies,
         lacks_majority=lacks_majority,
         seconds=round(seconds, 1),
-        moved_share=move_count / copies if copies else 0.0,
+        moved_share=default_move_count / copies if copies else 0.0,
         ideal_share=_total_share_growth(before, after) / copies if copies else 0.0,
     )
 
@@ -391,9 +399,20 @@ def _refusal_by_departures(
     )
 
 
-def _owners(ring: Ring, partition: int) -> tuple[str, ...]:
+def _weigh_copy_counts(ring: Ring, bytes_by_copies: Mapping[int, int]) -> dict[int, float]:
+    """Return the size of a partition's replica for each factor, relative to the mean size."""
+    total = sum(bytes_by_copies.values())
+    host_count = max(len(ring.hosts), 1)
+    weights = {}
+    for copies, size in bytes_by_copies.items():
+        share = size / total if total else 1 / len(bytes_by_copies)
+        weights[copies] = share * min(ring.copies, host_count) / min(copies, host_count)
+    return weights
+
+
+def _owners(ring: Ring, partition: int, copies: int) -> tuple[str, ...]:
     # Asking for more owners than exist would fill the ring's cache, and this may run in a thread.
-    return ring.owners(partition, min(ring.copies, len(ring.hosts)))
+    return ring.owners(partition, min(copies, len(ring.hosts)))
 
 
 def _lacks_majority(alive: AbstractSet[str], *owner_sets: tuple[str, ...]) -> bool:

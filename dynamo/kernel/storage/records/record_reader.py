@@ -429,6 +429,15 @@ class RecordReader:
     def bucket_sizes(self) -> dict[bytes, BucketSize]:
         return bucket_sizes.read_sizes(self.engine.view())
 
+    def count_bytes_by_copies(self) -> dict[int, int]:
+        """Return the bytes on this node for each replication factor that a bucket has."""
+        sizes = self.bucket_sizes()
+        totals: dict[int, int] = {}
+        for bucket_id, bucket in self.buckets.by_id.items():
+            copies = bucket.properties.n or self.buckets.default_copies
+            totals[copies] = totals.get(copies, 0) + sizes.get(bucket_id, BucketSize()).size
+        return totals
+
     def list_bucket_usage(self) -> tuple[tuple[bytes, int, int], ...]:
         """Return each bucket's id, files and bytes. Restored versions' bytes count once."""
         repeated_bytes = (
