@@ -446,36 +446,29 @@ def start_operated_cluster(size, **options):
     return cluster
 
 
-def rotate_secret(cluster):
-    cluster.world.run_for(2)
-    assert cluster.request("n1", "POST", "/v1/secret/rotate", {}).status == 200
-    assert cluster.world.run_until(lambda: len(cluster.configured_secrets) == 2, 0.5, 30)
-
-
 def read_problems(cluster, host):
     return {p["code"]: p for p in cluster.get_json(host, "/v1/problems")["problems"]}
 
 
 @pytest.mark.long
-def test_a_disk_whose_process_has_missed_a_rotation_is_used_after_the_advised_restart():
+@pytest.mark.parametrize("is_disk_first", [False, True])
+def test_a_rotation_waits_for_the_process_of_a_new_disk(is_disk_first):
     disks = {"n1": (0, 2**30)}
     cluster = start_operated_cluster(1, processes={"n1": 2}, processes_max=3, disks=disks)
     world = cluster.world
     change = {"node": "n1", "add": "/mnt/new", "size": 2**30}
+    world.run_for(2)
+    if not is_disk_first:
+        assert cluster.request("n1", "POST", "/v1/secret/rotate", {}).status == 200
     assert cluster.request("n1", "POST", "/v1/disks", change).status == 202
     cluster.supervise()
     world.hosts["n1/3"].machine.pause()  # It has read the secret, and is slow to start.
-    rotate_secret(cluster)
-    world.hosts["n1/3"].machine.resume()
+    if is_disk_first:
+        assert cluster.request("n1", "POST", "/v1/secret/rotate", {}).status == 200
     world.run_for(GATHER_S + 5)
-    assert not cluster.layout.has_member("n1/3")
-    assert read_problems(cluster, "n1")["processes_unused"]["says"] == (
-        "n1 does not use its disk /mnt/new yet, because the process for it is not ready. The log "
-        "of n1 says why. If the process started during a secret rotation, restart n1."
-    )
-
-    for name in world.running():
-        cluster.kill(name)
+    assert read_problems(cluster, "n1").keys() >= {"processes_unused", "secret_changes"}
+    world.hosts["n1/3"].machine.resume()
+    assert world.run_until(lambda: len(cluster.configured_secrets) == 2, 0.5, 30)
     assert world.run_until(lambda: not cluster.describe_unfinished_change(), 0.5, 60)
     assert cluster.layout.in_ring("n1/3")
 

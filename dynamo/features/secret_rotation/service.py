@@ -31,7 +31,7 @@ from dynamo.features.secret_rotation.rules import (
     secrets_for_step,
 )
 from dynamo.kernel.assembly.kernel import Kernel
-from dynamo.kernel.hosts import host_of, hosts_of
+from dynamo.kernel.hosts import host_of, hosts_of, is_first, member_name
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import SECRET_CHANGE
 from dynamo.kernel.replica.fan_out import query_members
@@ -306,7 +306,8 @@ class SecretRotator:
             with suppress(DynamoError):  # The old secret is rejected even without a majority.
                 await self._sealing.catch_up()
         try:
-            self._apply_step(change)
+            if change.step == DROP or not await self._has_lagging_disk(change):
+                self._apply_step(change)
         except DynamoError as error:
             self.local_secrets.fault = f"{str(error).removeprefix('configuration: ').rstrip('.')}."
             return POLL_S
@@ -316,6 +317,27 @@ class SecretRotator:
         with suppress(DynamoError):  # No quorum, or another leader won.
             await self._advance_as_leader(change)
         return POLL_S
+
+    async def _has_lagging_disk(self, change: SecretChange) -> bool:
+        """Return True until the processes of this host's new disks have taken the step.
+
+        They read the secrets once at their start, and the leader may not know of them yet.
+        """
+        view = self._view
+        disks = view.identity.disks.entries if is_first(view.name) else ()
+        indexes = (d.index for d in disks if d.index and d.state == "stays" and not d.fault)
+        names = {member_name(view.name, index) for index in indexes}
+        names = {n for n in names if not (view.layout.has_member(n) or view.layout.is_evicted(n))}
+        if not names:
+            return False
+        live_names = filter(view.is_healthy, sorted(names))
+        replies, _ = await query_members(
+            view, self._clock, live_names, SecretsRead(), REPLY_TIMEOUT_S
+        )
+        return not all(
+            name in replies and change.is_step_complete(replies[name].fingerprints)
+            for name in names
+        )
 
     def _receive_secret(self, delivery: SecretDelivery) -> SecretsReply:
         self._delivered_secret = self._unseal(delivery.sealed)

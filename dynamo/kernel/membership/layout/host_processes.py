@@ -232,7 +232,8 @@ class HostMembers:
     def _advise_on(self, unready_name: str) -> str:
         """Return the advice for a process of this host that is not ready.
 
-        A process reads the host's secrets once, and no rotation waits for it until it gossips.
+        A process reads the host's secrets once. Until it gossips, a rotation waits for it only if
+        its disk is new and has no fault.
         """
         advice = f"The log of {self.me.name} says why."
         record = self.peers.record(unready_name)
