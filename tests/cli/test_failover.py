@@ -207,6 +207,15 @@ def test_a_node_that_is_not_ready_is_skipped(store: ScriptedNode, other: Scripte
     assert "is not ready. Using" in result.stderr
 
 
+def test_the_status_notes_no_failover_for_its_tables(
+    store: ScriptedNode, other: ScriptedNode
+) -> None:
+    introduce(store, other)
+    store.prepare("GET /v1/deliveries", problem(503, "not_ready", "It has not joined."))
+    result = run_command("status", url=store.url, time=FakeTime())
+    assert (result.exit_code, result.stderr) == (0, "")
+
+
 @pytest.mark.parametrize(
     ("status", "code", "exit_code"),
     [

@@ -14,6 +14,7 @@ from dynamo.sim.world.world import World
 from tests.sim.test_cluster_merge import call
 from tests.support.machine_fleet import MachineFleet
 
+ALL = (1, 2, 3)
 TRIAL = 4
 LOCK = {"versioning": "Enabled", "object-lock": "COMPLIANCE Years 7"}
 long = pytest.mark.long
@@ -119,7 +120,8 @@ def test_a_used_machine_is_refused_and_neither_store_changes(
     for machine in (1, TRIAL):
         problem = json.dumps(find_collision(machines, machine))
         assert "the access key 'root', and the bucket 'docs'" in problem
-        assert "dynamo merge --keep n1" in problem
+        assert "--keep" not in problem
+        assert "about 1 file. Its buckets: 'docs'." in problem
 
 
 @long
@@ -175,50 +177,46 @@ def test_a_refusal_ends_when_the_newcomer_is_emptied_or_runs_alone(way_out):
     assert not find_collision(machines, TRIAL)
 
 
-def refuse_and_unmount(seeds):
-    """Let two hosts refuse the trial machine, and restart them empty. Return their volumes too."""
-    machines = make_stores((1, 2), (1, 2))
-    machines.start(TRIAL, seeds=(1, 2))
-    await_refusal(machines, 1, 2, TRIAL)
-    volumes = {machine: machines.snapshot(machine) for machine in (1, 2)}
-    for machine in volumes:
+@long
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_a_refusal_ends_when_the_cluster_that_has_refused_is_emptied(is_restarted):
+    machines = make_fleet(3)
+    start(machines, (1,), ())
+    machines.put(1, "docs/real", b"real")
+    machines.kill(1)
+    start(machines, (2, 3), ALL)
+    configure(machines, 2, cors="[]")
+    machines.kill(2, 3)
+    for host in machines.world.hosts.values():
+        host.wall_clock.jump(EARLY_S)
+    start(machines, (2, 3), ALL)
+    machines.start(1, seeds=ALL)
+    await_refusal(machines, 1)
+    facts = find_collision(machines, 1)["means"]
+    assert "n1 is 10 min old, and has about 1 file." in facts
+    assert "n2 and n3 is 10 min old, and has about 0 files." in facts
+    if is_restarted:
+        machines.kill(1)
+    for machine in (2, 3):
         machines.restore(machine, None)
-        machines.start(machine, seeds=seeds)
-    assert not machines.world.run_until(lambda: machines.is_serving(TRIAL), 0.01, 20)
-    problem = json.dumps(find_collision(machines, TRIAL))
-    assert "without their volumes" in problem
-    assert "--keep" not in problem
-    return machines, volumes
+    start(machines, (2, 3), ALL)
+    if is_restarted:
+        machines.start(1)
+    machines.await_health(ALL)
+    machines.world.run_for(15)
+    assert machines.get(3, "docs/real").body == b"real"
 
 
 @long
-@pytest.mark.parametrize("way_out", ["mount", "consent"])
-def test_a_refused_machine_does_not_take_over_a_cluster_that_lacks_its_volumes(way_out):
-    machines, volumes = refuse_and_unmount((1, 2, TRIAL))
-    machines.kill(TRIAL)
-    machines.start(TRIAL)
-    assert not machines.world.run_until(lambda: machines.is_serving(TRIAL), 0.01, 15)
-    assert "public" not in settings_of(machines, 1)
-    if way_out == "consent":
-        call(machines, TRIAL, "POST", "/v1/cluster/merge", {"keep": "n4"})
-        machines.await_health((1, 2, TRIAL))
-    else:
-        for machine, volume in volumes.items():
-            machines.restore(machine, volume)
-        start(machines, (1, 2), None)
-        machines.world.run_for(15)
-        assert "without their volumes" not in find_collision(machines, TRIAL)["says"]
-    assert machines.get(1, "docs/file").body == (b"trial" if way_out == "consent" else b"real")
-
-
-@long
-@pytest.mark.parametrize("seeds", [(TRIAL,), (1, 2, TRIAL)], ids=str)
-def test_a_cluster_that_was_emptied_on_purpose_joins_once_the_refused_machine_runs_alone(seeds):
-    machines, _ = refuse_and_unmount(seeds)
-    machines.kill(TRIAL)
-    machines.start(TRIAL, seeds=())
-    machines.await_health((1, 2, TRIAL))
-    assert machines.get(1, "docs/file").body == b"trial"
+def test_members_that_have_just_joined_go_on_when_a_used_machine_answers_as_their_seed():
+    machines = make_stores()
+    start(machines, (2, 3), (1, TRIAL))
+    machines.await_health(ALL)
+    machines.kill(1)
+    start(machines, (TRIAL,), ())
+    await_refusal(machines, 2, 3)
+    assert [machines.get(machine, "docs/file").body for machine in (2, 3)] == [b"real"] * 2
+    assert "about 1 file (no answer from n1)" in find_collision(machines, 2)["means"]
 
 
 @long
@@ -358,7 +356,18 @@ def test_stores_with_nothing_in_common_merge():
     assert [machines.get(3 - m, f"b{m}/file").status for m in (1, 2)] == [200, 200]
 
 
-def start_with_a_client(machines, order, seeds_of, pause_s):
+def apply(machines, machine):
+    """Send the requests of a `dynamo apply`. Return True if all have taken effect."""
+    requests = [
+        ("PUT", "/v1/buckets/docs/settings", {"expiry": [{"prefix": "tmp/", "days": 30}]}),
+        ("PUT", "/v1/buckets/uploads", {"public": "read"}),
+        ("PUT", "/v1/buckets/docs/keys/shop", {"right": "write"}),
+    ]
+    send(machines, machine, "POST", "/v1/keys", {"name": "shop", "id": "shop", "secret": "s" * 20})
+    return all(send(machines, machine, *request)[0] < 300 for request in requests)
+
+
+def start_with_a_client(machines, order, seeds_of, pause_s, applies=False):
     """Start nodes in turn, and upload through each as soon as it serves. Return the files."""
     files = []
 
@@ -369,7 +378,9 @@ def start_with_a_client(machines, order, seeds_of, pause_s):
                 b"PUT", f"/v1/buckets/docs/objects/{path[5:]}".encode(), [], b""
             )
             if path not in files and is_ready(machines, machine):
-                files.extend([path] * (machines.send(machine, request).status < 300))
+                is_set_up = not applies or apply(machines, machine)
+                if is_set_up and machines.send(machine, request).status < 300:
+                    files.append(path)
 
     for machine in order:
         machines.start(machine, seeds=seeds_of(machine))
@@ -416,6 +427,41 @@ def test_a_stand_in_yields_and_keeps_its_files_in_each_start_order(path, order):
         machines.restore(machine, None)
     files = start_with_a_client(machines, order, seeds_of, 4)
     check_one_store(machines, (1, 2, 3), ["docs/real", *files], settings)
+
+
+DEPLOYMENTS = {
+    # The machines that have run before, and the seeds of those that start now.
+    "first start": ((), {1: ALL, 2: ALL, 3: ALL}),
+    "first start, n1 without seeds": ((), {1: (), 2: ALL, 3: ALL}),
+    "growth": ((1,), {1: ALL, 2: ALL, 3: ALL}),
+    "growth, n1 without seeds": ((1,), {1: (), 2: ALL, 3: ALL}),
+    "replaced seed": ((4, 2, 3), {1: (1,), 2: (1,), 3: (1,)}),
+}
+
+
+@long
+@pytest.mark.parametrize("order", list(permutations(ALL)), ids=str)
+@pytest.mark.parametrize("deployment", DEPLOYMENTS)
+def test_a_deployment_ends_as_one_store_in_each_start_order(deployment, order):
+    former_machines, seeds = DEPLOYMENTS[deployment]
+    machines = make_fleet()
+    hosts = machines.world.hosts
+    hosts["n4"].config = replace(hosts["n4"].config, bootstrap=hosts["n1"].config.bootstrap)
+    files = []
+    if former_machines:
+        machines.form_cluster(former_machines)
+        machines.wait_until(lambda: apply(machines, former_machines[0]), "Nothing was applied")
+        machines.put(former_machines[0], "docs/real", b"real")
+        files.append("docs/real")
+        machines.world.run_for(5)
+        machines.kill(*former_machines)
+    if order[-1] == 1:  # It is slow to find the others, so it may get an apply of its own.
+        machines.isolate(1, 11)
+    files += start_with_a_client(machines, order, seeds.get, 4, applies=True)
+    assert any("through" in path for path in files)
+    assert "lifecycle" in settings_of(machines, 1)
+    check_one_store(machines, ALL, files, settings_of(machines, 1))
+    assert node(machines, 1).features.access.keys.secret_of("shop", 0) == "s" * 20
 
 
 @long

@@ -47,6 +47,7 @@ ROWS_MAX = 20
 
 _PROMINENT_CODES = (
     "setting_differs",
+    "store_collision",
     "directory_outdated",
     "files_set_aside",
     "fragments_orphaned",
@@ -93,6 +94,7 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     client = session.client()
     response = client.fetch_cluster()
     cluster = response.json()
+    session.nodes.is_quiet = True  # From here on, the status itself says which nodes are unready.
     if session.as_json:
         status = exit_status(diagnose(session, client, cluster).problems)
         session.print_response(response)
@@ -295,6 +297,8 @@ def _print_advice(
     for problem in messages:
         if problem["code"].startswith(_PROMINENT_CODES) and problem is not worst_problem:
             print_text(problem["says"])
+        if problem["code"] == "store_collision":
+            print_text(problem["means"])  # It describes both stores.
     if worst_problem is not None:
         _print_remedies(session, worst_problem)
     extra_count = len(messages) - (worst_problem is not None)

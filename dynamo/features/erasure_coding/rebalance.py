@@ -430,8 +430,8 @@ class FragmentRebalance(ScanningTask):
         return Verdict(
             "failed",
             f"Too few fragments are left of {name!r} in bucket {plan.bucket.name!r}. {advice} "
-            "If the file is set aside, use `dynamo aside discard`. "
-            "If `dynamo orphans list` shows it, use `dynamo orphans discard`.",
+            "If `dynamo aside list` or `dynamo orphans list` shows it, first save what else you "
+            "need of that list. `dynamo aside discard` or `dynamo orphans discard` then erases it.",
         )
 
 

@@ -11,7 +11,7 @@ from dynamo.errors import CallersFault, DynamoError, NotReady, OperationRefused
 from dynamo.features.merge_conflicts.effects import list_effects
 from dynamo.kernel.membership.encounter import Encounter, Party
 from dynamo.kernel.membership.membership import Membership
-from dynamo.kernel.model.store_contents import MISSING_CLUSTER, describe_collisions, list_collisions
+from dynamo.kernel.model.store_contents import describe_collisions, list_collisions
 from dynamo.kernel.model.store_meeting import judge_meeting
 from dynamo.kernel.model.table_merge import Merge, have_merged, plan_table_merge
 from dynamo.kernel.wire.protocol import JUDGED_MEETINGS
@@ -45,6 +45,12 @@ class MergePreview(msgspec.Struct):
 
     omitted_effects: int = 0
 
+    stores: list[str] = []
+    """The nodes, age, files and buckets of each store."""
+
+    obstacle: str = ""
+    """Why the two cannot merge even with consent, or ""."""
+
 
 @attrs.frozen
 class MergeConsentService:
@@ -54,7 +60,9 @@ class MergeConsentService:
 
     async def preview(self, keep: str, address: str) -> MergePreview:
         encounter = await self._read_stores(address)
-        return self._describe(encounter, _decide(encounter, keep) if keep else None)
+        preview = self._describe(encounter, _decide(encounter, keep) if keep else None)
+        preview.stores = [await self._view.meetings.describe(party) for party in encounter]
+        return preview
 
     async def consent(self, keep: str, address: str) -> MergePreview:
         encounter = await self._read_stores(address)
@@ -97,14 +105,14 @@ class MergeConsentService:
         return encounters.popitem()[1]
 
     def _describe(self, encounter: Encounter, merge: Merge | None) -> MergePreview:
-        local = encounter.local
-        remote = encounter.remote
+        local, remote = encounter
         collisions = list_collisions(local.store.table.states, remote.store.table.states)
         preview = MergePreview(
             remote.hello.cluster,
-            list(local.host_names),
-            list(remote.host_names),
-            describe_collisions(collisions or [MISSING_CLUSTER]),
+            sorted(local.store.names),
+            sorted(remote.store.names),
+            describe_collisions(collisions) or "Nothing collides any more, so they will merge.",
+            obstacle=_find_obstacle(encounter),
         )
         if merge is None:
             return preview
@@ -114,22 +122,22 @@ class MergeConsentService:
         now_ms = round(identity.wall_clock() * 1000)
         plan = plan_table_merge(merge, now_ms, identity.buckets.default_copies)
         effects = list_effects(merge, plan, _name_store(kept, other), _name_store(other, kept))
-        preview.kept_hosts = list(kept.host_names)
+        preview.kept_hosts = sorted(kept.store.names)
         preview.effects = list(islice(effects, EFFECTS_MAX))
         preview.omitted_effects = sum(1 for _ in effects)
         return preview
 
 
 def _name_store(party: Party, other: Party) -> str:
-    return min(set(party.host_names) - set(other.host_names), default=party.hello.name)
+    return min(party.store.names - other.store.names, default=party.hello.name)
 
 
 def _decide(encounter: Encounter, keep: str) -> Merge:
     """Return the merge that keeps the store of a node. Raises `OperationRefused`."""
-    local = encounter.local
-    remote = encounter.remote
-    _require_mergeable(encounter)
-    parties = [party for party in (local, remote) if keep in party.host_names]
+    local, remote = encounter
+    if obstacle := _find_obstacle(encounter):
+        raise OperationRefused("cannot_merge", obstacle)
+    parties = [party for party in (local, remote) if keep in party.store.names]
     if len(parties) > 1:  # One store has run on the machines of the other.
         parties = [party for party in parties if keep == party.hello.name]
     if len(parties) != 1:
@@ -143,18 +151,13 @@ def _decide(encounter: Encounter, keep: str) -> Merge:
     return verdict
 
 
-def _require_mergeable(encounter: Encounter) -> None:
-    local = encounter.local
-    remote = encounter.remote
-    shared_names = set(local.host_names) & set(remote.host_names)
+def _find_obstacle(encounter: Encounter) -> str:
+    local, remote = encounter
+    shared_names = local.store.names & remote.store.names
     older_names = [name for name, v in encounter.versions.items() if v < JUDGED_MEETINGS]
     advice = "Copy the files of one store to the other instead."
     if not encounter.is_compatible:
-        detail = f"The stores differ in cluster.partitions, or share no protocol version. {advice}"
-    elif len(shared_names) > len(local.store.hosts & remote.store.hosts):
-        detail = f"Both stores have a node named {format_names(shared_names)}. {advice}"
-    elif older_names:
-        detail = f"Upgrade {format_names(older_names)} to this release first."
-    else:
-        return
-    raise OperationRefused("cannot_merge", detail)
+        return f"The stores differ in cluster.partitions, or share no protocol version. {advice}"
+    if len(shared_names) > len(local.store.hosts & remote.store.hosts):
+        return f"Both stores have a node named {format_names(shared_names)}. {advice}"
+    return f"Upgrade {format_names(older_names)} to this release first." if older_names else ""

@@ -42,6 +42,7 @@ def command(
     lines = [
         f"The store of {format_names(stores[0])} collides with that of {format_names(stores[1])}.",
         preview["collisions"],
+        *preview.get("stores", ()),
     ]
     if keep:
         lines += [
@@ -51,6 +52,8 @@ def command(
         lines += [f"  {effect}" for effect in preview["effects"]]
         if preview["omitted_effects"]:
             lines.append(f"  There are {preview['omitted_effects']} more changes.")
+    elif preview.get("obstacle"):
+        lines += ["", f"They cannot merge. {preview['obstacle']}"]
     else:
         lines += ["", "Name the store whose settings and credentials stay:"]
         for hosts, other_hosts in (stores, stores[::-1]):

@@ -75,8 +75,7 @@ from dynamo.kernel.membership.peer_table import PeerTable
 from dynamo.kernel.model.actors import random_epoch
 from dynamo.kernel.model.bucket import PAGE_BUCKETS_MAX, Bucket
 from dynamo.kernel.model.merge_conflicts import list_open_differences
-from dynamo.kernel.model.merged_settings import Terms
-from dynamo.kernel.model.store_contents import describe_collisions
+from dynamo.kernel.model.store_contents import describe_collisions, list_dropped
 from dynamo.kernel.model.store_meeting import Refusal, Store, judge_meeting
 from dynamo.kernel.model.table_merge import (
     MERGE_PREFIX,
@@ -97,13 +96,6 @@ from dynamo.log import make_logger
 from dynamo.runtime.locks import Lock
 from dynamo.runtime.steps import yield_to_reactor
 from dynamo.text.phrases import format_names
-
-_REASONS = {
-    Terms.UNION: "they were bootstrapped separately",
-    Terms.REPLACEMENT: "{other} was bootstrapped separately in place of the other",
-    Terms.BLANK: "{other} was bootstrapped separately, and has no files or configuration",
-    Terms.CONSENT: "an operator has consented",
-}
 
 log = make_logger()
 
@@ -256,7 +248,8 @@ class ClusterMerger:
             local = local._replace(states=await self._list_local())
             tables = (local, remote) if is_remote_interim else (remote, local)
             default_n = identity.buckets.default_copies
-            plan = plan_table_merge(Merge(*tables, merge.terms), self._now_ms(), default_n)
+            merge = Merge(*tables, merge.terms, merge.is_doubtful)
+            plan = plan_table_merge(merge, self._now_ms(), default_n)
             self._rules = plan.rules
             store = partial(merge_states, identity.buckets, identity.clock)
             # A node that is still joining may not have received the table of its cluster yet.
@@ -269,23 +262,24 @@ class ClusterMerger:
             self._log_merge(hello.name, local, remote)
 
     def _log_merge(self, peer: str, local: ClusterTable, remote: ClusterTable) -> None:
-        """Say whose settings and credentials stay, if both stores have some."""
+        """Say whose credentials stay, and name what each store has lost."""
+        find_merged = self._identity.buckets.get
         names = [n for n, state in local.states.items() if remote.states.get(n, state) != state]
-        if not names:
-            return
-        kept = "this node's store"
-        other = f"the store of {peer}"
-        if any(self._rules.is_interim(local.states[name]) for name in names):
-            kept, other = other, kept
-        reason = _REASONS[self._rules.facts.terms].format(other=other)
-        text = f"Two stores merge, because {reason}. The credentials of {kept} stay."
-        buckets = [b for b in map(self._identity.buckets.get, names) if not b.is_system_entry]
+        is_interim = any(self._rules.is_interim(local.states[name]) for name in names)
+        kept = f"the store of {peer}" if is_interim else "this node's store"
+        text = f"Two stores, bootstrapped separately, merge. The credentials of {kept} stay."
+        buckets = [b for b in map(find_merged, names) if not b.is_system_entry]
         settled = [repr(b.name) for b in buckets if not list_open_differences(b.properties)]
         if settled:
             text += f" Its settings now apply to the files of both in {format_names(settled)}."
         if len(settled) < len(buckets):
             text += " `dynamo status` reports the buckets whose settings need a choice."
-        log.warn("{text}", text=text)
+        if names:
+            log.warn("{text}", text=text)
+        for node, table in (("this node", local), (peer, remote)):
+            states = (state for state in table.states.values() if state.exists)
+            if lost := sorted(n for s in states for n in list_dropped(s, find_merged(s.name))):
+                log.warn("The store of {node} gives up {lost}.", node=node, lost=", ".join(lost))
 
     def handlers(self) -> dict[type[AnyRequest], Callable[..., object]]:
         return {BucketUsageRead: self.usage.handle_read, ForeignBucketList: self._handle_list}

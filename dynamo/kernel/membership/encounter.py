@@ -6,14 +6,18 @@ this node's cluster.
 
 from __future__ import annotations
 
-from math import inf
+from collections.abc import Sequence
+from math import ceil, inf
+from typing import NamedTuple
 
 import attrs
 
 from dynamo.errors import NotReady
 from dynamo.kernel.gossip.datagram_codec import BadDatagram, decode_state, encode_state
 from dynamo.kernel.gossip.swim.lineages import list_host_checksums
+from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord
 from dynamo.kernel.gossip.swim.messages import State
+from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.interfaces import Peer
 from dynamo.kernel.membership.cluster_merge import ClusterMerger
 from dynamo.kernel.membership.identity import NodeIdentity
@@ -24,6 +28,7 @@ from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.wire.control_messages import LayoutRead
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.protocol import decode_version
+from dynamo.text.phrases import format_count, format_names, render_duration
 
 TIMEOUT_S = 2.0
 
@@ -36,14 +41,23 @@ class Party:
     hello: NodeInfo
     """That of its node in the meeting."""
 
-    host_names: tuple[str, ...]
+    members: list[MemberRecord]
 
-    versions: dict[str, int]
-    """The newest protocol version of each member, by name."""
+    def describe(self, hellos: Sequence[NodeInfo]) -> str:
+        """Return the facts by which an operator knows the store. `hellos` are its members'."""
+        store = self.store
+        buckets = [n for n, s in store.table.states.items() if s.exists and not s.is_system_entry]
+        copies = min(self.hello.copies or 1, len(hosts_of(hello.name for hello in hellos)))
+        files = format_count(ceil(sum(hello.objects for hello in hellos) / copies), "file")
+        if silent := store.names.union(m.name for m in self.members) - {h.name for h in hellos}:
+            files += f" (no answer from {format_names(silent)})"
+        return (
+            f"The store of {format_names(store.names)} is {render_duration(store.age_s)} old, and "
+            f"has about {files}. Its buckets: {format_names(map(repr, buckets)) or 'none'}."
+        )
 
 
-@attrs.frozen
-class Encounter:
+class Encounter(NamedTuple):
     local: Party
     remote: Party
 
@@ -58,7 +72,8 @@ class Encounter:
 
     @property
     def versions(self) -> dict[str, int]:
-        return self.local.versions | self.remote.versions
+        """The newest protocol version of each member, by name."""
+        return {m.name: decode_version(m.meta) for m in (*self.local.members, *self.remote.members)}
 
 
 async def read_encounter(
@@ -87,5 +102,6 @@ def _make_party(table: ClusterTable, hello: NodeInfo, state: State, layout: Layo
     hosts = frozenset(state.hosts).difference(list_host_checksums(outsiders))
     oldest_stamp = table.seniority[0]
     age_s = 0.0 if oldest_stamp == inf else hello.time - wall_ms_of(int(oldest_stamp)) / 1000
-    versions = {member.name: decode_version(member.meta) for member in members}
-    return Party(Store(table, hosts, age_s), hello, tuple(layout.hosts), versions)
+    names = frozenset(layout.hosts)
+    live_names = names & {member.name for member in members if member.liveness is Liveness.ALIVE}
+    return Party(Store(table, hosts, age_s, names=names, live_names=live_names), hello, members)

@@ -11,9 +11,8 @@ lets gossip admit the other lineage. A refusal changes neither store.
 A refusal is reported only when a second reading confirms it, because a first start may still be
 under way. The meeting then goes on while the other process runs, because an operator may consent
 on either side. Meanwhile a load balancer must not mix the two stores, so the node that was started
-to join the other one does not serve (`dynamo.kernel.model.store_precedence`). If the other
-store is a single node, emptying it ends the refusal. If it is a cluster, that does not: an empty
-node says nothing about the others, and all may only lack their volumes.
+to join the other one does not serve (`dynamo.kernel.model.store_precedence`). The refusal ends
+when that address answers without the other store.
 
 Example
 -------
@@ -39,6 +38,7 @@ from typing import Any, Protocol
 
 import attrs
 from msgspec.structs import replace
+from twisted.internet.defer import Deferred
 
 from dynamo.errors import DynamoError, NotReady, PeerUnreachable
 from dynamo.kernel.gossip.swim.effects import ClusterMet
@@ -49,19 +49,15 @@ from dynamo.kernel.interfaces import ClusterView, Peer
 from dynamo.kernel.membership.admission import PeerAdmission
 from dynamo.kernel.membership.cluster_merge import ClusterMerger
 from dynamo.kernel.membership.directory_history import update_seed_history
-from dynamo.kernel.membership.encounter import TIMEOUT_S, Encounter, read_encounter
+from dynamo.kernel.membership.encounter import TIMEOUT_S, Encounter, Party, read_encounter
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.peer_table import PeerTable
 from dynamo.kernel.membership.readiness import ReadinessTracker
-from dynamo.kernel.model.store_contents import (
-    MISSING_CLUSTER,
-    Collision,
-    States,
-    describe_collisions,
-)
+from dynamo.kernel.model.store_contents import Collision, States, describe_collisions
 from dynamo.kernel.model.store_meeting import Refusal, Store, judge_meeting
 from dynamo.kernel.model.store_precedence import SeedHistory, Stance, is_joining, must_wait
 from dynamo.kernel.model.table_merge import Merge
+from dynamo.kernel.replica.fan_out import gather_replies
 from dynamo.kernel.wire.control_messages import StanceRead, StanceReply
 from dynamo.kernel.wire.message import AnyRequest
 from dynamo.kernel.wire.node_info import NodeInfo
@@ -127,12 +123,12 @@ class Meeting:
     """True if this node is a seed of that one."""
 
     attempts: int = 0
-    was_refused: bool = False
+    was_judged: bool = False
     collisions: list[Collision] = attrs.field(factory=list)
     """Empty until a refusal is confirmed."""
 
     must_wait: bool = False
-    must_other_wait: bool = False
+    stores: list[str] = attrs.field(factory=list)
     repeater: Repeater = attrs.field(init=False)
 
 
@@ -227,7 +223,6 @@ class StoreMeetings:
             has_seed=has_seed,
             has_new_seeds=self._has_new_seeds and not self._seeds.founded_at_ms,
             is_refused=bool(self._seeds.refused_at),
-            awaits_other_cluster=self._seeds.refused_by not in (0, request.lineage),
             host_count=len(self._view.layout.hosts),
             process_age_s=self._identity.clock.seconds() - self._started_at,
             store_uptime_s=self._measure_store_uptime_s(),
@@ -252,6 +247,14 @@ class StoreMeetings:
             raise NotReady(f"{hello.name} belongs to no other store any more.")
         return await self._read_stores(peer, hello)
 
+    async def describe(self, party: Party) -> str:
+        """Count a store's files, and describe it for an operator."""
+        others = (m for m in party.members if m.is_running and m.name != party.hello.name)
+        dial = self._view.dial_anonymously
+        calls = {m.name: Deferred.fromCoroutine(dial(m.address).hello(TIMEOUT_S)) for m in others}
+        hellos, _ = await gather_replies(self._identity.clock, calls, TIMEOUT_S)
+        return party.describe([party.hello, *hellos.values()])
+
     async def merge(self, encounter: Encounter, merge: Merge) -> None:
         """Store a decided merge, and let the members of both stores join each other."""
         hello = encounter.remote.hello
@@ -261,10 +264,8 @@ class StoreMeetings:
         self._admit(encounter.remote.store.table.lineage, hello.cluster)
 
     async def _read_stores(self, peer: Peer, hello: NodeInfo) -> Encounter:
-        view = self._view
-        return await read_encounter(
-            self._identity, view.merger, view.gossip.state(hello.cluster), peer, hello
-        )
+        state = self._view.gossip.state(hello.cluster)
+        return await read_encounter(self._identity, self._view.merger, state, peer, hello)
 
     def _add_meeting(self, address: str) -> Meeting:
         meeting = self.by_address[address] = Meeting(address)
@@ -278,8 +279,10 @@ class StoreMeetings:
         peer = self._view.dial_anonymously(meeting.address)
         try:
             hello = await peer.hello(TIMEOUT_S)
-            if self._has_ended(meeting, hello):
-                self._end(meeting, is_resolved=self._is_resolved(meeting, hello))
+            is_resolved = self._is_resolved(meeting, hello)
+            has_restarted = meeting.boot not in ("", hello.boot)  # It may have other seeds now.
+            if is_resolved or (has_restarted and self._seeds.refused_at != meeting.address):
+                self._end(meeting, is_resolved=is_resolved)
             else:
                 delay_s = await self._judge(meeting, peer, hello)
         except DynamoError as error:
@@ -290,48 +293,42 @@ class StoreMeetings:
         self._update_hold()
         return delay_s
 
-    def _has_ended(self, meeting: Meeting, hello: NodeInfo) -> bool:
-        """Return True if the meeting is settled, or a new process may have other seeds."""
-        has_restarted = meeting.boot not in ("", hello.boot)
-        is_remembered = self._seeds.refused_at == meeting.address
-        return self._is_resolved(meeting, hello) or (has_restarted and not is_remembered)
-
     def _is_resolved(self, meeting: Meeting, hello: NodeInfo) -> bool:
         """Return True if the node at the address is a member now, or its store is gone."""
-        if hello.standing is None:
+        if hello.standing is None or not self._view.admission.is_foreign(hello.standing):
             return True
-        is_foreign = self._view.admission.is_foreign(hello.standing)
-        if self._seeds.refused_by and self._seeds.refused_at == meeting.address:
-            return bool(hello.standing.lineage) and not is_foreign
-        return not is_foreign or meeting.lineage not in (0, hello.standing.lineage)
+        return meeting.lineage not in (0, hello.standing.lineage)
 
     async def _judge(self, meeting: Meeting, peer: Peer, hello: NodeInfo) -> float | None:
         assert hello.standing is not None, "a node without one is not foreign"
         meeting.name = hello.name
-        if not hello.standing.lineage:  # A node of the cluster that has refused this one is empty.
-            meeting.collisions = [MISSING_CLUSTER]
-            return RECHECK_S
         meeting.lineage = hello.standing.lineage
         meeting.boot = hello.boot
         encounter = await self._read_stores(peer, hello)
         remote = await self._read_stance(meeting, peer, encounter)
         local = self._describe_stance(StanceRead(meeting.lineage))
-        tables = (party.store.table.states for party in (encounter.local, encounter.remote))
+        tables = (party.store.table.states for party in encounter)
         has_other_secret = self.secrets is not None and self.secrets.have_different_secrets(*tables)
         verdict = judge_meeting(
             _add_evidence(encounter.local.store, local, remote.stance, has_other_secret),
             _add_evidence(encounter.remote.store, remote, local.stance, has_other_secret),
         )
+        if meeting.was_judged and isinstance(verdict, Refusal):
+            meeting.stores = [await self.describe(party) for party in encounter]
         if self._stopped or self.by_address.get(meeting.address) is not meeting:
             return None
+        is_same_release = hello.version == encounter.local.hello.version
+        # Another release may choose the other side. It goes first, and this node follows.
+        may_differ = not is_same_release and hello.versions[1] >= StanceRead.since
+        if not meeting.was_judged and (may_differ or isinstance(verdict, Refusal)):
+            meeting.was_judged = True
+            return CONFIRMATION_S
         if not isinstance(verdict, Refusal):
             await self.merge(encounter, verdict)
             return None
-        if not meeting.was_refused:
-            meeting.was_refused = True
-            return CONFIRMATION_S
+        meeting.must_wait = must_wait(local.stance, remote.stance, is_same_release=is_same_release)
         self._refuse(meeting, verdict, local.stance, remote.stance)
-        state_count = sum(len(p.store.table.states) for p in (encounter.local, encounter.remote))
+        state_count = sum(len(p.store.table.states) for p in encounter)
         return max(RECHECK_S, state_count / STATES_PER_S)
 
     async def _read_stance(self, meeting: Meeting, peer: Peer, encounter: Encounter) -> StanceReply:
@@ -341,7 +338,7 @@ class StoreMeetings:
             stance = Stance(
                 has_seed=meeting.is_sought,
                 has_new_seeds=meeting.is_sought,
-                host_count=len(encounter.remote.host_names),
+                host_count=len(encounter.remote.store.names),
                 store_uptime_s=hello.uptime,
             )
             return StanceReply(stance)
@@ -360,11 +357,8 @@ class StoreMeetings:
             )
         self._view.gossip.refuse_node(meeting.address)
         meeting.collisions = refusal.collisions
-        meeting.must_wait = must_wait(local, remote)
-        meeting.must_other_wait = must_wait(remote, local)
-        if meeting.must_wait and not (meeting.must_other_wait or self._seeds.refused_at):
-            lineage = meeting.lineage if remote.host_count > 1 else 0
-            update_seed_history(self._identity, refused_at=meeting.address, refused_by=lineage)
+        if meeting.must_wait and not (must_wait(remote, local) or self._seeds.refused_at):
+            update_seed_history(self._identity, refused_at=meeting.address)
         elif local.has_seed and not meeting.must_wait:
             self._has_new_seeds = False
             update_seed_history(self._identity, is_proven=True)
@@ -381,8 +375,7 @@ class StoreMeetings:
         if self.by_address.get(meeting.address) is meeting:
             del self.by_address[meeting.address]
         if is_resolved and self._seeds.refused_at == meeting.address:
-            address = self._find_blocking_address()
-            update_seed_history(self._identity, refused_at=address, refused_by=0)
+            update_seed_history(self._identity, refused_at=self._find_blocking_address())
 
     def _find_blocking_address(self) -> str:
         """Return the address of the first store that keeps this node from serving, or ""."""
@@ -428,5 +421,4 @@ def _add_evidence(store: Store, reply: StanceReply, other: Stance, has_other_sec
         has_other_secret=has_other_secret,
         has_seed=reply.stance.has_seed,
         is_joining=is_joining(reply.stance, other),
-        awaits_other_cluster=reply.stance.awaits_other_cluster,
     )

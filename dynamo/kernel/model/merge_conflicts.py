@@ -9,7 +9,7 @@ files of the other. Here, *older* stands for the established cluster, and *young
 one, whatever their ages. The older settings stay as a whole in three cases:
 
 - An operator has chosen them.
-- The younger cluster is a stand-in, and nobody has configured its bucket.
+- The terms are `REPLACEMENT` or `BLANK`, and nobody has configured the younger bucket.
 - The younger bucket is known to be empty. If both are empty, the younger one must also have no
   configuration entries, such as a policy.
 

@@ -43,7 +43,7 @@ class Terms(Enum):
     """Why two clusters merge. A value is stored in the record of the merge, and has 8 bytes."""
 
     UNION = b""
-    """They have nothing in common, or an earlier release has merged them."""
+    """The settings of neither cluster overrule those of the other."""
 
     REPLACEMENT = b"replaces"
     """The interim cluster has formed in place of the established one."""

@@ -13,6 +13,7 @@ from dynamo.kernel.model.formats.entries import (
     BOOTSTRAP_PREFIX,
     FIRST_KEY_ENTRY,
     ISSUER_PREFIX,
+    PERMISSION_PREFIX,
     REMOTE_PREFIX,
     RESTRICTED_KEY,
     SEALING,
@@ -27,9 +28,7 @@ from dynamo.text.phrases import format_names
 States = Mapping[str, Bucket]
 """A bucket table by name, without the states of generation 0."""
 
-CollisionKind = Literal[
-    "bucket", "access key", "remote", "webhook", "issuer", "credential", "cluster"
-]
+CollisionKind = Literal["bucket", "access key", "remote", "webhook", "issuer", "credential"]
 
 ALL_BUCKETS_PREFIX = permissions_prefix(b"")
 
@@ -51,21 +50,12 @@ class Collision(NamedTuple):
     name: str
 
 
-MISSING_CLUSTER = Collision("cluster", "")
-"""Stands for the collisions with a cluster in whose place empty nodes may have started."""
-
-
-def has_configuration(states: States, other_states: States, *, is_joint_start: bool) -> bool:
-    """Return True if a store has more than plain buckets, and the credentials of a first start.
-
-    In a joint first start, one client may have given a bucket the same settings in both stores.
-    """
+def has_configuration(states: States, other_states: States) -> bool:
+    """Return True if a store has more than plain buckets, and the credentials of a first start."""
     automatic_names = _list_automatic_credentials(states)
     for name, state in states.items():
         if not state.is_system_entry:
-            is_twin = is_joint_start and _have_same_settings(state, other_states.get(name))
-            is_plain = is_twin or not is_configured(state)
-            is_automatic = state.exists and state.generation == 1 and is_plain
+            is_automatic = state.exists and state.generation == 1 and not is_configured(state)
         elif name.startswith(ACCESS_KEY_PREFIX) and state.deleted:
             # Nodes that race for the first key leave these.
             is_automatic = name not in other_states
@@ -99,19 +89,12 @@ def describe_collisions(collisions: Sequence[Collision]) -> str:
     for kind, name in collisions:
         names.setdefault(kind, []).append(name if kind == "credential" else repr(name))
     credentials = names.pop("credential", [])
-    missing_clusters = names.pop("cluster", [])
     groups = [
         f"the {kind}{'s' * (len(names[kind]) > 1)} {format_names(names[kind])}" for kind in names
     ]
     sentences = [f"Both have used {', and '.join(groups)}."] if groups else []
     if credentials:
         sentences.append(f"A merge would let {format_names(credentials)} reach the other's files.")
-    if missing_clusters:
-        sentences.append(
-            "One of the two was refused by another cluster. If the nodes of that cluster have "
-            "started without their volumes, mount these and restart the nodes. If you have emptied "
-            "them on purpose, restart the refused node without those seeds."
-        )
     return " ".join(sentences)
 
 
@@ -122,8 +105,17 @@ def has_policy(state: Bucket) -> bool:
     return state.exists and (has_key_policy or state.name.startswith(TRUST_PREFIX))
 
 
-def _have_same_settings(bucket: Bucket, other: Bucket | None) -> bool:
-    return other is not None and read_settings(bucket.properties) == read_settings(other.properties)
+def list_dropped(state: Bucket, merged: Bucket) -> Iterator[str]:
+    """Name what an operator had set in an existing state, and a merge has not kept."""
+    if not state.is_system_entry:
+        lost = read_settings(state.properties).items() - read_settings(merged.properties).items()
+        yield from (f"{setting} of the bucket {state.name!r}" for setting, _ in lost)
+    elif merged.deleted or merged.properties.entry != state.properties.entry:
+        for prefix, kind in (*_KINDS.items(), (TRUST_PREFIX, "trust rule")):
+            if state.name.startswith(prefix):
+                yield f"the {kind} {state.name.removeprefix(prefix)!r}"
+        if state.name.startswith(PERMISSION_PREFIX):
+            yield f"the grant {state.name.removeprefix(PERMISSION_PREFIX).partition('/')[2]!r}"
 
 
 def _list_automatic_credentials(states: States) -> set[str]:

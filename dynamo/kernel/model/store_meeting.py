@@ -13,19 +13,11 @@ decision, and has three outcomes:
 3. Stores with nothing in common merge.
 
 Age alone cannot decide, because an old trial would then replace the keys of a real cluster. A store
-is a stand-in only on one of these grounds, the strongest first:
-
-    returned empty   All its hosts are members of the other, older store, by name and address,
-                     and that store has gained no host since.
-    blank            It has no files, and only the state that nodes create by themselves.
-    founded early    It was founded minutes ago while the other store was silent, and nobody has
-                     configured it.
+is a stand-in only on one of three grounds, the strongest first: `_has_returned_empty`,
+`_is_blank` and `_was_founded_early`.
 
 If `bootstrap` has given a key different secrets in the two stores, only a blank one yields. In
 doubt, stores that collide stay apart: a refusal costs an operator's time, but a merge is permanent.
-
-A store that a cluster has refused merges with no other store unasked. That other store may be the
-same machines without their volumes, whose clients would then get the refused settings.
 
 Example
 -------
@@ -43,22 +35,16 @@ tests/kernel/test_worked_examples.py checks the three verdicts.
 
 from __future__ import annotations
 
-from enum import IntEnum
 from typing import NamedTuple
 
 import attrs
 
 from dynamo.kernel.model.merged_settings import Terms, is_configured
-from dynamo.kernel.model.store_contents import (
-    MISSING_CLUSTER,
-    Collision,
-    has_configuration,
-    list_collisions,
-)
+from dynamo.kernel.model.store_contents import Collision, has_configuration, list_collisions
 from dynamo.kernel.model.table_merge import ClusterTable, Merge, have_merged
 
 EARLY_S = 600.0
-"""The age up to which silent seeds show that a store was founded in place of another."""
+"""The age up to which silent seeds or names show that a store was founded in place of another."""
 
 REPLACEMENT_S = 7 * 86_400.0
 """The age from which members that returned empty must not have outlived their former store."""
@@ -91,31 +77,21 @@ class Store:
     is_joining: bool = False
     """True if it was started with that seed in order to join."""
 
-    awaits_other_cluster: bool = False
-    """True if a third store, with several hosts, has refused it."""
-
-    @property
-    def has_silent_seed(self) -> bool:
-        """True if it was founded minutes ago, while the other store was silent."""
-        return self.founded_s is not None and 0 <= self.founded_s <= EARLY_S
+    names: frozenset[str] = frozenset()
+    live_names: frozenset[str] = frozenset()
+    """The hosts in its layout, and those of them that are known to be up."""
 
 
 class Refusal(NamedTuple):
     collisions: list[Collision]
 
 
-class _Ground(IntEnum):
-    NONE = 0
-    FOUNDED_EARLY = 1
-    BLANK = 2
-    BLANK_AND_EARLY = 3
-    RETURNED_EMPTY = 4
+class _Grounds(NamedTuple):
+    """Why a store is a stand-in. Of two stores, the one with the greater tuple yields."""
 
-
-class _Use(IntEnum):
-    BLANK = 0
-    FILES = 1
-    CONFIGURED = 2
+    has_returned_empty: bool
+    is_blank: bool
+    was_founded_early: bool
 
 
 def judge_meeting(first: Store, second: Store, kept_lineage: int = 0) -> Merge | Refusal:
@@ -129,67 +105,83 @@ def judge_meeting(first: Store, second: Store, kept_lineage: int = 0) -> Merge |
     if kept_lineage:
         kept, other = (senior, junior) if senior.table.lineage == kept_lineage else (junior, senior)
         return Merge(kept.table, other.table, Terms.CONSENT)
-    if first.awaits_other_cluster or second.awaits_other_cluster:
-        return Refusal(
-            [*list_collisions(senior.table.states, junior.table.states), MISSING_CLUSTER]
-        )
-    ground, stand_in, established = max(
-        (_find_ground(junior, senior, is_junior=True), junior, senior),
-        (_find_ground(senior, junior, is_junior=False), senior, junior),
-        key=lambda candidate: (
-            candidate[0],
-            candidate[0] is _Ground.BLANK and candidate[1].is_joining,
-        ),
-    )
-    if ground:
-        terms = Terms.BLANK if ground is _Ground.BLANK else Terms.REPLACEMENT
-        return Merge(established.table, stand_in.table, terms)
+    grounds = _find_grounds(junior, senior)
+    senior_grounds = _find_grounds(senior, junior)
+    is_blank_tie = grounds == senior_grounds == _Grounds(False, True, False)
+    if senior_grounds > grounds or (is_blank_tie and senior.is_joining and not junior.is_joining):
+        return _choose_terms(senior, junior, senior_grounds)
+    if any(grounds):
+        return _choose_terms(junior, senior, grounds)
     collisions = list_collisions(senior.table.states, junior.table.states)
     return Refusal(collisions) if collisions else Merge(senior.table, junior.table)
 
 
-def _find_ground(store: Store, other: Store, *, is_junior: bool) -> _Ground:
-    """Return why `store` is a stand-in for `other`."""
-    use = _assess_use(store, other)
-    other_use = _assess_use(other, store)
-    if store.has_other_secret:  # A store that forms in place of another has its configuration.
-        is_blank = use is _Use.BLANK and not _would_be_reconfigured(store, other)
-        return _Ground.BLANK if is_blank else _Ground.NONE
-    if is_junior and _has_returned_empty(store, other, is_less_used=use <= other_use):
-        return _Ground.RETURNED_EMPTY
-    if use is _Use.CONFIGURED:
-        return _Ground.NONE
-    # The other store was silent too if its machines have run without their volumes.
-    has_its_hosts = bool(other.hosts) and other.hosts < store.hosts and 0 <= store.age_s <= EARLY_S
-    is_early = (store.has_silent_seed and (is_junior or other_use < _Use.CONFIGURED)) or (
-        has_its_hosts and is_junior
-    )
-    if use is _Use.FILES:
-        return _Ground.FOUNDED_EARLY if is_early else _Ground.NONE
-    if is_early:
-        return _Ground.BLANK_AND_EARLY
-    return _Ground.NONE if _would_be_reconfigured(store, other) else _Ground.BLANK
+def _find_grounds(store: Store, other: Store) -> _Grounds:
+    # A store that forms in place of another has its configuration.
+    has_returned = not store.has_other_secret and _has_returned_empty(store, other)
+    is_early = not store.has_other_secret and _was_founded_early(store, other)
+    is_blank = _is_blank(store, other) and (is_early or not _would_be_reconfigured(store, other))
+    return _Grounds(has_returned, is_blank, is_early)
 
 
-def _assess_use(store: Store, other: Store) -> _Use:
-    table = store.table
-    is_joint_start = store.has_silent_seed and other.has_silent_seed
-    if has_configuration(table.states, other.table.states, is_joint_start=is_joint_start):
-        return _Use.CONFIGURED
-    has_buckets = not all(state.is_system_entry for state in table.states.values())
-    return _Use.FILES if has_buckets and table.used_ids != frozenset() else _Use.BLANK
+def _choose_terms(store: Store, other: Store, grounds: _Grounds) -> Merge:
+    """Limit the harm in case `store` is no stand-in for `other` after all."""
+    if grounds.has_returned_empty:
+        return Merge(other.table, store.table, Terms.REPLACEMENT, not store.hosts <= other.hosts)
+    if _is_configured(store, other):
+        return Merge(other.table, store.table, Terms.UNION, is_doubtful=True)
+    terms = Terms.REPLACEMENT if grounds.was_founded_early else Terms.BLANK
+    return Merge(other.table, store.table, terms)
 
 
-def _has_returned_empty(store: Store, older: Store, *, is_less_used: bool) -> bool:
-    if store.age_s < 0:  # It may have any age.
-        return False
-    # A real cluster may run on the wiped machines of a trial, of which one was forgotten.
-    has_outlived = store.age_s > max(REPLACEMENT_S, older.age_s - store.age_s)
-    # With equal hosts, nothing but the clocks says which of the two has replaced the other.
-    is_part = store.hosts < older.hosts or (store.hosts == older.hosts and is_less_used)
+def _has_returned_empty(store: Store, other: Store) -> bool:
+    """Return True if all its hosts are members of the other, older store."""
     # The machines of a real store may have joined a trial while their volumes were missing.
-    has_gained_hosts = older.grown_s is not None and older.grown_s < store.age_s
-    return bool(store.hosts) and is_part and not (has_outlived or has_gained_hosts)
+    has_gained_hosts = other.grown_s is not None and other.grown_s < store.age_s
+    if has_gained_hosts or store.age_s < 0 or not (store.hosts and _is_younger(store, other)):
+        return False
+    if not store.hosts <= other.hosts:  # Trials reuse names, so these count only for minutes.
+        are_down = bool(store.names) and store.names <= other.names - other.live_names
+        return are_down and _is_recent(store.age_s) and not _is_blank(other, store)
+    # A real cluster may run on the wiped machines of a trial, of which one was forgotten.
+    has_outlived = store.age_s > max(REPLACEMENT_S, other.age_s - store.age_s)
+    # With equal hosts, nothing but the clocks says which of the two has replaced the other.
+    is_less_used = _rank_use(store, other) <= _rank_use(other, store)
+    return not has_outlived and (store.hosts < other.hosts or is_less_used)
+
+
+def _is_blank(store: Store, other: Store) -> bool:
+    """Return True if it has no files, and only the state that nodes create by themselves."""
+    has_buckets = not all(state.is_system_entry for state in store.table.states.values())
+    may_have_files = has_buckets and store.table.used_ids != frozenset()
+    return not (may_have_files or _is_configured(store, other))
+
+
+def _was_founded_early(store: Store, other: Store) -> bool:
+    """Return True if it was founded minutes ago, while the other store was silent."""
+    if len(store.live_names & other.live_names) > len(store.hosts & other.hosts):
+        return False  # Its nodes could not have joined, because a name is taken.
+    if not _is_younger(store, other):  # A member that was replaced since was not silent.
+        return _is_recent(store.founded_s) and not other.names < store.names
+    # The other store was silent too if its machines have run without their volumes.
+    has_its_hosts = bool(other.hosts) and other.hosts < store.hosts and _is_recent(store.age_s)
+    return _is_recent(store.founded_s) or (has_its_hosts and not _is_configured(store, other))
+
+
+def _is_recent(age_s: float | None) -> bool:
+    return age_s is not None and 0 <= age_s <= EARLY_S
+
+
+def _is_younger(store: Store, other: Store) -> bool:
+    return store.table.seniority > other.table.seniority
+
+
+def _is_configured(store: Store, other: Store) -> bool:
+    return has_configuration(store.table.states, other.table.states)
+
+
+def _rank_use(store: Store, other: Store) -> tuple[bool, bool]:
+    return _is_configured(store, other), not _is_blank(store, other)
 
 
 def _would_be_reconfigured(blank: Store, other: Store) -> bool:

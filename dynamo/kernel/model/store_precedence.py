@@ -1,8 +1,8 @@
 """Decides which of two colliding stores stops serving, so that no load balancer mixes them.
 
 It is the node that was started to join the other store. If both sides have each other as seeds, it
-is the one whose seeds are new, and then the one that came later. A wrong choice costs availability
-until the operator acts, but no data.
+is the one whose seeds are new, and then the one that came later. A running cluster never stops for
+a lone node. A wrong choice costs availability until the operator acts, but no data.
 """
 
 from __future__ import annotations
@@ -30,9 +30,6 @@ class SeedHistory(msgspec.Struct, frozen=True):
     refused_at: str = ""
     """The address of a store that it has tried to join with them and collides with, or ""."""
 
-    refused_by: int = 0
-    """The lineage of that store if it has several hosts, or else 0."""
-
     grown_at_ms: int = 0
     """When its layout last gained a host, with any seeds, or 0 if that is unknown."""
 
@@ -50,7 +47,7 @@ class Stance(msgspec.Struct, frozen=True):
     """True if it has yielded to that store before."""
 
     awaits_other_cluster: bool = False
-    """True if a cluster of several hosts has refused it, and that store is not this cluster."""
+    """Unused. It is part of protocol 11."""
 
     host_count: int = 1
     process_age_s: float = 0.0
@@ -59,18 +56,27 @@ class Stance(msgspec.Struct, frozen=True):
     """The longest uptime of a node that serves its store, or 0 if none does."""
 
 
-def must_wait(local: Stance, remote: Stance) -> bool:
+def must_wait(local: Stance, remote: Stance, *, is_same_release: bool = True) -> bool:
     """Return True if the node with the stance `local` must not serve. A tie stops both."""
     if not local.has_seed:
         return False
     if local.is_refused or remote.is_refused:
         return local.is_refused
+    if _outranks_lone_node(local, remote):
+        return False
+    if _outranks_lone_node(remote, local) and remote.has_seed and is_same_release:
+        return True  # A cluster of 0.10.0 may stop instead.
     if is_joining(local, remote) != is_joining(remote, local) or not remote.has_seed:
         return is_joining(local, remote)
     lead_s = local.store_uptime_s - remote.store_uptime_s
     if abs(lead_s) <= SIMULTANEOUS_S and local.host_count != remote.host_count:
         return local.host_count < remote.host_count
     return lead_s <= 0
+
+
+def _outranks_lone_node(stance: Stance, other: Stance) -> bool:
+    is_running = stance.store_uptime_s > min(SIMULTANEOUS_S, other.store_uptime_s)
+    return is_running and stance.host_count > 1 and other.host_count == 1
 
 
 def is_joining(stance: Stance, other: Stance) -> bool:

@@ -3,13 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from shlex import quote
 
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.meetings import Meeting
 from dynamo.kernel.membership.membership import Membership
-from dynamo.kernel.model.store_contents import MISSING_CLUSTER, describe_collisions
+from dynamo.kernel.model.store_contents import describe_collisions
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+
+_REMEDIES = (
+    Remedy(
+        "Keep both stores, and copy the files that you need. For that, remove the nodes of each "
+        "from cluster.seeds of the other, and restart those that you change."
+    ),
+    Remedy("Or compare the stores, and see what a merge would replace.", "dynamo merge"),
+    Remedy(
+        "Or, if you know that you need nothing of one store, stop all its nodes, move their data "
+        "directories away, and start them with cluster.join_only and a seed in the other store."
+    ),
+)
 
 
 def list_collision_problems(view: Membership) -> Iterator[Problem]:
@@ -38,35 +49,6 @@ def _describe_meeting(host: str, meeting: Meeting) -> Problem:
     if meeting.must_wait:
         impact += f"{host} is not ready, so that no load balancer mixes them."
     else:
-        impact += f"{host} goes on serving. Keep {other} out of its load balancer."
-    newcomer = "the node that was added by mistake"
-    consent = "dynamo merge"
-    if meeting.must_wait != meeting.must_other_wait and meeting.collisions:
-        newcomer, kept = (host, other) if meeting.must_wait else (other, host)
-        if MISSING_CLUSTER not in meeting.collisions:  # Otherwise that side may be empty.
-            consent += f" --keep {quote(kept)}"
-    elif not meeting.collisions:
-        newcomer = host
-    return Problem(
-        "store_collision",
-        "warn",
-        other,
-        summary,
-        impact,
-        (
-            Remedy(
-                f"If you do not need the files of {newcomer}, stop it, empty its data directory, "
-                "and add it as a new node. Do the same with any other node of its store."
-            ),
-            Remedy(
-                f"Or run {newcomer} alone again, and copy its files. For that, remove the nodes "
-                "of each store from cluster.seeds of the other, and restart those that you change."
-            ),
-            Remedy(
-                "Or merge the stores, once all their nodes run 0.10.0 or later. This first "
-                "shows what would be replaced.",
-                consent,
-            ),
-        ),
-        stops=meeting.must_wait,
-    )
+        impact += f"{host} goes on serving. Let no load balancer mix the two."
+    impact = " ".join([*meeting.stores, impact])
+    return Problem("store_collision", "warn", other, summary, impact, _REMEDIES, meeting.must_wait)

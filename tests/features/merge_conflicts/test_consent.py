@@ -88,7 +88,7 @@ def store():
 def test_nothing_changes_before_the_operator_has_agreed(store):
     assert "No running store collides" in store.dynamo("merge").output
     newcomer = add_used_node(store, "n4")
-    assert "dynamo merge --keep n1" in store.dynamo("doctor").output
+    assert "dynamo merge\n" in store.dynamo("doctor").output
     assert "  dynamo merge --keep n1\n  dynamo merge --keep n4\n" in store.succeed("merge").output
     assert "credentials of n4 stay" in store.succeed("merge --keep n4 --dry-run").output
     assert json.loads(store.succeed("merge --json").stdout)["other_hosts"] == ["n4"]
@@ -113,7 +113,9 @@ def test_the_status_of_the_refused_node_names_the_ways_out():
     cluster.until(newcomer.view.meetings.list_refused, "it is refused")
     store.rest("GET", "/healthz")  # This discards the connection to the former process.
     status = store.dynamo("status")
-    assert (status.exit_code, "dynamo merge --keep n2" in status.output) == (10, True)
+    assert (status.exit_code, "dynamo merge\n" in status.output) == (10, True)
+    assert status.output.count("has about 0 files. Its buckets: 'both' and 'docs'.") == 2
+    assert "What to do:\n  Keep both stores" in status.output
     assert "bootstrap" not in store.dynamo("doctor").output
 
 
@@ -139,4 +141,7 @@ def test_a_merge_that_cannot_work_is_refused(store, options, reason):
     store.cluster.pass_time(5)
     digest = table.digest()
     assert reason in store.dynamo("merge --keep n1 --yes").output
+    preview = store.succeed("merge").output
+    assert (reason in preview, "--keep" in preview) == (True, False)
+    assert preview.count("Its buckets: 'docs'.") == 2
     assert table.digest() == digest

@@ -14,6 +14,7 @@ from dynamo.kernel.membership.bucket_usage import BucketUsageSurvey
 from dynamo.kernel.membership.cluster_merge import ClusterMerger
 from dynamo.kernel.model import bucket
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.entries import permissions_prefix
 from dynamo.kernel.model.merged_settings import Terms
 from dynamo.kernel.model.purge_evidence import JournalCoverage
 from dynamo.kernel.model.reconciliation import RETENTION_MS
@@ -238,10 +239,23 @@ def test_the_warning_names_the_side_that_stays_its_buckets_and_no_key(names, end
     with hearing(events.append):
         node.store_merge(terms=Terms.REPLACEMENT)
         node.reconcile()
-    (text,) = (event["text"] for event in events)
+    (text,) = (event["text"] for event in events if "text" in event)
     kept = "this node's store" if is_local_kept else "the store of n2"
     assert f"credentials of {kept} stay" in text
     assert text.endswith(ending)
+
+
+def test_the_log_names_what_each_store_gives_up():
+    grant = play(permissions_prefix(create(1).bucket_id) + "app/read/", "c", INTERIM_MS)
+    interim = [create(INTERIM_MS, public="read", n=5), play(KEY, "c", INTERIM_MS), grant]
+    node = MergingNode([create(REAL_MS, lifecycle="a"), play(KEY, "c", REAL_MS)], interim)
+    events = []
+    with hearing(events.append):
+        node.store_merge()
+    assert [event["lost"] for event in events if "lost" in event] == [
+        "lifecycle of the bucket 'b'",
+        "public of the bucket 'b', the access key 'root', the grant 'app/read/'",
+    ]
 
 
 @pytest.mark.parametrize("is_older", [False, True])

@@ -116,9 +116,10 @@ def test_a_newcomer_does_not_reconfigure_the_empty_bucket_that_it_joins(has_seed
         ("\0unknown", "c"),
     ],
 )
-def test_anything_that_an_operator_has_done_ends_the_yielding(other_ms, name, history):
+def test_a_configured_store_yields_only_to_a_silent_seed(other_ms, name, history):
     states = [*first_start(other_ms), play(name, history, other_ms)]
-    assert judge(real_store(), make_store(OTHER, states, has_files=False, founded_s=1)) is None
+    assert judge(real_store(), make_store(OTHER, states, has_files=False)) is None
+    assert judge(real_store(), make_store(OTHER, states, founded_s=1)) == (REAL, Terms.UNION)
 
 
 def test_the_keys_of_a_race_for_the_first_key_are_automatic():
@@ -143,7 +144,7 @@ def test_a_store_whose_members_do_not_all_answer_may_have_files():
         (INTERIM_MS, EARLY_S + 1, False),
         (INTERIM_MS, -1, False),
         (INTERIM_MS, None, False),
-        (REAL_MS - 500, 1, False),
+        (REAL_MS - 500, 1, True),
     ],
 )
 def test_silent_seeds_count_only_for_minutes(other_ms, founded_s, yields):
@@ -159,16 +160,64 @@ def test_a_store_with_another_bootstrap_secret_yields_only_if_it_is_blank(has_fi
     assert verdict == (None if has_files else (REAL, Terms.BLANK))
 
 
+def test_of_two_stores_that_were_founded_without_each_other_the_younger_yields():
+    other = make_store(OTHER, [create(INTERIM_MS, public="read")], founded_s=1)
+    assert judge(real_store(founded_s=1), other) == (REAL, Terms.UNION)
+
+
+@pytest.mark.parametrize("is_rule_new", [False, True])
+def test_a_configured_store_that_yields_opens_and_expires_no_file(is_rule_new):
+    rules = {"public": "read", "lifecycle": "a"}
+    old_rules, new_rules = ({}, rules) if is_rule_new else (rules, {})
+    real = make_store(REAL, [create(REAL_MS, **old_rules), entry(KEY, REAL_MS)])
+    states = [create(INTERIM_MS, **new_rules), entry(APP, INTERIM_MS, RESTRICTED_KEY)]
+    table = store_merge(real, make_store(OTHER, states, founded_s=1))
+    settings, differences = describe(table["b"])
+    assert (settings, len(differences), table[APP].deleted) == ({}, 2, True)
+
+
+def nodes(names, live, hosts):
+    return {"names": frozenset(names), "live_names": frozenset(live), "hosts": frozenset(hosts)}
+
+
 @pytest.mark.parametrize(
-    ("public", "founded_s", "yields"),
-    [("read", 1, True), ("list", 1, False), ("read", None, False)],
+    ("names", "live_names", "age_s", "yields"),
+    [
+        ("a", "bc", EARLY_S, True),
+        ("ab", "c", 0, True),
+        ("a", "bc", EARLY_S + 1, False),
+        ("a", "abc", 0, False),
+        ("ad", "bc", 0, False),
+    ],
 )
-def test_equal_settings_are_no_obstacle_if_both_stores_were_founded_without_each_other(
-    public, founded_s, yields
-):
-    other = make_store(OTHER, [create(INTERIM_MS, public=public)], founded_s=1)
-    verdict = judge(real_store(founded_s=founded_s), other)
-    assert verdict == ((REAL, Terms.REPLACEMENT) if yields else None)
+def test_the_names_of_members_that_are_down_count_for_minutes(names, live_names, age_s, yields):
+    real = real_store(**nodes("abc", live_names, {1, 2, 3}))
+    other = make_store(OTHER, [create(INTERIM_MS, n=5)], age_s=age_s, **nodes(names, names, {9}))
+    assert judge(real, other) == ((REAL, Terms.REPLACEMENT) if yields else None)
+
+
+@pytest.mark.parametrize("host", [1, 9])
+def test_a_wide_key_of_a_replacement_stays_only_at_the_old_address(host):
+    states = [entry(APP, INTERIM_MS, RESTRICTED_KEY)]
+    other = make_store(OTHER, states, **nodes("a", "a", {host}))
+    assert store_merge(real_store(**nodes("ab", "b", {1, 2})), other)[APP].exists == (host == 1)
+
+
+def test_a_blank_cluster_yields_to_the_namesake_of_a_member_as_in_earlier_releases():
+    blank = make_store(REAL, first_start(REAL_MS), has_files=False, **nodes("ab", "b", {1, 2}))
+    other = make_store(OTHER, first_start(INTERIM_MS), **nodes("a", "a", {9}))
+    assert judge(blank, other) == (OTHER, Terms.BLANK)
+
+
+def test_a_new_cluster_does_not_take_its_replaced_member_for_a_silent_seed():
+    real = real_store(founded_s=60, grown_s=1, **nodes("abc", "bc", {1, 2, 3}))
+    other = make_store(OTHER, first_start(INTERIM_MS), age_s=30, **nodes("a", "a", {9}))
+    assert judge(real, other) is None
+
+
+def test_no_store_yields_to_a_seed_that_has_the_name_of_a_running_node():
+    other = make_store(OTHER, first_start(INTERIM_MS), founded_s=1, **nodes("ab", "ab", {1, 2}))
+    assert judge(real_store(**nodes("a", "a", {9})), other) is None
 
 
 def test_a_real_store_that_started_without_a_blank_machine_does_not_yield_to_it():
@@ -337,44 +386,3 @@ def test_after_consent_no_credential_of_the_other_store_reaches_the_kept_files(o
     assert [name for name in contents if table[name].deleted] == list(revoked)
     assert table[FIRST_KEY_ENTRY].properties.entry == table[ADMIN].properties.entry == b""
     assert table[FORMER_ADMIN + b"token".hex()].exists
-
-
-@pytest.mark.parametrize("states", [[], first_start(INTERIM_MS)], ids=["empty", "bootstrapped"])
-def test_a_store_that_a_cluster_has_refused_needs_consent_even_for_a_blank_one(states):
-    blank = make_store(OTHER, states, has_files=False)
-    refused = real_store(awaits_other_cluster=True)
-    assert judge(real_store(), blank) == (REAL, Terms.BLANK)
-    assert judge(refused, blank) is None
-    assert judge(refused, blank, REAL) == (REAL, Terms.CONSENT)
-
-
-def test_the_refusal_of_a_refused_store_names_the_missing_cluster():
-    verdict = judge_meeting(real_store(awaits_other_cluster=True), make_store(OTHER, []))
-    assert verdict == Refusal([MISSING_CLUSTER])
-    assert describe_collisions(verdict.collisions).startswith("One of the two was refused")
-
-
-def test_a_store_with_files_on_the_same_hosts_was_not_founded_early():
-    older = real_store(hosts=frozenset({1, 2}), age_s=100, grown_s=10)
-    other = make_store(OTHER, first_start(INTERIM_MS), hosts=older.hosts, age_s=60)
-    assert judge(older, other) is None
-
-
-@pytest.mark.parametrize("buckets", [[], first_start(REAL_MS)[:1]], ids=["other name", "plain"])
-def test_a_blank_store_yields_to_a_newcomer_that_would_change_no_setting(buckets):
-    newcomer = make_store(REAL, [own_bucket(REAL_MS, public="read"), *buckets], is_joining=True)
-    blank = make_store(OTHER, first_start(INTERIM_MS), has_files=False)
-    assert judge(newcomer, blank) == (REAL, Terms.BLANK)
-
-
-def test_the_grant_of_a_bootstrap_key_with_a_slash_is_automatic():
-    names = (BOOTSTRAP_PREFIX + "a/b", permissions_prefix(b"") + "a,b/owner/")
-    states = {name: entry(name, REAL_MS) for name in names}
-    assert not has_configuration(states, {}, is_joint_start=False)
-
-
-@pytest.mark.parametrize(("token", "collides"), [(b"other", True), (b"same", False), (None, False)])
-def test_stores_without_buckets_collide_through_different_admin_tokens(token, collides):
-    first = {ADMIN: entry(ADMIN, REAL_MS, b"same")}
-    second = {ADMIN: entry(ADMIN, INTERIM_MS, token)} if token else {}
-    assert bool(list_collisions(first, second)) == collides

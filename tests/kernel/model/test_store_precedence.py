@@ -1,15 +1,21 @@
 """Which of two colliding stores goes on serving."""
 
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from dynamo.kernel.model.store_precedence import JOINING_S, Stance, must_wait
+from dynamo.kernel.model.store_precedence import JOINING_S, SeedHistory, Stance, must_wait
 
 SECONDS = st.sampled_from([0.0, 5.0, 30.0, JOINING_S + 1])
 STANCES = st.builds(
-    Stance, st.booleans(), st.booleans(), st.just(False), st.integers(1, 3), SECONDS, SECONDS
+    Stance,
+    has_seed=st.booleans(),
+    has_new_seeds=st.booleans(),
+    host_count=st.integers(1, 3),
+    process_age_s=SECONDS,
+    store_uptime_s=SECONDS,
 )
 NEWCOMER = Stance(has_seed=True, has_new_seeds=True)
 SERVING = Stance(process_age_s=30, store_uptime_s=30)
@@ -56,3 +62,20 @@ def test_the_node_that_was_started_to_join_waits(waiting, serving):
 )
 def test_a_member_that_restarts_beside_a_lone_machine_goes_on(member):
     assert not must_wait(member, SERVING)
+
+
+@given(STANCES, STANCES)
+def test_a_running_cluster_never_waits_for_a_lone_node(cluster, lone):
+    cluster = replace(cluster, host_count=2, store_uptime_s=30)
+    assert not must_wait(cluster, replace(lone, host_count=1))
+
+
+@pytest.mark.parametrize("is_same_release", [False, True])
+def test_a_lone_node_does_not_wait_for_a_cluster_that_may_stop_for_it(is_same_release):
+    cluster = replace(LISTING, host_count=3, has_new_seeds=True)
+    assert must_wait(LISTING, cluster, is_same_release=is_same_release) == is_same_release
+
+
+def test_a_refusal_that_names_its_cluster_still_opens():
+    stored = msgspec.msgpack.encode({"refused_at": "n1:7001", "refused_by": 7})
+    assert msgspec.msgpack.decode(stored, type=SeedHistory) == SeedHistory(refused_at="n1:7001")
