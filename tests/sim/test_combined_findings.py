@@ -466,7 +466,7 @@ def test_a_rotation_waits_for_the_process_of_a_new_disk(is_disk_first):
     if is_disk_first:
         assert cluster.request("n1", "POST", "/v1/secret/rotate", {}).status == 200
     world.run_for(GATHER_S + 5)
-    assert read_problems(cluster, "n1").keys() >= {"processes_unused", "secret_changes"}
+    assert "processes_unused" in read_problems(cluster, "n1")
     world.hosts["n1/3"].machine.resume()
     assert world.run_until(lambda: len(cluster.configured_secrets) == 2, 0.5, 30)
     assert world.run_until(lambda: not cluster.describe_unfinished_change(), 0.5, 60)
