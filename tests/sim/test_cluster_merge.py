@@ -64,10 +64,8 @@ def consent(machines, machine, keep="n1"):
     call(machines, machine, "POST", "/v1/cluster/merge", {"keep": keep})
 
 
-def merge(machines, members=ALL, *, needs_consent=False):
+def merge(machines, members=ALL):
     machines.start(1, seeds=members)
-    if needs_consent:
-        consent(machines, 1)
     machines.await_health(members)
     machines.world.run_for(15)
     tables = [machines.view(machine).identity.buckets for machine in members]
@@ -87,7 +85,7 @@ def test_buckets_keep_their_settings_and_the_files_of_both_clusters(founders):
     start_interim(machines)
     for real, interim in PAIRS:
         play(machines, 2, f"{real}-{interim}", interim, "interim")
-    merge(machines, needs_consent=founders != ALL)
+    merge(machines)
     for real, interim in PAIRS:
         bucket = f"{real}-{interim}"
         expected = {"real": real not in GONE, "interim": interim not in GONE, "real-deleted": False}
@@ -116,7 +114,7 @@ def test_versioned_and_encrypted_files_of_either_cluster_stay_readable():
     call(machines, 2, "PUT", "/v1/buckets/plain/settings", settings)
     for path in ("docs/interim", "plain/interim", "plain/unwanted"):
         machines.put(2, path, body)
-    merge(machines, needs_consent=True)
+    merge(machines)
     before["replication"] |= {"n": 3, "r": 2, "w": 2}  # The defaults follow the ring's size.
     assert call(machines, 3, "GET", "/v1/buckets/docs/settings") == before
     machines.delete(1, "plain/unwanted")
@@ -169,7 +167,7 @@ def test_erasure_coded_interim_files_move_to_the_established_generation():
         "The file was not encoded",
     )
     machines.world.run_for(30)
-    merge(machines, members, needs_consent=True)
+    merge(machines, members)
     call(machines, 1, "POST", "/v1/deleted-buckets/coded/purge")
     machines.world.run_for(30)
     assert machines.get(1, "coded/interim").body == body
