@@ -248,7 +248,7 @@ class ClusterMerger:
             local = local._replace(states=await self._list_local())
             tables = (local, remote) if is_remote_interim else (remote, local)
             default_n = identity.buckets.default_copies
-            merge = Merge(*tables, merge.terms, merge.is_doubtful)
+            merge = merge._replace(established=tables[0], interim=tables[1])
             plan = plan_table_merge(merge, self._now_ms(), default_n)
             self._rules = plan.rules
             store = partial(merge_states, identity.buckets, identity.clock)

@@ -252,6 +252,7 @@ def test_the_log_names_what_each_store_gives_up():
     events = []
     with hearing(events.append):
         node.store_merge()
+    assert [event["node"] for event in events if "lost" in event] == ["this node", "n2"]
     assert [event["lost"] for event in events if "lost" in event] == [
         "lifecycle of the bucket 'b'",
         "public of the bucket 'b', the access key 'root', the grant 'app/read/'",

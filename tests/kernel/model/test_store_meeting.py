@@ -22,10 +22,10 @@ from dynamo.kernel.model.formats.entries import (
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.merged_settings import Terms
 from dynamo.kernel.model.store_contents import (
-    MISSING_CLUSTER,
     describe_collisions,
     has_configuration,
     list_collisions,
+    list_dropped,
 )
 from dynamo.kernel.model.store_meeting import EARLY_S, REPLACEMENT_S, Refusal, Store, judge_meeting
 from dynamo.kernel.model.table_merge import ClusterTable, Merge, plan_table_merge
@@ -386,3 +386,67 @@ def test_after_consent_no_credential_of_the_other_store_reaches_the_kept_files(o
     assert [name for name in contents if table[name].deleted] == list(revoked)
     assert table[FIRST_KEY_ENTRY].properties.entry == table[ADMIN].properties.entry == b""
     assert table[FORMER_ADMIN + b"token".hex()].exists
+
+
+def test_a_store_with_files_on_the_same_hosts_was_not_founded_early():
+    older = real_store(hosts=frozenset({1, 2}), age_s=100, grown_s=10)
+    other = make_store(OTHER, first_start(INTERIM_MS), hosts=older.hosts, age_s=60)
+    assert judge(older, other) is None
+
+
+@pytest.mark.parametrize("buckets", [[], first_start(REAL_MS)[:1]], ids=["other name", "plain"])
+def test_a_blank_store_yields_to_a_newcomer_that_would_change_no_setting(buckets):
+    newcomer = make_store(REAL, [own_bucket(REAL_MS, public="read"), *buckets], is_joining=True)
+    blank = make_store(OTHER, first_start(INTERIM_MS), has_files=False)
+    assert judge(newcomer, blank) == (REAL, Terms.BLANK)
+
+
+def test_the_grant_of_a_bootstrap_key_with_a_slash_is_automatic():
+    names = (BOOTSTRAP_PREFIX + "a/b", permissions_prefix(b"") + "a,b/owner/")
+    states = {name: entry(name, REAL_MS) for name in names}
+    assert not has_configuration(states, {})
+
+
+@pytest.mark.parametrize(("token", "collides"), [(b"other", True), (b"same", False), (None, False)])
+def test_stores_without_buckets_collide_through_different_admin_tokens(token, collides):
+    first = {ADMIN: entry(ADMIN, REAL_MS, b"same")}
+    second = {ADMIN: entry(ADMIN, INTERIM_MS, token)} if token else {}
+    assert bool(list_collisions(first, second)) == collides
+
+
+@pytest.mark.parametrize(
+    ("name", "labels"),
+    [
+        (APP, ["the access key 'app'"]),
+        (TRUST_PREFIX + "1", ["the trust rule '1'"]),
+        (OWNER_GRANT, ["the grant 'root/owner/'"]),
+        (SEALING, []),
+    ],
+)
+def test_an_entry_is_dropped_if_it_is_revoked_or_replaced(name, labels):
+    state = entry(name, REAL_MS)
+    assert list(list_dropped(state, state)) == []
+    assert list(list_dropped(state, state.delete(state.stamp + 1))) == labels
+    assert list(list_dropped(state, entry(name, REAL_MS, b"other"))) == labels
+
+
+def test_a_setting_is_dropped_if_its_value_changes():
+    states = create(REAL_MS, n=2, public="read"), create(REAL_MS, n=2, lifecycle="a")
+    assert list(list_dropped(*states)) == ["public of the bucket 'b'"]
+
+
+def test_new_nodes_yield_to_a_silent_seed_of_another_name():
+    other = make_store(OTHER, first_start(INTERIM_MS), founded_s=1, **nodes("bc", "bc", {2, 3}))
+    assert judge(real_store(**nodes("a", "a", {1})), other) == (REAL, Terms.REPLACEMENT)
+
+
+def test_of_two_stores_on_the_same_hosts_the_one_without_files_yields():
+    hosts = frozenset({1, 2})
+    real = make_store(REAL, first_start(REAL_MS), hosts=hosts)
+    empty = make_store(OTHER, first_start(INTERIM_MS), has_files=False, hosts=hosts)
+    assert judge_meeting(real, empty) == Merge(real.table, empty.table, Terms.REPLACEMENT)
+
+
+def test_only_the_kinds_that_collide_get_a_sentence():
+    assert describe_collisions([("bucket", "a")]) == "Both have used the bucket 'a'."
+    assert describe_collisions([]) == ""
