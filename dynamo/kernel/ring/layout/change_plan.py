@@ -174,44 +174,36 @@ def estimate_change(
     """
     after = Ring(members, before.partitions, before.copies)
     replica_objects, replica_bytes = _mean_replica_size(before, usage)
+    replica_s = max(replica_objects / rates.objects, replica_bytes / rates.bytes)
     moves: list[Move] = []
     weights = _weigh_copy_counts(before, {before.copies: 0, **(bytes_by_copies or {})})
     if max(weights) > before.copies:  # That fills the ring's cache, and this may run in a thread.
         before = Ring(before.members, before.partitions, before.copies)
     load_by_target: defaultdict[str, float] = defaultdict(float)
-    move_count = 0
     default_move_count = 0
-    lowest_copies = before.copies
-    lacks_majority = False
+    lowest_copies, lacks_majority = _assess_redundancy(before, after, weights, alive, restoring)
     for partition in range(before.partitions):
         sources: dict[str, str | None] = {}
         loads: defaultdict[str, float] = defaultdict(float)
         for copies, weight in weights.items():
             old_owners = _owners(before, partition, copies)
             new_owners = _owners(after, partition, copies)
-            complete_copies = sum(name in alive and name not in restoring for name in old_owners)
-            live_copies = sum(name in alive for name in new_owners)
-            lowest_copies = min(lowest_copies, complete_copies, live_copies)
-            lacks_majority |= _lacks_majority(alive, old_owners, new_owners)
             for source, target in _plan_transfers(old_owners, new_owners, alive):
                 sources.setdefault(target, source)
                 loads[target] += weight
                 if copies == before.copies:
                     default_move_count += 1
-        move_count += len(loads)
         for target, load in loads.items():
             load_by_target[target] += load
-            if len(moves) < limit:
-                moves.append(Move(partition, sources[target], target, round(load * replica_bytes)))
-    most_moves = max(load_by_target.values(), default=0)
+            moves.append(Move(partition, sources[target], target, round(load * replica_bytes)))
     copies = after.partitions * min(after.copies, len(after.hosts))
     # Members copy in parallel, so the one that receives most is the last to finish.
-    seconds = most_moves * max(replica_objects / rates.objects, replica_bytes / rates.bytes)
+    seconds = max(load_by_target.values(), default=0) * replica_s
     return ChangePlan(
         now=before.version,
         then=after.version,
-        moves=tuple(moves),
-        moved=move_count,
+        moves=tuple(moves[:limit]),
+        moved=len(moves),
         bytes=round(sum(load_by_target.values()) * replica_bytes),
         lowest_copies=lowest_copies,
         lacks_majority=lacks_majority,
@@ -397,6 +389,27 @@ def _refusal_by_departures(
         f"Other members are leaving already. Without {format_names(hosts)} as well, data that only "
         f"these members hold would be lost. Try again when they have left.{cancel_advice}",
     )
+
+
+def _assess_redundancy(
+    before: Ring,
+    after: Ring,
+    copy_counts: Iterable[int],
+    alive: AbstractSet[str],
+    restoring: AbstractSet[str],
+) -> tuple[int, bool]:
+    """Return `ChangePlan.lowest_copies` and `ChangePlan.lacks_majority`."""
+    lowest_copies = before.copies
+    lacks_majority = False
+    for copies in copy_counts:
+        for partition in range(before.partitions):
+            old_owners = _owners(before, partition, copies)
+            new_owners = _owners(after, partition, copies)
+            complete_copies = sum(name in alive and name not in restoring for name in old_owners)
+            live_copies = sum(name in alive for name in new_owners)
+            lowest_copies = min(lowest_copies, complete_copies, live_copies)
+            lacks_majority |= _lacks_majority(alive, old_owners, new_owners)
+    return lowest_copies, lacks_majority
 
 
 def _weigh_copy_counts(ring: Ring, bytes_by_copies: Mapping[int, int]) -> dict[int, float]:
