@@ -27,6 +27,9 @@ START_MAX_S = 15.0
 PURGE_S = 8.0
 """The time within which a healthy cluster usually purges a tombstone."""
 
+GROWTH_S = 18.0
+"""The time by which the founder of a growing cluster has met the new hosts."""
+
 SETTLE_S = 15.0
 """Delay between a fault and its diagnosis."""
 
@@ -72,6 +75,9 @@ class EpisodeBuilder:
     def _add(
         self, kind: str, hosts: Sequence[str], seconds: float = 0.0, amount: float = 0.0
     ) -> None:
+        if kind == "unmount" and "trial_machine" in self.features:
+            # A cluster without any of its volumes cannot tell a trial machine from its own store.
+            hosts = [host for host in hosts if host != self.hosts[0]] or self.hosts[1:2]
         self.steps.append(rounded_fault(self.now, kind, hosts, seconds, amount))
         self.now += self.rng.choice((0.01, 0.1, 0.5, 1.5)) * self.rng.uniform(0.5, 1.5)
 
@@ -274,9 +280,16 @@ class EpisodeBuilder:
         """Let any hosts have the same wrong time, until the operator corrects it."""
         rng = self.rng
         hosts = self._pick_some()
-        self._add("clock_jump", hosts, rng.uniform(5, FAULT_MAX_S), rng.choice((-3600, -90, 3600)))
+        if "growth" in self.features:  # After a restart, only the clock shows that a store is new.
+            self.now = max(self.now, GROWTH_S)
+        seconds = rng.uniform(5, FAULT_MAX_S)
+        error_s = rng.choice((-3600, -90, 3600))
+        self._add("clock_jump", hosts, seconds, error_s)
         if rng.random() < 0.5:
-            self._add(rng.choice(("kill", "unmount")), hosts, rng.uniform(1, 15))
+            kind = rng.choice(("kill", "unmount"))
+            if kind == "unmount" and error_s < 0 and len(hosts) == len(self.hosts) > 1:
+                hosts = hosts[1:]  # Otherwise they found a store that seems to be the older one.
+            self._add(kind, hosts, rng.uniform(1, 15))
 
     def _add_hasty_leave(self) -> None:
         """Let a host leave that has surplus replicas, while their fragments are damaged."""
