@@ -25,6 +25,17 @@ async def restart(cluster: Cluster, name: str, *seeds: str) -> None:
     node.start()
 
 
+async def collide(cluster: Cluster) -> None:
+    """Use both nodes alone, and then give n2 the seed n1."""
+    for name, node in cluster.nodes.items():
+        node.start()
+        await cluster.ready(name)
+        for bucket in ("docs", name):
+            assert (await cluster.ask(name, "PUT", f"/v1/buckets/{bucket}")).status == 201
+        assert (await cluster.ask(name, "PUT", FILE, name.encode())).status == 200
+    await restart(cluster, "n2", "n1")
+
+
 async def await_collision(cluster: Cluster, name: str) -> None:
     async def is_logged() -> bool:
         return "collides with this one" in cluster[name].log_text()
@@ -41,13 +52,7 @@ async def test_an_earlier_release_merges_nothing_even_with_consent(
     cluster = Cluster(tmp_path, ("n1", "n2"), seeds=())
     cluster[older].code = release.code
     try:
-        for name, node in cluster.nodes.items():
-            node.start()
-            await cluster.ready(name)
-            for bucket in ("docs", name):
-                assert (await cluster.ask(name, "PUT", f"/v1/buckets/{bucket}")).status == 201
-            assert (await cluster.ask(name, "PUT", FILE, name.encode())).status == 200
-        await restart(cluster, "n2", "n1")
+        await collide(cluster)
         await await_collision(cluster, newer)
         refusal = await cluster.ask(newer, "POST", "/v1/cluster/merge", b'{"keep": "n1"}')
         assert (refusal.status, f"Upgrade {older}" in refusal.json()["detail"]) == (409, True)
@@ -58,6 +63,34 @@ async def test_an_earlier_release_merges_nothing_even_with_consent(
         for name, other in (("n1", "n2"), ("n2", "n1")):
             assert (await cluster.ask(name, "GET", FILE)).body == name.encode()
             assert (await cluster.ask(name, "GET", f"/v1/buckets/{other}")).status == 404
+        assert cluster.tracebacks() == ""
+    finally:
+        await cluster.close()
+
+
+@each_release(since=JUDGED_MEETINGS, in_ci=())
+@pytest_twisted.ensureDeferred
+async def test_a_refusal_of_an_earlier_release_outlasts_the_upgrade_until_consent(
+    tmp_path: Path, release: Release
+) -> None:
+    cluster = Cluster(tmp_path, ("n1", "n2"), seeds=())
+    cluster["n2"].code = release.code
+    try:
+        await collide(cluster)
+        for name in cluster.nodes:
+            await await_collision(cluster, name)
+        preview = (await cluster.ask("n1", "GET", "/v1/cluster/merge")).json()
+        assert "Its buckets: 'docs' and 'n2'." in preview["stores"][1]
+        assert (await cluster.ask("n2", "GET", FILE)).status == 503
+        cluster["n2"].code = cluster["n1"].code
+        await restart(cluster, "n2", "n1")
+
+        async def consent() -> bool:
+            response = await cluster.ask("n1", "POST", "/v1/cluster/merge", b'{"keep": "n1"}')
+            return response.status == 202
+
+        await until(consent, "n1 has met the upgraded node", START_S)
+        await cluster.ready("n2")
         assert cluster.tracebacks() == ""
     finally:
         await cluster.close()

@@ -20,7 +20,7 @@ from dynamo.sim.combined.plan import draw
 from dynamo.sim.run import run
 from dynamo.sim.world.plan import PlannedFault
 from dynamo.sim.world.world import World
-from tests.sim.test_cluster_merge import await_collision, start_interim
+from tests.sim.test_cluster_merge import start_interim
 from tests.support.machine_fleet import MachineFleet
 from tests.support.rebuild_fleet import CLUSTER
 
@@ -294,36 +294,6 @@ def test_owners_are_no_witnesses_for_the_files_of_another_cluster(monkeypatch):
     fleet.start(2, seeds=members)
     fleet.await_health(members)
     assert fleet.get(1, "b/kept", r="3").status == 200
-
-
-@pytest.mark.parametrize("is_trial_first", [False, True])
-def test_a_store_does_not_yield_to_a_trial_that_its_machines_met_without_volumes(is_trial_first):
-    """The trial machine then has their names and addresses, as if they had returned empty."""
-    members = (1, 2, 3)
-    fleet = MachineFleet(1, 3)
-    fleet.start(3, seeds=(3,))
-    fleet.await_health((3,))
-    fleet.create_bucket(3, "b", public="read")
-    fleet.kill(3)
-    fleet.form_cluster((1, 2))
-    fleet.create_bucket(1, "b")
-    fleet.put(1, "b/k", b"text")
-    fleet.world.run_for(5)
-    volumes = {machine: fleet.snapshot(machine) for machine in (1, 2)}
-    for machines in sorted([(1, 2), (3,)], reverse=is_trial_first):
-        for machine in machines:
-            if machine in volumes:
-                fleet.restore(machine, None)
-            fleet.start(machine, seeds=members)
-        fleet.world.run_for(10)
-    fleet.await_health(members)
-
-    for machine, volume in volumes.items():
-        fleet.restore(machine, volume)
-    for machine in volumes:
-        fleet.start(machine, seeds=members)
-    await_collision(fleet, 1)
-    assert not fleet.view(1).identity.buckets.get("b").properties.public
 
 
 @pytest.mark.long

@@ -6,6 +6,9 @@ from itertools import permutations
 import pytest
 from msgspec.structs import replace
 
+from dynamo.client.login import NO_LOGIN
+from dynamo.client.node_client import Timing
+from dynamo.client.session import Session
 from dynamo.config.schema import BootstrapConfig
 from dynamo.kernel.model.merged_settings import read_settings
 from dynamo.kernel.model.store_meeting import EARLY_S
@@ -13,6 +16,8 @@ from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.world.world import World
 from tests.sim.test_cluster_merge import call
 from tests.support.machine_fleet import MachineFleet
+from tests.support.s3 import request_of
+from tests.support.s3_commands import run_command, stream_response
 
 ALL = (1, 2, 3)
 TRIAL = 4
@@ -220,6 +225,43 @@ def test_members_that_have_just_joined_go_on_when_a_used_machine_answers_as_thei
 
 
 @long
+@pytest.mark.parametrize("real_seeds", [(), ALL], ids=str)
+def test_a_used_cluster_that_starts_does_not_stop_a_single_node_that_serves(real_seeds):
+    machines = make_stores()
+    start(machines, (2, 3), (2, 3))
+    machines.put(2, "docs/file", b"trial")
+    machines.kill(*ALL)
+    start(machines, (1,), real_seeds)
+    machines.world.run_for(15)
+    for machine in (2, 3):
+        machines.start(machine, seeds=ALL)
+    await_refusal(machines, *ALL)
+    machines.world.run_for(10)
+    assert [is_ready(machines, machine) for machine in ALL] == [True, False, False]
+
+
+@long
+@pytest.mark.parametrize("change", ["seeds", "clock"])
+def test_a_new_store_yields_after_a_restart(change):
+    machines = make_stores()
+    machines.kill(1)
+    machines.start(2, seeds=ALL)
+    start(machines, (3,), (1, 2))
+    machines.put(3, "docs/early", b"early")
+    machines.world.run_for(2)
+    machines.kill(2, 3)
+    clock = machines.world.hosts["n3"].wall_clock
+    if change == "clock":
+        clock.jump(-3600)
+    machines.start(3, seeds=ALL if change == "seeds" else None)
+    machines.start(1)
+    if change == "clock":  # Until it is corrected, the store may have any age.
+        await_refusal(machines, 1)
+        clock.jump(3600)
+    machines.wait_until(lambda: "cors" in settings_of(machines, 3), "No merge")
+
+
+@long
 def test_all_processes_of_a_refused_host_wait():
     world = World(1, 2, settings={"cluster": {"partitions": 8}}, processes={"n2": 2})
     machines = MachineFleet(1, 2, world)
@@ -356,15 +398,29 @@ def test_stores_with_nothing_in_common_merge():
     assert [machines.get(3 - m, f"b{m}/file").status for m in (1, 2)] == [200, 200]
 
 
+DECLARATION = """
+buckets:
+  docs:
+    lifecycle: {Rules: [{ID: tmp, Status: Enabled, Filter: {Prefix: tmp/}, Expiration: {Days: 30}}]}
+  uploads: {public: read}
+keys:
+  shop: {secret_env: SHOP_SECRET, write: [docs]}
+"""
+
+
 def apply(machines, machine):
-    """Send the requests of a `dynamo apply`. Return True if all have taken effect."""
-    requests = [
-        ("PUT", "/v1/buckets/docs/settings", {"expiry": [{"prefix": "tmp/", "days": 30}]}),
-        ("PUT", "/v1/buckets/uploads", {"public": "read"}),
-        ("PUT", "/v1/buckets/docs/keys/shop", {"right": "write"}),
-    ]
-    send(machines, machine, "POST", "/v1/keys", {"name": "shop", "id": "shop", "secret": "s" * 20})
-    return all(send(machines, machine, *request)[0] < 300 for request in requests)
+    """Run `dynamo apply` on a machine. Return True if it has succeeded."""
+
+    def forward(url, method, target, headers, blocks, *_):
+        fields = {name: value for name, value in headers.items() if name != "Content-Length"}
+        request = request_of(method, target, b"".join(blocks or ()), fields)
+        return stream_response(url, machines.send(machine, request))
+
+    world = machines.world
+    session = Session(Timing(world.elapsed, world.run_for, world.elapsed))
+    session.login = NO_LOGIN._replace(node="http://127.0.0.1:8001")
+    result = run_command(session, forward, "apply -", DECLARATION, {"SHOP_SECRET": "s" * 20})
+    return result.exit_code == 0
 
 
 def start_with_a_client(machines, order, seeds_of, pause_s, applies=False):

@@ -19,6 +19,7 @@ from dynamo.client.network_errors import NetworkError
 from dynamo.client.node_client import Timing
 from dynamo.client.session import Session
 from dynamo.client.transport import ConnectionPools, StreamedResponse
+from dynamo.sim.clients.http_client import Response
 from tests.support.cluster import API_PORT, S3_PORT
 from tests.support.s3 import ADMIN, LOOPBACK, PATIENCE_S, WITH_KEYS, Answer, S3Cluster, request_of
 
@@ -36,18 +37,11 @@ class CommandedS3Cluster(S3Cluster):
 
     def dynamo(self, line: str, stdin: str | bytes = "", key: str = "", **variables: str) -> Result:
         """Run a command line without its first word, as the admin or with `key`."""
-        clock = self.reactor.seconds
-        session = Session(Timing(clock, self.cluster.pass_time, self.wall_clock))
+        session = Session(Timing(self.reactor.seconds, self.cluster.pass_time, self.wall_clock))
         node = f"http://{LOOPBACK}:{API_PORT}"  # Elsewhere, a credential needs TLS.
         session.login = NO_LOGIN._replace(node=node, key=key, admin_token="" if key else ADMIN)
         self.requests = []
-        with (
-            patch.object(ConnectionPools, "send", self._send),
-            patch("dynamo.client.session.member_cache_file", lambda: None),
-        ):
-            return CliRunner(env=variables).invoke(
-                root, shlex.split(line), stdin, obj=session, catch_exceptions=False
-            )
+        return run_command(session, self._send, line, stdin, variables)
 
     def succeed(self, line: str, stdin: str | bytes = "", **variables: str) -> Result:
         result = self.dynamo(line, stdin, **variables)
@@ -94,9 +88,30 @@ class CommandedS3Cluster(S3Cluster):
             response = self.cluster.wait(self._http.send(place, request, timeout_s=PATIENCE_S))
             if not response.stale:
                 break
-        if response.failed:
-            raise NetworkError(ConnectionRefusedError(), is_sent=response.sent)
-        response.headers.pop(b"transfer-encoding", None)
-        received = {name.decode(): value.decode() for name, value in response.headers.items()}
-        raw = HTTPResponse(BytesIO(response.body), received, response.status, preload_content=False)
-        return StreamedResponse(node, raw)
+        return stream_response(node, response)
+
+
+def run_command(
+    session: Session,
+    send: Callable[..., StreamedResponse],
+    line: str,
+    stdin: str | bytes,
+    variables: Mapping[str, str],
+) -> Result:
+    """Run a command line whose requests go to `send` in place of the network."""
+    with (
+        patch.object(ConnectionPools, "send", staticmethod(send)),
+        patch("dynamo.client.session.member_cache_file", lambda: None),
+    ):
+        return CliRunner(env=variables).invoke(
+            root, shlex.split(line), stdin, obj=session, catch_exceptions=False
+        )
+
+
+def stream_response(node: str, response: Response) -> StreamedResponse:
+    if response.failed:
+        raise NetworkError(ConnectionRefusedError(), is_sent=response.sent)
+    response.headers.pop(b"transfer-encoding", None)
+    received = {name.decode(): value.decode() for name, value in response.headers.items()}
+    raw = HTTPResponse(BytesIO(response.body), received, response.status, preload_content=False)
+    return StreamedResponse(node, raw)

@@ -109,7 +109,7 @@ class StubView:
         )
         self.identity = SimpleNamespace(boot="boot", lost=None, standing=standing)
         self.identity.config = SimpleNamespace(cluster=SimpleNamespace(seeds=()))
-        self.identity.node_state = SimpleNamespace(is_refilling=False)
+        self.identity.node_state = SimpleNamespace(is_refilling=False, addresses=())
         self.responders: dict[str, Callable[[Any], Any]] = {}
         """For each member, the function that returns its reply to a request."""
         self.sent: list[tuple[str, Any]] = []

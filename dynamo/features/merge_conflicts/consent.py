@@ -9,7 +9,7 @@ import msgspec
 
 from dynamo.errors import CallersFault, DynamoError, NotReady, OperationRefused
 from dynamo.features.merge_conflicts.effects import list_effects
-from dynamo.kernel.membership.encounter import Encounter, Party
+from dynamo.kernel.membership.encounter import TIMEOUT_S, Encounter, Party
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.model.store_contents import describe_collisions, list_collisions
 from dynamo.kernel.model.store_meeting import judge_meeting
@@ -80,8 +80,9 @@ class MergeConsentService:
         encounters: dict[int, Encounter] = {}
         failure = ""
         for candidate in sorted(refused & {address} if address else refused):
+            peer = view.dial_anonymously(candidate)
             try:
-                encounter = await view.meetings.read_stores(candidate)
+                encounter = await view.meetings.read_stores(peer, await peer.hello(TIMEOUT_S))
             except DynamoError as error:
                 failure = f"The store at {candidate} cannot be read: {error}"
                 continue

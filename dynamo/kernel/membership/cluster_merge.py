@@ -175,16 +175,12 @@ class ClusterMerger:
         table = ClusterTable(self._lineage, {record.name: record for record in records})
         return table.has_merged_with(lineage)
 
-    def record_adoption(self, lineage: int, *, is_founder: bool, has_grown: bool) -> None:
+    def record_adoption(self, lineage: int, *, is_founder: bool) -> None:
         """Note that this node is about to store a layout, which may be of another cluster."""
         self._first_lineage = self._first_lineage or lineage
         now_ms = self._now_ms()
         if is_founder:
-            update_seed_history(
-                self._identity, founded_at_ms=now_ms, grown_at_ms=now_ms, is_proven=True
-            )
-        elif has_grown:
-            update_seed_history(self._identity, grown_at_ms=now_ms)
+            update_seed_history(self._identity, founded_at_ms=now_ms, is_proven=True)
         if self._identity.layout_store.layout.lineage not in (0, lineage):
             saving = self._identity.standing.record_merge(now_ms)
             saving.addErrback(lambda f: log.debug("The merge was not stored: {f}", f=f.value))

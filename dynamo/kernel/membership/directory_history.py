@@ -176,4 +176,6 @@ def _read_seed_history(identity: NodeIdentity) -> SeedHistory:
     stored_history = identity.standing.seeds
     if stored_history.seeds == seeds:
         return stored_history
-    return SeedHistory(seeds, grown_at_ms=stored_history.grown_at_ms)
+    # Any seed that can lead to another store was then a seed at the founding too.
+    has_added_only_members = set(seeds) <= {*stored_history.seeds, *identity.node_state.addresses}
+    return SeedHistory(seeds, stored_history.founded_at_ms if has_added_only_members else 0)

@@ -123,7 +123,7 @@ class Meeting:
     """True if this node is a seed of that one."""
 
     attempts: int = 0
-    was_judged: bool = False
+    was_refused: bool = False
     collisions: list[Collision] = attrs.field(factory=list)
     """Empty until a refusal is confirmed."""
 
@@ -228,24 +228,22 @@ class StoreMeetings:
             store_uptime_s=self._measure_store_uptime_s(),
         )
         founded_s = self._measure_founded_s(stance.process_age_s) if has_seed else None
-        return StanceReply(stance, founded_s, self._measure_age_s(self._seeds.grown_at_ms))
+        return StanceReply(stance, founded_s)
 
     def _measure_founded_s(self, process_age_s: float) -> float | None:
-        age_s = self._measure_age_s(self._seeds.founded_at_ms)
-        if age_s is None or self._was_founded_earlier or 0 <= age_s <= process_age_s:
+        if not self._seeds.founded_at_ms:
+            return None
+        age_s = self._identity.wall_clock() - self._seeds.founded_at_ms / 1000
+        if self._was_founded_earlier or 0 <= age_s <= process_age_s:
             return age_s
         return process_age_s  # The wall clock was set since this process founded the store.
 
-    def _measure_age_s(self, time_ms: int) -> float | None:
-        return self._identity.wall_clock() - time_ms / 1000 if time_ms else None
-
-    async def read_stores(self, address: str) -> Encounter:
-        """Read this store, and that of the node at an address. Raises `DynamoError`."""
-        peer = self._view.dial_anonymously(address)
-        hello = await peer.hello(TIMEOUT_S)
+    async def read_stores(self, peer: Peer, hello: NodeInfo) -> Encounter:
+        """Read this store, and that of a peer. Raises `DynamoError`."""
         if not self._view.admission.is_foreign(hello.standing):
             raise NotReady(f"{hello.name} belongs to no other store any more.")
-        return await self._read_stores(peer, hello)
+        state = self._view.gossip.state(hello.cluster)
+        return await read_encounter(self._identity, self._view.merger, state, peer, hello)
 
     async def describe(self, party: Party) -> str:
         """Count a store's files, and describe it for an operator."""
@@ -262,10 +260,6 @@ class StoreMeetings:
         if encounter.is_compatible and can_renumber:
             await self._view.merger.store_merge(merge, hello)
         self._admit(encounter.remote.store.table.lineage, hello.cluster)
-
-    async def _read_stores(self, peer: Peer, hello: NodeInfo) -> Encounter:
-        state = self._view.gossip.state(hello.cluster)
-        return await read_encounter(self._identity, self._view.merger, state, peer, hello)
 
     def _add_meeting(self, address: str) -> Meeting:
         meeting = self.by_address[address] = Meeting(address)
@@ -304,7 +298,7 @@ class StoreMeetings:
         meeting.name = hello.name
         meeting.lineage = hello.standing.lineage
         meeting.boot = hello.boot
-        encounter = await self._read_stores(peer, hello)
+        encounter = await self.read_stores(peer, hello)
         remote = await self._read_stance(meeting, peer, encounter)
         local = self._describe_stance(StanceRead(meeting.lineage))
         tables = (party.store.table.states for party in encounter)
@@ -313,20 +307,16 @@ class StoreMeetings:
             _add_evidence(encounter.local.store, local, remote.stance, has_other_secret),
             _add_evidence(encounter.remote.store, remote, local.stance, has_other_secret),
         )
-        if meeting.was_judged and isinstance(verdict, Refusal):
+        if meeting.was_refused and isinstance(verdict, Refusal):
             meeting.stores = [await self.describe(party) for party in encounter]
         if self._stopped or self.by_address.get(meeting.address) is not meeting:
             return None
-        is_same_release = hello.version == encounter.local.hello.version
-        # Another release may choose the other side. It goes first, and this node follows.
-        may_differ = not is_same_release and hello.versions[1] >= StanceRead.since
-        if not meeting.was_judged and (may_differ or isinstance(verdict, Refusal)):
-            meeting.was_judged = True
-            return CONFIRMATION_S
         if not isinstance(verdict, Refusal):
             await self.merge(encounter, verdict)
             return None
-        meeting.must_wait = must_wait(local.stance, remote.stance, is_same_release=is_same_release)
+        if not meeting.was_refused:
+            meeting.was_refused = True
+            return CONFIRMATION_S
         self._refuse(meeting, verdict, local.stance, remote.stance)
         state_count = sum(len(p.store.table.states) for p in encounter)
         return max(RECHECK_S, state_count / STATES_PER_S)
@@ -357,6 +347,7 @@ class StoreMeetings:
             )
         self._view.gossip.refuse_node(meeting.address)
         meeting.collisions = refusal.collisions
+        meeting.must_wait = must_wait(local, remote)
         if meeting.must_wait and not (must_wait(remote, local) or self._seeds.refused_at):
             update_seed_history(self._identity, refused_at=meeting.address)
         elif local.has_seed and not meeting.must_wait:
@@ -417,7 +408,6 @@ def _add_evidence(store: Store, reply: StanceReply, other: Stance, has_other_sec
     return attrs.evolve(
         store,
         founded_s=reply.founded_s,
-        grown_s=reply.grown_s,
         has_other_secret=has_other_secret,
         has_seed=reply.stance.has_seed,
         is_joining=is_joining(reply.stance, other),

@@ -184,7 +184,8 @@ class ReadinessTracker:
                 verb = "belongs" if len(absent_members) == 1 else "belong"
                 return (
                     f"{format_names(absent_members)} {verb} to this cluster and must answer first. "
-                    "If a node is permanently lost, start an empty one with its name."
+                    "Start each node that is down. Only if its disk is permanently lost, start an "
+                    "empty one with its name."
                 )
             return "No cluster exists yet. The live node whose name comes first will bootstrap it."
         return self._peers.wait_reason(

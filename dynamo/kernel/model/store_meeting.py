@@ -65,9 +65,6 @@ class Store:
     founded_s: float | None = None
     """How long ago it was founded with a silent seed that has now led to the other store."""
 
-    grown_s: float | None = None
-    """How long ago it last gained a host, if that is known."""
-
     has_other_secret: bool = False
     """True if `bootstrap` has given a key another secret there than in the other store."""
 
@@ -128,7 +125,8 @@ def _choose_terms(store: Store, other: Store, grounds: _Grounds) -> Merge:
     """Limit the harm in case `store` is no stand-in for `other` after all."""
     if grounds.has_returned_empty:
         return Merge(other.table, store.table, Terms.REPLACEMENT, not store.hosts <= other.hosts)
-    if _is_configured(store, other):
+    has_earlier_files = _is_younger(other, store) and not grounds.is_blank
+    if _is_configured(store, other) or (has_earlier_files and _is_configured(other, store)):
         return Merge(other.table, store.table, Terms.UNION, is_doubtful=True)
     terms = Terms.REPLACEMENT if grounds.was_founded_early else Terms.BLANK
     return Merge(other.table, store.table, terms)
@@ -136,9 +134,7 @@ def _choose_terms(store: Store, other: Store, grounds: _Grounds) -> Merge:
 
 def _has_returned_empty(store: Store, other: Store) -> bool:
     """Return True if all its hosts are members of the other, older store."""
-    # The machines of a real store may have joined a trial while their volumes were missing.
-    has_gained_hosts = other.grown_s is not None and other.grown_s < store.age_s
-    if has_gained_hosts or store.age_s < 0 or not (store.hosts and _is_younger(store, other)):
+    if store.age_s < 0 or not (store.hosts and _is_younger(store, other)):
         return False
     if not store.hosts <= other.hosts:  # Trials reuse names, so these count only for minutes.
         are_down = bool(store.names) and store.names <= other.names - other.live_names
@@ -165,7 +161,7 @@ def _was_founded_early(store: Store, other: Store) -> bool:
         return _is_recent(store.founded_s) and not other.names < store.names
     # The other store was silent too if its machines have run without their volumes.
     has_its_hosts = bool(other.hosts) and other.hosts < store.hosts and _is_recent(store.age_s)
-    return _is_recent(store.founded_s) or (has_its_hosts and not _is_configured(store, other))
+    return _is_recent(store.founded_s) or has_its_hosts
 
 
 def _is_recent(age_s: float | None) -> bool:

@@ -30,9 +30,6 @@ class SeedHistory(msgspec.Struct, frozen=True):
     refused_at: str = ""
     """The address of a store that it has tried to join with them and collides with, or ""."""
 
-    grown_at_ms: int = 0
-    """When its layout last gained a host, with any seeds, or 0 if that is unknown."""
-
 
 class Stance(msgspec.Struct, frozen=True):
     """A node's position toward another store."""
@@ -46,9 +43,6 @@ class Stance(msgspec.Struct, frozen=True):
     is_refused: bool = False
     """True if it has yielded to that store before."""
 
-    awaits_other_cluster: bool = False
-    """Unused. It is part of protocol 11."""
-
     host_count: int = 1
     process_age_s: float = 0.0
 
@@ -56,7 +50,7 @@ class Stance(msgspec.Struct, frozen=True):
     """The longest uptime of a node that serves its store, or 0 if none does."""
 
 
-def must_wait(local: Stance, remote: Stance, *, is_same_release: bool = True) -> bool:
+def must_wait(local: Stance, remote: Stance) -> bool:
     """Return True if the node with the stance `local` must not serve. A tie stops both."""
     if not local.has_seed:
         return False
@@ -64,8 +58,8 @@ def must_wait(local: Stance, remote: Stance, *, is_same_release: bool = True) ->
         return local.is_refused
     if _outranks_lone_node(local, remote):
         return False
-    if _outranks_lone_node(remote, local) and remote.has_seed and is_same_release:
-        return True  # A cluster of 0.10.0 may stop instead.
+    if _outranks_lone_node(remote, local) and remote.has_seed:
+        return True
     if is_joining(local, remote) != is_joining(remote, local) or not remote.has_seed:
         return is_joining(local, remote)
     lead_s = local.store_uptime_s - remote.store_uptime_s
@@ -75,6 +69,7 @@ def must_wait(local: Stance, remote: Stance, *, is_same_release: bool = True) ->
 
 
 def _outranks_lone_node(stance: Stance, other: Stance) -> bool:
+    """Return True for a cluster, unless it is just starting and the lone node has served first."""
     is_running = stance.store_uptime_s > min(SIMULTANEOUS_S, other.store_uptime_s)
     return is_running and stance.host_count > 1 and other.host_count == 1
 

@@ -210,7 +210,7 @@ class StanceReply(PeerReply, frozen=True, tag=252):
     """See `Store.founded_s`."""
 
     grown_s: float | None = None
-    """See `Store.grown_s`."""
+    """Ignored. Release 0.10.0 sends it, so its position is taken."""
 
 
 class StanceRead(PeerRequest[StanceReply], frozen=True, tag=252):

@@ -297,7 +297,7 @@ def test_only_the_layout_of_another_cluster_counts_as_a_merge(node, monkeypatch,
     saving = Deferred()
     node.identity.standing = Mock(**{"record_merge.return_value": saving})
     node.view.layout = replace(node.view.layout, birth=birth)
-    node.merger.record_adoption(OTHER_LINEAGE, is_founder=False, has_grown=False)
+    node.merger.record_adoption(OTHER_LINEAGE, is_founder=False)
     assert [call.args[0] for call in node.identity.standing.record_merge.mock_calls] == times
     if times:
         saving.errback(error := OSError())

@@ -144,7 +144,6 @@ def test_a_store_whose_members_do_not_all_answer_may_have_files():
         (INTERIM_MS, EARLY_S + 1, False),
         (INTERIM_MS, -1, False),
         (INTERIM_MS, None, False),
-        (REAL_MS - 500, 1, True),
     ],
 )
 def test_silent_seeds_count_only_for_minutes(other_ms, founded_s, yields):
@@ -210,8 +209,8 @@ def test_a_blank_cluster_yields_to_the_namesake_of_a_member_as_in_earlier_releas
 
 
 def test_a_new_cluster_does_not_take_its_replaced_member_for_a_silent_seed():
-    real = real_store(founded_s=60, grown_s=1, **nodes("abc", "bc", {1, 2, 3}))
-    other = make_store(OTHER, first_start(INTERIM_MS), age_s=30, **nodes("a", "a", {9}))
+    real = real_store(founded_s=60, **nodes("abc", "bc", {1, 2, 3}))
+    other = make_store(OTHER, first_start(INTERIM_MS), age_s=-1, **nodes("a", "a", {9}))
     assert judge(real, other) is None
 
 
@@ -234,9 +233,9 @@ def test_a_real_store_that_started_without_a_blank_machine_does_not_yield_to_it(
         (INTERIM_MS, {1}, 10**7, 2 * 10**7, True),
         (INTERIM_MS, {1}, 10**7, 2 * 10**7 - 1, False),
         (INTERIM_MS, {1, 3}, 0, 0, False),
-        (INTERIM_MS, {1, 2, 3}, 0, 0, False),
+        (INTERIM_MS, {1, 2, 3}, EARLY_S + 1, 0, False),
         (INTERIM_MS, set(), 0, 0, False),
-        (REAL_MS - 500, {1}, 0, 0, False),
+        (REAL_MS - 500, {1}, 0, EARLY_S + 1, False),
     ],
 )
 def test_members_that_returned_empty_yield_even_if_configured(
@@ -247,17 +246,10 @@ def test_members_that_returned_empty_yield_even_if_configured(
     assert judge(real, other) == ((REAL, Terms.REPLACEMENT) if yields else None)
 
 
-@pytest.mark.parametrize(("grown_s", "yields"), [(60, True), (59, False)])
-def test_hosts_that_a_store_has_gained_since_do_not_make_the_other_yield(grown_s, yields):
-    older = real_store(hosts=frozenset({1, 2}), age_s=100, grown_s=grown_s)
-    other = make_store(OTHER, [create(INTERIM_MS, n=5)], hosts=frozenset({1}), age_s=60)
-    assert judge(older, other) == ((REAL, Terms.REPLACEMENT) if yields else None)
-
-
 @pytest.mark.parametrize("hosts", [{1}, {1, 2, 3}], ids=["returned empty", "founded early"])
 @pytest.mark.parametrize(("age_s", "yields"), [(0, True), (-1, False)])
 def test_a_clock_that_was_set_back_does_not_make_a_store_yield(hosts, age_s, yields):
-    older = real_store(hosts=frozenset({1, 2}), age_s=100, grown_s=10)
+    older = real_store(hosts=frozenset({1, 2}), age_s=100)
     other = make_store(OTHER, first_start(INTERIM_MS), hosts=frozenset(hosts), age_s=age_s)
     assert judge(older, other) == ((REAL, Terms.REPLACEMENT) if yields else None)
 
@@ -388,10 +380,23 @@ def test_after_consent_no_credential_of_the_other_store_reaches_the_kept_files(o
     assert table[FORMER_ADMIN + b"token".hex()].exists
 
 
-def test_a_store_with_files_on_the_same_hosts_was_not_founded_early():
-    older = real_store(hosts=frozenset({1, 2}), age_s=100, grown_s=10)
-    other = make_store(OTHER, first_start(INTERIM_MS), hosts=older.hosts, age_s=60)
+def test_a_store_on_the_same_hosts_was_not_founded_early():
+    older = make_store(REAL, first_start(REAL_MS), hosts=frozenset({1, 2}))
+    other = make_store(OTHER, [create(INTERIM_MS, n=5)], hosts=older.hosts)
     assert judge(older, other) is None
+
+
+def test_a_store_that_was_configured_while_the_only_volume_was_missing_yields():
+    other = make_store(OTHER, [create(INTERIM_MS, n=5)], hosts=frozenset({1, 2, 3}))
+    assert judge(real_store(hosts=frozenset({1})), other) == (REAL, Terms.UNION)
+
+
+def test_a_seed_that_was_set_up_later_opens_and_expires_no_file():
+    early = make_store(REAL, first_start(REAL_MS), founded_s=1)
+    seed = make_store(OTHER, [create(INTERIM_MS, public="read", lifecycle="a")])
+    assert judge(early, seed) == (OTHER, Terms.UNION)
+    assert not {"public", "lifecycle"} & describe(store_merge(early, seed)["b"])[0].keys()
+    assert judge(early, make_store(OTHER, first_start(INTERIM_MS))) == (OTHER, Terms.REPLACEMENT)
 
 
 @pytest.mark.parametrize("buckets", [[], first_start(REAL_MS)[:1]], ids=["other name", "plain"])

@@ -70,12 +70,11 @@ def test_a_running_cluster_never_waits_for_a_lone_node(cluster, lone):
     assert not must_wait(cluster, replace(lone, host_count=1))
 
 
-@pytest.mark.parametrize("is_same_release", [False, True])
-def test_a_lone_node_does_not_wait_for_a_cluster_that_may_stop_for_it(is_same_release):
-    cluster = replace(LISTING, host_count=3, has_new_seeds=True)
-    assert must_wait(LISTING, cluster, is_same_release=is_same_release) == is_same_release
+def test_the_stance_of_release_0_10_still_decodes():
+    sent = msgspec.msgpack.encode({"has_seed": True, "awaits_other_cluster": True})
+    assert msgspec.msgpack.decode(sent, type=Stance) == Stance(has_seed=True)
 
 
 def test_a_refusal_that_names_its_cluster_still_opens():
-    stored = msgspec.msgpack.encode({"refused_at": "n1:7001", "refused_by": 7})
+    stored = msgspec.msgpack.encode({"refused_at": "n1:7001", "refused_by": 7, "grown_at_ms": 1})
     assert msgspec.msgpack.decode(stored, type=SeedHistory) == SeedHistory(refused_at="n1:7001")

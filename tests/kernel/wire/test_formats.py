@@ -36,6 +36,8 @@ RELEASED = {
 }
 """The hash of each part of the table that a release has. Only a new name for a class or a field may
 change one."""
+RETIRED = {"Stance.awaits_other_cluster: bool, optional"}
+"""Optional fields that are encoded by name, and whose default suits every release."""
 REQUESTS = [kind for kind in PEER_MESSAGES.message_types if issubclass(kind, PeerRequest)]
 
 
@@ -49,7 +51,7 @@ def read_table() -> dict[str, list[str]]:
 
 def test_the_table_has_every_tag_and_field() -> None:
     listed, found = {line for lines in read_table().values() for line in lines}, describe_formats()
-    assert sorted(listed - found) == [], "Other releases rely on these. Add something new instead."
+    assert listed - found == RETIRED, "Other releases rely on these. Add something new instead."
     assert sorted(found - listed) == [], f"Add these to {TABLE.name}, under a number not released."
 
 

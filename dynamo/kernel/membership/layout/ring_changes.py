@@ -161,7 +161,7 @@ def _cancel_leave(host: str, base: Layout) -> Layout | None:
         raise OperationRefused(
             "change_under_way",
             f"{host} has handed over all its data, so its leave cannot be cancelled. "
-            "It can join again with an empty data_dir.",
+            "To let it join again, set node.data_dir to a new directory.",
         )
     host_members = members_on_host(base.next_members, host) or members_on_host(base.members, host)
     return base.change(replace_host_members(base.next_members, *host_members))

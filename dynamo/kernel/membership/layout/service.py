@@ -24,7 +24,7 @@ from twisted.internet.task import deferLater
 
 from dynamo.errors import DynamoError, NotReady
 from dynamo.kernel.gossip.swim.member import Role
-from dynamo.kernel.hosts import host_of, is_first
+from dynamo.kernel.hosts import is_first
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.membership.cluster_merge import ClusterMerger
 from dynamo.kernel.membership.identity import NodeIdentity
@@ -318,10 +318,7 @@ class LayoutService:
             return
         self._host.merger.require_reconciled(layout.lineage)
         is_founder = not old_layout.version and layout.birth in self._offered_lineages
-        has_grown = not all(old_layout.may_hold_data(host_of(name)) for name in layout.names())
-        self._host.merger.record_adoption(
-            layout.lineage, is_founder=is_founder, has_grown=has_grown
-        )
+        self._host.merger.record_adoption(layout.lineage, is_founder=is_founder)
         # A secondary member outside the ring can be erased as a spare, so its host rather stops.
         is_forgotten = old_layout.members_of(me) == (me,) and layout.has_forgotten(me, old_layout)
         is_same_lineage = layout.descends_from(old_layout) and not is_forgotten

@@ -322,8 +322,8 @@ def _refusal_by_liveness(kind: str, name: str, is_up: bool, me: str) -> Operatio
     if kind == "leave" and not is_up:
         return OperationRefused(
             "not_alive",
-            f"{name} is down and cannot hand over its data. Start it again, or remove it (dynamo "
-            f"ring remove {name}).",
+            f"{name} is down and cannot hand over its data. Start it again. Only if its disk is "
+            f"permanently lost, remove it (dynamo ring remove {name}).",
         )
     return None
 
@@ -353,8 +353,8 @@ def _refusal_by_size(
     if not remaining_members:
         return OperationRefused(
             "last_member",
-            f"All other members are leaving. If {name} is permanently lost, start an "
-            f"empty node under the name {name}, which copies their data.",
+            f"All other members are leaving. Start {name} again. Only if its disk is permanently "
+            f"lost, start an empty node under the name {name}, which copies their data.",
         )
     if (
         host_count := count_hosts(remaining_members)
