@@ -35,6 +35,7 @@ from dynamo.kernel.coordinator.requests import STRICT, Upload
 from dynamo.kernel.coordinator.version_import import VersionImport
 from dynamo.kernel.model.formats.authors import MIRROR, with_author
 from dynamo.kernel.model.formats.metadata import HTTP_HEADER_PREFIX
+from dynamo.kernel.model.formats.parts import unquoted_s3_etag
 from dynamo.kernel.model.formats.versions import (
     DELETE_MARKER,
     NULL,
@@ -100,7 +101,9 @@ class TargetCopyImporter:
             return
         target = self.uploader.target
         head = await target.head(key, copy.target_version)
-        if copy.etag and read_etag(head) != copy.etag:
+        etag = copy.etag or read_etag(head)
+        # S3 shortens the ETag of a file that was stored through `/v1`.
+        if read_etag(head) not in (etag, unquoted_s3_etag(etag)):
             raise DeliveryFailed("The target copy changed while it was being read.")
         query = {"versionId": copy.target_version} if copy.target_version else {}
         tags = await self.uploader.read_tags(key, query)
@@ -112,7 +115,6 @@ class TargetCopyImporter:
                 notes={TAGS: encode_tags(tags.items())} if tags else {},
                 key=b"" if ENCRYPTION in head.headers else None,
             )
-            etag = read_etag(head)
             await self._import_version(
                 original, upload, stamp, etag if _ETAG.fullmatch(etag) else None
             )

@@ -6,6 +6,7 @@ import pytest
 
 from dynamo.features.mirrors import replicator
 from dynamo.features.mirrors.commands.verify_report import VerificationTotals
+from tests.support.cluster import API_PORT
 from tests.support.sites import make_sites, settle
 
 each_protocol = pytest.mark.parametrize("is_native", [True, False])
@@ -77,3 +78,20 @@ def test_fetched_versions_do_not_hide_a_later_conditional_write(monkeypatch, is_
     assert here.get("k").body == there.get("k").body == b"later"
     bodies = [body for _, _, body, _ in here.everything()]
     assert sorted(bodies) == [b"base", b"later", b"lost", b"lost too"]
+
+
+@each_protocol
+@pytest.mark.parametrize("has_versions", [False, True])
+def test_a_file_that_was_stored_through_rest_is_fetched(monkeypatch, is_native, has_versions):
+    here, there = make_pair(monkeypatch, is_native)
+    if has_versions:
+        here.keep_versions()
+    mirror = here.mirror_to(there)
+    settle(here)
+    assert there.ask("PUT", "/v1/buckets/box/objects/k", b"rest", port=API_PORT).status == 200
+    here.cluster.pass_time(5)
+    here.resume(mirror, "fetch")
+    settle(here)
+    assert here.contents() == there.contents() == {"k": b"rest"}
+    # An S3 target gets the fetched version under a new id, and keeps its own too.
+    assert here.verify(mirror) == ({"k": "extra"} if has_versions and not is_native else {})
