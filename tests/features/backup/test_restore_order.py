@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import pytest
+from click.testing import CliRunner
 
+from dynamo.cli.root import root
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.requests import STRICT, PutRequest, Upload
 from dynamo.kernel.coordinator.version_import import VersionImport
@@ -37,31 +39,38 @@ def test_only_overwrite_hides_a_later_conditional_write(old):
     assert (old.s3.get("k").body, old.s3.history()[1:]) == (b"erased", history)
 
 
-def test_an_undeleted_file_stays_but_a_copy_of_the_bucket_gets_the_marker(old, new):
+@pytest.mark.parametrize("is_written_again", [False, True])
+def test_an_undeleted_file_stays_in_the_bucket_and_in_its_copy(old, new, is_written_again):
     old.s3.keep_versions()
     old.s3.put("other")
     old.s3.put("k", b"kept")
+    changes = [old.s3.ask("DELETE", f"/{BUCKET}/k")]
+    if is_written_again:
+        changes.append(old.s3.put("k", b"mistake"))
+    history = old.s3.history()
     old.run("make dir")
     new.run("restore dir")
-    marker = old.s3.ask("DELETE", f"/{BUCKET}/k")
+    for site in (old, new):
+        for change in changes:
+            erase(site.s3, change)
+        site.run("restore dir", 1)
+        assert site.s3.get("k").body == b"kept"
+        site.run("restore dir --overwrite --yes")
+        assert site.s3.history() == history
+
+
+@pytest.mark.parametrize("options", ["", "--overwrite --yes"])
+def test_the_advice_for_hidden_files_does_not_need_their_history(old, options):
+    old.s3.put("k", b"saved")
     old.run("make dir")
-    erase(old.s3, marker)
-    old.run("restore dir", 1)
-    new.run("restore dir")
-    assert (old.s3.get("k").body, new.s3.get("k").status) == (b"kept", 404)
-
-
-def test_the_advice_for_hidden_files_also_covers_those_that_were_left_out(old):
-    old.s3.put("hidden", b"saved")
-    etag = save_and_erase(old)
-    old.s3.cluster.pass_time(1)
-    old.s3.put("k", b"later", if_match=etag)
-    old.s3.put("hidden", b"later")
-    advice = old.run("restore dir", 1).stderr.partition("--overwrite, and then run: ")[2]
-    old.run("restore dir --overwrite --yes", 1)
-    as_of = advice.splitlines()[0].split()[-1]
-    old.s3.call("POST", f"/v1/buckets/{BUCKET}/restore", {"prefix": "", "as_of": as_of})
-    assert old.s3.contents() == {"hidden": b"saved", "k": b"erased"}
+    old.s3.put("k", b"replacement")
+    old.s3.keep_versions()
+    old.s3.put("k", b"later")
+    message = old.run(f"restore dir {options}", 1).stderr
+    advice = message.partition("--as NAME, and then run: dynamo ")[2].splitlines()[0]
+    old.run(f"restore dir {BUCKET} --as copy")
+    result = CliRunner().invoke(root, advice.replace("NAME", "copy").split(), obj=old)
+    assert (result.exit_code, old.s3.contents()) == (0, {"k": b"saved"})
 
 
 def test_a_file_that_was_moved_away_does_not_return(old):
@@ -74,7 +83,7 @@ def test_a_file_that_was_moved_away_does_not_return(old):
 def test_an_erased_version_returns_above_the_one_that_it_had_replaced(old):
     save_and_erase(old)
     assert old.counts("restore dir --dry-run") == {"same": 1, "restored": 1}
-    assert "makes it current again" in old.run("restore dir").stderr
+    assert "takes its place" in old.run("restore dir").stderr
     assert old.counts("restore dir") == {"same": 2}
     assert old.s3.get("k").body == b"erased"
 

@@ -49,9 +49,9 @@ LONG_JOIN_BYTES = 10 * 1024**3
 """The file size from which a node may need longer than the usual timeout to join the segments."""
 
 _DIFFERS_REASON = "The file in the cluster differs, and is kept."
-_CURRENT_AGAIN_REASON = (
-    "Restoring this version makes it current again. If it was erased on purpose, erase it again "
-    "with `dynamo rm --version`."
+_REPLACES_REASON = (
+    "This version is newer than the bucket's, and takes its place. If it was erased on purpose, "
+    "erase it again with `dynamo rm --version`."
 )
 _RESTRICTED_REASON = (
     "Its ACL was restricted after the snapshot. The removed grants are not restored."
@@ -239,9 +239,8 @@ class BucketRestorer:
 
     def _count_outcome(self, record: SavedRecord, category: str, reason: str = "") -> None:
         bucket = self.target or self.saved_state.bucket
-        is_lost_version = self.conflicts.lost_versions.get(record.key) == record.version_id
-        if category == "restored" and is_lost_version:
-            reason = _CURRENT_AGAIN_REASON
+        if category == "restored" and self.conflicts.replaces_current(record):
+            reason = _REPLACES_REASON
         line = reason and f"{format_record(bucket.name, record)}: {reason}"
         self.progress.count(category, len(record.versions), line)
 

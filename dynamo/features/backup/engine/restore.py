@@ -187,10 +187,9 @@ class RestoreRun:
         conflicts = OrderConflicts()
         if target is not None and target.document(VERSIONING):
             saved_records = self.snapshots.list_records(state.indexes, options.prefix)
-            is_new = bool(target.document(restoring.RESTORING))
-            is_saved_bucket = self.access.is_saved_bucket(state.bucket, target) and not is_new
+            is_unfinished = bool(target.document(restoring.RESTORING))
             conflicts = find_order_conflicts(
-                saved_records, self._list_records(target), is_saved_bucket=is_saved_bucket
+                saved_records, self._list_records(target), is_unfinished=is_unfinished
             )
         return BucketRestorer(
             self.client,
@@ -243,8 +242,11 @@ class RestoreRun:
         if is_new and not options.is_passive:
             lifecycle = lifecycle or desired.document(LIFECYCLE)
         if lifecycle or destination.document(VERSIONING):
-            is_partial = counts["differs"] > counts_before["differs"]
-            self._check_visibility(state, desired.name, target, lifecycle, is_partial=is_partial)
+            changes = counts - counts_before
+            # A restored version may expire at once, or have the date of the one that it replaced.
+            is_fragile = bool(lifecycle or options.overwrites) and "restored" in changes
+            has_history = not (is_fragile or changes["differs"] or changes["overwritten"])
+            self._check_visibility(state, desired.name, target, lifecycle, has_history=has_history)
         if target is None or options.is_dry_run:
             return
         restored_count = counts["restored"] - counts_before["restored"]
@@ -261,8 +263,9 @@ class RestoreRun:
         target: SavedBucket | None,
         lifecycle: str,
         *,
-        is_partial: bool,
+        has_history: bool,
     ) -> None:
+        """`has_history` tells whether `dynamo restore` will find the saved versions."""
         prefix = self.options.prefix
         has_hidden = False
         cluster_records = self._list_records(target) if target else ()
@@ -277,13 +280,17 @@ class RestoreRun:
             path = f"{name}/{prefix}"
             if prefix and not prefix.endswith("/") and key != prefix:
                 path = path.rpartition("/")[0] + "/"
-            # `dynamo restore` would replace a version that was left out by an older one.
-            first_step = "repeat this command with --overwrite, and then " if is_partial else ""
-            warn(
-                f"To make the saved versions in {path} current, {first_step}"
-                f"run: dynamo restore {quote(path)} "
-                f"--as-of {timestamp(self.snapshots.selected.time_ms)}"
-            )
+            if has_history:
+                as_of = timestamp(self.snapshots.selected.time_ms)
+                advice = f"run: dynamo restore {quote(path)} --as-of {as_of}"
+            else:
+                key_path = path.partition("/")[2]
+                source = f"NAME/{key_path}." if path.endswith("/") else f"NAME/{key_path}"
+                advice = (
+                    "restore them with --as NAME, and then run: "
+                    f"dynamo mv -r {quote(source)} {quote(path)}"
+                )
+            warn(f"To make the saved versions in {path} current, {advice}")
 
     def _finish_bucket(self, desired: SavedBucket, target: SavedBucket) -> None:
         documents = {

@@ -28,34 +28,42 @@ class OrderConflicts:
     protected_ranks: dict[str, Rank] = attrs.field(factory=dict)
     """The rank of the bucket's current version, if the snapshot must not hide it."""
 
-    lost_versions: dict[str, str] = attrs.field(factory=dict)
-    """The id of a newest version that the saved bucket has lost, so that it serves an older one."""
+    replaced_ranks: dict[str, Rank] = attrs.field(factory=dict)
+    """The rank of the bucket's current version, if the snapshot has its successors."""
 
     latest_stamps: dict[str, int] = attrs.field(factory=dict)
     """See `RecordsToRestore.latest_stamps`."""
 
     def hides_current(self, record: SavedRecord) -> bool:
-        rank = self.protected_ranks.get(record.key)
-        return rank is not None and any(file.rank > rank for file in current_versions([record]))
+        return _outranks(record, self.protected_ranks)
+
+    def replaces_current(self, record: SavedRecord) -> bool:
+        return _outranks(record, self.replaced_ranks)
+
+
+def _outranks(record: SavedRecord, ranks: dict[str, Rank]) -> bool:
+    rank = ranks.get(record.key)
+    return rank is not None and any(file.rank > rank for file in current_versions([record]))
 
 
 def find_order_conflicts(
-    saved: Iterable[SavedRecord], existing: Iterable[SavedRecord], *, is_saved_bucket: bool
+    saved: Iterable[SavedRecord], existing: Iterable[SavedRecord], *, is_unfinished: bool
 ) -> OrderConflicts:
     """Compare the sorted listings of a versioned bucket before its restore.
 
-    If the saved bucket itself lacks a saved delete marker, a client has undeleted the file. A copy
-    of the bucket has yet to receive that marker.
+    A saved delete marker that the bucket lacks may have been erased to undelete the file. So it
+    hides a file only in a bucket whose first restore `is_unfinished`.
     """
     conflicts = OrderConflicts()
     for history, current in _pair_files(saved, existing):
         newest = history[-1]
         if current is not None and current.rank < newest.rank:
-            is_undeleted = is_saved_bucket and newest.is_deleted and not current.is_deleted
-            if is_undeleted or not _is_replaced(current, history):
+            is_in_use = not (is_unfinished or current.is_deleted)
+            has_marker = any(file.is_deleted and file.rank > current.rank for file in history)
+            if (is_in_use and has_marker) or not _is_replaced(current, history):
                 conflicts.protected_ranks[newest.key] = current.rank
-            elif is_saved_bucket and not current.is_deleted:
-                conflicts.lost_versions[newest.key] = newest.version_id
+            elif is_in_use:
+                conflicts.replaced_ranks[newest.key] = current.rank
         stamps = [file.version.stamp for file in history]
         if stamps != sorted(stamps):
             conflicts.latest_stamps[newest.key] = max(stamps)
