@@ -44,10 +44,14 @@ def write_siblings(client: Client, key: str, *contents: bytes) -> None:
         client.put("photos", key, data, context=missing.value.context, content_type="text/csv")
 
 
-def test_the_example_in_the_manual_runs(store: ScriptedNode) -> None:
-    page = (Path(__file__).parents[2] / "docs/reference/python-client.md").read_text()
-    exec(re.sub(r"localhost:800\d", store.url, page.split("```")[1].removeprefix("python")), {})
-    assert len(store.requests("PUT")) == 3
+@pytest.mark.parametrize(
+    ("path", "puts"), [("docs/reference/python-client.md", 4), ("README.md", 2)]
+)
+def test_the_examples_in_the_manual_run(store: ScriptedNode, path: str, puts: int) -> None:
+    page = (Path(__file__).parents[2] / path).read_text()
+    program = "".join(re.findall(r"```python\n(.*?)```", page, re.S))
+    exec(program.replace("localhost:8001", store.url), {})
+    assert len(store.requests("PUT")) == puts
 
 
 def test_any_key_is_stored_listed_and_deleted(

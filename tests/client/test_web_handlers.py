@@ -161,6 +161,16 @@ def test_put_stores_headers_for_browsers(client) -> None:
     assert error_code(client.put, "photos", "f", b"", cache_control="a\r\nb: c") == "bad_header"
 
 
+def test_presign_sends_only_the_given_options(client, store) -> None:
+    store.prepare("POST /v1/links", Reply(200, b'{"url": "link"}'))
+    client.presign("photos", "f", method="PUT", max_bytes=0)
+    client.presign("photos", "f", download_name="é")
+    upload, download = (json.loads(request.body) for request in store.requests("POST"))
+    file = {"bucket": "photos", "key": "f", "seconds": 3600}
+    assert upload == {**file, "method": "PUT", "max_bytes": 0}
+    assert download == {**file, "method": "GET", "download_name": "é"}
+
+
 def test_move(client) -> None:
     client.put("photos", "f", b"new", metadata={"a": "b"})
     client.put("photos", "g", b"old")
