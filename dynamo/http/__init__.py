@@ -6,6 +6,7 @@
     tls             TLS transport, also used for outgoing peer connections
     channel         parses the connection: `request_head`, `body_framing`, `request_body`
     channel_state   what a connection waits for, and for how long
+    client_progress tells a slow client from a stalled one
     router          applies `browser_guard`, `cors` and the authorization `gate`, then calls Klein
     admission_queue delays client requests on a busy node, and refuses them during `overload`
     admission_limit how many of the queued requests may run at once
@@ -13,7 +14,8 @@
     forwarded       identifies the client and the public origin behind a proxy
     error_handlers  convert exceptions to the response formats in `errors`
 
-Each API declares `routes` with a `route_description`. `connections`, `fair_queue` and `spool`
-prevent one client from exhausting shared resources. `ignored_options` counts and logs the parts of
-requests that have no effect. `keepalive_responses` keeps a connection busy during slow operations.
+Each API declares `routes` with a `route_description`. `connections`, `fair_queue`, `spool` and
+`read_reservation` prevent one client from exhausting shared resources. `ignored_options` counts and
+logs the parts of requests that have no effect. `keepalive_responses` keeps a connection busy during
+slow operations.
 """

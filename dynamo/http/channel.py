@@ -26,6 +26,7 @@ from dynamo.errors import BadRequest, DynamoError, Overloaded, TooLarge
 from dynamo.http import request_head as heads
 from dynamo.http.body_framing import BodyDecoder, ConnectionTimer
 from dynamo.http.channel_state import BETWEEN_REQUESTS, RECEIVING, RESPONDING, ChannelState
+from dynamo.http.client_progress import ClientProgress
 from dynamo.http.connections import STALLED_S
 from dynamo.http.forwarded import PROXY_HEADERS
 from dynamo.http.port import Port
@@ -48,9 +49,6 @@ STREAM_BYTES = 2 * UNREAD_MAX
 
 COSTLY_S = 0.003
 """A connection yields to others after a read that took longer than this to process."""
-
-PROGRESS_BYTES = 1024
-"""A client must send this many bytes of a body to count as making progress."""
 
 PIPELINED_MAX = 16 * 1024
 """Reading pauses when more than this many bytes of pipelined requests are buffered."""
@@ -95,7 +93,7 @@ class Channel(ResponseChannel):
         self.charged_bytes = 0
         """Bytes charged to the port's memory budget."""
         self._body_bytes = 0
-        self._waiting_since = self._progressed_at = 0.0
+        self._progress = ClientProgress()
         self._request: Request | None = None
         self._last_route = ""
         self._body_pieces: list[bytes] | None = None
@@ -106,8 +104,6 @@ class Channel(ResponseChannel):
         self._is_last = False
         """True if the connection is to be closed after the next response."""
         self._drained_bytes = 0
-        self._bytes_since_progress = 0
-        """Body bytes received since `_progressed_at` was updated."""
         self.key_id = ""
         """The authenticated access key, for per-key connection limits."""
         self.is_reported = False
@@ -177,7 +173,10 @@ class Channel(ResponseChannel):
 
     def on_blocked_changed(self) -> None:
         """Update timeouts and flow control when the client stops or resumes reading."""
-        self._waiting_since = self._progressed_at = self.site.reactor.seconds()
+        if self.blocked:
+            self._progress.since = self.site.reactor.seconds()
+        else:
+            self._progress.end_pause(self.site.reactor.seconds())
         self._charge_budget()
         if self._state in BETWEEN_REQUESTS:
             if not self.blocked and (self._buffer or self._end_of_input):
@@ -276,12 +275,13 @@ class Channel(ResponseChannel):
     def resume_sender(self) -> None:
         if self._state in RECEIVING:
             self._enter_state(ChannelState.BODY)
+            self._progress.since = self.site.reactor.seconds()
         self._sync_reading()
 
     def send_continue(self) -> None:
         if self._state is ChannelState.QUEUED:
             self._enter_state(ChannelState.BODY)
-        self._waiting_since = self._progressed_at = self.site.reactor.seconds()
+        self._progress.since = self.site.reactor.seconds()
         if self._awaits_continue:
             self._awaits_continue = False
             self.send(CONTINUE)
@@ -336,7 +336,7 @@ class Channel(ResponseChannel):
             if buffer:
                 self._partial_head = heads.PartialHead()
                 # One fixed deadline covers all headers, which defeats Slowloris attacks.
-                self._waiting_since = self._progressed_at = self.site.reactor.seconds()
+                self._progress.begin_message(self.site.reactor.seconds())
                 self._enter_state(ChannelState.HEAD)
                 self._continue_head(self._partial_head, buffer)
             return
@@ -402,7 +402,7 @@ class Channel(ResponseChannel):
         self._enter_state(ChannelState.QUEUED if is_streamed else ChannelState.BODY)
         self._buffer = b""
         self._body_bytes = STREAM_BYTES if is_streamed else length or 0
-        self._waiting_since = self._progressed_at = self.site.reactor.seconds()
+        self._progress.begin_message(self.site.reactor.seconds())
         self._charge_budget()
         limit = self.site.body_limit
         self._body_decoder = BodyDecoder(length, limit)
@@ -435,10 +435,7 @@ class Channel(ResponseChannel):
         except (BadRequest, TooLarge) as error:
             self._fail_body(error)
             return
-        self._bytes_since_progress += len(piece)
-        if self._bytes_since_progress >= PROGRESS_BYTES:
-            self._bytes_since_progress = 0
-            self._progressed_at = self.site.reactor.seconds()
+        self._progress.record_received(len(piece), self.site.reactor.seconds())
         if excess is not None:
             if self._body_pieces is not None:
                 self.set_read_size(self.read_bytes)
@@ -531,26 +528,23 @@ class Channel(ResponseChannel):
         """
         if self._state in (ChannelState.DRAIN, ChannelState.CLOSED):
             # Allow the client a moment to read the response.
-            is_unused = self.site.reactor.seconds() - self._progressed_at >= STALLED_S
+            is_unused = self.site.reactor.seconds() - self._progress.since >= STALLED_S
         else:
             is_unused = self._state is _IDLE and not self._buffer
         return (
             self._deadline.expires_at - self.site.idle if is_unused and not self.blocked else None
         )
 
-    def stalled_since(self, include_slow: bool) -> float | None:
-        """Return the time of the client's last progress, or None if not waiting for the client.
-
-        If `include_slow`, return when the wait began, regardless of progress.
-        """
+    def stalled_since(self) -> float | None:
+        """Return from when the client counts as stalled, or None if not waiting for the client."""
         if self._state in RECEIVING and self._request is not None:
             body = self._request.body
             is_waiting = body.is_awaited if isinstance(body, StreamingBody) else True
+        elif self.blocked:
+            return self._progress.reader_stalls_at(self.find_last_send_time())
         else:
-            is_waiting = self.blocked or self._partial_head is not None
-        if not is_waiting:
-            return None
-        return self._waiting_since if include_slow else self._progressed_at
+            is_waiting = self._partial_head is not None
+        return self._progress.sender_stalls_at() if is_waiting else None
 
     def evict(self) -> None:
         """Disconnect a stalled client, responding with `Overloaded` if it is still sending."""
@@ -568,7 +562,7 @@ class Channel(ResponseChannel):
         self._enter_state(ChannelState.DRAIN)
         self.persistent = False
         self._drained_bytes = 0
-        self._progressed_at = self.site.reactor.seconds()
+        self._progress.since = self.site.reactor.seconds()
         if self._end_of_input:
             self._close()
             return
@@ -596,7 +590,7 @@ class Channel(ResponseChannel):
         self._release_buffers()
         transport: Any = self.transport
         transport.unregisterProducer()
-        self._progressed_at = self.site.reactor.seconds()
+        self._progress.since = self.site.reactor.seconds()
         transport.loseConnection()
 
     def _handle_timeout(self) -> None:

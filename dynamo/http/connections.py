@@ -31,11 +31,7 @@ IDLE_SCAN_DIVISOR = 64
 """To amortize its cost, a scan evicts up to `limit // IDLE_SCAN_DIVISOR` idle connections."""
 
 STALLED_S = 0.25
-"""Time without progress after which a client may be disconnected under load."""
-
-SLOW_S = 1.0
-"""Under sustained memory pressure, a client that has kept the server waiting this long may be
-disconnected even if it is making progress."""
+"""A client that has been stalled this long may be disconnected under load."""
 
 SCAN_INTERVAL_S = 0.1
 """Minimum interval between scans of all connections, unless the last scan closed idle ones."""
@@ -58,8 +54,8 @@ class Connection(Protocol):
     def idle_since(self) -> float | None:
         """Return when the connection became idle, or None if it is in use."""
 
-    def stalled_since(self, include_slow: bool) -> float | None:
-        """Return the time of the client's last progress, or None if not waiting for the client."""
+    def stalled_since(self) -> float | None:
+        """Return from when the client counts as stalled, or None if not waiting for the client."""
 
     def is_client_ahead(self) -> bool:
         """Return True if an apparent stall is caused by the server, not by the client."""
@@ -92,7 +88,7 @@ class ConnectionTracker:
         self._empty_waiters: list[Deferred[None]] = []
         self._stalled: deque[Connection] = deque()
         """Stalled clients found by the last scan, in eviction order."""
-        self._search_at = {False: 0.0, True: 0.0}
+        self._search_at = 0.0
         self._by_key: dict[str, dict[Connection, None]] = {}
         """Authenticated connections by access key id."""
 
@@ -176,11 +172,9 @@ class ConnectionTracker:
         self.idle_closed_count += 1
         return True
 
-    def free_memory(self, size: int, include_slow: bool) -> None:
-        """Disconnect stalled clients to free `size` bytes. With `include_slow`, also slow ones."""
-        now = self._clock.seconds()
-        if not self._evict_stalled(size, now) and include_slow:
-            self._evict_stalled(size, now, include_slow=True)
+    def free_memory(self, size: int) -> None:
+        """Disconnect stalled clients to free `size` bytes."""
+        self._evict_stalled(size, self._clock.seconds())
 
     def _close_idle(self, newcomer: Connection) -> bool:
         """Close the connections that have been idle longest. Return False if none is idle."""
@@ -198,26 +192,25 @@ class ConnectionTracker:
         self.idle_closed_count += len(longest_idle)
         return bool(longest_idle)
 
-    def _evict_stalled(self, size: int, now: float, include_slow: bool = False) -> bool:
+    def _evict_stalled(self, size: int, now: float) -> bool:
         """Disconnect up to `EVICTIONS_MAX` clients, longest stall first, to free `size` bytes.
 
-        If `include_slow`, include clients that are making progress. Return True if any was
-        disconnected.
+        Return True if any was disconnected.
         """
-        cutoff = now - (SLOW_S if include_slow else STALLED_S)
-        if not self._stalled and now >= self._search_at[include_slow]:
-            self._search_at[include_slow] = now + SCAN_INTERVAL_S
+        cutoff = now - STALLED_S
+        if not self._stalled and now >= self._search_at:
+            self._search_at = now + SCAN_INTERVAL_S
             stalled_channels = [
                 (since, channel)
                 for channel in self.open
-                if (since := channel.stalled_since(include_slow)) is not None and since <= cutoff
+                if (since := channel.stalled_since()) is not None and since <= cutoff
             ]
             stalled_channels.sort(key=itemgetter(0))
             self._stalled.extend(channel for _, channel in stalled_channels)
         freed_bytes = evicted_count = 0
         while self._stalled and freed_bytes < size and evicted_count < EVICTIONS_MAX:
             channel = self._stalled.popleft()
-            since = channel.stalled_since(include_slow) if channel in self.open else None
+            since = channel.stalled_since() if channel in self.open else None
             if since is not None and since <= cutoff and not channel.is_client_ahead():
                 freed_bytes += channel.charged_bytes + (LARGE_READ if channel.is_busy else 0)
                 evicted_count += 1

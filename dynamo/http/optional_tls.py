@@ -100,7 +100,7 @@ class _TlsDetector(Protocol):
         connected_at: float = self._timer.getTime() - FIRST_BYTE_TIMEOUT_S
         return connected_at
 
-    def stalled_since(self, include_slow: bool) -> float | None:
+    def stalled_since(self) -> float | None:
         return None
 
     def is_client_ahead(self) -> bool:

@@ -31,7 +31,7 @@ from dynamo.http.request_body import BufferedBody, StreamingBody, incomplete_bod
 from dynamo.http.request_head import RequestHead
 from dynamo.http.response_channel import FRESH_S, ResponseChannel
 from dynamo.http.route_description import UNDESCRIBED, RouteDescription
-from dynamo.runtime.timeline import CLIENT, RequestTimeline, track_wait
+from dynamo.runtime.timeline import CLIENT, RequestTimeline, begin_transfer, track_wait
 from dynamo.text.setting_changes import ChangeWarning, SettingChange
 
 EMPTY_BODY = BufferedBody(b"")
@@ -288,6 +288,7 @@ class Request(WebRequest):
 
     async def send(self, piece: bytes, head: bytes = b"") -> None:
         """Send body data with backpressure. `head` holds response headers to send first."""
+        begin_transfer()
         for offset in range(0, len(piece) or bool(head), SEND_BYTES):
             if self.is_disconnected:
                 return

@@ -1,20 +1,22 @@
 """Request bodies, as `ByteSource`s: buffered if small, streamed with backpressure if large.
 
-When many uploads stall, their buffers spill to disk (`dynamo.http.spool`).
+The buffers of slow uploads spill to disk if memory is short (`dynamo.http.read_reservation`).
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable
+from contextlib import closing
 from typing import Protocol
 
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest, TooLarge
-from dynamo.http.spool import SLOT_BYTES, Spool, SpoolSlot
+from dynamo.http.read_reservation import ReadReservation
+from dynamo.http.spool import SLOT_BYTES, Spool
 from dynamo.runtime.byte_source import ByteSource
-from dynamo.runtime.memory_budget import MemoryBudget, MemoryLease
+from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.timeline import CLIENT, track_wait
 
 UNREAD_MAX = 64 * 1024
@@ -84,9 +86,9 @@ class StreamingBody:
 
         Raise `Overloaded` if memory is exhausted, and `BadRequest` if the client stops sending.
         """
-        if self._buffered_bytes < size and not self._ended and self._error is None:
+        if self._lacks_bytes(size):
             if size > SMALL_READ:
-                await self._wait_with_lease(size)
+                await self._wait_with_reservation(size)
             else:
                 await self._wait_for_bytes(size)
             if self.after_wait is not None:
@@ -107,65 +109,68 @@ class StreamingBody:
         """Return True while a reader waits for bytes from the client."""
         return self._waiter is not None
 
-    async def reserve_memory(self, size: int) -> MemoryLease:
-        """Wait for a memory lease for up to `size` bytes of this body."""
-        return await self._budget.take(min(size, self.length or size))
+    async def gather(self, size: int, read_piece: Callable[[int], Awaitable[bytes]]) -> bytes:
+        """Make a large read of decoded content, within the memory budget.
 
-    async def _wait_with_lease(self, size: int) -> None:
-        """Wait for `size` bytes under a memory lease. Spill to disk and release it during
-        stalls."""
+        `read_piece(bytes_max)` decodes small reads of this body, and returns b"" at the end.
+        """
+        pieces: list[bytes] = []
+        with closing(self._make_reservation(size)) as room:
+            await room.acquire()
+            while size and (piece := await read_piece(size)):
+                pieces.append(piece)
+                size -= len(piece)
+                must_yield = self._budget.streams_waiting or not room.has_memory
+                if must_yield and room.can_spill and await room.spill(pieces):
+                    pieces = []
+            return b"".join([await room.read_spilled(), *pieces])
+
+    def _make_reservation(self, size: int) -> ReadReservation:
         spool = self._spool if size <= SLOT_BYTES else None
-        lease = await self.reserve_memory(size)
-        try:
-            while not await self._wait_unless_stalled(size, may_pause=spool is not None):
-                assert spool is not None
-                slot = await self._spill(spool)
-                if slot is None:
-                    spool = None
-                    continue
-                try:
-                    lease.free()
-                    await self._wait_for_bytes(UNREAD_MAX)
-                    if self._error is None:
-                        lease = await self.reserve_memory(size)
-                        self._pieces.appendleft(await spool.read(slot))
-                        self._buffered_bytes += slot.size
-                finally:
-                    spool.free(slot)
-        finally:
-            lease.free()
+        return ReadReservation(self._budget, spool, min(size, self.length or size))
 
-    async def _wait_unless_stalled(self, size: int, *, may_pause: bool) -> bool:
-        """Wait for `size` bytes or the end of the body. Return False if the client stalls first."""
-        if may_pause:
-            self._watch_for_stall()
+    def _lacks_bytes(self, size: int) -> bool:
+        """Return True if a read of `size` bytes would have to wait for the client."""
+        return self._buffered_bytes < size and not self._ended and self._error is None
+
+    async def _wait_with_reservation(self, size: int) -> None:
+        """Wait for `size` bytes: in memory at first, and in the spool if the client is slow."""
+        with closing(self._make_reservation(size)) as room:
+            await room.acquire()
+            if room.has_memory and room.can_spill:
+                await self._wait_unless_stalled(size)
+            while room.can_spill and self._lacks_bytes(size - room.spilled_bytes):
+                buffered_bytes = self._buffered_bytes
+                if await room.spill(list(self._pieces)):
+                    self._pop_bytes(buffered_bytes)
+                    await self._wait_for_bytes(min(UNREAD_MAX, size - room.spilled_bytes))
+            await self._wait_for_bytes(size - room.spilled_bytes)
+            if self._error is None and (spilled := await room.read_spilled()):
+                self._pieces.appendleft(spilled)
+                self._buffered_bytes += len(spilled)
+
+    async def _wait_unless_stalled(self, size: int) -> None:
+        """Wait for `size` bytes, until the client stalls, or is slow while memory is short."""
+        self._watch_for_stall()
         try:
             await self._wait_for_bytes(size)
         finally:
             self._budget.unwatch_stall(self._check_stall)
-        return self._buffered_bytes >= size or self._ended or self._error is not None
 
     def _watch_for_stall(self) -> None:
         self._checked_bytes = self._buffered_bytes
         self._budget.watch(self._check_stall)
 
     def _check_stall(self) -> bool:
-        if self._buffered_bytes != self._checked_bytes:
+        if self._buffered_bytes != self._checked_bytes and not self._budget.streams_waiting:
             self._watch_for_stall()
             return False
         self._wake_reader()
         return True
 
-    async def _spill(self, spool: Spool) -> SpoolSlot | None:
-        """Move the buffered bytes to the spool. Return None if that fails."""
-        slot = await spool.put(list(self._pieces))
-        if slot is not None:
-            self._pop_bytes(slot.size)
-        return slot
-
     async def _wait_for_bytes(self, size: int) -> None:
         """Wait until `size` bytes or the end of the body have arrived."""
-        if self._buffered_bytes >= size or self._ended or self._error is not None:
+        if not self._lacks_bytes(size):
             return
         assert self._waiter is None, "one reader at a time"
         self._waiter = Deferred(self._clear_waiter)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import select
 import socket
+import struct
 import sys
 import termios
 from contextlib import suppress
@@ -43,6 +44,9 @@ TCP_NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
 """The socket option's number on Linux, for builds of Python that lack the name."""
 
 TCP_ESTABLISHED = 1
+
+_LAST_DATA_SENT = struct.Struct("44xI")
+"""The field `tcpi_last_data_sent` of Linux's `tcp_info`, an age in milliseconds."""
 
 
 def has_ended(sock: socket.socket) -> bool:
@@ -255,6 +259,18 @@ class ResponseChannel(Protocol):
             return [events for _, events in poll.poll(0)] == [select.POLLOUT]
         unread_count = fcntl.ioctl(sock, termios.FIONREAD, bytes(4))
         return int.from_bytes(unread_count, sys.byteorder) >= AHEAD_BYTES
+
+    def find_last_send_time(self) -> float:
+        """Return when the operating system last sent data to the client, or 0 if unknown.
+
+        On a slow line, data flows for many seconds before the socket becomes writable again.
+        """
+        if self._tcp is None or not self._tcp.connected or sys.platform != "linux":
+            return 0.0
+        sock = self._tcp.socket
+        tcp_info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_SENT.size)
+        age_ms: int = _LAST_DATA_SENT.unpack(tcp_info)[0]
+        return self.site.reactor.seconds() - age_ms / 1000
 
     def when_writable(self) -> Deferred[None]:
         """Return a Deferred that fires when writing may resume, or is cancelled on disconnect."""

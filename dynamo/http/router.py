@@ -86,9 +86,7 @@ class Router:
         """Start, queue or refuse a request. The body may still be arriving."""
         site = request.site
         request.queued_at = site.reactor.seconds()
-        if (request.channel.guest or site.budget.is_full) and not self._is_exempt_from_limits(
-            request
-        ):
+        if _is_over_limit(request) and not self._is_exempt_from_limits(request):
             _reject_over_limit(request)
         elif (
             self._queue is not None
@@ -258,6 +256,13 @@ def _respond(result: Any, request: Request, handlers: ErrorHandlers) -> None:
     except Exception:
         result = Failure()
     _respond(result, request, handlers)
+
+
+def _is_over_limit(request: Request) -> bool:
+    site = request.site
+    if request.channel.guest or site.budget.is_full:
+        return True
+    return request.body.is_arriving and not (site.for_peers or site.budget.has_room_for_uploads)
 
 
 def _reject_over_limit(request: Request) -> None:

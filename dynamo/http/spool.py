@@ -1,4 +1,4 @@
-"""Spills the partial chunks of stalled uploads to a temporary file, to free memory.
+"""Spills the partial chunks of slow and stalled uploads to a temporary file, to free memory.
 
 The file is unlinked, so it disappears with the process. It is encrypted with in-memory keys,
 because an upload may require encryption at rest.
@@ -31,6 +31,7 @@ SLOTS_MAX = 1024
 """Maximum number of spilled uploads. Any more stay in memory."""
 
 KEY_BYTES = 32
+BLOCK_BYTES = 16
 
 
 @attrs.define(eq=False, repr=False)
@@ -40,7 +41,7 @@ class SpoolSlot:
     number: int
     key: bytes
     size: int = 0
-    digest: bytes = b""
+    hasher: blake3 = attrs.field(factory=blake3)
     ref_count: int = 1
     """Reference count: the upload, plus any I/O in flight."""
 
@@ -66,22 +67,26 @@ class Spool:
     async def put(self, pieces: Sequence[bytes]) -> SpoolSlot | None:
         """Write to a new slot, which the caller must `free`. Return None if full or on I/O
         errors."""
-        assert sum(map(len, pieces)) <= SLOT_BYTES
         if not self._free_slots:
             return None
         slot = SpoolSlot(self._free_slots.pop(), self._random_bytes(KEY_BYTES))
         try:
             if self._file is None:
                 await self._open()
-            await self._run_in_thread(
-                slot, lambda file: _write_slot(file, slot, pieces, self._spare_bytes)
-            )
+            await self.append(slot, pieces)
         except BaseException as error:
             self.free(slot)
             if isinstance(error, OSError):
                 return None
             raise
         return slot
+
+    async def append(self, slot: SpoolSlot, pieces: Sequence[bytes]) -> None:
+        """Add to a slot. After an `OSError` it keeps its earlier data, and must get no more."""
+        assert slot.size + sum(map(len, pieces)) <= SLOT_BYTES
+        await self._run_in_thread(
+            slot, lambda file: _write_slot(file, slot, pieces, self._spare_bytes)
+        )
 
     async def _open(self) -> None:
         file = await self._in_thread(lambda: tempfile.TemporaryFile(dir=self._folder))  # noqa: SIM115
@@ -125,20 +130,24 @@ class Spool:
         return result
 
 
-def _apply_cipher(slot: SpoolSlot, data: bytes) -> bytes:
+def _apply_cipher(slot: SpoolSlot, offset: int, data: bytes) -> bytes:
     """Encrypt or decrypt with AES in counter mode. A key is used once, so it needs no nonce."""
-    return Cipher(algorithms.AES(slot.key), modes.CTR(bytes(16))).encryptor().update(data)
+    block_number, skipped_bytes = divmod(offset, BLOCK_BYTES)
+    mode = modes.CTR(block_number.to_bytes(BLOCK_BYTES))
+    encryptor = Cipher(algorithms.AES(slot.key), mode).encryptor()
+    encryptor.update(bytes(skipped_bytes))
+    return encryptor.update(data)
 
 
 def _write_slot(fd: int, slot: SpoolSlot, pieces: Sequence[bytes], spare_bytes: int) -> None:
     disk = os.fstatvfs(fd)
     if disk.f_bavail * disk.f_frsize < spare_bytes + SLOT_BYTES:
         raise OSError("The disk is nearly full.")
-    data = _apply_cipher(slot, b"".join(pieces))
-    slot.size = len(data)
-    slot.digest = blake3(data).digest()
-    if os.pwrite(fd, data, slot.number * SLOT_BYTES) < len(data):
+    data = _apply_cipher(slot, slot.size, b"".join(pieces))
+    if os.pwrite(fd, data, slot.number * SLOT_BYTES + slot.size) < len(data):
         raise OSError("The disk is full.")
+    slot.size += len(data)
+    slot.hasher.update(data)
 
 
 def _read_slot(fd: int, slot: SpoolSlot) -> bytes | None:
@@ -146,4 +155,4 @@ def _read_slot(fd: int, slot: SpoolSlot) -> bytes | None:
         data = os.pread(fd, slot.size, slot.number * SLOT_BYTES)
     except OSError:
         return None
-    return _apply_cipher(slot, data) if blake3(data).digest() == slot.digest else None
+    return _apply_cipher(slot, 0, data) if blake3(data).digest() == slot.hasher.digest() else None

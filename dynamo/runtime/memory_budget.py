@@ -8,9 +8,9 @@ The number of requests is unbounded, so a per-request limit would not protect th
 - Data already received, such as a small body, is charged without waiting (`add`). Part of the
   budget is reserved for it. When that is exhausted too, new requests are rejected.
 
-While streams wait, the budget reclaims chunks buffered for slow clients (`register_evictable`), and
-has stalled clients disconnected. After a timeout, a waiting stream fails with the retryable
-`Overloaded`. When many clients stall, their streams release memory early (`watch`).
+While streams wait, the budget reclaims chunks buffered for slow clients (`register_evictable`,
+`watch`). Only if that does not help are stalled clients disconnected, and never those that
+progress. After a timeout, a new stream fails with the retryable `Overloaded`.
 """
 
 from __future__ import annotations
@@ -24,16 +24,25 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.runtime.locks import Trampoline
-from dynamo.runtime.timeline import MEMORY, track_wait
+from dynamo.runtime.timeline import MEMORY, is_transferring, track_wait
 
 DEFAULT_LIMIT_BYTES = 192 * 1024 * 1024
 """Default budget size."""
 WAIT_TIMEOUT_S = 10.0
-"""Seconds that a stream waits for memory before it fails."""
+"""Seconds that a new stream waits for memory before it fails."""
+RUNNING_TIMEOUT_FACTOR = 6
+"""A transfer that is under way waits this many times longer."""
 WAITING_MAX = 4096
-"""Maximum number of streams waiting for memory."""
+"""New streams are refused while this many wait for memory."""
 STREAMS_FRACTION = 0.75
 """Fraction of the budget available to streams. The rest is for data already received."""
+
+GUARANTEED_FRACTION = 0.125
+"""Streams may lease this much beyond their fraction if the buffers of connections fill it. Those
+buffers are freed only when their streams advance."""
+
+CROWDED_FRACTION = 0.625
+"""Stalled clients are disconnected while the buffers of connections exceed this fraction."""
 
 SPARE_FRACTION = 0.5
 """Optional work may borrow memory while usage is below this fraction of the budget."""
@@ -44,15 +53,14 @@ FREE_EVERY_S = 0.02
 RECLAIM_GRACE_S = 0.05
 """Grace period before a buffered chunk is reclaimed, since its client may need it soon."""
 
-EVICT_SLOW_AFTER_S = 1.0
-"""Seconds of waiting after which slow clients are disconnected too, not only stalled ones."""
-
+EVICT_AFTER_S = 1.0
+"""Seconds that a stream waits before stalled clients are disconnected for it."""
 
 STALL_S = 0.5
 """Time without progress after which a client counts as stalled."""
 
 WATCHED_MIN = 4
-"""Stalled streams release their memory only if more than this many are waiting for clients."""
+"""Stalled streams keep memory that nobody needs, unless more than this many wait for clients."""
 
 
 def clear_tracebacks(error: BaseException | None) -> None:
@@ -84,7 +92,7 @@ class MemoryLease:
     def free(self) -> None:
         size, self._size = self._size, 0
         if size:
-            self._budget.add(-size)
+            self._budget.end_lease(size)
 
 
 class MemoryBudget:
@@ -99,22 +107,26 @@ class MemoryBudget:
         self.limit = limit
         self.used = 0
         self.refused = 0
+        self.download_count = 0
+        """The running downloads, which size their buffers by `download_share_bytes`."""
+        self._leased_bytes = 0
+        """The part of `used` that has leases. The rest is mostly the buffers of connections."""
         self.after_stalls: Callable[[], object] = lambda: None
         """Called shortly after stalled streams have released memory."""
         self._stream_limit = int(limit * STREAMS_FRACTION)
+        self._crowded_bytes = int(limit * CROWDED_FRACTION)
         self._clock = clock
         self._timeout_s = timeout_s
-        self._waiting: OrderedDict[Deferred[None], int] = OrderedDict()
-        """Waiting streams, oldest first, with the bytes that each requested."""
+        self._waiting: OrderedDict[Deferred[None], tuple[int, float]] = OrderedDict()
+        """Waiting streams, oldest first, with the bytes that each requested, and when."""
         self._requested_bytes = 0
         """Total bytes requested by waiting streams, cached because there may be thousands."""
         self._reclaim_timer: IDelayedCall | None = None
-        self._reclaimers: list[Callable[[int, bool], None]] = []
+        self._reclaimers: list[Callable[[int], None]] = []
         self._reclaimable: dict[Callable[[], None], float] = {}
         self._watched: dict[Callable[[], bool], float] = {}
         """The callbacks of `watch`, and the time at which each is due."""
         self._stall_timer: IDelayedCall | None = None
-        self._reclaiming_since = 0.0
         self._is_newest_next = False
         self._trampoline = Trampoline()
 
@@ -124,14 +136,21 @@ class MemoryBudget:
         return self.used > self.limit
 
     @property
+    def has_room_for_uploads(self) -> bool:
+        """False if the buffers of more connections would halt the running transfers."""
+        return self.used - self._leased_bytes <= self._stream_limit
+
+    @property
+    def download_share_bytes(self) -> int:
+        """The bytes that each download may buffer without displacing another one."""
+        return int(self.limit * SPARE_FRACTION) // max(1, self.download_count)
+
+    @property
     def streams_waiting(self) -> int:
         return len(self._waiting)
 
-    def add_reclaimer(self, reclaim: Callable[[int, bool], None]) -> None:
-        """Call `reclaim(size, include_slow)` whenever `size` more bytes are needed.
-
-        It should disconnect clients that stall, and with `include_slow` also those that are slow.
-        """
+    def add_reclaimer(self, reclaim: Callable[[int], None]) -> None:
+        """Call `reclaim(size)` when stalled clients must be disconnected to free `size` bytes."""
         self._reclaimers.append(reclaim)
 
     def add(self, size: int) -> None:
@@ -140,13 +159,19 @@ class MemoryBudget:
         if size < 0:
             if self._waiting:
                 self._trampoline.call(self._admit_waiters)
-        elif self.used > self.limit:
+        elif self.used > self.limit or self.used - self._leased_bytes > self._crowded_bytes:
             self._free_memory_soon(0.0)
 
     def hold(self, size: int) -> MemoryLease:
         """Charge `size` bytes without waiting, and return a lease for them."""
+        self._leased_bytes += size
         self.add(size)
         return MemoryLease(self, size)
+
+    def end_lease(self, size: int) -> None:
+        """Release the bytes of a `MemoryLease`."""
+        self._leased_bytes -= size
+        self.add(-size)
 
     def register_evictable(self, drop: Callable[[], None]) -> None:
         """Register `drop` as a callback that reclaims memory under pressure, until
@@ -158,12 +183,16 @@ class MemoryBudget:
         self._reclaimable.pop(drop, None)
 
     def watch(self, on_stall: Callable[[], bool], seconds: float = STALL_S) -> None:
-        """Call `on_stall` once after `seconds`, provided that many streams are waiting for clients.
+        """Call `on_stall` once after `seconds`, if memory is short or many wait for clients.
 
         The callback returns True if it releases memory.
         """
         self._watched[on_stall] = self._clock.seconds() + seconds
-        if self._stall_timer is None and len(self._watched) > WATCHED_MIN:
+        self._check_stalls_soon()
+
+    def _check_stalls_soon(self) -> None:
+        tolerated_count = 0 if self._waiting else WATCHED_MIN
+        if self._stall_timer is None and len(self._watched) > tolerated_count:
             self._stall_timer = self._clock.callLater(STALL_S, self._check_stalls)
 
     def unwatch_stall(self, on_stall: Callable[[], bool]) -> None:
@@ -179,16 +208,23 @@ class MemoryBudget:
         if is_freed:
             self._clock.callLater(STALL_S / 2, self.after_stalls)
         self._stall_timer = None
-        if len(self._watched) > WATCHED_MIN:
-            self._stall_timer = self._clock.callLater(STALL_S, self._check_stalls)
+        self._check_stalls_soon()
+
+    def _can_lease(self, size: int) -> bool:
+        if self.used + size <= self._stream_limit:
+            return True
+        guaranteed_bytes = self.limit * GUARANTEED_FRACTION
+        is_guaranteed = not self._leased_bytes or self._leased_bytes + size <= guaranteed_bytes
+        return is_guaranteed and self.used + max(size, guaranteed_bytes) <= self.limit
 
     def try_take(self, size: int) -> MemoryLease | None:
         """Reserve memory without waiting. Return None if unavailable or other streams are
         queued."""
         size = min(size, self._stream_limit)
-        if self._waiting or self.used + size > self._stream_limit:
+        if self._waiting or not self._can_lease(size):
             return None
         self.used += size
+        self._leased_bytes += size
         return MemoryLease(self, size)
 
     def try_take_spare(self, size: int) -> MemoryLease | None:
@@ -197,23 +233,31 @@ class MemoryBudget:
 
     async def take(self, size: int) -> MemoryLease:
         """Reserve memory, waiting if necessary. Raise `Overloaded` on timeout or a full queue."""
+        factor = RUNNING_TIMEOUT_FACTOR if is_transferring() else 1
+        lease = await self.take_within(size, factor * self._timeout_s)
+        if lease is None:
+            self.refused += 1
+            raise Overloaded("memory for bodies")
+        return lease
+
+    async def take_within(self, size: int, timeout_s: float) -> MemoryLease | None:
+        """Reserve memory, waiting if necessary. Return None on timeout or a full queue."""
         lease = self.try_take(size)
         if lease is not None:
             return lease
-        if len(self._waiting) >= WAITING_MAX:
-            self.refused += 1
-            raise Overloaded("memory for bodies")
+        if len(self._waiting) >= WAITING_MAX and not is_transferring():
+            return None
         size = min(size, self._stream_limit)
         waiter: Deferred[None] = Deferred()
-        self._waiting[waiter] = size
+        self._waiting[waiter] = (size, self._clock.seconds())
         self._requested_bytes += size
         self._free_memory_soon(0.0)
-        waiter.addTimeout(self._timeout_s, self._clock)
+        self._check_stalls_soon()
+        waiter.addTimeout(timeout_s, self._clock)
         try:
             await track_wait(MEMORY, waiter)
         except TimeoutError:
-            self.refused += 1
-            raise Overloaded("memory for bodies") from None
+            return None
         finally:
             if self._waiting.pop(waiter, None) is not None:
                 self._requested_bytes -= size
@@ -229,19 +273,19 @@ class MemoryBudget:
         while self._waiting:
             waiters = reversed(self._waiting) if self._is_newest_next else iter(self._waiting)
             waiter = next(waiters)
-            size = self._waiting[waiter]
-            if self.used + size > self._stream_limit:
+            size, _ = self._waiting[waiter]
+            if not self._can_lease(size):
                 return
             del self._waiting[waiter]
             self._is_newest_next = not self._is_newest_next
             self._requested_bytes -= size
             self.used += size
+            self._leased_bytes += size
             waiter.callback(None)
 
     def _free_memory_soon(self, seconds: float) -> None:
         """Schedule memory reclamation, unless it is already scheduled."""
         if self._reclaim_timer is None:
-            self._reclaiming_since = self._clock.seconds()
             self._reclaim_timer = self._clock.callLater(seconds, self._free_memory)
 
     def _shortfall_bytes(self) -> int:
@@ -261,12 +305,16 @@ class MemoryBudget:
                 break
             drop()
         shortfall_bytes = self._shortfall_bytes()
-        if shortfall_bytes > 0:
-            include_slow = now - self._reclaiming_since >= EVICT_SLOW_AFTER_S
+        excess_bytes = self.used - self._leased_bytes - self._crowded_bytes
+        _, waiting_since = next(iter(self._waiting.values()), (0, now))
+        is_nearly_full = self.used > self.limit * (1 - GUARANTEED_FRACTION)
+        if is_nearly_full or now - waiting_since >= EVICT_AFTER_S:
+            excess_bytes = max(excess_bytes, shortfall_bytes)
+        if excess_bytes > 0:
             for reclaim in self._reclaimers:
-                reclaim(shortfall_bytes, include_slow)
+                reclaim(excess_bytes)
         self._reclaim_timer = None
-        if shortfall_bytes > 0:
+        if shortfall_bytes > 0 or excess_bytes > 0:
             self._reclaim_timer = self._clock.callLater(FREE_EVERY_S, self._free_memory)
 
 

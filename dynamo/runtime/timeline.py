@@ -35,13 +35,15 @@ class RequestWait(Protocol):
 class RequestTimeline:
     """The latency breakdown of one request. `seconds` is a monotonic clock."""
 
-    __slots__ = ("_seconds", "_since", "_spent", "_waits")
+    __slots__ = ("_seconds", "_since", "_spent", "_waits", "is_transferring")
 
     def __init__(self, seconds: Callable[[], float], started_at: float) -> None:
         self._seconds = seconds
         self._since = started_at
         self._spent: dict[str, float] = {}
         self._waits: list[RequestWait] = []
+        self.is_transferring = False
+        """True once a large body is under way, so that a refusal would waste or truncate it."""
 
     def begin(self, wait: RequestWait) -> None:
         if not self._waits:
@@ -94,3 +96,15 @@ def track_wait(category: str, deferred: Deferred[T]) -> Deferred[T]:
         timeline.begin(wait)
         deferred.addBoth(wait.end)
     return deferred
+
+
+def begin_transfer() -> None:
+    """Record that a large body of the current request is under way."""
+    timeline = current.get()
+    if timeline is not None:
+        timeline.is_transferring = True
+
+
+def is_transferring() -> bool:
+    timeline = current.get()
+    return timeline is not None and timeline.is_transferring

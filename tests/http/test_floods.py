@@ -11,7 +11,8 @@ from twisted.internet.ssl import CertificateOptions
 
 from dynamo.features.access.key_limits import enforce_key_limits
 from dynamo.http import request_head as heads
-from dynamo.http.connections import GUESTS_MAX, SLOW_S, STALLED_S, ConnectionTracker
+from dynamo.http.client_progress import BYTES_PER_S_MIN, READER_PAUSE_S
+from dynamo.http.connections import GUESTS_MAX, STALLED_S, ConnectionTracker
 from dynamo.http.errors import HttpResponse
 from dynamo.http.optional_tls import OptionalTlsFactory
 from dynamo.http.request import Request
@@ -210,7 +211,7 @@ def stall(port: Port, method: str = "POST", path: str = "/take", size: int = 100
 def test_stalled_uploads_make_room_for_others() -> None:
     port = Port()
     stalled = [stall(port) for _ in range(20)]
-    port.clock.advance(STALLED_S)
+    port.clock.advance(STALLED_S + 1000 / BYTES_PER_S_MIN)
     body = b"x" * (MIB + 1)
     good = port.client()
     good.send(request_bytes("POST", "/take", body))
@@ -232,8 +233,8 @@ def test_an_upload_does_not_stall_if_its_bytes_wait_for_a_busy_node(
         client = stall(port)
         client.wire.getHandle = lambda: here  # type: ignore[attr-defined]
         there.sendall(bytes(unread))
-        port.clock.advance(2 * SLOW_S)
-        port.connections.free_memory(MIB, include_slow=True)
+        port.clock.advance(READER_PAUSE_S + STALLED_S)
+        port.connections.free_memory(MIB)
         assert port.connections.evicted_count == is_broken_off
 
 
@@ -247,8 +248,8 @@ def test_a_download_does_not_stall_if_its_client_waits_for_a_busy_node(has_read:
         sent = here.send(bytes(4 * MIB))
         client.channel.pauseProducing()
         there.recv(sent * has_read, socket.MSG_WAITALL)
-        port.clock.advance(2 * SLOW_S)
-        port.connections.free_memory(MIB, include_slow=True)
+        port.clock.advance(READER_PAUSE_S + STALLED_S)
+        port.connections.free_memory(MIB)
         assert client.wire.aborted != has_read
 
 
@@ -373,7 +374,7 @@ def test_new_clients_that_may_use_tls_keep_their_connections_while_older_ones_ar
 def test_new_optional_tls_client_evicts_a_stalled_one() -> None:
     port = Port(connections=2)
     stalled = [stall(port), stall(port)]
-    port.clock.advance(STALLED_S)
+    port.clock.advance(STALLED_S + 1000 / BYTES_PER_S_MIN)
     [wire] = connect(port, 1)
     wire.protocol.dataReceived(request_bytes("GET", "/now"))
     assert read_responses(wire.value())[0].status == 200

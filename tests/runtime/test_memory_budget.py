@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 
 from dynamo.errors import Overloaded
 from dynamo.runtime.memory_budget import (
-    EVICT_SLOW_AFTER_S,
+    EVICT_AFTER_S,
     FREE_EVERY_S,
     RECLAIM_GRACE_S,
     MemoryBudget,
@@ -94,12 +94,14 @@ def test_a_stream_that_asks_for_too_much_gets_the_whole_part_for_streams() -> No
 def test_memory_reclaimers_run_until_enough_is_free() -> None:
     clock = Clock()
     budget = MemoryBudget(clock, 100)
-    asked: list[tuple[int, bool]] = []
-    budget.add_reclaimer(lambda *what: asked.append(what))
+    asked: list[int] = []
+    budget.add_reclaimer(asked.append)
     _, [room] = start(budget, 75)
     start(budget, 10)
-    clock.pump([0.0, FREE_EVERY_S, EVICT_SLOW_AFTER_S])
-    assert asked == [(10, False), (10, False), (10, True)]
+    clock.pump([0.0, FREE_EVERY_S])
+    assert asked == [], "a short wait disconnects nobody"
+    clock.pump([EVICT_AFTER_S, FREE_EVERY_S, FREE_EVERY_S])
+    assert asked == [10, 10, 10]
     room.free()
     clock.pump([FREE_EVERY_S] * 4)
     assert len(asked) == 3
@@ -111,7 +113,7 @@ def test_lent_memory_is_taken_back_before_clients_are_disconnected() -> None:
     clock = Clock()
     budget = MemoryBudget(clock, 100)
     asked: list[int] = []
-    budget.add_reclaimer(lambda size, harsh: asked.append(size))
+    budget.add_reclaimer(asked.append)
     rooms = [budget.try_take(25) for _ in range(3)]
     drops = [room.free for room in rooms if room is not None]
     for drop in drops[1:]:
@@ -124,7 +126,7 @@ def test_lent_memory_is_taken_back_before_clients_are_disconnected() -> None:
     budget.unregister_evictable(drops[2])
     _, seen = start(budget, 20)
     clock.advance(0)
-    assert (seen, asked) == ([], [15])
+    assert (seen, asked) == ([], [])
     clock.advance(RECLAIM_GRACE_S)
     assert len(seen) == 1
 
@@ -161,10 +163,10 @@ def test_bytes_that_have_arrived_are_counted_without_waiting() -> None:
     clock = Clock()
     budget = MemoryBudget(clock, 100)
     asked: list[int] = []
-    budget.add_reclaimer(lambda size, harsh: asked.append(size))
-    budget.add(100)
+    budget.add_reclaimer(asked.append)
+    budget.add(60)
     assert not budget.is_full
-    room = budget.hold(20)
+    room = budget.hold(60)
     assert budget.is_full
     clock.pump([0.0])
     assert asked == [20]

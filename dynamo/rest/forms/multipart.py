@@ -29,7 +29,6 @@ from dynamo.rest.digests import with_signed_hash_check
 from dynamo.rest.parameters import WRITE_OPTIONS, parse_urlencoded
 from dynamo.rest.write_headers import SUPPORTED_ON_PART, read_small_body, reject_unsupported_headers
 from dynamo.runtime.byte_source import ByteSource
-from dynamo.runtime.memory_budget import MemoryLease
 
 V1_OPTIONS = frozenset((*WRITE_OPTIONS, "version"))
 """Query parameters of `/v1`, which forms reject instead of silently ignoring."""
@@ -61,25 +60,24 @@ class FormPart:
     _ended: bool = attrs.field(default=False, init=False)
 
     async def read(self, size: int) -> bytes:
-        lease = await self._form.reserve_memory(size)
-        try:
-            return await self._read(size)
-        finally:
-            if lease is not None:
-                lease.free()
-
-    async def _read(self, size: int) -> bytes:
+        body = self._form.body
+        if isinstance(body, StreamingBody) and size > SMALL_READ:
+            return await body.gather(size, self._read_piece)
         pieces: list[bytes] = []
-        while size:
-            if not self._buffer and not await self._fill_buffer():
-                break
-            piece = self._buffer.popleft()
-            if len(piece) > size:
-                self._buffer.appendleft(piece[size:])
-                piece = piece[:size]
+        while size and (piece := await self._read_piece(size)):
             pieces.append(piece)
             size -= len(piece)
         return b"".join(pieces)
+
+    async def _read_piece(self, bytes_max: int) -> bytes:
+        """Return the next bytes of the part, or b"" at its end."""
+        while self._buffer or await self._fill_buffer():
+            piece = self._buffer.popleft()
+            if len(piece) > bytes_max:
+                self._buffer.appendleft(piece[bytes_max:])
+            if piece:
+                return piece[:bytes_max]
+        return b""
 
     async def skip(self) -> None:
         self._buffer.clear()
@@ -114,7 +112,7 @@ class MultipartFormReader:
 
         If `request_headers` have a signed SHA-256, a mismatch fails the final read.
         """
-        self._body = body
+        self.body = body
         self._checked_body = with_signed_hash_check(body, request_headers)
         self._events: deque[MultipartSegment | bytes | None] = deque()
         self._finished = False
@@ -123,12 +121,6 @@ class MultipartFormReader:
             self._parser = PushMultipartParser(boundary, max_segment_count=parts_max)
         except MultipartError:
             raise _malformed_form_error() from None
-
-    async def reserve_memory(self, size: int) -> MemoryLease | None:
-        """Reserve `size` bytes of the memory budget. Small or buffered reads need no lease."""
-        if isinstance(self._body, StreamingBody) and size > SMALL_READ:
-            return await self._body.reserve_memory(size)
-        return None
 
     async def parts(self) -> AsyncIterator[FormPart]:
         """Yield the parts in order. Skip what the caller has not read of the previous one."""

@@ -127,7 +127,7 @@ def test_a_waiting_upload_gives_up_the_memory_of_its_unfinished_chunk(tmp_path, 
         read_chunk(body, 4 * MIB, b"", budget, None if outcome == "no spool" else spool)
     )
     assert budget.used == 3 * MIB
-    other_request = Deferred.fromCoroutine(budget.take(5 * MIB))
+    other_request = Deferred.fromCoroutine(budget.take(6 * MIB))
     clock.pump([0.05] * 4)
     assert other_request.called == (outcome in ("complete", "cancelled"))
     if outcome == "cancelled":

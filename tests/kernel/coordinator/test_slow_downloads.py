@@ -113,6 +113,19 @@ def test_chunks_kept_for_a_download_are_deleted_after_its_coordinator_died() -> 
     del pieces  # The dead node has kept the download open until here.
 
 
+def test_many_downloads_get_smaller_buffers_rather_than_displace_each_other() -> None:
+    cluster = TestCluster(1)
+    cluster.put("n1", "k", NEW)
+    coordinator, found = cluster.nodes["n1"].coordinator, cluster.get("n1", "k")
+    coordinator.bodies.budget = budget = MemoryBudget(cluster.clock, 4 * CHUNK_BYTES)
+    streams = [coordinator.stream(found, found.record.siblings()[0], 7, len(NEW)) for _ in range(9)]
+    first_pieces = [cluster.run(anext(stream)) for stream in streams]
+    assert len(first_pieces[-1]) == PIECE_BYTES // 8
+    for first_piece, stream in zip(first_pieces, streams, strict=True):
+        assert first_piece + rest(cluster, stream) == NEW[7:]
+    assert (budget.used, budget.download_count) == (0, 0)
+
+
 def test_slow_clients_cannot_fill_a_disk() -> None:
     """Above the limit their downloads break off, and the chunks are deleted."""
     cluster = TestCluster(3)

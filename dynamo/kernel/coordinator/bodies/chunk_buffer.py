@@ -63,7 +63,7 @@ class ChunkBuffer:
         return len(piece)
 
     async def _make_evictable(self) -> None:
-        """Keep the pieces only in spare memory. If it ran out, clients would be disconnected."""
+        """Keep the pieces only in spare memory. If it ran out, new requests would be refused."""
         budget = self._budget
         if budget.streams_waiting or budget.used > SPARE_FRACTION * budget.limit:
             self._evict()

@@ -9,7 +9,7 @@ must be evicted.
 
 `EvictableChunkBuffer` buffers one chunk and sends it in pieces. Under memory pressure, or if
 clients stall (`ClientStallTimer`), the buffer is evicted and fetched again. A stalled client thus
-holds only one piece.
+holds only one piece. Buffers and pieces shrink as more downloads share the memory budget.
 """
 
 from __future__ import annotations
@@ -186,12 +186,24 @@ class ReplicaChunkFetcher:
 
 
 PIECE_BYTES = 256 * 1024
-"""The size of each write to the client."""
+"""The largest write to the client."""
 
 BUFFER_BYTES = 1024 * 1024
 """The most that is fetched and buffered at once. A larger chunk is read in several ranges."""
 
+BUFFER_BYTES_MIN = 128 * 1024
+"""The smallest buffer. A socket takes about this much at once."""
+
+PIECES_PER_BUFFER = BUFFER_BYTES // PIECE_BYTES
+
 AcquireLease = Callable[[], Coroutine[Any, Any, list[bytes]]]
+
+
+def _choose_buffer_bytes(budget: MemoryBudget) -> int:
+    size = BUFFER_BYTES
+    while size > max(budget.download_share_bytes, BUFFER_BYTES_MIN):
+        size //= 2
+    return size
 
 
 class EvictableChunkBuffer:
@@ -216,29 +228,45 @@ class EvictableChunkBuffer:
         self._memory: MemoryLease | None = None
         self._pending_fetch: Deferred[bytes] | None = None
         self._data: bytes | None = None
+        self._window = range(self.size)
+        """The offsets in the span that are buffered, or being fetched."""
 
     def prefetch(self) -> None:
         """Prefetch the chunk if memory is available without waiting."""
+        if self.size > _choose_buffer_bytes(self._budget):
+            return
         self._memory = self._budget.try_take(self.size)
         if self._memory is not None:
             self._pending_fetch = self._fetch()
             self._budget.register_evictable(self._evict)
 
-    async def read(self, start: int, stop: int) -> bytes:
-        """Return some bytes of the span. Raises `Overloaded` if memory is short."""
+    async def read_piece(self, start: int) -> bytes:
+        """Return the next bytes, from offset `start`. Raises `Overloaded` if memory is short."""
         self._budget.unregister_evictable(self._evict)
         if self._data is None:
             if self._pending_fetch is None:
-                self._memory = await self._budget.take(self.size)
+                # Without a lease, the rest of the chunk may be gone before a second fetch.
+                size = _choose_buffer_bytes(self._budget) if self._is_leased else self.size
+                self._window = range(start, min(start + size, self.size))
+                self._memory = await self._budget.take(len(self._window))
                 self._pending_fetch = self._fetch()
             self._data = await self._pending_fetch
             self._pending_fetch = None
-        piece = self._data[start:stop]
-        self._budget.register_evictable(self._evict)
+        if len(self._data) != len(self._window):
+            raise MissingChunks((self._span.digest,))
+        offset = start - self._window.start
+        piece_bytes = _choose_buffer_bytes(self._budget) // PIECES_PER_BUFFER
+        piece = self._data[offset : offset + piece_bytes]
+        if start + piece_bytes < self._window.stop:
+            self._budget.register_evictable(self._evict)
+        else:
+            self.release_memory()
         return piece
 
     def _fetch(self) -> Deferred[bytes]:
-        return Deferred.fromCoroutine(self._origin.fetch(self._span))
+        start = self._span.start + self._window.start
+        span = self._span._replace(start=start, stop=start + len(self._window))
+        return Deferred.fromCoroutine(self._origin.fetch(span))
 
     def try_evict(self) -> bool:
         """Try to evict the buffer. Return False if the chunk is not leased yet."""
@@ -260,7 +288,7 @@ class EvictableChunkBuffer:
         self._is_leased = not missing_digests
 
     def release_memory(self) -> None:
-        """Drop the chunk from memory. A later `read` fetches it again."""
+        """Drop the chunk from memory. A later `read_piece` fetches it again."""
         self._budget.unregister_evictable(self._evict)
         self._data = None
         pending_fetch, self._pending_fetch = self._pending_fetch, None
@@ -334,6 +362,7 @@ async def send_spans(
     chunk = next_chunk = EvictableChunkBuffer(
         budget, origin, current_span[1], lease.acquire if next_span is None else None
     )
+    budget.download_count += 1
     try:
         if next_span is not None:
             next_chunk.prefetch()
@@ -347,15 +376,16 @@ async def send_spans(
             if next_span is not None:
                 next_chunk = EvictableChunkBuffer(budget, origin, next_span[1])
                 next_chunk.prefetch()
-            for offset in range(0, chunk.size, PIECE_BYTES):
-                piece = await chunk.read(offset, offset + PIECE_BYTES)
-                if offset + PIECE_BYTES >= chunk.size:
-                    chunk.release_memory()
+            offset = 0
+            while offset < chunk.size:
+                piece = await chunk.read_piece(offset)
+                offset += len(piece)
                 yield stall_timer.begin(piece, chunk, next_chunk)
                 stall_timer.end()
             current_span = next_span
             next_span = next(remaining_spans, None)
     finally:
+        budget.download_count -= 1
         stall_timer.end()
         lease.release()
         chunk.release_memory()
