@@ -8,7 +8,11 @@ from email.utils import parsedate_to_datetime
 import pytest
 
 from dynamo.errors import AccessDenied
-from dynamo.features.access.rules.signature_v2 import read_signature_v2, require_signed_subresources
+from dynamo.features.access.rules.signature_v2 import (
+    read_signature_v2,
+    require_signed_subresources,
+    sign_v2,
+)
 from dynamo.features.access.rules.signature_v4 import SignedRequestParts
 
 SECRET = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
@@ -116,3 +120,11 @@ def test_a_presigned_url_must_not_choose_an_operation_that_the_signature_does_no
         require_signed_subresources(LINK + b"&%72etention", ["retention", "versionId"])
     require_signed_subresources(LINK + b"&acl", ["acl"])
     require_signed_subresources(b"retention", ["retention"])
+
+
+def test_the_date_may_have_the_form_of_version_4() -> None:
+    value = sign_v2(SECRET, b"PUT\n\n\n\nx-amz-date:20070327T193642Z\n/johnsmith/a")
+    request = line(b"PUT", b"/a", value, x_amz_date=b"20070327T193642Z")
+    assert is_valid(request)
+    with pytest.raises(AccessDenied):
+        is_valid(request, NOW + 3600)

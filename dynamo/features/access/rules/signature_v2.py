@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import hmac
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from urllib.parse import unquote_to_bytes
 
 import attrs
@@ -18,6 +19,7 @@ from dynamo.features.access.rules.signature_v4 import (
     SESSION_TOKEN,
     Fields,
     SignedRequestParts,
+    parse_amz_date,
     read_http_date,
     read_query_headers,
     read_session_token,
@@ -129,6 +131,8 @@ def _parse_header(credential: bytes, fields: Fields, now: float) -> SignatureV2:
         )
     date = fields.get(b"x-amz-date", fields.get(b"date", b""))
     signed_at = read_http_date(date)
+    with suppress(AccessDenied):
+        signed_at = parse_amz_date(date)  # The SDK for Ruby sends the form of version 4.
     if signed_at is None:
         raise AccessDenied("no_date", "A signed request needs a valid Date or X-Amz-Date header.")
     require_recent(signed_at, now)

@@ -96,7 +96,7 @@ class ClientSignature(msgspec.Struct, frozen=True):
 
     @property
     def signed_at(self) -> float:
-        return _parse_amz_date(self.time)
+        return parse_amz_date(self.time)
 
     def is_signed_with(self, secret: str, line: SignedRequestParts) -> bool:
         key = signing_key(secret, self.scope)
@@ -229,7 +229,7 @@ def _parse_header(header: bytes, fields: Fields, now: float) -> ClientSignature:
     credential, names, value = match.groups()
     key_id, scope = read_scope(credential)
     time = fields.get(b"x-amz-date") or _convert_http_date(fields.get(b"date", b""))
-    require_recent(_parse_amz_date(time), now)
+    require_recent(parse_amz_date(time), now)
     _require_scope_date(time, scope)
     payload = fields.get(b"x-amz-content-sha256")
     if payload is None:
@@ -256,7 +256,7 @@ def _parse_presigned(line: SignedRequestParts, now: float) -> ClientSignature:
             "bad_link", "The presigned URL has an unsupported algorithm, or lasts more than 7 days."
         )
     key_id, scope = read_scope(credential)
-    signed_at = _parse_amz_date(time)
+    signed_at = parse_amz_date(time)
     _require_scope_date(time, scope)
     if lifetime_s < 1 or now > signed_at + lifetime_s or now < signed_at - CLOCK_SKEW_S_MAX:
         raise AccessDenied("link_expired", "The presigned URL has expired. Request a new one.")
@@ -379,7 +379,7 @@ def _require_scope_date(time: bytes, scope: bytes) -> None:
 
 
 @lru_cache(maxsize=1000)  # All requests of one second have the same time.
-def _parse_amz_date(time: bytes) -> float:
+def parse_amz_date(time: bytes) -> float:
     """Return the time of a signature in seconds since the epoch."""
     match = _TIME.fullmatch(time)
     if match is None:
