@@ -90,6 +90,10 @@ class ClientPermissions(Identity):
         """Return True if the client may know that a bucket exists."""
         return True
 
+    def can_see_anonymous_access(self, bucket: Bucket) -> bool:
+        """Return False if a Deny hides the bucket's policy or its status from the client."""
+        return True
+
     async def describe_anonymous_access(
         self, buckets: Sequence[Bucket]
     ) -> Mapping[str, AnonymousAccess]:

@@ -478,7 +478,8 @@ def print_buckets(session: Session) -> None:
             bucket["conflicts"],
             render_local_time(bucket["created"], session.timing.wall())
             + (" (undeleted)" if bucket.get("undeleted") else ""),
-            *[summary or MISSING] * has_open_bucket,
+            *[(summary or MISSING) if "anonymous_access" in bucket else "not shown"]
+            * has_open_bucket,
         )
         for bucket, summary in zip(buckets, summaries, strict=True)
     ]

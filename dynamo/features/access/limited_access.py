@@ -510,6 +510,12 @@ class EnforcedRequestAccess(RequestAccess):
     def can_see_bucket(self, bucket: Bucket) -> bool:
         return self._is_operation_allowed(self._build_operation("SeeBucket", bucket))
 
+    def can_see_anonymous_access(self, bucket: Bucket) -> bool:
+        return self.kind == "admin" or not any(
+            decide(self._table, self._build_operation(action, bucket)).is_explicit_deny
+            for action in ("GetBucketPolicy", "GetBucketPolicyStatus")
+        )
+
     async def describe_anonymous_access(
         self, buckets: Sequence[Bucket]
     ) -> Mapping[str, AnonymousAccess]:

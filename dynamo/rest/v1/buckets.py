@@ -74,8 +74,9 @@ class _CountedBucketJson(_BucketJson):
     versions: int | UnsetType = UNSET
     """The number of versions and delete markers. Present only with versioning."""
 
-    anonymous_access: AnonymousAccess | None = None
-    """Null if access control is off, so that everybody may do everything."""
+    anonymous_access: AnonymousAccess | UnsetType | None = None
+    """Null if access control is off, so that everybody may do everything. Absent if a Deny hides
+    the bucket's policy or its status from the client."""
 
 
 class _BucketsJson(msgspec.Struct):
@@ -169,9 +170,14 @@ class BucketsApi:
         self, request: Request, buckets: list[Bucket]
     ) -> list[_CountedBucketJson]:
         totals = await self.coordinator.totals.count(buckets)
-        access = await permissions_of(request).describe_anonymous_access(buckets)
+        permissions = permissions_of(request)
+        access = await permissions.describe_anonymous_access(buckets)
         return [
-            _counted_bucket_json(bucket, totals.get(bucket.name), access.get(bucket.name))
+            _counted_bucket_json(
+                bucket,
+                totals.get(bucket.name),
+                access.get(bucket.name) if permissions.can_see_anonymous_access(bucket) else UNSET,
+            )
             for bucket in buckets
         ]
 
@@ -193,7 +199,7 @@ def _bucket_json(bucket: Bucket) -> _BucketJson:
 
 
 def _counted_bucket_json(
-    bucket: Bucket, total: BucketTotal | None, access: AnonymousAccess | None
+    bucket: Bucket, total: BucketTotal | None, access: AnonymousAccess | UnsetType | None
 ) -> _CountedBucketJson:
     counts = {} if total is None else attrs.asdict(total)
     description = _CountedBucketJson(*msgspec.structs.astuple(_bucket_json(bucket)), **counts)

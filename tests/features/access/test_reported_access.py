@@ -259,3 +259,14 @@ def test_the_list_follows_each_change_of_a_bucket():
     assert store.call(ROOT, "GET /box?policyStatus").text("IsPublic") == "false"
     assert store.call(ROOT, "DELETE /box?policy").status == 204
     assert list_summaries() == [""]
+
+
+def test_a_deny_hides_the_anonymous_access():
+    store = Store()
+    denial = {**allow("GetBucketPolicy*", "box", Principal="*"), "Effect": "Deny"}
+    policy = document(allow("GetObject", "box/*", Principal="*"), denial)
+    assert store.call(ROOT, "PUT /box?policy", policy).status == 204
+    for path in ("/v1/buckets", V1):
+        response = store.call(ROOT, f"GET {path}")
+        assert b'"box"' in response.body
+        assert b"anonymous_access" not in response.body

@@ -75,7 +75,7 @@ export function bucketTable() {
   const {found, field, rest} = filtered();
   const isShared = found.some(bucket => bucket.anonymous_access?.summary);
   const hasFileAcls = isShared && found.some(bucket => bucket.anonymous_access?.file_acls);
-  const openTo = ({anonymous_access: access}) => (access.summary ? html`<td class="open-to">everybody: ${access.summary}</td>` : html`<td class="open-to dim">keys</td>`);
+  const openTo = ({anonymous_access: access}) => (access?.summary ? html`<td class="open-to">everybody: ${access.summary}</td>` : html`<td class="open-to dim">${access ? "keys" : "not shown"}</td>`);
   return html`<div class="tools">${field}</div><table class="bucket-table">
     <thead><tr><th>Name</th><th class="number count">Files</th><th class="number">Size</th>
       ${isShared ? html`<th class="open-to">Open to</th>` : nothing}<th class="number wide">Created</th></tr></thead>

@@ -210,7 +210,7 @@ function whereIsSite(name) {
 function website({name, website: site, anonymous_access: access}) {
   const head = {name: "Web site", term: "Static hosting", isOn: site, open: change.website};
   if (!site) return setting({...head, state: "Off", button: "Switch on…"}, explained("The bucket can be a site, with an index page for each folder."));
-  const isReadable = session.client === "everybody" || site.moved || access?.activities.read;
+  const isReadable = session.client === "everybody" || site.moved || !access || access.activities.read;
   const rules = site.rules ? ` It has ${count(site.rules.length)} ${site.rules.length === 1 ? "redirect" : "redirects"}, which “dynamo apply” or an S3 client can change.` : "";
   return setting({...head, state: "On"}, html`${whereIsSite(name)}
     ${explained(site.moved ? html`All visitors are sent to <bdi>${readable(site.moved.host)}</bdi>.`
