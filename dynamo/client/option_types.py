@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 import click
@@ -12,6 +12,9 @@ import click
 from dynamo.text import quantities
 
 SECONDS_MAX = 1000 * 366 * 86400
+
+_MILLISECONDS = re.compile(r"[0-9.]+ ?(m?s[a-z]*)?")
+"""A timeout such as "1.500s", whose three decimals are no surprise."""
 
 
 class QuantityType(click.ParamType):  # type: ignore[type-arg]
@@ -32,10 +35,19 @@ class QuantityType(click.ParamType):  # type: ignore[type-arg]
         if (word := value.strip().lower()) in self._keywords:
             return word
         try:
-            return self._read(value)
+            quantity = self._read(value)
         except ValueError as error:
             alternatives = "".join(f", or {word}" for word in self._keywords)
             self.fail(f"{value!r} {error}{alternatives}.", param, ctx)
+        if not isinstance(quantity, float) or not _MILLISECONDS.fullmatch(word):
+            warn_of_ambiguous_point(value)
+        return quantity
+
+
+def warn_of_ambiguous_point(text: str) -> None:
+    """Warn if the point in an accepted value may have been meant to separate thousands."""
+    if warning := quantities.describe_ambiguous_point(text):
+        click.echo(f"Warning: {warning}", err=True)
 
 
 def _read_duration(text: str) -> int:
@@ -47,13 +59,18 @@ def _read_duration(text: str) -> int:
     return round(seconds)
 
 
+def _read_protection(text: str) -> int:
+    quantities.refuse_ambiguous_point(text)
+    return _read_duration(text)
+
+
 def _read_retention(text: str) -> int:
-    quantities.refuse_ambiguous_minutes(text)
+    quantities.refuse_ambiguous_retention(text)
     return _read_duration(text)
 
 
 def _read_days_as_seconds(text: str) -> int:
-    quantities.refuse_ambiguous_minutes(text, needs_days=True)
+    quantities.refuse_ambiguous_retention(text, needs_days=True)
     if text.strip().isdecimal():
         raise ValueError(f"has no unit; write {text.strip()}d")
     return _read_duration(text)
@@ -63,16 +80,6 @@ def _read_timeout(text: str) -> float:
     return float(text) if text.lower() in ("inf", "infinity") else quantities.read_seconds(text)
 
 
-def _read_bytes(read: Callable[[str], int], text: str) -> int:
-    """Read a size or a rate, and warn if its point may have been meant to separate thousands."""
-    amount = read(text)
-    try:
-        quantities.refuse_ambiguous_point(text)
-    except quantities.AmbiguousPoint as error:
-        click.echo(f"Warning: {text!r} is read with a decimal point, but {error}.", err=True)
-    return amount
-
-
 def _read_count(text: str) -> int:
     with suppress(quantities.NoQuantity):
         if (count := quantities.read_integer(text)) >= 1:
@@ -80,8 +87,8 @@ def _read_count(text: str) -> int:
     raise ValueError("is not a replica count; write it like 3")
 
 
-SIZE = QuantityType("size", partial(_read_bytes, quantities.read_size))
-RATE = QuantityType("rate", partial(_read_bytes, quantities.read_rate))
+SIZE = QuantityType("size", quantities.read_size)
+RATE = QuantityType("rate", quantities.read_rate)
 COUNT = QuantityType("count", _read_count)
 DURATION = QuantityType("time", _read_duration)
 """Whole seconds. The text must have a unit."""
@@ -90,6 +97,9 @@ DAYS = QuantityType("time", _read_days_as_seconds)
 """Seconds, for an option that takes whole days."""
 
 RETENTION = QuantityType("time", _read_retention)
-"""A `DURATION` after which data is deleted. It rejects the ambiguous "6m"."""
+"""A `DURATION` after which data is deleted. It rejects the ambiguous "6m" and "1.000d"."""
+
+PROTECTION = QuantityType("time", _read_protection)
+"""Like `RETENTION`, but "30m" is accepted as minutes."""
 
 SECONDS = QuantityType("seconds", _read_timeout)

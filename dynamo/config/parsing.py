@@ -137,9 +137,7 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
 def _convert_types(sections: dict[str, dict[str, Any]], access: object) -> object:
     """Convert strings in `sections` to their field types in place. Return `access` converted."""
     try:
-        typed_values = coerce_strings(
-            {**sections, "access": access}, describe_type(Config), has_decimal_points=True
-        )
+        typed_values = coerce_strings({**sections, "access": access}, describe_type(Config))
     except MalformedQuantity as error:
         raise quantity_error(error) from None
     for name in _SECTIONS:

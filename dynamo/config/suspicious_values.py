@@ -28,7 +28,7 @@ from dynamo.config.validation import (
 from dynamo.config.variables import Template, as_template, expand_text, find_templates
 from dynamo.config.yaml_text import SettingLocation
 from dynamo.text.decoding import has_unexpanded_variable
-from dynamo.text.quantities import AmbiguousPoint, refuse_ambiguous_minutes, refuse_ambiguous_point
+from dynamo.text.quantities import AmbiguousPoint, refuse_ambiguous_retention
 
 _TEXT_TYPOS = (
     (r"^[“”„‘’«»]|[“”‘’«»]$", "has curly quotes, which become part of it; leave them out"),
@@ -102,8 +102,7 @@ def find_ambiguous_values(
         if isinstance(value, str):
             text = expand_text(key, value, environ) if isinstance(value, Template) else value
             try:
-                refuse_ambiguous_minutes(text)
-                refuse_ambiguous_point(text)
+                refuse_ambiguous_retention(text)
             except AmbiguousPoint as error:
                 yield ConfigError(key, f"{describe_value(text)} is read as a fraction, but {error}")
             except ValueError as error:

@@ -83,7 +83,7 @@ def _read_value(key: str, value: object, base: Path) -> object:
         (low, high) = _RANGES[key]
         allowed_types = (int, float) if key == "timeout" else (int,)
         field_type = describe_type(Seconds if key == "timeout" else int)
-        value = coerce_strings(value, field_type, has_decimal_points=True)
+        value = coerce_strings(value, field_type)
         if type(value) not in allowed_types or not low <= value <= high:  # type: ignore[operator]
             raise ValueError(
                 f"{describe_value(value)} is not valid; use a number from {low} to {high}"

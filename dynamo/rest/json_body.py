@@ -1,12 +1,17 @@
-"""Decodes JSON request bodies, with errors that name the field and the expected value."""
+"""Decodes JSON request bodies, with errors that name the field and the expected value.
+
+Any key can send a body, and it is decoded on the reactor, so all work on it is bounded.
+"""
 
 from __future__ import annotations
 
 import difflib
+from codecs import BOM_UTF8
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import cache
-from typing import Any, TypeVar
+from types import UnionType
+from typing import Annotated, Any, TypeVar, Union, get_args, get_origin
 
 import msgspec
 from msgspec import inspect
@@ -15,11 +20,12 @@ from dynamo.errors import BadRequest
 from dynamo.http.browser_guard import require_json
 from dynamo.http.request import Request
 from dynamo.rest.parameters import read_query
+from dynamo.rest.warning_header import send_warnings
 from dynamo.rest.write_headers import NO_HEADERS, read_small_body, reject_unsupported_headers
 from dynamo.text.decoding import decode_text, has_unexpanded_variable, parse_json
 from dynamo.text.values import (
+    Coercion,
     MalformedQuantity,
-    coerce_strings,
     describe_type,
     join_field_path,
     list_field_types,
@@ -27,6 +33,16 @@ from dynamo.text.values import (
 
 BODY_BYTES_MAX = 4096
 EXCERPT_CHARS_MAX = 60
+
+CONTAINERS_MAX = 400_000
+"""The most objects and lists in a body. Only empty ones fit into a body more often."""
+
+LENIENT_VALUES_MAX = 45_000
+LENIENT_BYTES_MAX = 2 * 1024 * 1024
+"""A larger body must have the exact types, and gets a brief error. The longest part list fits."""
+
+MESSAGE_CHARS_MAX = 200
+
 T = TypeVar("T")
 
 _list_fields: Callable[[Any], tuple[msgspec.structs.FieldInfo, ...]] = cache(msgspec.structs.fields)
@@ -40,6 +56,7 @@ _PLAIN_CHOICES: dict[type, list[str]] = {
     inspect.ListType: ["a list"],
     inspect.VarTupleType: ["a list"],
     inspect.StructType: ["an object"],
+    inspect.DictType: ["an object"],
 }
 
 
@@ -64,18 +81,30 @@ async def read_json(
     request.access.confirm()
     if body:
         require_json(request.head.fields)
-    return decode_body(body, body_type, code)
+    coercion = Coercion()
+    content = decode_body(body, body_type, code, coercion)
+    send_warnings(request, coercion.warnings)
+    return content
 
 
-def decode_body(body: bytes, body_type: type[T], code: str = "bad_body") -> T:
+def decode_body(
+    body: bytes, body_type: type[T], code: str = "bad_body", coercion: Coercion | None = None
+) -> T:
     """Decode JSON into a struct, or raise a descriptive `BadRequest` with `code`.
 
     Numbers and booleans may be quoted, and numbers may have units (`dynamo.text.values`).
     """
-    with suppress(msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-        return msgspec.json.decode(body or b"{}", type=body_type)
+    container_count = body.count(b"{") + body.count(b"[")
+    if container_count > CONTAINERS_MAX:
+        raise BadRequest(code, f"The body has over {CONTAINERS_MAX} objects and lists. Send fewer.")
     try:
-        document = coerce_strings(_parse_object(body), describe_type(body_type))
+        return msgspec.json.decode(body.removeprefix(BOM_UTF8) or b"{}", type=body_type)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        if len(body) > LENIENT_BYTES_MAX or container_count + body.count(b",") > LENIENT_VALUES_MAX:
+            reason = str(error)[:MESSAGE_CHARS_MAX]
+            raise BadRequest(code, f"The body is invalid: {reason}.") from None
+    try:
+        document = (coercion or Coercion()).apply(_parse_object(body), describe_type(body_type))
     except MalformedQuantity as error:
         raise BadRequest(code, f"{error.path}: {_format_value(error.value)} {error}.") from None
     except ValueError as error:
@@ -89,13 +118,12 @@ def decode_body(body: bytes, body_type: type[T], code: str = "bad_body") -> T:
 def _parse_object(body: bytes) -> dict[str, Any]:
     """Parse a JSON object, or raise `ValueError`."""
     text = decode_text(body).strip() or "{}"
+    with suppress(msgspec.MsgspecError, RecursionError):
+        return msgspec.json.decode(text, type=dict[str, Any])
+    # Python's parser reports line numbers, but accepts some invalid JSON.
     if not isinstance(parse_json(text), dict):
         raise ValueError('has no fields; write it like {"field": "text"}')
-    try:
-        # Parse again strictly: Python's parser reports line numbers, but accepts invalid JSON.
-        return msgspec.json.decode(text, type=dict[str, Any])
-    except (msgspec.MsgspecError, RecursionError):
-        raise ValueError("has NaN, Infinity or an unpaired surrogate; give another value") from None
+    raise ValueError("has NaN, Infinity or an unpaired surrogate; give another value")
 
 
 def _describe_validation_error(value: object, annotation: Any, path: str = "") -> str:
@@ -105,18 +133,47 @@ def _describe_validation_error(value: object, annotation: Any, path: str = "") -
         if isinstance(value, dict) and isinstance(choice, inspect.StructType):
             if message := _describe_field_error(value, choice.cls, path):
                 return message
-        elif isinstance(value, list) and isinstance(choice, inspect.CollectionType):
-            item_type = choice.item_type
-            for index, element in enumerate(value):
-                if not (isinstance(element, dict) and isinstance(item_type, inspect.StructType)):
-                    break
-                if message := _describe_field_error(element, item_type.cls, f"{path}[{index}]"):
-                    return message
-    if isinstance(value, str) and has_unexpanded_variable(value):
+        elif (isinstance(value, list) and isinstance(choice, inspect.CollectionType)) or (
+            isinstance(value, dict) and isinstance(choice, inspect.DictType)
+        ):
+            return _describe_entry_error(value, annotation, choice, path)
+    if isinstance(value, str) and has_unexpanded_variable(value[:MESSAGE_CHARS_MAX]):
         return f"{path}: {_format_value(value)} has an unexpanded variable; write its value."
     return (
         f"{path or 'The body'} cannot be {_format_value(value)}. Give {_format_choices(type_info)}."
     )
+
+
+def _describe_entry_error(
+    entries: list[Any] | dict[str, Any],
+    annotation: Any,
+    limits: inspect.CollectionType | inspect.DictType,
+    path: str,
+) -> str:
+    """Describe the wrong length or the first invalid entry of a list or a mapping."""
+    if limits.min_length is not None and len(entries) < limits.min_length:
+        return f"{path} has too few entries. Give at least {limits.min_length}."
+    if limits.max_length is not None and len(entries) > limits.max_length:
+        return f"{path} has too many entries. Give at most {limits.max_length}."
+    entry_type = _find_entry_type(annotation, is_mapping=isinstance(entries, dict))
+    decoder = msgspec.json.Decoder(entry_type)  # `convert` would inspect the type for each entry.
+    for place, entry in entries.items() if isinstance(entries, dict) else enumerate(entries):
+        try:
+            decoder.decode(msgspec.json.encode(entry))
+        except (msgspec.ValidationError, RecursionError):
+            return _describe_validation_error(entry, entry_type, f"{path}[{_format_value(place)}]")
+    return f"{path} has an invalid entry. Compare it with /openapi.json."
+
+
+def _find_entry_type(annotation: Any, *, is_mapping: bool) -> Any:
+    """Return the annotation of the entries, looking through unions and `Annotated`."""
+    origin, arguments = get_origin(annotation), get_args(annotation)
+    if origin in (Annotated, Union, UnionType):
+        entry_types = (_find_entry_type(choice, is_mapping=is_mapping) for choice in arguments)
+        return next((entry_type for entry_type in entry_types if entry_type is not Any), Any)
+    if origin is dict:
+        return arguments[1] if is_mapping else Any
+    return arguments[0] if origin in (list, tuple) and not is_mapping else Any
 
 
 def _describe_field_error(document: dict[str, Any], struct: type[Any], path: str) -> str:
@@ -124,7 +181,7 @@ def _describe_field_error(document: dict[str, Any], struct: type[Any], path: str
     fields = {field.encode_name: field for field in _list_fields(struct)}
     for name, value in document.items():
         if name not in fields:
-            suggestions = difflib.get_close_matches(name.lower(), fields, 1)
+            suggestions = difflib.get_close_matches(name[:EXCERPT_CHARS_MAX].lower(), fields, 1)
             advice = (
                 f"Did you mean {suggestions[0]}?"
                 if suggestions
@@ -167,6 +224,9 @@ def _list_valid_values(type_info: inspect.Type) -> list[str]:
                 for member_type in type_info.types
                 for choice in _list_valid_values(member_type)
             ]
+        case inspect.StructType() if any(field.required for field in type_info.fields):
+            names = [field.encode_name for field in type_info.fields if field.required]
+            return [f"an object with {' and '.join(names)}"]
         case inspect.LiteralType():
             return [_format_value(value) for value in type_info.values]
         case inspect.IntType(ge=int(), le=int()):

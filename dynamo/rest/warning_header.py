@@ -11,9 +11,13 @@ WARNING_HEADER_BYTES_MAX = 1000
 
 
 def add_warning_header(request: Request) -> None:
-    if not request.warnings:
+    send_warnings(request, [warning.message for warning in request.warnings])
+
+
+def send_warnings(request: Request, messages: list[str]) -> None:
+    if not messages:
         return
-    text = quote(" ".join(warning.message for warning in request.warnings), safe=" ',/:`()*")
+    text = quote(" ".join(messages), safe=" ',/:`()*")
     if len(text) > WARNING_HEADER_BYTES_MAX:
         text = text[:WARNING_HEADER_BYTES_MAX].rpartition(" ")[0] + " ..."
     request.extra_headers += ((b"X-Dynamo-Warning", text.encode()),)

@@ -1,6 +1,7 @@
 """Parses numbers, sizes, rates and durations.
 
-Case and whitespace are ignored unless they change the meaning. Ambiguous input is rejected.
+Case and whitespace are ignored unless they change the meaning. Ambiguous input is rejected, except
+that the point in a number with a unit is a decimal point (see `describe_ambiguous_point`).
 """
 
 from __future__ import annotations
@@ -49,6 +50,7 @@ _ISO_TIME = re.compile(r"P((?:[0-9.]+[YWD])*)(?:T((?:[0-9.]+[HMS])+))?")
 _GROUPS = re.compile(r"[+-]?[1-9][0-9]{0,2}([ ,.'])[0-9]{3}(\1[0-9]{3})*")
 _PLAIN = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)(e[+-]?[0-9]{1,2})?")
 _POINT_GROUP = re.compile(r"(?<![0-9.,_'])([1-9][0-9]{0,2}\.[0-9]{3})(?![0-9.,]|e) ?([a-z]*)", re.I)
+_CLOCK_OR_ISO = re.compile(r":|\bPT?[0-9]")
 _PRINTED_DAYS = re.compile(r"[1-9][0-9]{0,2},[0-9]{3} days")
 _PER_SECOND = re.compile(r" ?(/ ?s(ec(ond)?)?|per second|(?<=b)ps)$", re.IGNORECASE)
 
@@ -66,15 +68,14 @@ class AmbiguousNumber(ValueError):
             decimal += "0"
         self.text = text
         self.number = number
-        self.as_decimal = text.replace(number, decimal, 1)
         spellings = [text.replace(number, re.sub("[.,]", "", number), 1)]
         if allows_fraction or "." not in decimal:
-            spellings.append(self.as_decimal)
+            spellings.append(text.replace(number, decimal, 1))
         super().__init__(f"is ambiguous; write {' or '.join(spellings)}")
 
 
 class AmbiguousPoint(AmbiguousNumber):
-    """The point in a number with a unit. A node's configuration reads it as a decimal point."""
+    """The point in a number with a unit, which is refused only where it could lose data."""
 
 
 def read_number(text: str) -> float:
@@ -100,10 +101,7 @@ def read_integer(text: str) -> int:
 def read_size(text: str) -> int:
     """Parse a size such as "500MB", "1.5 tb" or "10GiB" into bytes. A kB is 1000 bytes."""
     refusal = "is not a size; write it like 500MB or 1.5TiB"
-    text = _require_unsigned(text)
-    size = _read_number_with_unit(text, _BYTES, refusal, is_integer=True)
-    _refuse_round_thousands(text)
-    return round(size)
+    return round(_read_number_with_unit(_require_unsigned(text), _BYTES, refusal, is_integer=True))
 
 
 def read_rate(text: str) -> int:
@@ -120,26 +118,16 @@ def read_rate(text: str) -> int:
         )
     except AmbiguousNumber as error:
         raise AmbiguousNumber(text, error.number) from None
-    _refuse_round_thousands(text)
     return round(amount / 8 if bits else amount)
 
 
-def read_duration(text: str, bare_unit_s: int | None = None, *, is_precise: bool = False) -> float:
+def read_duration(text: str, bare_unit_s: int | None = None) -> float:
     """Parse a duration such as "90d", "1h30m", "2 days", "0.5 s" or "PT5M" into seconds.
 
     A bare number is multiplied by `bare_unit_s`. Pass that only if the field's name states the
-    unit: a retention of "30" does not mean seconds. Set `is_precise` if milliseconds matter, so
-    that "1.500s" has a decimal point.
+    unit: a retention of "30" does not mean seconds.
     """
     text = _require_unsigned(text)
-    seconds = _sum_duration(text, bare_unit_s)
-    for group in () if _ISO_TIME.fullmatch(text) else _POINT_GROUP.finditer(text):
-        if not is_precise or _SECONDS.get(group[2].lower(), 1) > 1:
-            raise AmbiguousPoint(text, group[1])
-    return seconds
-
-
-def _sum_duration(text: str, bare_unit_s: int | None) -> float:
     refusal = "is not a duration; write it like 30s, 12h, 90d or 1h30m"
     if _PRINTED_DAYS.fullmatch(text):  # As the commands and the console print it.
         text = text.replace(",", "")
@@ -166,11 +154,20 @@ def _sum_duration(text: str, bare_unit_s: int | None) -> float:
     return float(seconds)
 
 
+def refuse_ambiguous_retention(text: str, *, needs_days: bool = False) -> None:
+    """Raise `ValueError` if a duration may be meant to be far longer than it is read.
+
+    Call this wherever the end of a duration deletes data or ends a lock.
+    """
+    refuse_ambiguous_minutes(text, needs_days=needs_days)
+    refuse_ambiguous_point(text)
+
+
 def refuse_ambiguous_minutes(text: str, *, needs_days: bool = False) -> None:
     """Raise `ValueError` if an "m" in a duration could mean months, as in restic and borg.
 
-    Call this wherever a duration deletes data. In "1h30m" and "5m30s" the meaning is clear, and
-    so it is from "1440m" on, which would be 120 years.
+    In "1h30m" and "5m30s" the meaning is clear, and so it is from "1440m" on, which would be 120
+    years.
     """
     text = _normalize(text)
     parts = list(_PART_OF_TIME.finditer(text))
@@ -184,14 +181,18 @@ def refuse_ambiguous_minutes(text: str, *, needs_days: bool = False) -> None:
 
 def refuse_ambiguous_point(text: str) -> None:
     """Raise `AmbiguousPoint` if a point may separate thousands, as in "1.500GB"."""
-    if group := _POINT_GROUP.search(text):
+    text = _normalize(text)
+    if not _CLOCK_OR_ISO.search(text) and (group := _POINT_GROUP.search(text)):
         raise AmbiguousPoint(text, group[1])
 
 
-def _refuse_round_thousands(text: str) -> None:
-    """Refuse "1.000GB". Programs write sizes such as "1.125GB", and a small one deletes nothing."""
-    if (group := _POINT_GROUP.search(text)) and group[1].endswith(".000"):
-        raise AmbiguousPoint(text, group[1])
+def describe_ambiguous_point(text: str) -> str:
+    """Return a warning if the point in an accepted value may separate thousands, or else ""."""
+    try:
+        refuse_ambiguous_point(text)
+    except AmbiguousPoint as error:
+        return f"{text!r} is read with a decimal point, but {error}."
+    return ""
 
 
 def _suggest_unit(text: str, part: re.Match[str], *, needs_days: bool = False) -> str:
@@ -215,13 +216,13 @@ def _suggest_unit(text: str, part: re.Match[str], *, needs_days: bool = False) -
 
 def read_seconds(text: str) -> float:
     """Parse a duration whose default unit is seconds."""
-    return read_duration(text, 1, is_precise=True)
+    return read_duration(text, 1)
 
 
 def read_days(text: str) -> int:
     """Parse a duration into whole days, which are also the default unit."""
-    refuse_ambiguous_minutes(text, needs_days=True)
     try:
+        refuse_ambiguous_retention(text, needs_days=True)
         days, remainder = divmod(read_duration(text, DAY_S), DAY_S)
     except AmbiguousNumber as error:
         raise type(error)(error.text, error.number, allows_fraction=False) from None

@@ -121,7 +121,7 @@ def _has_day(text: str) -> bool:
 
 def _read_age(text: str) -> float:
     try:
-        return read_duration(text, is_precise=True)
+        return read_duration(text)
     except NoQuantity:
         raise NoQuantity(_REFUSAL) from None
 

@@ -1,51 +1,75 @@
-"""Bodies in JSON as people type and save them."""
+"""A malformed JSON body is refused cheaply, with a message that names its mistake."""
 
 from __future__ import annotations
 
+import cProfile
 import json
-from typing import Any
+from typing import Annotated
 
+import msgspec
 import pytest
 
-from tests.support.s3 import API_PORT, S3Cluster
+from dynamo.errors import BadRequest
+from dynamo.rest.json_body import decode_body
+from tests.support.keyed_store import ROOT, Store
 
 
-def ask(s3: S3Cluster, method: str, path: str, body: bytes = b"") -> Any:
-    headers = {"Content-Type": "application/json"}
-    return json.loads(s3.ask(method, f"/v1/{path}", body, headers, port=API_PORT).body)
+class Part(msgspec.Struct, forbid_unknown_fields=True):
+    number: int
+    etag: str
+    size: int = 0
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_body_may_have_a_byte_order_mark(encoding: str) -> None:
-    body = '{"conflicts": "latest"}\r\n'.encode(encoding)
-    assert ask(S3Cluster(1), "PUT", "buckets/b", body)["conflicts"] == "latest"
+class Body(msgspec.Struct, forbid_unknown_fields=True):
+    parts: list[Part] = []
+    names: Annotated[list[str], msgspec.Meta(min_length=1, max_length=2)] | None = None
+    tags: dict[str, str] = {}
 
 
-def test_each_quantity_may_be_in_quotes_and_have_a_unit() -> None:
-    s3 = S3Cluster(1)
-    made = ask(s3, "PUT", "buckets/b", b'{"n": "1", "max_bytes": "1.5 GiB"}')
-    assert (made["n"], made["max_bytes"]) == (1, 3 << 29)
-    ask(s3, "PUT", "buckets/b/settings", b'{"expiry": [{"days": "2w"}], "encryption": "no"}')
-    assert ask(s3, "GET", "buckets/b/settings")["expiry"] == [{"days": 14, "prefix": ""}]
-    for seconds, is_refused in (("7d", False), ("8d", True)):
-        body = json.dumps({"bucket": "b", "key": "k", "seconds": seconds}).encode()
-        assert ("at most 7 days" in ask(s3, "POST", "links", body).get("detail", "")) == is_refused
+def refuse(body: bytes) -> str:
+    with pytest.raises(BadRequest) as refusal:
+        decode_body(body, Body)
+    return str(refusal.value)
 
 
 @pytest.mark.parametrize(
-    ("body", "why"),
+    ("body", "message"),
     [
-        (b'{"max_bytes": 10GB}', "has a number with a unit in line 1"),
-        (b'{"max_bytes": 1,000}', "has a comma in a number"),
-        (b'{"n": 03}', "begins with 0"),
-        (b'{"public": "${OPEN}"}', 'public: "${OPEN}" has an unexpanded variable'),
-        (b"```json\n{}\n```", "code fences"),
+        (b'{"parts": ["e"]}', 'parts[0] cannot be "e". Give an object with number and etag.'),
+        (b'{"names": ["a", 1]}', "names[1] cannot be 1. Give a string in double quotes."),
+        (b'{"names": []}', "names has too few entries. Give at least 1."),
+        (b'{"names": ["a", "b", "c"]}', "names has too many entries. Give at most 2."),
+        (b'{"tags": {"a": 1}}', 'tags["a"] cannot be 1. Give a string in double quotes.'),
     ],
 )
-def test_a_rejection_names_the_cause(body: bytes, why: str) -> None:
-    assert why in ask(S3Cluster(1), "PUT", "buckets/b", body)["detail"]
+def test_the_wrong_entry_is_named(body, message):
+    assert refuse(body) == message
 
 
-def test_ambiguous_quantity_is_rejected_with_both_meanings() -> None:
-    told = ask(S3Cluster(1), "PUT", "buckets/b", b'{"max_bytes": "1,500 GB"}')
-    assert told["detail"] == 'max_bytes: "1,500 GB" is ambiguous; write 1500 GB or 1.5 GB.'
+LARGE_BODIES = {
+    "empty objects": lambda: {"parts": [{}] * 690_000},
+    "numbers": lambda: {"parts": [0] * 300_000},
+    "quantities": lambda: {"parts": [{"number": f"{n}.0"} for n in range(20_000)]},
+    "long name": lambda: {"a" * 1_000_000: 1},
+    "open variables": lambda: {"parts": "${a" * 600_000},
+}
+
+
+@pytest.mark.parametrize("kind", LARGE_BODIES)
+def test_a_large_malformed_body_takes_few_steps(kind):
+    body = json.dumps(LARGE_BODIES[kind]()).encode()
+    with cProfile.Profile() as profile:
+        assert len(refuse(body)) < 300
+    assert sum(entry.callcount for entry in profile.getstats()) < 300_000
+
+
+def test_the_longest_part_list_may_have_quoted_numbers():
+    parts = [{"number": str(n), "etag": "0" * 32, "size": "5242880"} for n in range(1, 10_001)]
+    body = decode_body(json.dumps({"parts": parts}).encode(), Body)
+    assert body.parts[-1] == Part(10_000, "0" * 32, 5 << 20)
+
+
+def test_three_decimals_are_accepted_with_a_warning():
+    response = Store().call(ROOT, "PUT /v1/buckets/box", {"max_bytes": "10.000 GB"})
+    assert json.loads(response.body)["max_bytes"] == 10**10
+    assert "write 10000 GB or 10 GB" in response.headers["x-dynamo-warning"]

@@ -2,6 +2,7 @@
 
 from typing import Annotated, Literal
 
+import click
 import msgspec
 import pytest
 from hypothesis import given
@@ -9,6 +10,9 @@ from hypothesis import strategies as st
 
 from dynamo.client import option_types
 from dynamo.errors import BadRequest
+from dynamo.features.apply.rules.declaration import parse_declaration
+from dynamo.features.apply.rules.yaml_tree import FileError
+from dynamo.features.object_lock.periods import read_end
 from dynamo.rest.json_body import decode_body
 from dynamo.text import phrases
 from dynamo.text.credentials import diagnose_credential, normalize_key
@@ -93,12 +97,8 @@ def test_unparsable_input_is_rejected_with_its_cause(read, text, cause):
         (read_days, "1.000", {"1000": 1000, "1": 1}),
         (read_days, "1.095 days", {"1095 days": 1095}),
         (read_duration, "1,125h", {"1125h": 1125 * 3600, "1.1250h": 4050}),
-        (read_duration, "1d 3.600s", {"1d 3600s": 90_000, "1d 3.6s": 86_403.6}),
-        (read_seconds, "1.440min", {"1440min": 86_400, "1.44min": 86.4}),
-        (read_size, "2.000 GB", {"2000 GB": 2 * 10**12, "2 GB": 2 * 10**9}),
         (read_size, "1.500", {"1500": 1500}),
         (read_rate, "1,500 kbit/s", {"1500 kbit/s": 187_500, "1.5 kbit/s": 188}),
-        (read_rate, "1.000MB/s", {"1000MB/s": 10**9, "1MB/s": 10**6}),
         (read_integer, "10.500", {"10500": 10_500}),
     ],
 )
@@ -116,9 +116,44 @@ def test_a_point_that_separates_no_thousands_keeps_its_meaning():
     assert (read_size("0.125GB"), read_size("1.125 GB")) == (125 * 10**6, 1125 * 10**6)
 
 
-def test_an_option_warns_if_the_point_of_a_size_may_separate_thousands(capsys):
-    assert option_types.SIZE.convert("1.500GB", None, None) == 1_500_000_000
-    assert "write 1500GB or 1.5GB" in capsys.readouterr().err
+@pytest.mark.parametrize(
+    ("option_type", "text", "amount", "advice"),
+    [
+        (option_types.SIZE, "1.500GB", 1_500_000_000, "1500GB or 1.5GB."),
+        (option_types.SIZE, "3.000GiB", 3 << 30, "3000GiB or 3GiB."),
+        (option_types.RATE, "1.000MB/s", 10**6, "1000MB/s or 1MB/s."),
+        (option_types.DURATION, "300.000s", 300, "300000s or 300s."),
+        (option_types.SECONDS, "1.440min", 86.4, "1440min or 1.44min."),
+        (option_types.SECONDS, "1.500s", 1.5, ""),
+        (option_types.RETENTION, "P1.500D", 129_600, ""),
+    ],
+)
+def test_an_option_warns_if_a_point_may_separate_thousands(
+    capsys, option_type, text, amount, advice
+):
+    assert option_type.convert(text, None, None) == amount
+    assert capsys.readouterr().err.strip().partition("; write ")[2] == advice
+
+
+@pytest.mark.parametrize("name", ["RETENTION", "DAYS", "PROTECTION"])
+def test_three_decimals_are_refused_where_they_could_erase_data(name):
+    with pytest.raises(click.BadParameter, match="write 1000d or 1d"):
+        getattr(option_types, name).convert("1.000d", None, None)
+
+
+def test_three_decimals_may_end_a_key_but_not_a_lock():
+    assert read_deadline("1.000d", 0, is_local=False) == 86_400_000
+    assert read_end("1970-01-01T00:00:12.345Z", 0) == 12_345
+    with pytest.raises(ValueError, match="is ambiguous"):
+        read_end("in 1.000d", 0)
+
+
+def test_an_apply_file_may_have_three_decimals_except_in_a_retention():
+    declaration = parse_declaration("buckets: {docs: {max: 2.000GiB}}", {}, None)
+    assert declaration.buckets["docs"].settings["max"] == 2 << 30
+    assert "write 2000GiB or 2GiB" in dict(declaration.list_ambiguous_points())[1]
+    with pytest.raises(FileError, match="is ambiguous"):
+        parse_declaration("buckets: {docs: {versioning: on, keep_old: 1.000d}}", {}, None)
 
 
 @given(st.integers(1, 10**17))
@@ -184,7 +219,6 @@ def test_a_body_takes_quantities_in_quotes_and_leaves_texts_alone():
     [
         (b'{"max_bytes": "1,500 GB"}', 'max_bytes: "1,500 GB" is ambiguous'),
         (b'{"rules": [{"days": "1.000d"}]}', '"1.000d" is ambiguous'),
-        (b'{"overlap": "1.000"}', '"1.000" is ambiguous'),
         (b'{"rules": [{"days": 1}, {"days": "0d"}]}', "rules[1].days cannot be 0. Give a whole"),
         (b'{"rules": [{"day": 1}]}', 'no field "rules[0].day". Did you mean days?'),
         (b'{"rules": [{}]}', "The field rules[0].days is missing."),
@@ -248,8 +282,6 @@ def test_expiry_is_absolute_or_relative(text):
     [
         ("90", "has no unit"),
         ("1.000", "has no unit; write 1000s"),
-        ("1.000d", "is ambiguous; write 1000d or 1d"),
-        ("3.600s", "is ambiguous; write 3600s or 3.6s"),
         ("31.01.2090", "write '2090-01-31 00:00Z'$"),
         ("31.02.2090", "is not a time; write it like 90d"),
         ("2027-04-15", "no time zone"),

@@ -57,6 +57,7 @@ def in_central_europe() -> Iterator[None]:
         ("1 Jul 2026, 18:00:00 CEST", "2026-07-01T16:00", 999),
         ("1 Dec 2026, 18:00:00 GMT-5", "2026-12-01T23:00", 999),
         ("1 Dec 2026, 18:00:00 GMT+5:30", "2026-12-01T12:30", 999),
+        ("2.000h", "2026-12-25T10:00:00", 0),
         ("1.500s ago", "2026-12-25T11:59:58.500", 0),
         ("1 Sept 18:00:00", "2026-09-01T16:00", 999),
         ("31 Dec", "2025-12-30T23:00", 0),
@@ -76,7 +77,7 @@ def test_timestamp_is_parsed(text: str, utc: str, span_ms: int) -> None:
             (text, "is not a time")
             for text in ("", "30", "2026", "25:00", "30 Feb", "1/2/2026", "-2h")
         ),
-        ("1.000d", "is ambiguous"),
+        ("1,000d", "is ambiguous"),
         ("3M", "may mean months"),
         ("2026-03-29 02:30", "was skipped"),
         ("2026-10-25 02:30", r"occurred twice.*02:30:00\+02:00 or .*02:30:00\+01:00"),

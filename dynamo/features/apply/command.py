@@ -120,7 +120,10 @@ def _load(file: str, label: str) -> Declaration:
     try:
         with click.open_file(file, "rb") as stream:
             text = decode_text(_read_limited(stream))  # type: ignore[arg-type]
-        return parse_declaration(text, os.environ, read_file)
+        declaration = parse_declaration(text, os.environ, read_file)
+        for line, warning in declaration.list_ambiguous_points():
+            warn(f"{label}:{line}: {warning}")
+        return declaration
     except OSError as error:
         message = f"{label} cannot be read: {error.strerror}."
     except BadText as error:

@@ -11,7 +11,7 @@ import click
 
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_TEMPFAIL, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeAnswer
-from dynamo.client.option_types import QuantityType
+from dynamo.client.option_types import QuantityType, warn_of_ambiguous_point
 from dynamo.client.paging import paginate
 from dynamo.client.paths import STORED_PATH, parse_path
 from dynamo.client.session import Session, warn, with_cluster
@@ -174,6 +174,8 @@ def _read_times(times: Mapping[str, str], now: float) -> dict[str, str]:
         period = read_period(times, now, is_local=True)
     except BadTime as error:
         raise Failure(f"--{error.name} {times[error.name]!r} {error}.", EXIT_USAGE) from None
+    for name in period:
+        warn_of_ambiguous_point(times[name])
     if "until" in period and period.get("since", 0) > period["until"]:
         warn("--since is later than --until, so nothing can match. Swap them.")
     elif "until" in period:

@@ -9,7 +9,7 @@ from typing import Any
 
 from dynamo.features.object_lock.years import YEAR_DAYS, count_days, day_range
 from dynamo.text.phrases import format_count, format_seconds
-from dynamo.text.quantities import DAY_S, read_days, read_duration, refuse_ambiguous_minutes
+from dynamo.text.quantities import DAY_S, read_days, read_duration, refuse_ambiguous_retention
 from dynamo.text.timestamps import read_deadline
 
 DAYS_MAX = 36_500
@@ -37,7 +37,7 @@ def read_period(text: str) -> dict[str, int]:
 
 def read_end(text: str, now: float) -> int:
     """Parse a local time, or a period from `now`, into Unix milliseconds. Raises `ValueError`."""
-    refuse_ambiguous_minutes(text)
+    refuse_ambiguous_retention(text)
     end_ms = read_deadline(text, now, is_local=True)
     years = _count_years(text)
     leap_days = count_days(int(now * 1000), years) - years * YEAR_DAYS

@@ -13,6 +13,7 @@ import click
 
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.node_client import quote_segment
+from dynamo.client.option_types import warn_of_ambiguous_point
 from dynamo.client.paging import paginate
 from dynamo.client.paths import STORED_PATH, StoredPath, parse_path
 from dynamo.client.session import Session, with_cluster
@@ -186,4 +187,5 @@ def to_rfc3339(text: str, now: float) -> str:
         restore_point = datetime.fromtimestamp(first_ms / 1000, UTC)
     except (ValueError, OverflowError) as error:
         raise Failure(f"--as-of {text[:60]!r} {error}.", EXIT_USAGE) from None
+    warn_of_ambiguous_point(text)
     return restore_point.isoformat(timespec="seconds" if last_ms > first_ms else "milliseconds")

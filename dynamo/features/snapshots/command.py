@@ -6,7 +6,7 @@ import click
 
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeAnswer
-from dynamo.client.option_types import DURATION
+from dynamo.client.option_types import PROTECTION
 from dynamo.client.session import Session, with_cluster
 from dynamo.text.phrases import render_local_time, render_names
 
@@ -21,7 +21,7 @@ def command() -> None:
 
 
 @command.command()
-@click.argument("duration", type=DURATION, metavar="TIME")
+@click.argument("duration", type=PROTECTION, metavar="TIME")
 @with_cluster
 def hold(session: Session, duration: int) -> None:
     """Keep all data in place for TIME, such as 30m. The maximum is a day.

@@ -16,7 +16,7 @@ from dynamo.client.command_aliases import AliasGroup
 from dynamo.client.failure import Failure
 from dynamo.client.login import read_login, read_piped_line, store_login
 from dynamo.client.node_client import NodeClient, quote_segment
-from dynamo.client.option_types import DURATION
+from dynamo.client.option_types import DURATION, warn_of_ambiguous_point
 from dynamo.client.paths import STORED_PATH, StoredPath, parse_path
 from dynamo.client.session import Session, confirm, warn, with_cluster, with_yes_option
 from dynamo.client.terminal import print_table
@@ -94,6 +94,7 @@ def _read_expiry(text: str, now: float) -> str:
         seconds = read_deadline(text, now, is_local=True) / 1000
         if seconds <= now:
             raise ValueError("is in the past; give a later time, including the year")
+        warn_of_ambiguous_point(text)
         return datetime.fromtimestamp(seconds, UTC).isoformat()
     except ValueError as error:
         raise click.BadParameter(f"{text!r} {error}.", param_hint="'--expires'") from None

@@ -86,6 +86,16 @@ class Declaration:
     buckets: Mapping[str, Entry]
     keys: Mapping[str, Entry]
 
+    def list_ambiguous_points(self) -> list[tuple[int, str]]:
+        """Return the line and a warning for each value such as "2.000GB"."""
+        return [
+            (value.line, warning)
+            for bucket in self.buckets.values()
+            for name, value in bucket.source.fields().items()
+            if name in ("max", "code_after") and isinstance(value.content, str)
+            if (warning := quantities.describe_ambiguous_point(value.content))
+        ]
+
     def list_named_buckets(self) -> list[str]:
         """Return the buckets that are declared or have a declared grant."""
         granted = (grant.bucket for key in self.keys.values() for grant in key.grants)
@@ -103,7 +113,7 @@ def _read_quota(text: str) -> int:
 
 
 def _read_retention(text: str) -> dict[str, int | None]:
-    quantities.refuse_ambiguous_minutes(text)
+    quantities.refuse_ambiguous_retention(text)
     days, rest_s = divmod(quantities.read_duration(text), quantities.DAY_S)
     if rest_s or not 0 < days <= DAYS_MAX:
         raise ValueError("takes whole days, such as 30d or 4w")

@@ -13,7 +13,7 @@ import click
 from msgspec.structs import replace
 
 from dynamo.client.failure import EXIT_TEMPFAIL, EXIT_USAGE, Failure
-from dynamo.client.option_types import DURATION, QuantityType
+from dynamo.client.option_types import PROTECTION, QuantityType
 from dynamo.client.session import Session, with_cluster
 from dynamo.client.terminal import ProgressBar
 from dynamo.features.backup.commands.arguments import read_passphrase, with_folder
@@ -62,7 +62,7 @@ class _Retention:
 
 
 def _read_retention(text: str) -> _Retention:
-    seconds = DURATION.convert(text, None, None)
+    seconds = PROTECTION.convert(text, None, None)
     try:
         refuse_ambiguous_minutes(text)
     except ValueError as error:

@@ -12,6 +12,7 @@ from typing import Any
 import click
 
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
+from dynamo.client.option_types import warn_of_ambiguous_point
 from dynamo.client.paths import parse_path
 from dynamo.client.session import Session, confirm, confirm_or_warn, with_cluster, with_yes_option
 from dynamo.features.backup.commands.arguments import (
@@ -254,6 +255,7 @@ def _choose_snapshot(
             refuse_ambiguous_minutes(as_of)
         except ValueError as error:
             warn(f"--as-of {as_of!r} is read as minutes, but {error}.")
+        warn_of_ambiguous_point(as_of)
         last_ms = max([last_ms, *_find_future_snapshots(repo, times, last_ms, now)])
         if last_ms < times[0]:
             raise Failure(
