@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 from collections import Counter
 from collections.abc import AsyncIterator
@@ -40,6 +41,9 @@ SMALL_PAGES = """(real => window.fetch = (path, options) =>
 STALLED_SECOND_PAGE = """(real => window.fetch = (path, options) => (/start_after=[^&]/.test(path)
   ? new Promise((_, fail) => (options.signal.onabort = fail)) : real(path, options)))(fetch)"""
 
+RECORD_TIMEOUTS = """window.timeouts = [], (real => window.setTimeout = (call, ms) =>
+  (timeouts.push(ms), real(call, ms)))(setTimeout)"""
+
 OLDER_NODE = """(real => window.fetch = (path, options) =>
   real(path.replace("v1/limits", "v1/unknown"), options))(fetch)"""
 
@@ -70,7 +74,7 @@ class Bucket:
         keys = await self.list_field("key", "objects")
         return {key: (await self.ask("GET", "objects", key)).body.decode() for key in keys}
 
-    def open(self, path: str = "") -> Page:
+    def open(self, path: str = "", *, has_small_pages: bool = True) -> Page:
         """Log in with both credentials, so that the page must choose one for each route."""
         self.page.go(f"{self.node.url_for('n1')}/#/files/{self.name}/{quote(path)}")
         self.page.wait("document.querySelector('.login input')")
@@ -78,7 +82,8 @@ class Bucket:
         self.page.js("document.querySelector('.login').requestSubmit()")
         self.page.wait("document.querySelector('.list tbody, .list .empty b')")
         self.page.wait("document.querySelector('.card.bucket')")
-        self.page.js(SMALL_PAGES)
+        if has_small_pages:
+            self.page.js(SMALL_PAGES)
         return self.page
 
 
@@ -300,3 +305,58 @@ async def test_the_size_of_a_folder_covers_all_pages_and_can_be_stopped(bucket):
     expect(page, "At least 8 B in 2 files")
     page.click_button("Stop", "dialog")
     page.wait_for_text("The count stopped before the end.")
+
+
+@pytest_twisted.ensureDeferred
+async def test_several_files_are_copied_and_moved_without_replacing_others(bucket):
+    keys = ("a/a/x", "a/a/y", "a/x", "a/z", "z")
+    await bucket.store(*keys)
+    page = bucket.open("a/", has_small_pages=False)
+    press(page, "thead input")
+    page.click_button("Copy", ".tools")
+    for name, reason in (("a", "present folder"), ("a/a/b", "into itself"), ("../b", "Dots do")):
+        fill(page, name=name)
+        assert reason in page.text("dialog")
+        assert page.js(IS_REFUSED)
+    fill(page, name="z")
+    answer(page, "Copy")
+    expect(page, "Copied 4 files")
+    copies = {f"z/{key[2:]}": key for key in keys[:4]}
+    assert await bucket.read_files() == {**copies, **{key: key for key in keys}}
+
+    submit_name(page, "Move", ".tools", name="")
+    expect(page, "Moved 2 files")
+    expect(page, "z exists already.")
+    assert "a/a/x Its new name would be among the selected" in page.text(".tasks .bad")
+    kept = {key: key for key in ("a/a/x", "a/z", "z")}
+    assert await bucket.read_files() == {**copies, **kept, "a/y": "a/a/y", "x": "a/x"}
+
+
+def limit_upload(page: Page, bytes_per_s: int) -> None:
+    conditions = {"offline": False, "latency": 0, "downloadThroughput": -1}
+    page.call("Network.emulateNetworkConditions", uploadThroughput=bytes_per_s, **conditions)
+
+
+@pytest.mark.parametrize("parts", [1, 2])
+@pytest_twisted.ensureDeferred
+async def test_a_changing_file_fails(bucket, tmp_path, parts):
+    page = bucket.open()
+    path = write_file(tmp_path / "changing", parts * REQUEST_BYTES)
+    os.utime(path, (1e9, 1e9))
+    limit_upload(page, 50_000)
+    page.choose(path)
+    page.wait("document.querySelector('.tasks progress')?.value > 0")
+    with path.open("r+b") as file:
+        file.write(bytes(parts * REQUEST_BYTES))
+    limit_upload(page, -1)
+    expect(page, "It may have been moved or changed.")
+    assert await bucket.list_field("key", "objects") == []
+    assert await bucket.list_field("key", "uploads") == []
+
+
+def test_a_proxy_gets_time_to_pass_on_an_upload(bucket, tmp_path):
+    page = bucket.open()
+    page.js(RECORD_TIMEOUTS)
+    page.choose(write_file(tmp_path / "film", REQUEST_BYTES))
+    page.wait_for_text("Uploaded 1 file")
+    assert 60_000 + REQUEST_BYTES / 512 in page.js("timeouts")

@@ -1,16 +1,18 @@
-// Copies and renames files and folders. The node does both, so no content passes through the browser.
+// Copies, moves and renames files and folders. The node does the work, so no content passes through the browser.
 import {html, nothing} from "./vendor/lit-html.js";
 import {ApiError, pathOf} from "./api.js";
 import {buckets} from "./bucket_list.js";
 import {openDialog} from "./dialog.js";
 import {isVersioned, refreshSoon} from "./file_listing.js";
 import {folderOf, readable, withoutSigns, withSigns} from "./file_names.js";
-import {copies, folderTask, renames} from "./file_tasks.js";
+import {copies, folderTask, moves, renames} from "./file_tasks.js";
+import {count} from "./format.js";
 import {newIdempotencyKey, postAndWait} from "./long_requests.js";
 import {may} from "./session.js";
 
 const COPY = {verb: "Copy", route: "copy", queue: copies};
 const RENAME = {verb: "Rename", route: "move", queue: renames};
+const MOVE = {verb: "Move", route: "move", queue: moves};
 
 /** Selects the last segment of the name, so that typing keeps the folder. */
 const SELECT_OWN_NAME = {
@@ -23,9 +25,53 @@ const SELECT_OWN_NAME = {
 
 /** Render the buttons for a file or folder. `renamed()` is called when its renaming has begun. */
 export function copyAndRenameButtons(bucket, row, renamed) {
-  const targets = [...new Set([bucket, ...(buckets.list ?? []).map(({name}) => name)])].filter(name => may("write", name, null));
+  const targets = listWritableBuckets(bucket);
   return html`${targets.length ? html`<button @click=${() => askForTarget(COPY, bucket, row, targets)}>Copy…</button>` : nothing}
     ${may("write", bucket, row.name) ? html`<button @click=${() => askForTarget(RENAME, bucket, row, [bucket], renamed)}>Rename…</button>` : nothing}`;
+}
+
+/** Render the buttons for several rows of a folder, which `chosen()` returns. `moved()` is called when their move has begun. */
+export function copyAndMoveButtons(bucket, folder, chosen, moved) {
+  const targets = listWritableBuckets(bucket);
+  if (!targets.length) return nothing;
+  const origin = {bucket, key: folder};
+  return html`<button @click=${() => askForFolder(COPY, origin, chosen(), targets)}>Copy…</button>
+    ${chosen().every(row => may("write", bucket, row.name)) ? html`<button @click=${() => askForFolder(MOVE, origin, chosen(), targets, moved)}>Move…</button>` : nothing}`;
+}
+
+const listWritableBuckets = first => [...new Set([first, ...(buckets.list ?? []).map(({name}) => name)])].filter(name => may("write", name, null));
+
+const bucketField = names => html`<label>To the bucket <select name="bucket">
+  ${names.map((name, index) => html`<option value=${index}>${readable(name)}</option>`)}</select></label>`;
+
+const notes = (action, isMany) => html`
+  ${action === COPY ? nothing : html`<p><b>${action === MOVE ? "Moving" : "Renaming"} is not atomic.</b> ${isMany ? "Each" : "The"} file is copied and then deleted,
+    so others may see both names for a while. If it is interrupted, ${action.verb.toLowerCase()} again to finish.</p>`}
+  <p class="dim">You are asked before an existing file is replaced. An ACL is not kept.
+    ${isMany ? "With erasure coding, large files take the space of full replicas until they are converted again." : ""}
+    ${isVersioned() ? "Old versions stay under the present name." : ""}</p>`;
+
+function askForFolder(action, origin, rows, targetBuckets, started = () => {}) {
+  const targetOf = fields => {
+    const key = completeName(withoutSigns(fields.name ?? origin.key, origin.key), origin.key, true);
+    return {bucket: targetBuckets[fields.bucket ?? 0], key: key === "/" && origin.key !== "/" ? "" : key};
+  };
+  const outlook = target => findFolderObstacle(origin, rows, target)
+    || html`${action === COPY ? "The copies" : "They"} will be in <b><bdi>${readable(`${target.bucket}/${target.key}`)}</bdi></b>`;
+  openDialog({
+    title: `${action.verb} ${count(rows.length)} selected items`,
+    button: action.verb,
+    isReady: fields => !findFolderObstacle(origin, rows, targetOf(fields)),
+    content: ({fields}) => html`${bucketField(targetBuckets)}
+      <label>To the folder <input name="name" autofocus autocomplete="off" spellcheck="false" placeholder="The top of the bucket"
+        value=${withSigns(origin.key)} @focus=${SELECT_OWN_NAME}></label>
+      <p class="effect" role="status">${outlook(targetOf(fields))}</p>
+      ${notes(action, true)}`,
+    act: fields => {
+      action.queue.add(listTasks(action, origin, rows, targetOf(fields)));
+      started();
+    },
+  });
 }
 
 function askForTarget(action, bucket, {name, isFolder}, targetBuckets, started = () => {}) {
@@ -41,18 +87,13 @@ function askForTarget(action, bucket, {name, isFolder}, targetBuckets, started =
     button: action.verb,
     isReady: fields => !findObstacle(source, targetOf(fields), isFolder),
     content: ({fields}) => html`
-      ${action === COPY ? html`<label>To the bucket <select name="bucket">
-        ${targetBuckets.map((each, index) => html`<option value=${index}>${readable(each)}</option>`)}</select></label>` : nothing}
+      ${action === COPY ? bucketField(targetBuckets) : nothing}
       <label>New name, with its folder <input name="name" autofocus autocomplete="off" spellcheck="false" value=${withSigns(name)}
         @focus=${SELECT_OWN_NAME}></label>
       <p class="effect" role="status">${outlook(targetOf(fields))}</p>
-      ${action === RENAME ? html`<p><b>Renaming is not atomic.</b> ${isFolder ? "Each" : "The"} file is copied and then deleted, so others may
-        see both names for a while. If it is interrupted, rename again to finish.</p>` : nothing}
-      <p class="dim">You are asked before an existing file is replaced. An ACL is not kept.
-        ${isFolder ? "With erasure coding, large files take the space of full replicas until they are converted again." : ""}
-        ${isVersioned() ? "Old versions stay under the present name." : ""}</p>`,
+      ${notes(action, isFolder)}`,
     act: fields => {
-      action.queue.add([(isFolder ? wholeFolderTask : fileTask)(action, source, targetOf(fields))]);
+      action.queue.add(listTasks(action, source, [{name, isFolder}], targetOf(fields)));
       started();
     },
   });
@@ -76,14 +117,27 @@ function findObstacle(source, target, isFolder) {
   return isFolder ? "A folder cannot go into itself. Type a name outside it." : "";
 }
 
-function wholeFolderTask(action, source, target) {
-  return folderTask(action.queue, source.bucket, source.key, key => {
+/** Return why the rows of the folder `origin` cannot go into the folder `target`, or "". */
+function findFolderObstacle(origin, rows, target) {
+  if (/(^|\/)\.\.?\//.test(target.key)) return "Dots do not stand for a folder here. Type the whole name.";
+  if (target.bucket !== origin.bucket) return "";
+  if (target.key === origin.key) return "This is their present folder. Type another one.";
+  return isAmong(target.key, rows) ? "A folder cannot go into itself. Type one that is not selected." : "";
+}
+
+const isAmong = (key, rows) => rows.some(({name, isFolder}) => (isFolder ? key.startsWith(name) : key === name));
+
+/** Return a task for each row, which replaces the beginning `source.key` of its names by `target.key`. */
+function listTasks(action, source, rows, target) {
+  const taskFor = key => {
     const fileTarget = {bucket: target.bucket, key: target.key + key.slice(source.key.length)};
-    if (!isInside(fileTarget, source)) return fileTask(action, {bucket: source.bucket, key}, fileTarget);
+    if (target.bucket !== source.bucket || !isAmong(fileTarget.key, rows)) return fileTask(action, {bucket: source.bucket, key}, fileTarget);
     // From a/b/ to a/, the file a/b/b/x would replace a/b/x before its turn, or be listed a second time.
-    const error = new ApiError(400, "into_itself", `Its new name would be in the same folder again. ${action.verb} it separately.`);
+    const place = rows.length > 1 ? "among the selected ones" : "in the same folder again";
+    const error = new ApiError(400, "into_itself", `Its new name would be ${place}. ${action.verb} it separately.`);
     return {name: key, size: 0, run: async () => { throw error; }};
-  });
+  };
+  return rows.map(({name, isFolder}) => (isFolder ? folderTask(action.queue, source.bucket, name, taskFor) : taskFor(name)));
 }
 
 function fileTask(action, source, target) {

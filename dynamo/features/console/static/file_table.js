@@ -3,7 +3,7 @@ import {html, nothing, svg} from "./vendor/lit-html.js";
 import {deletedFiles, restoreButton} from "./deleted_files.js";
 import {redraw} from "./drawing.js";
 import {openDialog} from "./dialog.js";
-import {copyAndRenameButtons} from "./file_copies.js";
+import {copyAndMoveButtons, copyAndRenameButtons} from "./file_copies.js";
 import {find, listing, load, nextPage, previousPage, select, selectAll, sortBy} from "./file_listing.js";
 import {lockMark} from "./file_lock.js";
 import {linkTo, oneLine, readable, shortName} from "./file_names.js";
@@ -92,7 +92,7 @@ function selectionTools() {
     <button @click=${() => downloadZip(chosen())}>Download as zip</button>
     ${hasMore ? html`<button @click=${() => downloadZip()}>Download all pages</button>` : nothing}
     ${only?.isFolder ? html`<button @click=${() => showFolderSize(bucket, only.name)}>Folder size</button>` : nothing}
-    ${only ? copyAndRenameButtons(bucket, only, () => selectAll([])) : nothing}
+    ${only ? copyAndRenameButtons(bucket, only, () => selectAll([])) : copyAndMoveButtons(bucket, folder, chosen, () => selectAll([]))}
     ${chosen().every(isMine) ? html`<button @click=${() => askToDelete(bucket, chosen())}>Delete…</button>` : nothing}
     ${hasMore && may("write", bucket, folder + begin)
       ? html`<button @click=${() => askToDeleteAll(bucket, folder, begin)}>Delete everything ${begin ? "with this prefix" : "in this folder"}…</button>`

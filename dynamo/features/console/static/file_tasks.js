@@ -25,6 +25,7 @@ export const uploads = newQueue("Uploading", "Uploaded");
 export const deletes = newQueue("Deleting", "Deleted");
 export const copies = newQueue("Copying", "Copied");
 export const renames = newQueue("Renaming", "Renamed");
+export const moves = newQueue("Moving", "Moved");
 
 keepWork(() => queues.some(queue => !queue.isQuiet), () => queues.forEach(queue => queue.resume()));
 
@@ -49,12 +50,16 @@ function uploadTask(bucket, key, file) {
     // A retry must reuse the context of the first attempt.
     task.context ??= await look(task, signal);
     if (task.exists !== false && !task.mayReplace) return false;
-    await readableFile(file);
+    await requireUnchanged(task, file);
     const headers = {"Idempotency-Key": task.retryKey};
     if (task.context) headers["X-Dynamo-Context"] = task.context;
     if (file.type) headers["Content-Type"] = file.type;
     const sending = task.multipart ? sendInParts(task, headers, signal, progress) : put(pathOf(bucket, key), file, headers, signal, progress);
-    await sending.catch(ignoreReplaced);
+    await sending.catch(async error => {
+      // The browser reports a changed file as a network error.
+      if (error.status === 0) await requireUnchanged(task, file);
+      ignoreReplaced(error);
+    });
     refreshSoon(bucket);
     return true;
   };
@@ -92,11 +97,12 @@ async function look(task, signal) {
   throw errorOf(response.status, null, response.headers.get("Retry-After"));
 }
 
-async function readableFile(file) {
+async function requireUnchanged(task, file) {
   try {
     await file.slice(0, 1).arrayBuffer();
   } catch {
-    throw new ApiError(400, "unreadable", "This file cannot be read. It may have been moved or changed.");
+    await task.discard();
+    throw new ApiError(400, "unreadable", "This file cannot be read. It may have been moved or changed. Choose it again.");
   }
 }
 

@@ -3,6 +3,8 @@ import {ApiError, authorized, errorOf} from "./api.js";
 
 /** The inactivity timeout of a request. */
 export const SILENCE_MS = 60000;
+/** The slowest rate at which a proxy may pass on an upload that it has spooled. The browser sees nothing of that. */
+const FORWARDED_BYTES_PER_MS = 512;
 
 // `crypto.randomUUID` is missing on pages without TLS.
 const PAGE_KEY = Array.from(crypto.getRandomValues(new Uint32Array(4)), part => part.toString(36)).join("-");
@@ -22,8 +24,14 @@ export function ignoreReplaced(error) {
   if (error.code !== "replaced") throw error;
 }
 
+/**
+ * Return the same bytes, in a form that fails before its last byte if the file changes while it is sent.
+ * A browser compares the modification time only when it opens the file, which it does for each slice.
+ */
+const checkedAtEnd = blob => new Blob([blob.slice(0, -1), blob.slice(-1)], {type: blob.type});
+
 /** Send a file or a part with PUT, and call `progress` with the bytes sent so far. */
-export const put = (path, body, headers, signal, progress) => transfer("PUT", path, body, headers, signal, progress);
+export const put = (path, body, headers, signal, progress) => transfer("PUT", path, checkedAtEnd(body), headers, signal, progress);
 
 /** POST `value` as JSON to a route that sends spaces while it works, and return its result. */
 export async function postAndWait(path, value, headers, signal) {
@@ -47,13 +55,13 @@ function transfer(method, path, body, headers, signal, progress = () => {}) {
     for (const [name, value] of Object.entries(authorized(path, headers))) request.setRequestHeader(name, value);
     const abort = () => request.abort();
     let timer = setTimeout(abort, SILENCE_MS);
-    const restartTimer = () => {
+    const restartTimer = extraMs => {
       clearTimeout(timer);
-      timer = setTimeout(abort, SILENCE_MS);
+      timer = setTimeout(abort, SILENCE_MS + extraMs);
     };
-    request.onprogress = restartTimer;
+    request.onprogress = () => restartTimer(0);
     request.upload.onprogress = event => {
-      restartTimer();
+      restartTimer(event.loaded < event.total ? 0 : event.total / FORWARDED_BYTES_PER_MS);
       progress(event.loaded);
     };
     request.onloadend = () => {
