@@ -73,3 +73,8 @@ def test_three_decimals_are_accepted_with_a_warning():
     response = Store().call(ROOT, "PUT /v1/buckets/box", {"max_bytes": "10.000 GB"})
     assert json.loads(response.body)["max_bytes"] == 10**10
     assert "write 10000 GB or 10 GB" in response.headers["x-dynamo-warning"]
+
+
+def test_a_selection_of_stray_percent_signs_is_refused_undecoded():
+    response = Store().call(ROOT, "POST /v1/buckets/box/zip", b"names=" + b"%" * 20_000)
+    assert (response.status, b"%25" in response.body) == (400, True)

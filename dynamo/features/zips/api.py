@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Annotated
 from urllib.parse import quote
@@ -34,6 +35,9 @@ ZIPS_MAX = 32
 """Maximum concurrent zip downloads per process. Each uses a few megabytes of memory."""
 
 NAMES_MAX = 1000
+_STRAY_PERCENT = re.compile(rb"%(?![0-9A-Fa-f]{2})")
+_STRAY_PERCENTS_MAX = 10_000
+
 FORM_BYTES_MAX = 1024 * 1024
 LINK_TTL_S = 300
 
@@ -145,6 +149,9 @@ def _read_prefix(request: Request) -> str:
 
 def _read_names(form: bytes, prefix: str) -> list[str] | None:
     """Parse the selected names, or return None for all. JSON stops browsers altering newlines."""
+    # Decoding a percent sign that starts no escape is slow.
+    if _STRAY_PERCENT.subn(b"", form, _STRAY_PERCENTS_MAX)[1] == _STRAY_PERCENTS_MAX:
+        raise BadRequest("bad_form", "The form is not URL-encoded. Write each % of a name as %25.")
     fields = list(parse_urlencoded(form, "bad_form"))
     if fields in ([], [(b"names", b"")]):
         return None
