@@ -75,13 +75,13 @@ export function bucketTable() {
   const {found, field, rest} = filtered();
   const isShared = found.some(bucket => bucket.anonymous_access?.summary);
   const hasFileAcls = isShared && found.some(bucket => bucket.anonymous_access?.file_acls);
-  const openTo = ({anonymous_access: access}) => (access?.summary ? html`<td class="open-to">everybody: ${access.summary}</td>` : html`<td class="open-to dim">${access ? "keys" : "not shown"}</td>`);
-  return html`<div class="tools">${field}</div><table class="bucket-table">
+  const openTo = ({anonymous_access: access}) => (access?.summary ? html`<td class="open-to">everybody: ${access.summary}</td>` : html`<td data-label="Open to" class="open-to dim">${access ? "keys" : "not shown"}</td>`);
+  return html`<div class="tools">${field}</div><table class="bucket-table stacked">
     <thead><tr><th>Name</th><th class="number count">Files</th><th class="number">Size</th>
       ${isShared ? html`<th class="open-to">Open to</th>` : nothing}<th class="number wide">Created</th></tr></thead>
     <tbody>${found.map(bucket => html`<tr>
       <th scope="row"><a href=${entranceOf(bucket.name)}><bdi>${readable(bucket.name)}</bdi></a></th>
-      <td class="number">${bucket.exact || !bucket.objects ? "" : "about "}${count(bucket.objects)}</td><td class="number">${bucket.exact || !bucket.bytes ? "" : "about "}${size(bucket.bytes)}</td>
+      <td class="number" data-label="Files">${bucket.exact || !bucket.objects ? "" : "about "}${count(bucket.objects)}</td><td class="number" data-label="Size">${bucket.exact || !bucket.bytes ? "" : "about "}${size(bucket.bytes)}</td>
       ${isShared ? openTo(bucket) : nothing}
       <td class="number wide dim">${day(bucket.created)}</td></tr>`)}</tbody>
   </table>${rest}${hasFileAcls ? html`<p class="dim table-note">A single file may also be public through its own S3 ACL.</p>` : nothing}`;

@@ -42,12 +42,12 @@ function confirmAction({name, id}, action, changed) {
 /** Return the card with the deleted buckets, if there are any. `changed()` reloads all buckets. */
 export function deletedBucketsCard(changed) {
   if (!retained?.buckets.length) return nothing;
-  return html`<section class="card" aria-label="Deleted buckets"><h2>Deleted buckets</h2><table>
+  return html`<section class="card" aria-label="Deleted buckets"><h2>Deleted buckets</h2><table class="stacked">
     <thead><tr><th>Name</th><th class="number">Size</th><th class="number wide">Deleted</th>
       <th class="number wide">Kept until</th><th class="number">Actions</th></tr></thead>
     <tbody>${retained.buckets.slice(0, SHOWN).map(bucket => html`<tr>
       <th scope="row"><bdi>${readable(bucket.name)}</bdi></th><td class="number">${size(bucket.bytes)}</td>
-      <td class="number wide dim">${time(bucket.deleted)}</td><td class="number wide dim">${time(bucket.expires)}</td>
+      <td class="number wide dim" data-label="Deleted">${time(bucket.deleted)}</td><td class="number wide dim" data-label="Kept until">${time(bucket.expires)}</td>
       <td class="number"><button class="quiet" @click=${() => confirmAction(bucket, "undelete", changed)}>Restore</button>
         <button class="quiet" @click=${() => confirmAction(bucket, "purge", changed)}>Purge</button></td></tr>`)}</tbody>
   </table>${retained.buckets.length > SHOWN ? html`<p class="dim"><code>dynamo bucket ls --deleted</code> lists the rest.</p>` : nothing}</section>`;

@@ -57,11 +57,11 @@ const describeSilence = silent =>
 const empty = () => html`<section class="card empty"><p><b>There are no keys yet.</b></p>
   <p class="dim">People and programs need one to store and read files. Each key can access only the buckets that you choose.</p></section>`;
 
-const table = (keys, open) => html`<table class="key-list">
+const table = (keys, open) => html`<table class="key-list stacked">
   <thead><tr><th>Name</th><th>Permissions</th><th>Last used</th><th class="wide">Expires</th></tr></thead>
   <tbody>${keys.map(key => html`<tr class=${key.id === open ? "chosen" : ""}>
     <th scope="row"><a href=${`#/keys/${encodeURIComponent(key.id)}`}>${key.name || "(no name)"}</a><code class="dim">${key.id}</code></th>
-    <td>${sumUp(key)}</td><td>${lastUse(key)}</td><td class="wide ${isOver(key) ? "warn" : "dim"}">${ends(key)}</td></tr>`)}</tbody>
+    <td class="summary">${sumUp(key)}</td><td data-label="Last used">${lastUse(key)}</td><td data-label="Expires" class="wide ${isOver(key) ? "warn" : "dim"}">${ends(key)}</td></tr>`)}</tbody>
 </table>`;
 
 const isOver = ({expires}) => expires !== null && Date.parse(expires) < Date.now();

@@ -22,9 +22,9 @@ function table(ring, members, partitions) {
   const places = countPartitions(ring);
   const listed = byUrgency(members).slice(0, ROWS_MAX);
   return html`<p>Of ${count(ring.partitions)} partitions, ${count(whole)} have all replicas, ${count(short)} lack one or more, and ${count(unreadable)} cannot be read.${unknown ? ` ${count(unknown)} are not verified.` : ""}</p>
-    <table><thead><tr><th>Node</th><th>State</th>${bands.map(band => html`<th class="number">Replica ${band + 1}</th>`)}</tr></thead>
-      <tbody>${listed.map(member => html`<tr><th scope="row">${member.name}</th><td>${wordsOf(member)}</td>
-        ${bands.map(band => html`<td class="number">${count(places.get(member.name)?.[band] ?? 0)}</td>`)}</tr>`)}</tbody></table>
+    <table class="stacked"><thead><tr><th>Node</th><th>State</th>${bands.map(band => html`<th class="number">Replica ${band + 1}</th>`)}</tr></thead>
+      <tbody>${listed.map(member => html`<tr><th scope="row">${member.name}</th><td class="summary">${wordsOf(member)}</td>
+        ${bands.map(band => html`<td class="number" data-label="Replica ${band + 1}">${count(places.get(member.name)?.[band] ?? 0)}</td>`)}</tr>`)}</tbody></table>
     ${members.length > ROWS_MAX ? html`<p class="dim">These are the first ${ROWS_MAX} of ${count(members.length)} nodes.</p>` : nothing}`;
 }
 
