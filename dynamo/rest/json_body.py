@@ -23,6 +23,7 @@ from dynamo.rest.parameters import read_query
 from dynamo.rest.warning_header import send_warnings
 from dynamo.rest.write_headers import NO_HEADERS, read_small_body, reject_unsupported_headers
 from dynamo.text.decoding import decode_text, has_unexpanded_variable, parse_json
+from dynamo.text.redaction import is_secret_field
 from dynamo.text.values import (
     Coercion,
     MalformedQuantity,
@@ -137,6 +138,8 @@ def _describe_validation_error(value: object, annotation: Any, path: str = "") -
             isinstance(value, dict) and isinstance(choice, inspect.DictType)
         ):
             return _describe_entry_error(value, annotation, choice, path)
+    if is_secret_field(path):
+        return f"The value of {path} is not valid. Give {_format_choices(type_info)}."
     if isinstance(value, str) and has_unexpanded_variable(value[:MESSAGE_CHARS_MAX]):
         return f"{path}: {_format_value(value)} has an unexpanded variable; write its value."
     return (

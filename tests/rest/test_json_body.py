@@ -24,6 +24,7 @@ class Body(msgspec.Struct, forbid_unknown_fields=True):
     parts: list[Part] = []
     names: Annotated[list[str], msgspec.Meta(min_length=1, max_length=2)] | None = None
     tags: dict[str, str] = {}
+    token: Annotated[str, msgspec.Meta(min_length=20)] = ""
 
 
 def refuse(body: bytes) -> str:
@@ -78,3 +79,7 @@ def test_three_decimals_are_accepted_with_a_warning():
 def test_a_selection_of_stray_percent_signs_is_refused_undecoded():
     response = Store().call(ROOT, "POST /v1/buckets/box/zip", b"names=" + b"%" * 20_000)
     assert (response.status, b"%25" in response.body) == (400, True)
+
+
+def test_a_refused_secret_is_not_repeated():
+    assert "hidden" not in refuse(b'{"token": "hidden"}')
