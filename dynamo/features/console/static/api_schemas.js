@@ -51,8 +51,7 @@ export function fieldsOf(schema, isRequest, depth = 0) {
   if (!object || depth > DEPTH_MAX) return null;
   const mark = (name, field) => {
     if (object.required?.includes(name)) return isRequest ? "required" : "";
-    if (!isRequest) return "default" in field ? "" : "may be missing";
-    return [undefined, null, ""].includes(field.default) ? "" : `default ${JSON.stringify(field.default)}`;
+    return isRequest || "default" in field ? "" : "may be missing";
   };
   return html`<dl class="fields">${Object.entries(object.properties).map(([name, field]) =>
     valueRow(name, field, mark(name, field), fieldsOf(field, isRequest, depth + 1)))}</dl>`;

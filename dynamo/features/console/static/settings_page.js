@@ -225,7 +225,7 @@ function sites(bucket) {
     isOn: cors.length, button: "Allow a site…", open: change.addSite}, html`
     <ul>${cors.map(each => rule(html`<bdi>${origins(each)}</bdi> may send ${names(each.methods)}`, origins(each),
       () => change.removeRule(bucket, "cors", each, read)))}</ul>
-    ${explained("This applies to browser scripts that use the S3 endpoint. Links and pictures need no rule.")}`);
+    ${explained("This applies to browser scripts that use presigned URLs, public files or the S3 endpoint. Links and pictures need no rule.")}`);
 }
 
 function encryption({encryption: isOn}) {
