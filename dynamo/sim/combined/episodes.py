@@ -27,9 +27,6 @@ START_MAX_S = 15.0
 PURGE_S = 8.0
 """The time within which a healthy cluster usually purges a tombstone."""
 
-GROWTH_S = 18.0
-"""The time by which the founder of a growing cluster has met the new hosts."""
-
 SETTLE_S = 15.0
 """Delay between a fault and its diagnosis."""
 
@@ -280,16 +277,9 @@ class EpisodeBuilder:
         """Let any hosts have the same wrong time, until the operator corrects it."""
         rng = self.rng
         hosts = self._pick_some()
-        if "growth" in self.features:  # After a restart, only the clock shows that a store is new.
-            self.now = max(self.now, GROWTH_S)
-        seconds = rng.uniform(5, FAULT_MAX_S)
-        error_s = rng.choice((-3600, -90, 3600))
-        self._add("clock_jump", hosts, seconds, error_s)
+        self._add("clock_jump", hosts, rng.uniform(5, FAULT_MAX_S), rng.choice((-3600, -90, 3600)))
         if rng.random() < 0.5:
-            kind = rng.choice(("kill", "unmount"))
-            if kind == "unmount" and error_s < 0 and len(hosts) == len(self.hosts) > 1:
-                hosts = hosts[1:]  # Otherwise they found a store that seems to be the older one.
-            self._add(kind, hosts, rng.uniform(1, 15))
+            self._add(rng.choice(("kill", "unmount")), hosts, rng.uniform(1, 15))
 
     def _add_hasty_leave(self) -> None:
         """Let a host leave that has surplus replicas, while their fragments are damaged."""
