@@ -11,6 +11,7 @@ from dynamo.features.erasure_coding.rules.tail_split import (
     split_tail_stripe,
     tail_parity_size,
 )
+from dynamo.features.s3.multipart.part_writer import suits_large_chunks
 from dynamo.kernel.storage.disk.chunks import digest_of
 
 MIB, BLOCK = 1024 * 1024, 4096
@@ -33,6 +34,19 @@ def test_each_file_of_8_mib_and_more_takes_less_than_1_58_times_its_size(
         for rest in (0, 1, BLOCK + 1, *range(MIB // 8, MIB, MIB // 8), MIB - 1):
             sizes = [MIB] * whole + [rest] * bool(rest)
             assert memory(sizes + list_of_parts) < 1.58 * sum(sizes), (whole, rest)
+
+
+def test_large_chunks_in_short_parts_add_little_padding() -> None:
+    for part_mib in range(5, 32):
+        for file_mib in range(8, 160):
+            has_only_large_tail = part_mib % 4 and file_mib % part_mib % 4 == 0
+            factor = 1.62 if has_only_large_tail else 1.58
+            sizes = []
+            for number, start in enumerate(range(0, file_mib, part_mib), 1):
+                size = min(part_mib, file_mib - start) * MIB
+                chunk_bytes = 4 * MIB if suits_large_chunks(number, size) else MIB
+                sizes += [chunk_bytes] * (size // chunk_bytes)
+            assert memory([*sizes, 300]) < factor * sum(sizes), (part_mib, file_mib)
 
 
 def test_tail_split_rule_is_stable() -> None:

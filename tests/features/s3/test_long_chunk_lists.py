@@ -47,6 +47,21 @@ def test_an_encrypted_object_in_uneven_parts_is_read_and_copied(
     assert s3.ask("GET", "/long/copy").body == whole
 
 
+@pytest.mark.long
+def test_later_parts_of_8_mib_get_large_chunks() -> None:
+    s3, body = S3Cluster(1), random.Random(0).randbytes(8 * MIB)
+    s3.make_bucket("long")
+    upload = s3.begin("k", "long", x_amz_server_side_encryption="AES256")
+    parts = {8: body, 9: body, 10: LAST}
+    assert upload.complete({n: upload.put(n, part) for n, part in parts.items()}).status == 200
+    node = s3.cluster.nodes["n1"]
+    (version,) = node.records.read(node.buckets.get("long").bucket_id, b"k").versions
+    assert version.sizes[:-1] == (*[MIB] * 8, 4 * MIB, 4 * MIB, len(LAST))
+    assert s3.ask("GET", "/long/k").body == body + body + LAST
+    headers = {"Range": f"bytes={8 * MIB - 2}-{8 * MIB + 1}"}
+    assert s3.ask("GET", "/long/k", headers=headers).body == body[-2:] + body[:2]
+
+
 def test_part_copies_and_reads_of_attributes_do_not_decode_the_whole_list(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

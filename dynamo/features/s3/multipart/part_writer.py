@@ -15,6 +15,7 @@ from dynamo.features.s3.multipart.errors import NoSuchUpload
 from dynamo.features.s3.multipart.pending import NONCE_META, PendingUpload, find_upload
 from dynamo.features.s3.multipart.stored_parts import find_parts, join_chunks
 from dynamo.http.request import Request
+from dynamo.kernel.coordinator.bodies.uploads import LARGE_CHUNK_BYTES
 from dynamo.kernel.coordinator.client_disconnects import run_shielded
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import (
@@ -29,6 +30,10 @@ from dynamo.kernel.model.record import Version
 from dynamo.kernel.model.size_limits import CHUNKS_MAX, TooManyChunks
 from dynamo.rest.parameters import read_idempotent_attempt
 
+LARGE_CHUNKS_OFFSET = 64 * 1024 * 1024
+"""The position in a file from which even short parts get large chunks. These cost less CPU, but in
+a smaller file erasure coding would pad them by too large a share."""
+
 
 @attrs.frozen
 class PartWriter:
@@ -42,7 +47,10 @@ class PartWriter:
 
     async def store(self, number: int, part: Upload) -> Version:
         """Store a part, encrypted if the upload is, and return its version."""
-        await _check_chunk_limit(self.coordinator, self.upload, number, part.body.length or 0)
+        size = part.body.length or 0
+        await _check_chunk_limit(self.coordinator, self.upload, number, size)
+        if suits_large_chunks(number, size):
+            part = replace(part, has_large_chunks=True)
         nonce = b""
         if KEY_META in self.upload.version.meta:
             content_key = self.encryption.content_key(self.upload.version, part.key)
@@ -89,12 +97,19 @@ class PartWriter:
         return write_result.version
 
 
+def suits_large_chunks(number: int, size: int) -> bool:
+    """Return True if a part fills whole large chunks, and equal parts would make a large file."""
+    is_whole = size > LARGE_CHUNK_BYTES and size % LARGE_CHUNK_BYTES == 0
+    return is_whole and (number - 1) * size >= LARGE_CHUNKS_OFFSET
+
+
 async def _check_chunk_limit(
     coordinator: Coordinator, upload: PendingUpload, number: int, size: int
 ) -> None:
     """Raise `TooLarge` now, rather than at completion, if this part makes the object too large.
 
-    The limit is on chunks. Each part begins a new one, and the part list takes one more.
+    The limit is on chunks. Each part begins a new one, and the part list takes one more. Short
+    parts count with small chunks, of which 10,000 such parts stay below the limit.
     """
     bodies = coordinator.bodies
 
