@@ -191,6 +191,7 @@ def _find_month(word: str) -> int:
     return next((number for number, name in names if word[2:] and name.startswith(word)), 0)
 
 
+_TWO_DIGITS = [f"{number:02d}" for number in range(60)]
 _FRACTIONS = [f".{ms:03d}Z" for ms in range(1000)]
 """A lookup takes half the time of formatting, and a listing has thousands of timestamps."""
 
@@ -202,4 +203,11 @@ def timestamp(wall_ms: int) -> str:
 
 @lru_cache(maxsize=64)
 def _format_second(seconds: int) -> str:
-    return datetime.fromtimestamp(seconds, UTC).replace(tzinfo=None).isoformat()
+    hour = _TWO_DIGITS[seconds // 3600 % 24]
+    minute = _TWO_DIGITS[seconds // 60 % 60]
+    return f"{_format_day(seconds // DAY_S)}T{hour}:{minute}:{_TWO_DIGITS[seconds % 60]}"
+
+
+@lru_cache(maxsize=4096)
+def _format_day(days: int) -> str:
+    return datetime.fromtimestamp(days * DAY_S, UTC).date().isoformat()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from datetime import datetime
+from datetime import datetime, timedelta
 
 import pytest
 from hypothesis import given
@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from dynamo.text.phrases import render_local_time
 from dynamo.text.timestamps import (
+    TIMESTAMP_MAX_MS,
     read_deadline,
     read_timestamp_range,
     read_timestamp_span,
@@ -140,3 +141,9 @@ def test_any_text_parses_or_is_rejected_with_a_message(text: str) -> None:
         assert first_ms <= last_ms
     except ValueError as error:
         assert "; " in str(error)  # noqa: PT017
+
+
+@given(st.integers(-(10**12), TIMESTAMP_MAX_MS))
+def test_a_timestamp_is_formatted_as_by_the_standard_library(ms: int) -> None:
+    moment = datetime(1970, 1, 1) + timedelta(milliseconds=ms)
+    assert timestamp(ms) == moment.isoformat(timespec="milliseconds") + "Z"

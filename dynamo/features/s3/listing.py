@@ -74,13 +74,14 @@ async def list_objects(store: S3Store, call: S3Call) -> HttpResponse:
     render_owner = make_owner_renderer(store, call.known_bucket)
     include_owner = call.read_flag("fetch-owner") or not is_v2
     include_metadata = call.read_flag("metadata")
+    are_keys_plain = not _RESERVED_CHAR.search("".join([entry.key for entry in page.objects]))
 
     def render(entry: ListEntry) -> str:
         extra_elements = render_owner(entry.notes) if include_owner else ""
         if include_metadata:
             extra_elements += metadata_elements(call, entry.key, entry)
         return (
-            f"<Contents><Key>{key_text(entry.key, encode)}</Key>"
+            f"<Contents><Key>{entry.key if are_keys_plain else key_text(entry.key, encode)}</Key>"
             f"<LastModified>{timestamp(entry.modified_ms)}</LastModified>"
             f"<ETag>&quot;{unquoted_s3_etag(entry.etag)}&quot;</ETag>"
             f"{content_elements(entry)}{extra_elements}</Contents>"

@@ -5,6 +5,7 @@ the record keys of versions (`dynamo.kernel.model.formats.versions`).
 
     rules/           version ordering, also against imports, and history metadata for restores
     service          writes, reads and lists current versions
+    current_versions reduces a scan to the current version of each file
     reader           finds the newest version, and those written by earlier attempts
     listing          paginated listings of all versions
     version_changes  metadata updates and permanent deletion; a client's is in `version_deletion`

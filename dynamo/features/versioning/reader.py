@@ -55,6 +55,11 @@ class VersionScan:
         self._ready: deque[FileVersion] = deque()
         self._ended = False
 
+    @property
+    def has_read_ahead(self) -> bool:
+        """True if a version was taken from the records, but not yet returned or skipped."""
+        return bool(self._ready) or self._order.null is not None
+
     async def next(self) -> FileVersion | None:
         while not self._ready and not self._ended:
             entry = await self._records.next()

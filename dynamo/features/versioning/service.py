@@ -13,6 +13,7 @@ import attrs
 from msgspec.structs import replace
 
 from dynamo.errors import QuorumNotMet
+from dynamo.features.versioning.current_versions import CurrentVersionScan
 from dynamo.features.versioning.reader import (
     AttemptRecord,
     VersionScan,
@@ -154,30 +155,12 @@ class VersionedFiles:
         async def collect_current(merge: MergedScan) -> Page:
             order = VersionSorter(latest_null=max_null_stamp(bucket.properties))
             return await collect_page(
-                merge, query, lambda scan: _CurrentVersionScan(VersionScan(scan, order))
+                merge, query, lambda scan: CurrentVersionScan(VersionScan(scan, order))
             )
 
         after = query.start_after.encode() + AFTER_COLOCATED if query.start_after else b""
         first_scan = query.first_scan(bucket.bucket_id, after, quorum)
         return await self.replicas.scanner.scan(quorum, first_scan, collect_current)
-
-
-@attrs.define(eq=False)
-class _CurrentVersionScan:
-    """Iterates over the current version of each file."""
-
-    versions: VersionScan
-
-    async def next(self) -> tuple[bytes, Record] | None:
-        """Return the next file that is not deleted, None at the end."""
-        while (file_version := await self.versions.next()) is not None:
-            self.versions.skip(f"{file_version.key}\0")
-            if not file_version.is_delete_marker:
-                return file_version.key.encode(), Record({}, (file_version.version,))
-        return None
-
-    def skip(self, group: bytes) -> None:
-        self.versions.skip(group.decode())
 
 
 def _has_needed_data(version: Version, options: RequestOptions) -> bool:

@@ -1,8 +1,13 @@
-"""Builds one page of a bucket listing, with files and common prefixes, from a record scan."""
+"""Builds one page of a bucket listing, with files and common prefixes, from a record scan.
+
+Most rows are ordinary files on which the nodes agree. These are listed in *runs*, without a merge.
+A run ends before the first row of any other kind, and consumes only the files that it has listed.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
+from itertools import islice
 from typing import NamedTuple, Protocol
 
 from dynamo.kernel.coordinator.merged_scan import MergedScan
@@ -16,8 +21,15 @@ from dynamo.kernel.coordinator.skipping_scan import (
 )
 from dynamo.kernel.model.dates import date_ms_of
 from dynamo.kernel.model.folders import AFTER_ALL, common_prefix_of
-from dynamo.kernel.model.record import Record
+from dynamo.kernel.model.formats.versions import DELETE_MARKER
+from dynamo.kernel.model.record import Record, Version
+from dynamo.kernel.storage.row_codec import ScannedRow, decode_listed
 from dynamo.kernel.wire.peer_messages import Scan
+
+RUN_PAUSE_FILES = 16
+"""The files that are listed one by one after an empty run, which has only cost time."""
+
+Rows = Iterable[tuple[bytes, ScannedRow]]
 
 
 class PageQuery(NamedTuple):
@@ -55,11 +67,20 @@ class RecordScan(Protocol):
         """Return the next key and its record, None at the end."""
 
     def skip(self, prefix: bytes) -> None:
-        """Skip all keys that begin with `prefix`."""
+        """Skip all keys that begin with `prefix`, and all before them."""
+
+
+class CurrentVersions(RecordScan, Protocol):
+    """The current versions in a versioned bucket, under the keys of their files."""
+
+    def select_newest(self, rows: Rows) -> Rows:
+        """Reduce the scan's next rows to the newest of each file. End early, but omit no file."""
 
 
 async def collect_page(
-    scan: MergedScan, query: PageQuery, files_of: Callable[[RecordScan], RecordScan] | None = None
+    scan: MergedScan,
+    query: PageQuery,
+    files_of: Callable[[RecordScan], CurrentVersions] | None = None,
 ) -> Page:
     """Build a page from a scan. `files_of` reduces a versioned bucket's scan to current versions.
 
@@ -68,12 +89,14 @@ async def collect_page(
     skipping_scan = DeadKeySkippingScan(
         scan, TOMBSTONES if files_of is None else DELETED_FILES, query.bounded
     )
-    records = skipping_scan if files_of is None else files_of(skipping_scan)
+    current_versions = None if files_of is None else files_of(skipping_scan)
+    records = current_versions or skipping_scan
     prefix, delimiter, _, limit, _ = query
     shows_internal = "\0" in prefix
     objects: list[ListEntry] = []
     prefixes: list[str] = []
     last_key = ""
+    next_run_at = 0
     while (entry := await records.next()) is not None:
         key = entry[0].decode()
         record = entry[1]
@@ -91,21 +114,52 @@ async def collect_page(
             prefixes.append(common_prefix)
             records.skip(common_prefix.encode())
             last_key = common_prefix
-        else:
-            newest = siblings[0]
-            modified_ms = date_ms_of(newest)
-            objects.append(
-                ListEntry(
-                    key=key,
-                    size=newest.size,
-                    etag=newest.etag,
-                    modified_ms=modified_ms,
-                    content_type=newest.content_type,
-                    meta=newest.meta,
-                    versions=len(siblings),
-                    notes=newest.notes,
-                    is_readable=newest.is_readable,
-                )
-            )
-            last_key = key
+            continue
+        newest = siblings[0]
+        objects.append(_make_entry(key, newest, newest.etag, len(siblings), newest.is_readable))
+        if len(objects) >= next_run_at:
+            rows = scan.peek_agreed()
+            if current_versions is not None:
+                rows = current_versions.select_newest(rows)
+            if run := _list_run(islice(rows, limit - len(objects) - len(prefixes)), query):
+                objects += run
+                scan.count_merged(len(run))
+                records.skip(run[-1].key.encode() + b"\0")
+            else:
+                next_run_at = len(objects) + RUN_PAUSE_FILES
+        last_key = objects[-1].key
     return Page(objects=tuple(objects), prefixes=tuple(prefixes), next=None)
+
+
+def _list_run(rows: Rows, query: PageQuery) -> list[ListEntry]:
+    """List rows up to the first that is not a live file without siblings or a common prefix."""
+    entries = []
+    delimiter = query.delimiter
+    prefix_length = len(query.prefix)
+    for raw_key, row in rows:
+        key = raw_key.decode()
+        if "\0" in key or (delimiter and delimiter in key[prefix_length:]):
+            break
+        if (listed := decode_listed(row)) is None:
+            break
+        version, etag = listed
+        if version.deleted or DELETE_MARKER in version.meta:
+            break
+        entries.append(_make_entry(key, version, etag))
+    return entries
+
+
+def _make_entry(
+    key: str, newest: Version, etag: str, sibling_count: int = 1, is_readable: bool = True
+) -> ListEntry:
+    return ListEntry(
+        key,
+        newest.size,
+        etag,
+        date_ms_of(newest),
+        newest.content_type,
+        newest.meta,
+        sibling_count,
+        newest.notes,
+        is_readable,
+    )

@@ -12,9 +12,8 @@ not own the key, so it is only reported for *samples*: the first keys after each
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Coroutine, Mapping, Sequence
-from itertools import chain
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from itertools import chain, takewhile
 from typing import Any, Protocol, TypeVar
 
 import attrs
@@ -79,8 +78,11 @@ class MergedScan:
     _merge_count: int = 0
     """Keys merged since the scan last yielded to the reactor."""
 
-    _batch: deque[tuple[bytes, ScannedRow]] = attrs.field(factory=deque)
-    """The next keys on which all nodes have reported, each with the row of one node."""
+    _batch: Entries = attrs.field(factory=list)
+    """The latest keys on which all nodes have reported, each with the row of one node."""
+
+    _position: int = 0
+    """The index of the next key in the batch."""
 
     _runs: Sequence[Entries] = ()
     """Each node's entries in the batch."""
@@ -100,7 +102,7 @@ class MergedScan:
         if self._merge_count > MERGE_BATCH:
             self._merge_count = 0
             await yield_to_reactor(self.clock)
-        if not self._batch:
+        if self._position == len(self._batch):
             while drained_scans := [s for s in self.scans if s.unfetched and not s.entries]:
                 if self._runs:
                     self._prepare_further_request()
@@ -109,12 +111,29 @@ class MergedScan:
             self._take_batch()
             if not self._batch:
                 return None
-        key, row = self._batch.popleft()
+        key, row = self._batch[self._position]
+        self._position += 1
         if self.copies is None and not self._samples_left and key not in self._disputed_keys:
             record = decode_scanned(row)
             if record is not None and len(record.versions) < 2:
                 return key, record
         return key, await self._merge(key)
+
+    def peek_agreed(self) -> Iterable[tuple[bytes, ScannedRow]]:
+        """Return some of the next rows, on which the nodes agree, without consuming them.
+
+        No node has another key between them. Report the work on them with `count_merged`.
+        """
+        if self.copies is not None or self._samples_left:
+            return ()
+        rows = self._batch[self._position : self._position + MERGE_BATCH - self._merge_count]
+        if self._disputed_keys:
+            return takewhile(lambda entry: entry[0] not in self._disputed_keys, rows)
+        return rows
+
+    def count_merged(self, key_count: int) -> None:
+        """Count keys of `peek_agreed` toward the next yield to the reactor."""
+        self._merge_count += key_count
 
     def _prepare_further_request(self) -> None:
         self.observer.check_nodes()
@@ -122,9 +141,10 @@ class MergedScan:
 
     def _take_batch(self) -> None:
         """Take the nodes' rows, up to where the first of them needs another fetch."""
+        self._position = 0
         self._runs = runs = [scan.entries for scan in self.scans]
         if runs.count(runs[0]) == len(runs):  # Fast path.
-            self._batch.extend(runs[0])
+            self._batch = runs[0]
             for scan in self.scans:
                 scan.entries = []
             return
@@ -132,7 +152,7 @@ class MergedScan:
         self._runs = runs = [scan.take_through(last_key) for scan in self.scans]
         rows = dict(chain.from_iterable(runs))
         self._disputed_keys.update([key for run in runs for key, row in run if row != rows[key]])
-        self._batch.extend(sorted(rows.items()))
+        self._batch = sorted(rows.items())
 
     async def _merge(self, key: bytes) -> Record:
         """Decode and merge all rows of a key in the batch."""
@@ -207,12 +227,15 @@ class MergedScan:
         return self._skip_through(last_key, self.first_request.unlisted_max)
 
     def _skip_through(self, last_key: bytes, unlisted_max: int) -> bool:
-        while self._batch:
-            if self._batch[0][0] > last_key:
-                return False
-            self._batch.popleft()
-        advances = [scan.skip_through(last_key, unlisted_max) for scan in self.scans]
-        return any(advances)
+        if self._position < len(self._batch) and self._batch[-1][0] > last_key:
+            if self._batch[self._position][0] <= last_key:
+                self._position = count_through(self._batch, last_key)
+            return False
+        self._position = len(self._batch)
+        has_advanced = False
+        for scan in self.scans:
+            has_advanced |= scan.skip_through(last_key, unlisted_max)
+        return has_advanced
 
     async def query_all(
         self, op: peer_messages.FindDeadRange

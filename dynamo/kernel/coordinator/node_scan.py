@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import deque
+from collections.abc import Sequence
 from operator import itemgetter
 from typing import TypeVar
 
@@ -26,6 +27,9 @@ from dynamo.runtime.steps import yield_to_reactor
 
 FETCH_KEYS = 128
 """Keys fetched from a node at a time, after those of the first request."""
+
+SAMPLE_ROWS = 64
+"""The rows of a reply from which its number of files is estimated."""
 
 Reply = TypeVar("Reply", peer_messages.ScanReply, peer_messages.DeadRangeReply)
 
@@ -56,6 +60,15 @@ Entries = list[tuple[bytes, ScannedRow]]
 def count_through(entries: Entries, last_key: bytes) -> int:
     """Return the number of entries whose key is at most `last_key`."""
     return bisect_right(entries, last_key, key=_KEY)
+
+
+def _estimate_progress(op: peer_messages.Scan, entries: Sequence[tuple[bytes, ScannedRow]]) -> int:
+    """Return how much of `op.limit` a reply has used. That of a page counts files, not rows."""
+    if not op.page or op.all_versions or not entries:
+        return len(entries)
+    sample = entries[-SAMPLE_ROWS:]
+    files = {key.partition(b"\0")[0] for key, _ in sample}
+    return len(entries) * len(files) // len(sample)
 
 
 @attrs.define(eq=False, repr=False)
@@ -139,7 +152,8 @@ class NodeScan:
             # A search for the newest version of a file begins with few records. If these versions
             # were deleted, many more may be, so fetch many at a time, and without contents.
             after = buffer[-1][0] if buffer else after
-            limit = max(FETCH_KEYS, op.limit - len(entries))  # The node may have run out of time.
+            # The node may have run out of time or space before it reached the limit.
+            limit = max(FETCH_KEYS, op.limit - _estimate_progress(op, entries))
             next_request = replace(op, after=after, limit=limit, full=False, unlisted_max=0)
             requests.append((next_request, following_entries))
         self.unfetched.extendleft(reversed(requests))
@@ -150,7 +164,7 @@ class NodeScan:
         That fetch then uses `unlisted_max`.
         """
         while True:
-            if self.entries:
+            if self.entries and self.entries[0][0] <= last_key:
                 del self.entries[: count_through(self.entries, last_key)]
             if self.entries or not self.unfetched:
                 return False

@@ -104,7 +104,7 @@ class ReadResult(msgspec.Struct, frozen=True, kw_only=True):
     """The id under which fragments are stored, if `bucket` may stand in for a purged one."""
 
 
-class ListEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+class ListEntry(msgspec.Struct, frozen=True, gc=False):
     """A file in a listing."""
 
     key: str

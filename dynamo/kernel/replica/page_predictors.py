@@ -1,7 +1,7 @@
 """Predicts from the local rows alone which of them a listing's page needs.
 
 A wrong prediction costs a further request, but never changes the listing. So where the keys show a
-run of ordinary files, only its last row is decoded, and the others are assumed to be live. That
+run of ordinary files, only the last one is decoded, and the others are assumed to be live. That
 ends as soon as a decoded row is a tombstone or a delete marker.
 """
 
@@ -14,11 +14,17 @@ import attrs
 from dynamo.kernel.model.folders import AFTER_ALL, common_prefix_of
 from dynamo.kernel.model.formats.versions import VERSION_PREFIX, is_delete_marker, stamp_of
 from dynamo.kernel.model.record import Version
-from dynamo.kernel.storage.row_codec import ScannedRow, decode_scanned
+from dynamo.kernel.storage.row_codec import ScannedRow, decode_as_stored
 from dynamo.kernel.wire.peer_messages import Scan
 
 LIVE_SHARE = 0.97
 """The share of undecoded rows that counts toward the page. The rest makes up for tombstones."""
+
+FEW_VERSIONS = 4
+"""Sending up to this many rows of a file costs less than a gap, which needs a seek and a merge."""
+
+TRIAL_FILES = 4
+"""If files with more versions lead by this number, gaps begin at the first old version."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -27,6 +33,9 @@ class PagePredictor:
 
     _op: Scan
     is_full: bool = False
+    spare_rows: int = 0
+    """The old versions that replace a gap. They count toward no limit on rows."""
+
     _unlisted_count: int = 0
     """The number of records since the last one that counted toward the page."""
 
@@ -34,20 +43,21 @@ class PagePredictor:
     _folders: int = 0
     _has_seen_deletes: bool = False
 
-    def add_undecoded(self, keys: Sequence[bytes]) -> bool:
-        """Process all keys but the last, if their rows need no decoding. Return True if so."""
+    def add_undecoded(self, keys: Sequence[bytes]) -> int:
+        """Process the first keys, whose rows need no decoding, and return their number."""
         if self._has_seen_deletes:
-            return False
+            return 0
         op = self._op
         names = AFTER_ALL.join(keys)
         has_folders = op.delimiter and (
             names.count(op.delimiter) > len(keys) * op.prefix.count(op.delimiter)
         )
-        if has_folders or not self._lists_each(keys, names):
-            return False
-        self._files += LIVE_SHARE * (len(keys) - 1)
-        self._unlisted_count = 0
-        return True
+        row_count, file_count = (0, 0) if has_folders else self._count_ordinary(keys, names)
+        if file_count:
+            self._files += LIVE_SHARE * file_count
+            self.spare_rows += max(row_count - 2 * file_count, 0)  # A gap would follow two rows.
+            self._unlisted_count = 0
+        return row_count
 
     def add(self, key: bytes, row: ScannedRow) -> bytes:
         """Process the next row. Return the key prefix to skip after it, or b""."""
@@ -57,9 +67,13 @@ class PagePredictor:
             self.is_full = True
         return skip_prefix
 
-    def _lists_each(self, keys: Sequence[bytes], names: bytes) -> bool:
-        """Return True if each of these keys is listed if it is live. `names` joins them."""
-        return b"\0" not in names
+    def _count_ordinary(self, keys: Sequence[bytes], names: bytes) -> tuple[int, int]:
+        """Count the rows and the page's entries before the last entry. `names` joins the keys.
+
+        Return zeros if the keys call for a gap.
+        """
+        count = 0 if b"\0" in names else len(keys) - 1
+        return count, count
 
     def _process(self, key: bytes, row: ScannedRow) -> bytes:
         file, is_companion, _ = key.partition(b"\0")
@@ -69,7 +83,7 @@ class PagePredictor:
 
     def _live_version(self, row: ScannedRow) -> Version | None:
         """Decode a row, and return its newest live version."""
-        record = decode_scanned(row)
+        record = decode_as_stored(row)
         if record is not None and (siblings := record.siblings()):
             return siblings[0]
         self._has_seen_deletes = True
@@ -105,21 +119,35 @@ class VersionedPagePredictor(PagePredictor):
     _skip_prefix: bytes = b""
     """The key prefix to skip."""
 
-    def _lists_each(self, keys: Sequence[bytes], names: bytes) -> bool:
+    _old_rows: int = 0
+    """The rows of the current file that followed its newest version."""
+
+    _gap_lead: int = 0
+    """The recent files with a gap for their old versions, minus those without."""
+
+    def _count_ordinary(self, keys: Sequence[bytes], names: bytes) -> tuple[int, int]:
         if names.count(b"\0") != names.count(b"\0" + VERSION_PREFIX):
-            return False
+            return 0, 0
         if self._op.all_versions:
-            return True
-        files = {key.partition(b"\0")[0] for key in keys}
-        return len(files) == len(keys) and self._file not in files
+            return len(keys) - 1, len(keys) - 1
+        files = [key.partition(b"\0")[0] for key in keys]
+        distinct_files = set(files)
+        if len(keys) > FEW_VERSIONS * len(distinct_files):
+            return 0, 0
+        return files.index(files[-1]), len(distinct_files - {self._file, files[-1]})
 
     def _process(self, key: bytes, row: ScannedRow) -> bytes:
         file, is_companion, name = key.partition(b"\0")
         if file != self._file:
-            self._count_version(None)
+            if self._main_version is not None:
+                self._count_version(None)
             self._file = file
+            if self._gap_lead > -TRIAL_FILES:
+                self._gap_lead -= 1
+            self._old_rows = 0
         if self._skip_prefix and key.startswith(self._skip_prefix):
-            return self._skip_prefix
+            is_old_version = name[:1] == VERSION_PREFIX and self._skip_prefix[-1] == 0
+            return self._process_old_version() if is_old_version else self._skip_prefix
         if name[:1] > VERSION_PREFIX:  # No version of this file follows.
             self._skip_prefix = file + b"\0"
             self._count_version(None)
@@ -132,6 +160,17 @@ class VersionedPagePredictor(PagePredictor):
                 )
                 self._count_version(None if is_older else version)
         return b""
+
+    def _process_old_version(self) -> bytes:
+        """Begin a gap once a file has many versions, or at once if most files had many."""
+        if self._old_rows:  # The first is sent even before a gap.
+            self.spare_rows += 1
+            self._unlisted_count -= 1
+        self._old_rows += 1
+        if self._gap_lead < TRIAL_FILES and self._old_rows < FEW_VERSIONS:
+            return b""
+        self._gap_lead += 2  # The file was counted as one without a gap.
+        return self._skip_prefix
 
     def _count_version(self, newest: Version | None) -> None:
         """Count one version toward the page: the given one, or else that of the main record."""

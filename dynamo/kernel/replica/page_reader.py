@@ -42,7 +42,7 @@ class PageReader:
     _records: RecordStore
     _op: Scan
     _limit: int
-    """The maximum number of rows."""
+    """The maximum number of rows, besides `PagePredictor.spare_rows`."""
 
     _is_done: bool = attrs.field(default=False, init=False)
     _predictor: PagePredictor | None = attrs.field(default=None, init=False)
@@ -96,8 +96,8 @@ class PageReader:
         read = self._records.read_rows if op.as_rows else self._records.read_stripped
         run = read(op.bucket_id, self._after, op.prefix, count, self._corrupt_keys, view)
         # Short runs are decoded, so the first rows show whether tombstones are frequent.
-        is_added = 2 * len(run) >= ROWS_AT_ONCE and self._add_undecoded(run)
-        for key, row in run[-1:] if is_added else run:
+        added_count = self._add_undecoded(run) if 2 * len(run) >= ROWS_AT_ONCE else 0
+        for key, row in run[added_count:]:
             if key > self._after:
                 if self._is_full:
                     return
@@ -106,30 +106,32 @@ class PageReader:
         ends_in_gap = bool(run) and self._after > run[-1][0]
         self._run_rows = self._rows_per_gap if ends_in_gap else 2 * count
 
-    def _add_undecoded(self, run: Sequence[tuple[bytes, ScannedRow]]) -> bool:
-        """Add all rows of a run but the last, if they fit and begin no gap. Return True if so."""
-        entries = run[:-1]
+    def _add_undecoded(self, run: Sequence[tuple[bytes, ScannedRow]]) -> int:
+        """Add the rows before a run's last file, if they fit and need no gap. Return how many."""
         keys = [key for key, _ in run]
-        row_sizes = [len(row) if type(row) is bytes else _estimate_size(row) for _, row in entries]
-        size = self._size + sum(map(len, keys[:-1])) + sum(row_sizes)
-        if size > SCAN_BYTES or len(self._rows) + len(run) > self._limit:
-            return False
-        if self._predictor is not None and not self._predictor.add_undecoded(keys):
-            return False
-        self._rows += entries
-        self._size = size
-        return True
+        row_sizes = [len(row) if type(row) is bytes else _estimate_size(row) for _, row in run]
+        size = self._size + sum(map(len, keys)) + sum(row_sizes)
+        spare_rows = 0 if self._predictor is None else self._predictor.spare_rows
+        if size > SCAN_BYTES or len(self._rows) + len(run) > self._limit + spare_rows:
+            return 0
+        count = len(run) - 1 if self._predictor is None else self._predictor.add_undecoded(keys)
+        self._rows += run[:count]
+        self._size = size - sum(map(len, keys[count:])) - sum(row_sizes[count:])
+        return count
 
     def _add(self, key: bytes, row: ScannedRow) -> None:
         self._rows.append((key, row))
         self._size += len(key) + _estimate_size(row)
         self._after = key
-        self._is_full = len(self._rows) >= self._limit or self._size > SCAN_BYTES
+        limit = self._limit
         if self._predictor is not None:
             if skip_prefix := self._predictor.add(key, row):
                 self._gaps.append((len(self._rows) - 1, len(skip_prefix)))
                 self._after = skip_prefix + AFTER_ALL
-            self._is_full |= self._predictor.is_full
+            self._is_full = self._predictor.is_full
+            limit += self._predictor.spare_rows
+        if len(self._rows) >= limit or self._size > SCAN_BYTES:
+            self._is_full = True
 
 
 def _estimate_size(row: ScannedRow) -> int:

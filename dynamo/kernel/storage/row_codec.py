@@ -43,6 +43,8 @@ APART_FORMAT = b"\x04"
 PACKED_FORMAT = b"\x05"
 """Format byte of a record with separate body rows and packed versions (`RecordCodec`)."""
 
+_RECORD_FORMATS = frozenset(ROW_FORMAT + APART_FORMAT + PACKED_FORMAT)
+
 SEAL_BYTES = 5
 """Length of the format byte and the checksum."""
 
@@ -142,7 +144,7 @@ class RowSeal:
         try:
             for row, data in rows:
                 crc = zlib.crc32(row + data[SEAL_BYTES:], crcs[data[:1]])
-                if (crc,) != _unpack_checksum(data):
+                if crc != _unpack_checksum(data)[0]:
                     return False
         except (KeyError, struct.error):
             return False
@@ -278,6 +280,32 @@ def decode_scanned(row: ScannedRow) -> Record | None:
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, IndexError):
         return None
     return record
+
+
+def decode_as_stored(row: ScannedRow) -> Record | None:
+    """Like `decode_scanned`, but faster: it neither unpacks nor strips the versions.
+
+    Do not use their `actor`, `etag` or content.
+    """
+    if not isinstance(row, bytes):
+        return row
+    try:
+        return _decode_record(row[SEAL_BYTES:]) if row[0] in _RECORD_FORMATS else None
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, IndexError):
+        return None
+
+
+def decode_listed(row: ScannedRow) -> tuple[Version, str] | None:
+    """Return a row's only version, as stored, and its ETag. Return None for any other row."""
+    record = decode_as_stored(row)
+    if record is None or len(record.versions) != 1 or not record.context:
+        return None
+    version = record.versions[0]
+    if not isinstance(row, bytes) or row[0] != PACKED_FORMAT[0]:
+        return version, version.etag
+    if not (body := version.body):
+        return None
+    return version, body[1 : 1 + body[0]].hex() if body[0] else version.etag
 
 
 def _pack_version(version: Version, first_actor: str) -> Version:

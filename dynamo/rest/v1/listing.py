@@ -12,7 +12,6 @@ from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import ListEntry
 from dynamo.kernel.model.names import decode_bucket
 from dynamo.rest.listed_locks import ListedLocks, LockViewer
 from dynamo.rest.parameters import (
@@ -38,7 +37,7 @@ _LIST_PARAMETERS: ParameterTypes = {
 }
 
 
-class _ListedFileJson(msgspec.Struct, omit_defaults=True):
+class _ListedFileJson(msgspec.Struct, omit_defaults=True, gc=False):
     """A file in a listing. If it has siblings, the fields describe the newest."""
 
     key: str
@@ -95,14 +94,16 @@ class ListingApi:
             bounded=limit > 1,  # Clients use limit=1 to test whether any file exists.
         )
         viewer = LockViewer(permissions_of(request), bucket_name, self.coordinator.wall_ms())
-        objects = [_entry_json(entry, viewer) for entry in page.objects]
+        objects = [
+            _ListedFileJson(
+                entry.key,
+                entry.size,
+                entry.etag,
+                timestamp(entry.modified_ms),
+                not entry.is_readable,
+                entry.versions,
+                viewer.describe_active(entry.key, entry.notes) if entry.notes else None,
+            )
+            for entry in page.objects
+        ]
         return json_response(_FilePageJson(objects, page.prefixes, page.next))
-
-
-def _entry_json(entry: ListEntry, viewer: LockViewer) -> _ListedFileJson:
-    modified = timestamp(entry.modified_ms)
-    is_unreadable = not entry.is_readable
-    locks = viewer.describe_active(entry.key, entry.notes) if entry.notes else None
-    return _ListedFileJson(
-        entry.key, entry.size, entry.etag, modified, is_unreadable, entry.versions, locks
-    )

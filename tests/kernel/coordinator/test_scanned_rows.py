@@ -11,11 +11,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from dynamo.kernel.coordinator import merged_scan, node_scan
+from dynamo.kernel.coordinator import listing, merged_scan, node_scan
 from dynamo.kernel.model.dead_keys import DeadRule
 from dynamo.kernel.model.formats.versions import is_delete_marker, version_id_of
-from dynamo.kernel.model.record import EMPTY, make_draft
-from dynamo.kernel.replica import dead_range_search, page_predictors, page_reader
+from dynamo.kernel.model.record import EMPTY, Record, make_draft
+from dynamo.kernel.replica import dead_range_search, page_reader, scanning
 from dynamo.kernel.storage import row_codec
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.records.record_reader import SCANNED_ROW_BYTES_MAX
@@ -58,6 +58,7 @@ class DivergedBucket:
         self.versions = VersionedBucket(cluster) if is_versioned else None
         cluster.pass_time(1)
         self.disorder = rng.choice((0.01, 0.05, 0.5))
+        self.usual_versions = rng.choice((1, 2))
         self.stamps = numbers(1)
         self.hint_holder = rng.choice([*cluster.names, None])
         """Its rows stay intact, because no node that awaits its hints counts without it."""
@@ -86,7 +87,8 @@ class DivergedBucket:
     def _draw_record_keys(self, file):
         if self.versions is None:
             return [file]
-        stamps = [10**6 + n for n in range(self.rng.choice((2, 3)) if self._is_unusual() else 1)]
+        count = self.rng.choice((2, 3, 7)) if self._is_unusual() else self.usual_versions
+        stamps = [10**6 + n for n in range(count)]
         return [version_key(file, stamp) for stamp in stamps] + [file] * self._is_unusual()
 
     def _write_history(self, key):
@@ -180,6 +182,25 @@ def test_a_scanned_row_decodes_to_the_stripped_record(record, row_format):
     assert row_codec.decode_scanned(b"\x7f" + data[1:]) is None
 
 
+@given(
+    RECORDS,
+    st.one_of(st.text(max_size=4), st.binary(max_size=32).map(bytes.hex)),
+    st.sampled_from([row_codec.ROW_FORMAT, row_codec.APART_FORMAT, row_codec.PACKED_FORMAT]),
+)
+def test_a_listed_row_has_the_fields_of_its_record(record, etag, row_format):
+    record = Record(record.context, tuple(replace(v, etag=etag) for v in record.versions))
+    data = CODEC.encode(b"row", record, row_format)
+    for row in (data, record):
+        listed = row_codec.decode_listed(row)
+        assert (listed is not None) == (len(record.versions) == 1 and bool(record.context))
+        if listed is not None:
+            (version,) = record.versions
+            unpacked = replace(listed[0], etag=listed[1], actor=version.actor, body=version.body)
+            assert unpacked == version
+    for unknown_row in (b"\x7f" + data[1:], data[:-1], b""):
+        assert row_codec.decode_listed(unknown_row) is None
+
+
 @pytest.mark.parametrize("size", [3, 8])
 @pytest.mark.parametrize("stamp", [0, 5], ids=["unversioned", "versioned"])
 def test_a_listed_record_is_decoded_about_once(size, stamp, monkeypatch):
@@ -189,16 +210,74 @@ def test_a_listed_record_is_decoded_about_once(size, stamp, monkeypatch):
         cluster.pass_time(1)
     store(cluster, [version_key(key, stamp) for key in KEYS], FILE)
     decoded_rows = []
+    decode_record = row_codec._decode_record
 
     def decode(row):
         decoded_rows.append(row)
-        return row_codec.decode_scanned(row)
+        return decode_record(row)
 
-    for module in (page_predictors, merged_scan):
-        monkeypatch.setattr(module, "decode_scanned", decode)
+    monkeypatch.setattr(row_codec, "_decode_record", decode)
     assert [each.key for each in page(cluster, "n1").objects] == KEYS
-    assert {type(row) for row in decoded_rows} == {bytes}
-    assert len(decoded_rows) < 1.1 * len(KEYS) + size * 40
+    assert len(KEYS) <= len(decoded_rows) < 1.1 * len(KEYS) + size * 40
+
+
+def make_versioned_cluster():
+    cluster = TestCluster(3, conflicts="latest")
+    VersionedBucket(cluster)
+    cluster.pass_time(1)
+    return cluster
+
+
+@pytest.mark.parametrize("stamps", [(), (5, 6), (0, 5)], ids=["unversioned", "two", "over null"])
+def test_ordinary_files_are_listed_in_runs(stamps, monkeypatch):
+    cluster = make_versioned_cluster() if stamps else TestCluster(3)
+    store(cluster, [version_key(key, s) for key in KEYS[:300] for s in stamps or [0]], FILE)
+    steps = []
+    take_next = merged_scan.MergedScan.next
+    monkeypatch.setattr(merged_scan.MergedScan, "next", lambda s: steps.append(s) or take_next(s))
+    assert [each.key for each in page(cluster, "n1").objects] == KEYS[:300]
+    assert len(steps) < 100
+
+
+@pytest.mark.parametrize("is_versioned", [False, True])
+def test_runs_change_no_page(is_versioned, monkeypatch):
+    rng = Random(0)
+    cluster = make_versioned_cluster() if is_versioned else TestCluster(3)
+    for file in [key + rng.choice(["", "", "", "", "/a", "é"]) for key in KEYS[:150]]:
+        keys = [version_key(file, stamp) for stamp in (0, 4, 6)] + [f"{file}\0part"]
+        for key in rng.sample(keys, rng.randint(1, 3)) if is_versioned else [file]:
+            etag = rng.randbytes(16).hex()
+            draft = make_draft(write=b"w", size=1, etag=etag, body=bytes(rng.choice((1, 4100))))
+            draft = rng.choice([draft] * 8 + [None, MARKER.versions[0]])
+            stamp = rng.randint(3, 7)  # A null version may be newer than the others.
+            store(cluster, [key], EMPTY.put(draft, actor="a", stamp=stamp, latest=True))
+
+    def read_pages():
+        return [page(cluster, "n1", limit=n, delimiter=d) for n in (9, 1000) for d in ("", "/")]
+
+    monkeypatch.setattr(listing, "RUN_PAUSE_FILES", 0)
+    pages = read_pages()
+    monkeypatch.setattr(merged_scan.MergedScan, "peek_agreed", lambda _: ())
+    assert read_pages() == pages
+
+
+@pytest.mark.parametrize(("versions", "gaps", "rows_max"), [(2, 0, 80), (4, 0, 160), (9, 40, 95)])
+def test_only_many_old_versions_become_a_gap(versions, gaps, rows_max):
+    cluster = make_versioned_cluster()
+    keys = [version_key(key, 5 + number) for key in KEYS[:40] for number in range(versions)]
+    store(cluster, keys, FILE, "n1")
+    op = Scan(bucket_id_of(cluster), b"", b"", 1001, page=1001, as_rows=True)
+    reply = cluster.wait(cluster.nodes["n1"].local.call(op))
+    assert (len(reply.gaps), reply.done) == (gaps, True)
+    assert len(reply.rows) <= rows_max
+
+
+def test_a_scan_that_ends_early_asks_for_all_remaining_files(monkeypatch):
+    monkeypatch.setattr(scanning, "SCAN_LIMIT", 130)
+    monkeypatch.setattr(node_scan, "FETCH_KEYS", 4)
+    cluster = make_versioned_cluster()
+    store(cluster, [version_key(key, stamp) for key in KEYS[:120] for stamp in (5, 6)], FILE)
+    assert (len(page(cluster, "n1", limit=100).objects), most_scans(cluster)) == (100, 2)
 
 
 @pytest.mark.parametrize("period", [2, 7, 50])
