@@ -23,13 +23,14 @@ from bench.harness.costs import SETTLE_S, take_turns
 from bench.harness.fixed_rate import LoadGenerator, Result, percentile_s
 from bench.harness.nodes import KIB, ROOT
 from bench.harness.report import format_range, format_table, make_parser, publish, say
-from bench.harness.stores import Store, running_store
+from bench.harness.stores import VERSIONING, Store, running_store
 
 HERE = "here"
 PAGE_FILES = 1000
 TURN_S = 1.0
 GETS_PER_S = 100
-VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+KINDS = {"files": "a/", "current versions": "b/", "all versions": "b/", "two versions each": "b/"}
+"""The prefix of each kind of listing. All but "all versions" write their files first."""
 
 Row = list[object]
 
@@ -98,7 +99,7 @@ def measure(
     """Yield the name of each kind of listing, and its cells in the two tables."""
     for store in stores.values():
         store.ask("PUT", "small", bytes(4 * KIB))
-    for kind, prefix in (("files", "a/"), ("current versions", "b/"), ("all versions", "b/")):
+    for kind, prefix in KINDS.items():
         say(f"Listing {kind}")
         pages = {}
         for name, store in stores.items():

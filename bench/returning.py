@@ -32,8 +32,16 @@ from bench.harness.clusters import scratch_folder
 from bench.harness.missed_writes import count_work_left, find_missed_writes, list_store_paths
 from bench.harness.nodes import START_S, free_port, stop_all, wait_until
 from bench.harness.report import format_range, format_table, make_parser, publish, say
-from bench.harness.stores import LABELS, OTHERS, Store, describe_setup, enter_namespace, patiently
-from bench.listing import PAGE_FILES, VERSIONING
+from bench.harness.stores import (
+    LABELS,
+    OTHERS,
+    VERSIONING,
+    Store,
+    describe_setup,
+    enter_namespace,
+    patiently,
+)
+from bench.listing import PAGE_FILES
 
 MISSED = ("writes", "overwrites", "deletes")
 NEIGHBORS = ("files/a", "files/z")

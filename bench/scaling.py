@@ -1,7 +1,7 @@
 """Measures the CPU time of a PUT, a GET and a listing by cluster size, beside Garage and MinIO.
 
-PUT and GET have 4 KiB, and are shown as multiples of their cost on the smallest cluster.
-One cluster runs at a time, with 128 S3 clients behind HAProxy. `make bench NAME=peers ARGS=--help`
+PUT and GET have 4 KiB. They come from 128 S3 clients behind HAProxy, and then from one, whose
+messages cannot be batched. One cluster runs at a time. `make bench NAME=peers ARGS=--help`
 describes the stores and how to install them. For this store, each round also shows whether a node
 was reported as down.
 
@@ -27,12 +27,13 @@ from bench.harness.stores import LABELS, balanced_store, describe_setup, enter_n
 
 STORES = ("ours", "ours-tls", "garage", "minio")
 METHODS = ("PUT", "GET")
+LOADS = (*METHODS, "PUT, 1 client", "GET, 1 client")
 CLIENTS = 128
 
 
 class Round(msgspec.Struct):
     cpu_ms: dict[str, float]
-    """The CPU time of all servers for one successful request, by method."""
+    """The CPU time of all servers for one successful request, by load."""
 
     failed_requests: int
     down_reports: int | None
@@ -64,8 +65,11 @@ def measure(name: str, size: int, rounds: int, seconds: int) -> Iterator[Round]:
         for number in range(1, rounds + 1):
             put, get = (price for _, price in job(store, f"{number}/", seconds))
             ((_, listing),) = JOBS["list-small"](store, f"{number}/", seconds)
-            failures = put.failed + get.failed + listing.failed
-            result = Round({"PUT": put.cpu, "GET": get.cpu}, failures, None, listing.cpu)
+            lone = [price for _, price in JOBS["alone"](store, f"alone/{number}/", seconds)]
+            prices = dict(zip(LOADS, (put, get, *lone), strict=True))
+            failures = sum(price.failed for price in (*prices.values(), listing))
+            cpu_ms = {load: price.cpu for load, price in prices.items()}
+            result = Round(cpu_ms, failures, None, listing.cpu)
             text = (
                 f"{name}, {size} nodes, round {number}: "
                 f"PUT {put.cpu:.2f} ms of CPU at {1e3 / put.wall:.0f}/s, "
@@ -80,20 +84,17 @@ def measure(name: str, size: int, rounds: int, seconds: int) -> Iterator[Round]:
             yield result
 
 
-def format_growth(results: Results) -> str:
-    """Return the costs of PUT and GET as multiples of the store's median on the fewest nodes."""
+def format_costs(results: Results) -> str:
+    """Return the CPU time of PUT and GET, by store and cluster size."""
     rows = []
-    smallest, *sizes = sorted(results.rounds)
-    for name, size in product(STORES, sizes):
-        base_rounds = results.rounds[smallest].get(name)
-        rounds = results.rounds[size].get(name)
-        if base_rounds and rounds:
+    for name, size in product(STORES, sorted(results.rounds)):
+        if rounds := results.rounds[size].get(name):
             cells = []
-            for method in METHODS:
-                base_ms = median(each.cpu_ms[method] for each in base_rounds)
-                cells.append(format_range([each.cpu_ms[method] / base_ms for each in rounds]))
+            for load in LOADS:
+                cpu_ms = [each.cpu_ms[load] for each in rounds if load in each.cpu_ms]
+                cells.append(format_range(cpu_ms) if cpu_ms else "")
             rows.append([LABELS[name], size, *cells, sum(each.failed_requests for each in rounds)])
-    return format_table([f"CPU relative to {smallest} nodes", "nodes", *METHODS, "failed"], rows)
+    return format_table(["CPU ms", "nodes", *LOADS, "failed"], rows)
 
 
 def format_listings(results: Results) -> str:
@@ -152,7 +153,7 @@ def main() -> None:
     if not results.rounds:
         parser.error("There are no results. Pass the file of an earlier run as --results.")
     setup = results.setup or f"{results.machine}."
-    publish(f"{setup}\n\n{format_growth(results)}", given.page, "scaling")
+    publish(f"{setup}\n\n{format_costs(results)}", given.page, "scaling")
     publish(format_listings(results), given.page, "listing")
     if given.chart:
         given.chart.write_text(draw_results(results))

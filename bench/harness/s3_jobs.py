@@ -38,7 +38,7 @@ Job = Callable[[Store, str, int], Iterator[tuple[str, Price]]]
 """Takes a store, an unused prefix of keys, and the seconds of each load. Yields named prices."""
 
 
-def _price(store: Store, units: int, work: Callable[[], object]) -> Price:
+def measure_price(store: Store, units: int, work: Callable[[], object]) -> Price:
     os.sync()
     cpu, began = store.cpu(), time.monotonic()
     work()
@@ -97,7 +97,7 @@ def put_and_get(what: str, size: int, clients: int, each_s_max: int) -> Job:
     return job
 
 
-def _large_body() -> bytes:
+def make_large_body() -> bytes:
     return b"".join(random.randbytes(PART) for _ in range(LARGE // PART))
 
 
@@ -107,28 +107,30 @@ def _large(store: Store, prefix: str, seconds: int) -> Iterator[tuple[str, Price
         if int(subprocess.check_output([*curl, store.url + store.link("GET", key)])) != LARGE:
             raise SystemExit(f"{store.url} has sent a part of a large file.")
 
-    key, body = f"{prefix}file", _large_body()
-    yield "PUT 256 MiB", _price(store, 1, lambda: store.ask("PUT", key, body))
-    yield "GET 256 MiB", _price(store, 1, download)
+    key, body = f"{prefix}file", make_large_body()
+    yield "PUT 256 MiB", measure_price(store, 1, lambda: store.ask("PUT", key, body))
+    yield "GET 256 MiB", measure_price(store, 1, download)
 
 
-def _parts(store: Store, prefix: str, seconds: int) -> Iterator[tuple[str, Price]]:
-    """Send ten parts at a time, as the AWS CLI does. Read ranges, as readers of Parquet do."""
+def put_in_parts(store: Store, key: str, body: bytes) -> None:
+    """Send ten parts at a time, as the AWS CLI does."""
 
-    def send_part(where: str, number: int) -> str:
-        part = body[(number - 1) * PART : number * PART]
+    def send_part(number: int) -> str:
+        part = memoryview(body)[(number - 1) * PART : number * PART]
         _, etag = store.ask("PUT", f"{key}?partNumber={number}&{where}", part)
         return f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>"
 
-    def upload() -> None:
-        where = "uploadId=" + _element(store.ask("POST", f"{key}?uploads=")[0], "UploadId")
-        with ThreadPoolExecutor(10) as pool:
-            parts = "".join(pool.map(lambda n: send_part(where, n + 1), range(LARGE // PART)))
-        whole = f"<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>"
-        store.ask("POST", f"{key}?{where}", whole.encode())
+    where = "uploadId=" + _element(store.ask("POST", f"{key}?uploads=")[0], "UploadId")
+    with ThreadPoolExecutor(10) as pool:
+        parts = "".join(pool.map(send_part, range(1, len(body) // PART + 1)))
+    whole = f"<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>"
+    store.ask("POST", f"{key}?{where}", whole.encode())
 
-    key, body = f"{prefix}file", memoryview(_large_body())
-    yield "PUT 256 MiB in parts", _price(store, 1, upload)
+
+def _parts(store: Store, prefix: str, seconds: int) -> Iterator[tuple[str, Price]]:
+    """Upload a file in parts. Read ranges, as readers of Parquet do."""
+    key, body = f"{prefix}file", make_large_body()
+    yield "PUT 256 MiB in parts", measure_price(store, 1, lambda: put_in_parts(store, key, body))
     links = [store.link("GET", key)]
     yield "16 KiB out of 256 MiB, 8 clients", _load(store, "GET", links, LARGE, 8, seconds)[1]
 
@@ -166,7 +168,10 @@ def mixed_workload() -> Job:
             requests += [(method, key) for key in random.choices(keys, k=MIXED_REQUESTS[method])]
         random.shuffle(requests)
         keys += new_keys
-        yield "mixed 10 MiB, 20 clients", _price(store, len(requests), lambda: send_all(requests))
+        yield (
+            "mixed 10 MiB, 20 clients",
+            measure_price(store, len(requests), lambda: send_all(requests)),
+        )
 
     return job
 
@@ -189,8 +194,11 @@ def _listings(store: Store, prefix: str, seconds: int) -> Iterator[tuple[str, Pr
     keys = [f"{prefix}{number % FOLDERS}/{number}" for number in range(FILES)]
     with ThreadPoolExecutor(16) as pool:
         list(pool.map(lambda key: store.ask("PUT", key, key.encode()), keys))
-    yield "list 1,000 files", _price(store, FILES // 1000, lambda: list_all("", b"<Key>", FILES))
-    yield "list 100 folders of 100 files", _price(store, 10, list_folders)
+    yield (
+        "list 1,000 files",
+        measure_price(store, FILES // 1000, lambda: list_all("", b"<Key>", FILES)),
+    )
+    yield "list 100 folders of 100 files", measure_price(store, 10, list_folders)
 
 
 def list_folder(folders: int, files: int, clients: int) -> Job:

@@ -41,6 +41,8 @@ OWN_ADDRESS = "192.0.2.1"
 KEY = "GK" + "0" * 24, "1" * 64
 """The access key for the other stores, in the form that Garage demands."""
 
+VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+
 INSIDE = "BENCH_HAS_NAMESPACE"
 CLIENT_TOOLS = ("haproxy", "wrk", "curl", "openssl")
 
@@ -132,9 +134,17 @@ class Store:
         `key` may end with a query, which is sorted and encoded.
         """
         path = "/bench" + ("/" + key if key.partition("?")[0] else key)
+        return self.send(method, path, body, self.sign(method, path, headers))
+
+    def sign(self, method: str, path: str, headers: Mapping[str, str]) -> Mapping[str, str]:
+        """Return the headers with a signature, which does not cover the body."""
         unsigned = {"x-amz-content-sha256": "UNSIGNED-PAYLOAD", **headers}
-        signed = Signer(*self.key, self.host).headers(method, path, headers=unsigned)
-        return self.send(method, path, body, signed)
+        return Signer(*self.key, self.host).headers(method, path, headers=unsigned)
+
+    def connect(self) -> http.client.HTTPConnection:
+        if self.tls:
+            return http.client.HTTPSConnection(self.host, timeout=300, context=TRUSTING)
+        return http.client.HTTPConnection(self.host, timeout=300)
 
     def send(
         self,
@@ -144,11 +154,7 @@ class Store:
         headers: Mapping[str, str] = {},
     ) -> tuple[bytes, str]:
         """Do what `ask` does, for a request that is already signed."""
-        connection = (
-            http.client.HTTPSConnection(self.host, timeout=300, context=TRUSTING)
-            if self.tls
-            else http.client.HTTPConnection(self.host, timeout=300)
-        )
+        connection = self.connect()
         try:
             connection.request(method, path, body, dict(headers))
             answer = connection.getresponse()
