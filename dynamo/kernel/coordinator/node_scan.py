@@ -96,8 +96,9 @@ class NodeScan:
         """Remove and return the fetched entries up to `last_key`, or all of them."""
         entries = self.entries
         count = len(entries) if last_key is None else count_through(entries, last_key)
-        self.entries = entries[count:]
-        return entries[:count]
+        taken_entries = entries[:count]
+        del entries[:count]  # Beside a node with many gaps, copying the rest would be quadratic.
+        return taken_entries
 
     async def fetch(self) -> tuple[bytes, ...]:
         """Fetch the next keys, and return the corrupt ones. Raises as `send` does."""
