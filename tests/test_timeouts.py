@@ -7,9 +7,10 @@ from pathlib import Path
 import pytest
 
 from dynamo import timeouts
-from dynamo.client import balanced_client, node_client, queue_wait, transport
+from dynamo.client import balanced_client, node_client, pipe_body, queue_wait, transport
 from dynamo.features.s3.commands.balancers import haproxy
 from dynamo.http.admission_limit import STARVED_LIMIT_MIN
+from dynamo.http.client_progress import BYTES_PER_S_MIN, SENDER_PAUSE_S
 from dynamo.http.overload import OverloadDetector
 from dynamo.kernel.peers import peer_agent
 from dynamo.kernel.settings import LimitsConfig
@@ -74,3 +75,8 @@ def test_the_manual_lists_the_timeouts():
     ]
     expected.append(("client", CLIENT_BACKLOG_S))
     assert [(layer, float(seconds)) for layer, seconds in rows] == expected
+
+
+def test_a_pipe_that_pauses_does_not_count_as_stalled():
+    assert pipe_body.PIECE_INTERVAL_S < SENDER_PAUSE_S < LIMITS.silence_timeout
+    assert pipe_body.PIECE_BYTES / pipe_body.PIECE_INTERVAL_S > BYTES_PER_S_MIN

@@ -231,15 +231,12 @@ class NodeClient:
                 # After a probe, the server is not about to close the connection as idle.
                 attempts.has_probe_response |= self._probe(node, is_forced=not repeat)
                 is_probed = True
-                request_headers = {
-                    **self._auth_header(node, target, credential_index),
-                    **attempts.headers,
-                }
+                auth_header = self._auth_header(node, target, credential_index)
+                request_headers = auth_header | attempts.headers
                 if is_new_key and not attempts.has_failed and self.nodes.is_discovered(node):
                     _mark_first_attempt(request_headers)
-                response = self._send(
-                    node, method, target, request_headers, blocks() if blocks else None
-                )
+                body = blocks() if blocks else None
+                response = self._send(node, method, target, request_headers, body)
                 if self._accept_response(attempts, response, repeat):
                     return read(response)
             except NetworkError as error:
