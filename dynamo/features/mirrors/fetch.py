@@ -38,6 +38,7 @@ from dynamo.kernel.model.formats.metadata import HTTP_HEADER_PREFIX
 from dynamo.kernel.model.formats.parts import unquoted_s3_etag
 from dynamo.kernel.model.formats.versions import (
     DELETE_MARKER,
+    FOLLOWING_ID_LENGTH,
     NULL,
     make_version_id,
     record_key,
@@ -73,20 +74,25 @@ class TargetCopyImporter:
             imports.append((stamp, version_id, copy))
         current = find_newest_live(await self.source.read_versions(FileToSync(key)))
         # Import newest first, so that an older version never becomes current.
-        for stamp, version_id, copy in sorted(imports, reverse=True):
+        imports.sort(reverse=True)
+        if imports and current is not None:
+            stamp, version_id, copy = imports[0]
+            if not copy.is_marker and _is_hidden_by_earlier_write(version_id, stamp, current):
+                await self._fetch_copy(key, copy, version_id, stamp, is_misordered=True)
+        for stamp, version_id, copy in imports:
             hides_current = current is not None and _hides_later_write(version_id, stamp, current)
             if not (hides_current and copy.is_marker):
-                await self._fetch_copy(key, copy, version_id, stamp, hides_current=hides_current)
+                await self._fetch_copy(key, copy, version_id, stamp, is_misordered=hides_current)
 
     async def _fetch_copy(
-        self, key: str, copy: TargetCopy, version_id: str, stamp: int, *, hides_current: bool
+        self, key: str, copy: TargetCopy, version_id: str, stamp: int, *, is_misordered: bool
     ) -> None:
         original = await self.source.read_version(FileToSync(key), version_id)
         # Clock skew between sites makes the order of near-simultaneous writes uncertain.
         margin = 0 if copy.is_ours else (TIME_MARGIN_MS + abs(self.guard.offset_ms)) << LOGICAL_BITS
         is_same = not original.version.deleted and original.version.etag == copy.etag
         replaces_later = version_id == NULL and _is_superseded(original, stamp - margin)
-        if (replaces_later or hides_current) and not is_same:
+        if (replaces_later or is_misordered) and not is_same:
             # Both sides have changed the file, so both contents are kept.
             written_at = datetime.fromtimestamp(wall_ms_of(stamp) / 1000, UTC)
             conflict_key = check_key(
@@ -146,6 +152,13 @@ def _hides_later_write(version_id: str, stamp: int, current: SourceVersion) -> b
     order_stamp = stamp if version_id == NULL else stamp_of(version_id)
     is_above = order_stamp > current.rank[0]
     return is_above and is_later_conditional_write(current.id, current.version, stamp)
+
+
+def _is_hidden_by_earlier_write(version_id: str, stamp: int, current: SourceVersion) -> bool:
+    """Return True for a conditional write that was made after `current` had been erased."""
+    is_below = version_id != NULL and stamp_of(version_id) < current.rank[0]
+    is_conditional = len(version_id) == FOLLOWING_ID_LENGTH
+    return is_below and is_conditional and stamp > current.version.stamp
 
 
 def _is_superseded(original: SourceVersion, stamp: int) -> bool:

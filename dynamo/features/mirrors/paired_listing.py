@@ -17,6 +17,7 @@ from dynamo.features.mirrors.source_bucket import VERSIONS_MAX, FileToSync
 from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.file_versions import FileVersion
 from dynamo.kernel.coordinator.requests import STRICT
+from dynamo.kernel.model.formats.parts import unquoted_s3_etag
 from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.names import check_key
@@ -30,6 +31,9 @@ class ListingEntryPair:
     """Source versions, newest first."""
 
     target_entries: list[ListingEntry] = attrs.field(factory=list)
+
+    keeps_etags: bool = False
+    """True if the target is a cluster, whose copies have the ETag of their source."""
 
     def make_file(self, key: str, *, is_missed: bool = False) -> FileToSync:
         version_ids = frozenset(entry.id or NULL for entry in self.target_entries)
@@ -59,7 +63,8 @@ class ListingEntryPair:
             return True
         if latest_copy.is_marker or (latest_copy.etag and latest_copy.size != current.size):
             return True
-        if latest_copy.etag != current.etag and len(latest_copy.etag) == len(current.etag):
+        is_comparable = self.keeps_etags or len(latest_copy.etag) == len(current.etag)
+        if is_comparable and latest_copy.etag not in (current.etag, unquoted_s3_etag(current.etag)):
             return True
         if not modified_ms(latest_copy):
             return False
@@ -125,7 +130,8 @@ async def read_paired_page(replicator: Replicator, after: str) -> PairedListingP
             target_keys[-2] if with_versions and len(target_keys) > 1 else target_keys[-1]
         )
     last_key = min(end_keys, default=None)
-    files: dict[str, ListingEntryPair] = defaultdict(ListingEntryPair)
+    is_cluster = capabilities.greeting is not None
+    files = defaultdict[str, ListingEntryPair](lambda: ListingEntryPair(keeps_etags=is_cluster))
     for version in originals.versions:
         files[version.key].source_versions.append(version)
     for copy in copies:

@@ -95,3 +95,33 @@ def test_a_file_that_was_stored_through_rest_is_fetched(monkeypatch, is_native, 
     assert here.contents() == there.contents() == {"k": b"rest"}
     # An S3 target gets the fetched version under a new id, and keeps its own too.
     assert here.verify(mirror) == ({"k": "extra"} if has_versions and not is_native else {})
+
+
+@pytest.mark.parametrize("is_source_rest", [False, True])
+def test_a_listing_reveals_other_content_of_the_same_size(is_source_rest):
+    here, there = make_sites(1, 1)
+    mirror = here.mirror_to(there)
+    for site, is_rest, data in ((here, is_source_rest, b"old"), (there, True, b"new")):
+        if is_rest:
+            site.ask("PUT", "/v1/buckets/box/objects/k", data, port=API_PORT)
+        else:
+            site.put("k", data)
+        settle(here)
+    assert here.verify(mirror, depth="listing") == {"k": "newer"}
+
+
+def test_a_fetched_conditional_write_stays_visible_beside_an_erased_version():
+    here, there = make_sites(1, 1)
+    here.keep_versions()
+    erased_id = here.put("k", b"erased").headers["x-amz-version-id"]
+    mirror = here.mirror_to(there)
+    settle(here)
+    snapshot = here.take_snapshot()
+    here.ask("DELETE", f"/box/k?versionId={erased_id}")
+    here.put("k", b"later", if_none_match="*")
+    settle(here)
+    here.put_back(snapshot)
+    here.cluster.pass_time(5)
+    here.resume(mirror, "fetch")
+    settle(here)
+    assert sorted(here.contents().values()) == [b"erased", b"later"]
