@@ -151,6 +151,14 @@ def test_a_dry_run_fails_like_the_real_run(box, line):
     assert run(box, line, 3).stderr == message
 
 
+def test_an_invalid_name_and_a_missing_source_have_failed(box):
+    Path("in/\udcff").touch()
+    for option in ("--dry-run", ""):
+        assert outcomes(box, f"cp -r ./in box/out {option}", 1)["\udcff"] == "failed"
+        line = f"mv box/in/a box/in/no box/new/ {option}"
+        assert outcomes(box, line, 3) == {"a": "moved", "no": "failed"}
+
+
 def test_rm_keeps_excluded_files(box):
     line = "rm -r box/in box/in/a --exclude sub/ --exclude box/in/b.tmp --exclude typo"
     assert "--exclude typo matches no file" in run(box, line, 2).stderr

@@ -21,6 +21,10 @@ from dynamo.client.session import Session, confirm, warn, with_cluster, with_yes
 from dynamo.text.phrases import escape_control_chars
 
 _REPEAT_ADVICE = "A move is not atomic. Repeat the command to finish it."
+_NO_CLOBBER_ADVICE = (
+    "With --no-clobber, a repeat skips the files that were copied but not yet deleted, so check "
+    "what remains in the source."
+)
 
 
 @click.command()
@@ -78,13 +82,16 @@ def command(
     if not options.no_clobber:
         check.confirm_sibling_overwrite(yes=skips_prompts)
     job = MoveJob(session, client, plan, options, protected_targets)
+    repeat_advice = (
+        f"{_REPEAT_ADVICE} {_NO_CLOBBER_ADVICE}" if options.no_clobber else _REPEAT_ADVICE
+    )
     try:
         job.run(file_count)
     except KeyboardInterrupt:
-        click.echo(_REPEAT_ADVICE, err=True)
+        click.echo(repeat_advice, err=True)
         raise
     except Failure as failure:
-        if advice := _choose_advice(client, plan, [*job.report.failures, failure]):
+        if advice := _choose_advice(client, plan, [*job.report.failures, failure], repeat_advice):
             failure.add_advice(advice)
         raise
 
@@ -107,14 +114,16 @@ def _confirm_folder_clashes(
     return protected_targets
 
 
-def _choose_advice(client: NodeClient, plan: MovePlan, failures: list[Failure]) -> str:
+def _choose_advice(
+    client: NodeClient, plan: MovePlan, failures: list[Failure], repeat_advice: str
+) -> str:
     codes = {failure.code for failure in failures}
     if "storage_full" in codes:
         return "A file is copied before it is deleted. Free or add disk space, then move again."
     if "bucket_full" in codes:
         return advise_on_quota(client, plan)
     if any(failure.is_temporary or failure.is_outcome_unknown for failure in failures):
-        return _REPEAT_ADVICE
+        return repeat_advice
     return "Resolve the errors above, then move again." if len(failures) > 1 else ""
 
 

@@ -26,7 +26,7 @@ from dynamo.client.local_target import (
     download_to_sink,
 )
 from dynamo.client.multipart import UploadTarget
-from dynamo.client.node_client import NodeAnswer
+from dynamo.client.node_client import NodeAnswer, quote_segment
 from dynamo.client.paths import StoredPath
 from dynamo.client.session import Session, warn
 from dynamo.client.stored_copy import StoredCopy
@@ -193,6 +193,8 @@ class CopyJob:
         """Raise the `Failure` that a transfer can be seen to meet, or return its size."""
         if isinstance(item.source, str):
             check_readable(item.source)
+            assert isinstance(item.target, StoredPath), "one of the two is in the store"
+            quote_segment(item.target.key)  # It refuses a name that is not UTF-8.
             return item.size or 0
         if isinstance(item.target, str) and not self._is_streamed:
             check_download_path(self._plan.folder, item.target)

@@ -11,7 +11,7 @@ import click
 
 from dynamo.cli.copying.concurrency import FileWindow
 from dynamo.cli.copying.move_plan import Move, MovePlan
-from dynamo.cli.copying.report import JobReport
+from dynamo.cli.copying.report import JobReport, take_error_fields
 from dynamo.cli.copying.stored_files import TargetFiles, fetch_bucket
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.node_client import NodeClient
@@ -52,8 +52,9 @@ class MoveJob:
         plan = self._plan
         if self._options.dry_run:
             fetch_bucket(self._client, plan.target)  # It must exist.
-        for failure in plan.missing_sources:
+        for move, failure in plan.missing_sources.items():
             click.echo(failure.message, err=True)
+            self.report.add((move.source, move.target), "failed", fields=take_error_fields(failure))
         with self._bar:
             self._bar.show("Moving", total=file_count)
             window = FileWindow(self._client, self._options.jobs)

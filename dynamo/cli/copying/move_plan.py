@@ -57,7 +57,7 @@ class MovePlan:
         self.roots: list[Move] = []
         """The files and folders that the arguments stand for."""
 
-        self.missing_sources: list[Failure] = []
+        self.missing_sources: dict[Move, Failure] = {}
         """These do not stop the others, since an interrupted run may have moved them."""
 
         for source in sources:
@@ -72,7 +72,7 @@ class MovePlan:
             except Failure as failure:
                 if failure.exit_code != EXIT_NOT_FOUND or len(sources) == 1:
                     raise
-                self.missing_sources.append(failure)
+                self.missing_sources[Move(source, new_path)] = failure
         self._check_roots()
 
     @property
