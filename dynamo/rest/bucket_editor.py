@@ -139,6 +139,7 @@ class BucketEditor:
 
     async def _begin_preview(self) -> Bucket:
         self._request.audit_note = AuditNote(is_dry_run=True)
+        self._read_attempt()  # The real request would fail with an invalid key.
         self._coordinator.replicas.require_joined()
         bucket = await self._coordinator.buckets.read_latest(self._name)
         self._request.access.confirm()

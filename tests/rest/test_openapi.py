@@ -17,7 +17,7 @@ from tests.support.cluster import API_PORT
 from tests.support.processes import ROOT
 from tests.support.random_seeds import repetition
 from tests.support.routes import find_apis
-from tests.support.s3 import WITH_KEYS, S3Cluster
+from tests.support.s3 import ADMIN, WITH_KEYS, S3Cluster
 
 
 @pytest.fixture(scope="module")
@@ -115,6 +115,12 @@ def test_only_an_open_node_says_that_credentials_are_optional(document: Any) -> 
 def test_a_client_that_has_the_document_does_not_get_it_again(node: S3Cluster) -> None:
     known = {"If-None-Match": node.ask("GET", "/openapi.json", port=API_PORT).headers["etag"]}
     assert node.ask("GET", "/openapi.json", headers=known, port=API_PORT).status == 304
+
+
+def test_a_dry_run_checks_the_documented_limit_of_the_idempotency_key(node: S3Cluster) -> None:
+    headers = {"Authorization": f"Bearer {ADMIN}", "Idempotency-Key": "k" * 1000}
+    response = node.ask("PUT", "/v1/buckets/new", b'{"dry_run": true}', headers, port=API_PORT)
+    assert json.loads(response.body)["code"] == "bad_header"
 
 
 def test_the_reference_explains_each_status_of_an_error(document: Any) -> None:

@@ -150,6 +150,8 @@ class Subject:
             case.query = {"join": "new"}
         if path.endswith("/restore") and case.body in ({}, NOT_SET):
             case.body, case.media_type = {"key": "file"}, "application/json"
+        if path == "/v1/cluster/leave" and case.body in ({}, NOT_SET):
+            case.body, case.media_type = {"force": True}, "application/json"
         if path.endswith("/zip") and "names" not in str(case.body):
             case.query = {}
         case.path_parameters = {

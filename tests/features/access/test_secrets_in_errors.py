@@ -76,6 +76,16 @@ def test_a_whole_key_in_place_of_its_id_is_not_repeated(node) -> None:
     assert SECRET.encode() not in log
 
 
+def test_an_invalid_secret_in_a_body_is_not_repeated(node) -> None:
+    for method, path, body in (
+        ("PUT", "/v1/token", b'{"token": "998877"}'),
+        ("POST", "/v1/keys", b'{"secret": 998877}'),
+    ):
+        response = node.ask(method, path, body, AS_ADMIN, port=API_PORT)
+        assert response.status == 400
+        assert b"998877" not in response.body
+
+
 @pytest.mark.parametrize("key_id", ["backup.user", "mobile application", "DK" + "A" * 20])
 def test_an_ordinary_id_stays_visible(key_id) -> None:
     assert redact_key_id(key_id) == key_id
