@@ -38,15 +38,13 @@ def test_each_file_of_8_mib_and_more_takes_less_than_1_58_times_its_size(
 
 def test_large_chunks_in_short_parts_add_little_padding() -> None:
     for part_mib in range(5, 32):
-        for file_mib in range(8, 160):
-            has_only_large_tail = part_mib % 4 and file_mib % part_mib % 4 == 0
-            factor = 1.62 if has_only_large_tail else 1.58
+        for file_mib in range(90, 230):
             sizes = []
             for number, start in enumerate(range(0, file_mib, part_mib), 1):
                 size = min(part_mib, file_mib - start) * MIB
                 chunk_bytes = 4 * MIB if suits_large_chunks(number, size) else MIB
                 sizes += [chunk_bytes] * (size // chunk_bytes)
-            assert memory([*sizes, 300]) < factor * sum(sizes), (part_mib, file_mib)
+            assert memory([*sizes, 300]) < 1.58 * sum(sizes), (part_mib, file_mib)
 
 
 def test_tail_split_rule_is_stable() -> None:

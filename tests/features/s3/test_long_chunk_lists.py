@@ -52,7 +52,7 @@ def test_later_parts_of_8_mib_get_large_chunks() -> None:
     s3, body = S3Cluster(1), random.Random(0).randbytes(8 * MIB)
     s3.make_bucket("long")
     upload = s3.begin("k", "long", x_amz_server_side_encryption="AES256")
-    parts = {8: body, 9: body, 10: LAST}
+    parts = {12: body, 13: body, 14: LAST}
     assert upload.complete({n: upload.put(n, part) for n, part in parts.items()}).status == 200
     node = s3.cluster.nodes["n1"]
     (version,) = node.records.read(node.buckets.get("long").bucket_id, b"k").versions

@@ -30,7 +30,7 @@ from dynamo.kernel.model.record import Version
 from dynamo.kernel.model.size_limits import CHUNKS_MAX, TooManyChunks
 from dynamo.rest.parameters import read_idempotent_attempt
 
-LARGE_CHUNKS_OFFSET = 64 * 1024 * 1024
+LARGE_CHUNKS_OFFSET = 96 * 1024 * 1024
 """The position in a file from which even short parts get large chunks. These cost less CPU, but in
 a smaller file erasure coding would pad them by too large a share."""
 
