@@ -39,6 +39,7 @@ from typing import NamedTuple
 
 import attrs
 
+from dynamo.kernel.model.formats.entries import ACCESS_KEY_PREFIX
 from dynamo.kernel.model.merged_settings import Terms, is_configured
 from dynamo.kernel.model.store_contents import Collision, has_configuration, list_collisions
 from dynamo.kernel.model.table_merge import ClusterTable, Merge, have_merged
@@ -138,7 +139,8 @@ def _has_returned_empty(store: Store, other: Store) -> bool:
         return False
     if not store.hosts <= other.hosts:  # Trials reuse names, so these count only for minutes.
         are_down = bool(store.names) and store.names <= other.names - other.live_names
-        return are_down and _is_recent(store.age_s) and not _is_blank(other, store)
+        is_doubtful = _is_blank(other, store) or _may_be_trial(store, other)
+        return are_down and _is_recent(store.age_s) and not is_doubtful
     # A real cluster may run on the wiped machines of a trial, of which one was forgotten.
     has_outlived = store.age_s > max(REPLACEMENT_S, other.age_s - store.age_s)
     # With equal hosts, nothing but the clocks says which of the two has replaced the other.
@@ -146,11 +148,21 @@ def _has_returned_empty(store: Store, other: Store) -> bool:
     return not has_outlived and (store.hosts < other.hosts or is_less_used)
 
 
+def _may_be_trial(store: Store, other: Store) -> bool:
+    """Return True if it brings files, was set up differently, and is no seed of the other."""
+    new_states = (s for name, s in store.table.states.items() if name not in other.table.states)
+    differs = any(not s.is_system_entry or s.name.startswith(ACCESS_KEY_PREFIX) for s in new_states)
+    return differs and _may_have_files(store) and not other.has_seed
+
+
+def _may_have_files(store: Store) -> bool:
+    has_buckets = not all(state.is_system_entry for state in store.table.states.values())
+    return has_buckets and store.table.used_ids != frozenset()
+
+
 def _is_blank(store: Store, other: Store) -> bool:
     """Return True if it has no files, and only the state that nodes create by themselves."""
-    has_buckets = not all(state.is_system_entry for state in store.table.states.values())
-    may_have_files = has_buckets and store.table.used_ids != frozenset()
-    return not (may_have_files or _is_configured(store, other))
+    return not (_may_have_files(store) or _is_configured(store, other))
 
 
 def _was_founded_early(store: Store, other: Store) -> bool:

@@ -195,6 +195,16 @@ def test_the_names_of_members_that_are_down_count_for_minutes(names, live_names,
     assert judge(real, other) == ((REAL, Terms.REPLACEMENT) if yields else None)
 
 
+@pytest.mark.parametrize("name", [APP, "other-bucket"])
+@pytest.mark.parametrize("has_files", [False, True])
+@pytest.mark.parametrize("is_seed", [False, True])
+def test_a_used_trial_does_not_pass_for_a_member_of_its_name(name, has_files, is_seed):
+    real = real_store(has_seed=is_seed, **nodes("abc", "bc", {1, 2, 3}))
+    states = [*first_start(INTERIM_MS), play(name, "c", INTERIM_MS)]
+    other = make_store(OTHER, states, has_files=has_files, **nodes("a", "a", {9}))
+    assert judge(real, other) == (None if has_files and not is_seed else (REAL, Terms.REPLACEMENT))
+
+
 @pytest.mark.parametrize("host", [1, 9])
 def test_a_wide_key_of_a_replacement_stays_only_at_the_old_address(host):
     states = [entry(APP, INTERIM_MS, RESTRICTED_KEY)]
