@@ -195,7 +195,7 @@ def test_the_names_of_members_that_are_down_count_for_minutes(names, live_names,
     assert judge(real, other) == ((REAL, Terms.REPLACEMENT) if yields else None)
 
 
-@pytest.mark.parametrize("name", [APP, "other-bucket"])
+@pytest.mark.parametrize("name", [ACCESS_KEY_PREFIX + "tester", "other-bucket"])
 @pytest.mark.parametrize("has_files", [False, True])
 @pytest.mark.parametrize("is_seed", [False, True])
 def test_a_used_trial_does_not_pass_for_a_member_of_its_name(name, has_files, is_seed):
