@@ -48,11 +48,13 @@ def config_of(environ: dict[str, str], folder: Path) -> Config:
 
 def test_the_example_fills_in_the_compose_file(tmp_path: Path) -> None:
     example = dict(re.findall(r"^(\w+)=(.*)$", (CONF / "compose/env.example").read_text(), re.M))
+    example["JOIN_ONLY"] = "true"
     text = (CONF / "compose/compose.yaml").read_text()
     filled = re.sub(r"\$\{(\w+)[^}]*\}", lambda name: example[name[1]] or SECRET, text)
     config = config_of(yaml.safe_load(filled)["services"]["node"]["environment"], tmp_path)
     assert config.advertise.cluster == config.cluster.seeds[0]
     assert (config.node.name, config.access, config.cluster.secret) == ("n1", "keys", SECRET)
+    assert config.cluster.join_only
 
 
 def objects_of_chart(*options: str, chart: Path = CHART) -> list[dict[str, Any]]:
