@@ -360,6 +360,42 @@ def test_consent_needs_no_majority():
     assert "public" not in settings_of(machines, 3)
 
 
+@long
+def test_a_namesake_with_files_replaces_a_member_that_is_down_only_with_consent():
+    machines = make_fleet()
+    hosts = machines.world.hosts
+    hosts["n4"].config = replace(hosts["n4"].config, bootstrap=hosts["n1"].config.bootstrap)
+    start(machines, ALL, ALL)
+    machines.await_health(ALL)
+    machines.put(1, "docs/real", b"real")
+    machines.kill(1)
+    machines.start(4, "n1", ())
+    machines.world.run_for(15)
+    machines.put(4, "docs/new", b"new")
+    machines.kill(4)
+    machines.start(4, seeds=(2, 3))
+    await_refusal(machines, 2, 4)
+    call(machines, 2, "POST", "/v1/cluster/merge", {"keep": "n2"})
+    machines.await_health((2, 3, 4))
+    machines.world.run_for(15)
+    assert [machines.get(3, f"docs/{key}").body for key in ("real", "new")] == [b"real", b"new"]
+
+
+@long
+def test_a_new_cluster_does_not_yield_to_a_seed_with_another_bootstrap_key():
+    machines = make_fleet()
+    host = machines.world.hosts["n4"]
+    host.config = replace(host.config, bootstrap=replace(host.config.bootstrap, key_id="demo"))
+    start(machines, (TRIAL,), ())
+    machines.put(TRIAL, "docs/file", b"trial")
+    machines.kill(TRIAL)
+    start(machines, (2, 3), (2, 3, TRIAL))
+    machines.put(2, "docs/file", b"real")
+    machines.start(TRIAL)
+    await_refusal(machines, 2, TRIAL)
+    assert machines.get(2, "docs/file").body == b"real"
+
+
 def test_consent_is_refused_if_it_would_displace_a_node_of_the_same_name():
     machines = make_fleet(2)
     for machine in (1, 2):

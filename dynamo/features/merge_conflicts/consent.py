@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from itertools import islice
+from itertools import islice, permutations
 
 import attrs
 import msgspec
@@ -12,7 +12,7 @@ from dynamo.features.merge_conflicts.effects import list_effects
 from dynamo.kernel.membership.encounter import TIMEOUT_S, Encounter, Party
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.model.store_contents import describe_collisions, list_collisions
-from dynamo.kernel.model.store_meeting import judge_meeting
+from dynamo.kernel.model.store_meeting import has_names_of_down_members, judge_meeting
 from dynamo.kernel.model.table_merge import Merge, have_merged, plan_table_merge
 from dynamo.kernel.wire.protocol import JUDGED_MEETINGS
 from dynamo.text.phrases import format_names
@@ -159,6 +159,9 @@ def _find_obstacle(encounter: Encounter) -> str:
     advice = "Copy the files of one store to the other instead."
     if not encounter.is_compatible:
         return f"The stores differ in cluster.partitions, or share no protocol version. {advice}"
-    if len(shared_names) > len(local.store.hosts & remote.store.hosts):
+    is_replacement = any(
+        has_names_of_down_members(a.store, b.store) for a, b in permutations(encounter)
+    )
+    if len(shared_names) > len(local.store.hosts & remote.store.hosts) and not is_replacement:
         return f"Both stores have a node named {format_names(shared_names)}. {advice}"
     return f"Upgrade {format_names(older_names)} to this release first." if older_names else ""

@@ -16,7 +16,7 @@ Age alone cannot decide, because an old trial would then replace the keys of a r
 is a stand-in only on one of three grounds, the strongest first: `_has_returned_empty`,
 `_is_blank` and `_was_founded_early`.
 
-If `bootstrap` has given a key different secrets in the two stores, only a blank one yields. In
+If `bootstrap` has different keys or secrets in the two stores, only a blank one yields. In
 doubt, stores that collide stay apart: a refusal costs an operator's time, but a merge is permanent.
 
 Example
@@ -39,7 +39,6 @@ from typing import NamedTuple
 
 import attrs
 
-from dynamo.kernel.model.formats.entries import ACCESS_KEY_PREFIX
 from dynamo.kernel.model.merged_settings import Terms, is_configured
 from dynamo.kernel.model.store_contents import Collision, has_configuration, list_collisions
 from dynamo.kernel.model.table_merge import ClusterTable, Merge, have_merged
@@ -67,7 +66,7 @@ class Store:
     """How long ago it was founded with a silent seed that has now led to the other store."""
 
     has_other_secret: bool = False
-    """True if `bootstrap` has given a key another secret there than in the other store."""
+    """True if `bootstrap` has another key or secret there than in the other store."""
 
     has_seed: bool = False
     """True if one of its seeds belongs to the other store."""
@@ -138,7 +137,7 @@ def _has_returned_empty(store: Store, other: Store) -> bool:
     if store.age_s < 0 or not (store.hosts and _is_younger(store, other)):
         return False
     if not store.hosts <= other.hosts:  # Trials reuse names, so these count only for minutes.
-        are_down = bool(store.names) and store.names <= other.names - other.live_names
+        are_down = has_names_of_down_members(store, other)
         is_doubtful = _is_blank(other, store) or _may_be_trial(store, other)
         return are_down and _is_recent(store.age_s) and not is_doubtful
     # A real cluster may run on the wiped machines of a trial, of which one was forgotten.
@@ -149,10 +148,12 @@ def _has_returned_empty(store: Store, other: Store) -> bool:
 
 
 def _may_be_trial(store: Store, other: Store) -> bool:
-    """Return True if it brings files, was set up differently, and is no seed of the other."""
-    new_states = (s for name, s in store.table.states.items() if name not in other.table.states)
-    differs = any(not s.is_system_entry or s.name.startswith(ACCESS_KEY_PREFIX) for s in new_states)
-    return differs and _may_have_files(store) and not other.has_seed
+    """Return True if it brings files to a store that has not sought it as a seed."""
+    return _may_have_files(store) and not other.has_seed
+
+
+def has_names_of_down_members(store: Store, other: Store) -> bool:
+    return bool(store.names) and store.names <= other.names - other.live_names
 
 
 def _may_have_files(store: Store) -> bool:

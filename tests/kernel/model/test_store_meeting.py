@@ -190,17 +190,16 @@ def nodes(names, live, hosts):
     ],
 )
 def test_the_names_of_members_that_are_down_count_for_minutes(names, live_names, age_s, yields):
-    real = real_store(**nodes("abc", live_names, {1, 2, 3}))
+    real = real_store(has_seed=True, **nodes("abc", live_names, {1, 2, 3}))
     other = make_store(OTHER, [create(INTERIM_MS, n=5)], age_s=age_s, **nodes(names, names, {9}))
     assert judge(real, other) == ((REAL, Terms.REPLACEMENT) if yields else None)
 
 
-@pytest.mark.parametrize("name", [ACCESS_KEY_PREFIX + "tester", "other-bucket"])
 @pytest.mark.parametrize("has_files", [False, True])
 @pytest.mark.parametrize("is_seed", [False, True])
-def test_a_used_trial_does_not_pass_for_a_member_of_its_name(name, has_files, is_seed):
+def test_a_used_trial_does_not_pass_for_a_member_of_its_name(has_files, is_seed):
     real = real_store(has_seed=is_seed, **nodes("abc", "bc", {1, 2, 3}))
-    states = [*first_start(INTERIM_MS), play(name, "c", INTERIM_MS)]
+    states = first_start(INTERIM_MS)
     other = make_store(OTHER, states, has_files=has_files, **nodes("a", "a", {9}))
     assert judge(real, other) == (None if has_files and not is_seed else (REAL, Terms.REPLACEMENT))
 
