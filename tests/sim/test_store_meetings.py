@@ -382,15 +382,17 @@ def test_a_namesake_with_files_replaces_a_member_that_is_down_only_with_consent(
 
 
 @long
-def test_a_new_cluster_does_not_yield_to_a_seed_with_another_bootstrap_key():
+@pytest.mark.parametrize("key", [{}, {"key_id": "demo", "key_secret": "trial-secret"}], ids=len)
+def test_a_new_cluster_does_not_yield_to_a_seed_without_its_bootstrap_key(key):
     machines = make_fleet()
     host = machines.world.hosts["n4"]
-    host.config = replace(host.config, bootstrap=replace(host.config.bootstrap, key_id="demo"))
+    host.config = replace(host.config, bootstrap=BootstrapConfig(buckets=("docs",), **key))
     start(machines, (TRIAL,), ())
     machines.put(TRIAL, "docs/file", b"trial")
     machines.kill(TRIAL)
     start(machines, (2, 3), (2, 3, TRIAL))
     machines.put(2, "docs/file", b"real")
+    configure(machines, 2, cors="[]")
     machines.start(TRIAL)
     await_refusal(machines, 2, TRIAL)
     assert machines.get(2, "docs/file").body == b"real"

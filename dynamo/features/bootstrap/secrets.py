@@ -20,15 +20,9 @@ class BootstrapSecrets:
     _sealing: SealingKeyring
 
     def have_different_secrets(self, first: States, second: States) -> bool:
-        first_secrets = self._read_secrets(first)
-        second_secrets = self._read_secrets(second)
-        if shared_names := first_secrets.keys() & second_secrets.keys():
-            return any(first_secrets[name] != second_secrets[name] for name in shared_names)
-        return bool(first_secrets and second_secrets)
-
-    def _read_secrets(self, states: States) -> dict[str, str]:
-        names = (name for name in states if name.startswith(BOOTSTRAP_PREFIX))
-        return {name: secret for name in names if (secret := self._unseal(states, name))}
+        names = (name for name in first.keys() & second.keys() if name.startswith(BOOTSTRAP_PREFIX))
+        pairs = ({self._unseal(states, name) for states in (first, second)} for name in names)
+        return any(len(secrets - {None}) > 1 for secrets in pairs)
 
     def _unseal(self, states: States, name: str) -> str | None:
         """Decrypt a configured secret with the sealing keys of its own store."""

@@ -103,7 +103,7 @@ class SecretComparison(Protocol):
     """The extension point for the secrets in two bucket tables, which the kernel cannot read."""
 
     def have_different_secrets(self, first: States, second: States) -> bool:
-        """Return True if the stores' configurations have different keys or secrets."""
+        """Return True if the stores' configurations have given one key different secrets."""
 
 
 @attrs.define(eq=False, repr=False)

@@ -16,7 +16,7 @@ Age alone cannot decide, because an old trial would then replace the keys of a r
 is a stand-in only on one of three grounds, the strongest first: `_has_returned_empty`,
 `_is_blank` and `_was_founded_early`.
 
-If `bootstrap` has different keys or secrets in the two stores, only a blank one yields. In
+If `bootstrap` has given a key different secrets in the two stores, only a blank one yields. In
 doubt, stores that collide stay apart: a refusal costs an operator's time, but a merge is permanent.
 
 Example
@@ -39,6 +39,7 @@ from typing import NamedTuple
 
 import attrs
 
+from dynamo.kernel.model.formats.entries import BOOTSTRAP_PREFIX
 from dynamo.kernel.model.merged_settings import Terms, is_configured
 from dynamo.kernel.model.store_contents import Collision, has_configuration, list_collisions
 from dynamo.kernel.model.table_merge import ClusterTable, Merge, have_merged
@@ -66,7 +67,7 @@ class Store:
     """How long ago it was founded with a silent seed that has now led to the other store."""
 
     has_other_secret: bool = False
-    """True if `bootstrap` has another key or secret there than in the other store."""
+    """True if `bootstrap` has given a key another secret there than in the other store."""
 
     has_seed: bool = False
     """True if one of its seeds belongs to the other store."""
@@ -170,6 +171,9 @@ def _was_founded_early(store: Store, other: Store) -> bool:
     """Return True if it was founded minutes ago, while the other store was silent."""
     if len(store.live_names & other.live_names) > len(store.hosts & other.hosts):
         return False  # Its nodes could not have joined, because a name is taken.
+    keys = {name for name in store.table.states if name.startswith(BOOTSTRAP_PREFIX)}
+    if keys and keys.isdisjoint(other.table.states) and _is_configured(store, other):
+        return False  # The other store was not deployed with it.
     if not _is_younger(store, other):  # A member that was replaced since was not silent.
         return _is_recent(store.founded_s) and not other.names < store.names
     # The other store was silent too if its machines have run without their volumes.
