@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from dynamo.cli.copying.stored_files import MAJORITY_READ
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
@@ -22,8 +23,7 @@ def make_creation_headers(
     """
     if not bucket or (bucket["conflicts"], bucket["quorum"]) == ("latest", "strict"):
         return dict(_IF_ABSENT)
-    # The 404 of a fallback would prove nothing.
-    url = target.url_with(quorum="strict", r="quorum")
+    url = target.url_with(**MAJORITY_READ)
     response = client.request("GET", url, headers=_IF_ABSENT, accept=(404,))
     if response.status != 404:
         raise Failure(f"{target} exists.", code="file_exists")

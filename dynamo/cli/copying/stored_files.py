@@ -11,8 +11,8 @@ from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
 from dynamo.client.session import warn
 
-_MAJORITY = {"quorum": "strict", "r": "quorum"}
-"""A fallback or a single replica could show content that has been replaced."""
+MAJORITY_READ = {"quorum": "strict", "r": "quorum"}
+"""A fallback or a single replica could miss a file, or show content that has been replaced."""
 
 
 class StoredFile(NamedTuple):
@@ -61,7 +61,7 @@ class TargetFiles:
             return None
         try:
             if self._cursor is None:
-                return describe_file(self._client, path, **_MAJORITY)
+                return describe_file(self._client, path, **MAJORITY_READ)
             entry = self._cursor.find_file(path.key)
         except UnicodeEncodeError:  # The transfer reports an invalid name.
             return None
@@ -79,5 +79,5 @@ class TargetFiles:
         return None if entry is None else StoredFile.from_entry(entry)
 
     def _fetch_page(self, start_after: str) -> Any:
-        query = {"prefix": self._scope.key, "start_after": start_after, **_MAJORITY}
+        query = {"prefix": self._scope.key, "start_after": start_after, **MAJORITY_READ}
         return self._client.request("GET", f"{self._scope.bucket_url}/objects", query).json()
