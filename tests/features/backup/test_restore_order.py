@@ -40,23 +40,40 @@ def test_only_overwrite_hides_a_later_conditional_write(old):
 
 
 @pytest.mark.parametrize("is_written_again", [False, True])
-def test_an_undeleted_file_stays_in_the_bucket_and_in_its_copy(old, new, is_written_again):
+def test_an_undeleted_file_stays_in_the_bucket_and_in_a_copy_in_use(old, new, is_written_again):
     old.s3.keep_versions()
     old.s3.put("other")
     old.s3.put("k", b"kept")
     changes = [old.s3.ask("DELETE", f"/{BUCKET}/k")]
     if is_written_again:
         changes.append(old.s3.put("k", b"mistake"))
-    history = old.s3.history()
     old.run("make dir")
     new.run("restore dir")
+    new.s3.cluster.pass_time(1)
+    new.s3.put("later")
     for site in (old, new):
+        history = site.s3.history()
         for change in changes:
             erase(site.s3, change)
         site.run("restore dir", 1)
         assert site.s3.get("k").body == b"kept"
         site.run("restore dir --overwrite --yes")
         assert site.s3.history() == history
+
+
+def test_repeated_restores_keep_a_standby_equal_to_its_source(old, new):
+    old.s3.keep_versions()
+    for key in ("deleted", "rewritten"):
+        old.s3.put(key, b"first")
+    old.run("make dir")
+    new.run("restore dir")
+    for key in ("deleted", "rewritten"):
+        old.s3.ask("DELETE", f"/{BUCKET}/{key}")
+    old.s3.put("rewritten", b"second")
+    old.run("make dir")
+    assert f"{BUCKET}/deleted" in new.run("restore dir").stderr
+    assert new.s3.history() == old.s3.history()
+    assert new.s3.contents() == {"rewritten": b"second"}
 
 
 @pytest.mark.parametrize("options", ["", "--overwrite --yes"])

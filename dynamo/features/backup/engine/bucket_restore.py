@@ -50,8 +50,8 @@ LONG_JOIN_BYTES = 10 * 1024**3
 
 _DIFFERS_REASON = "The file in the cluster differs, and is kept."
 _REPLACES_REASON = (
-    "This version is newer than the bucket's, and takes its place. If it was erased on purpose, "
-    "erase it again with `dynamo rm --version`."
+    "This version or delete marker is newer than the bucket's version, and takes its place. "
+    "If it was erased on purpose, erase it again with `dynamo rm --version`."
 )
 _RESTRICTED_REASON = (
     "Its ACL was restricted after the snapshot. The removed grants are not restored."

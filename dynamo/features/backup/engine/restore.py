@@ -26,9 +26,11 @@ from dynamo.features.backup.rules.manifest import Catalog, SavedBucket, SavedRec
 from dynamo.features.backup.rules.protocol import OfBucket
 from dynamo.features.backup.rules.snapshots import BucketState
 from dynamo.features.backup.rules.visibility import (
+    BucketUse,
     OrderConflicts,
     find_obstacles,
     find_order_conflicts,
+    has_later_version,
 )
 from dynamo.features.lifecycle.rules import LIFECYCLE
 from dynamo.kernel.model.formats.versions import VERSIONING
@@ -187,10 +189,8 @@ class RestoreRun:
         conflicts = OrderConflicts()
         if target is not None and target.document(VERSIONING):
             saved_records = self.snapshots.list_records(state.indexes, options.prefix)
-            is_unfinished = bool(target.document(restoring.RESTORING))
-            conflicts = find_order_conflicts(
-                saved_records, self._list_records(target), is_unfinished=is_unfinished
-            )
+            use = self._find_use(state.bucket, target)
+            conflicts = find_order_conflicts(saved_records, self._list_records(target), use)
         return BucketRestorer(
             self.client,
             self.snapshots,
@@ -205,6 +205,14 @@ class RestoreRun:
             verifies=True,
             is_private_copy=options.is_private_copy,
         )
+
+    def _find_use(self, saved: SavedBucket, target: SavedBucket) -> BucketUse:
+        if target.document(restoring.RESTORING):
+            return "unfinished"
+        if self.access.is_saved_bucket(saved, target):
+            return "live"
+        records = self.client.list_records(target, "", None)
+        return "live" if has_later_version(records, self.snapshots.selected.time_ms) else "standby"
 
     def _list_records(self, bucket: SavedBucket) -> Iterator[SavedRecord]:
         prefix = self.options.prefix

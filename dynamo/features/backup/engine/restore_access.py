@@ -355,6 +355,11 @@ class AccessRestorer:
                         f"{_describe_entry(name)} keeps a change that was made after the snapshot."
                     )
 
+    def is_saved_bucket(self, saved: SavedBucket, target: SavedBucket | None) -> bool:
+        """Return True if `target` is the bucket that was saved, and no copy in another cluster."""
+        is_same_cluster = self._cluster.is_from_cluster(self._history.selected.catalog.births)
+        return target is not None and target.id == saved.id and is_same_cluster
+
     def plan_settings(
         self, saved: SavedBucket, name: str, target: SavedBucket | None
     ) -> tuple[Settings, AccessOrigin]:
@@ -365,7 +370,7 @@ class AccessRestorer:
         target_id = target and target.id
         cluster = self._cluster
         snapshot = self._history.selected
-        if saved.id == target_id and cluster.is_from_cluster(snapshot.catalog.births):
+        if self.is_saved_bucket(saved, target):
             return settings.settings_of(saved), AccessOrigin()
         revisions = [
             access

@@ -20,6 +20,9 @@ from dynamo.kernel.model.dates import date_ms_of
 
 Obstacle = Literal["marker", "version", "lifecycle"]
 
+BucketUse = Literal["unfinished", "standby", "live"]
+"""A standby is a restored copy that has nothing newer than the snapshot."""
+
 
 @attrs.frozen
 class OrderConflicts:
@@ -46,23 +49,28 @@ def _outranks(record: SavedRecord, ranks: dict[str, Rank]) -> bool:
     return rank is not None and any(file.rank > rank for file in current_versions([record]))
 
 
+def has_later_version(records: Iterable[SavedRecord], time_ms: int) -> bool:
+    return any(date_ms_of(file.as_version()) > time_ms for file in current_versions(records))
+
+
 def find_order_conflicts(
-    saved: Iterable[SavedRecord], existing: Iterable[SavedRecord], *, is_unfinished: bool
+    saved: Iterable[SavedRecord], existing: Iterable[SavedRecord], use: BucketUse
 ) -> OrderConflicts:
     """Compare the sorted listings of a versioned bucket before its restore.
 
     A saved delete marker that the bucket lacks may have been erased to undelete the file. So it
-    hides a file only in a bucket whose first restore `is_unfinished`.
+    hides no file in a live bucket.
     """
     conflicts = OrderConflicts()
     for history, current in _pair_files(saved, existing):
         newest = history[-1]
         if current is not None and current.rank < newest.rank:
-            is_in_use = not (is_unfinished or current.is_deleted)
+            is_served = use != "unfinished" and not current.is_deleted
             has_marker = any(file.is_deleted and file.rank > current.rank for file in history)
-            if (is_in_use and has_marker) or not _is_replaced(current, history):
+            is_undeleted = use == "live" and is_served and has_marker
+            if is_undeleted or not _is_replaced(current, history):
                 conflicts.protected_ranks[newest.key] = current.rank
-            elif is_in_use:
+            elif is_served:
                 conflicts.replaced_ranks[newest.key] = current.rank
         stamps = [file.version.stamp for file in history]
         if stamps != sorted(stamps):
