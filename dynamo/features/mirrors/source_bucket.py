@@ -160,8 +160,10 @@ class SourceBucketReader:
             live_dots = {(sibling.actor, sibling.counter) for sibling in record.versions}
             has_replaced = any(dot not in live_dots for dot in record.context.items())
             id_stamp = 0 if version_id == NULL else stamp_of(version_id)
+            # Only the list of superseded writes has the time at which a sibling was deleted.
+            changes = Record({}, record.versions) if keeps_latest else record
             summary = SourceRecordSummary(
-                max(last_stamp(Record({}, record.versions)), id_stamp),
+                max(last_stamp(changes), id_stamp),
                 None if version.deleted else version.etag,
                 may_step_back=DECIDED in record.context if keeps_latest else has_replaced,
             )

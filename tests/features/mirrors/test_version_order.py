@@ -125,3 +125,22 @@ def test_a_fetched_conditional_write_stays_visible_beside_an_erased_version():
     here.resume(mirror, "fetch")
     settle(here)
     assert sorted(here.contents().values()) == [b"erased", b"later"]
+
+
+@each_protocol
+def test_the_target_follows_the_deletion_of_the_newest_sibling(monkeypatch, is_native):
+    here, there = make_pair(monkeypatch, is_native)
+    here.ask("DELETE", "/box")
+    here.call("PUT", "/v1/buckets/box", {}, 201)
+    path = "/v1/buckets/box/objects/k"
+    context = here.ask("GET", path, port=API_PORT).headers["x-dynamo-context"]
+    for body in (b"first", b"second", b"third"):
+        here.ask("PUT", path, body, headers={"x-dynamo-context": context}, port=API_PORT)
+    mirror = here.mirror_to(there)
+    settle(here)
+    for survivor in (b"second", b"first"):
+        newest = here.call("GET", path, None, 300)["versions"][0]["id"]
+        here.call("DELETE", f"/v1/buckets/box/versions/k?version={newest}", None, 204)
+        settle(here)
+        assert there.contents() == {"k": survivor}
+        assert here.verify(mirror) == {}
