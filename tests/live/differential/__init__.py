@@ -11,6 +11,8 @@ and required packages must not differ at all. docs/internals/testing.md says how
     callers           the kinds of access keys
     claim_rules       policy statements for each use of a claim
     requests, commands, settings, policies, logins, file_commands, packages   run the cases
+    response_fields   the JSON fields that each route declares
+    table_headings    the columns of each table that the command prints
     client_programs   programs for the Python client of each build
     command_loop      runs many commands of a build in one interpreter
 """

@@ -28,10 +28,13 @@ cp -r ./tree docs/ --json                                  | /docs
 cp docs/a.txt docs/b.txt                                   | /docs/b.txt
 cp docs/a.txt -                                            | stdout
 cp -r docs/tree ./fetched                                  | ./fetched
+cp docs/a.txt docs/b.txt --json
 ls -r docs --json
+du docs --versions --json
 versions docs/a.txt --json
 where docs/a.txt --json
 link docs/a.txt --for 90m --json
+rm -r docs/tree --dry-run --json
 rm docs/b.txt --json                                       | /docs?versions
 rm -r -y docs/tree                                         | /docs
 key make app --id app --secret app-secret --read docs --expires 90m --json
@@ -49,6 +52,7 @@ backup make ./nightly --keep 30d --json
 backup make ./nightly --keep 7d
 backup check ./nightly
 backup ls ./nightly
+backup ls ./nightly --json
 backup restore ./nightly site --as copy --json             | /copy/doc anonymous:/copy/doc
 bucket rm site -y --json                                   | /site
 backup restore ./nightly site -y                           | /site/doc anonymous:/site/doc

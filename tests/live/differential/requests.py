@@ -11,6 +11,7 @@ from tests.live.differential.extras import draw_cases
 from tests.live.differential.node import SEED, ClientRequest, Node
 from tests.live.differential.operations import BUCKET, OPERATIONS, UPLOAD, s3_request
 from tests.live.differential.outcomes import Outcome, describe, flatten
+from tests.live.differential.response_fields import read_response_fields
 
 _PREPARATIONS = (
     (".*(LegalHold|Retention|Lock)", s3_request("CreateBucket", ObjectLockEnabledForBucket=True)),
@@ -39,7 +40,7 @@ _STATE_OF_UPLOADS = {
 
 
 def run_requests(node: Node) -> dict[str, Outcome]:
-    outcomes = {}
+    outcomes = read_response_fields(node)
     for number, (case, operation, request) in enumerate(draw_cases(SEED)):
         outcomes[case] = _run_case(node, f"case-{number}", operation, request)
         assert case != operation or outcomes[case].succeeded, (case, outcomes[case])
