@@ -124,10 +124,8 @@ def test_a_dry_run_checks_the_documented_limit_of_the_idempotency_key(node: S3Cl
 
 
 def test_the_reference_explains_each_status_of_an_error(document: Any) -> None:
-    rows = re.findall(
-        r"^\| (\d{3}(?:, \d{3})*) \|", (ROOT / "docs/reference/api.md").read_text(), re.M
-    )
-    explained = {int(status) for row in rows for status in row.split(", ")}
+    page = (ROOT / "docs/reference/errors.md").read_text()
+    explained = {int(status) for status in re.findall(r"\b[45]\d\d\b", page)}
     told = {int(status) for each in operations(document).values() for status in each["responses"]}
     assert explained == {405, *(status for status in told if status >= 400)}
 
