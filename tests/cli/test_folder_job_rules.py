@@ -140,3 +140,25 @@ def test_after_a_backoff_even_the_retries_take_turns():
 
     window.run(range(32), process, lambda _: 0)
     assert retries.peak == WINDOW_MIN
+
+
+@pytest.mark.parametrize("source_count", [1, 2])
+@pytest.mark.parametrize("folder", ["./site/logs", StoredPath("box", "app/logs/")])
+def test_a_pattern_may_begin_in_the_path_of_the_source(folder, source_count):
+    for pattern in ("logs/*.gz", "log*/a.gz", "**/logs/*.gz"):
+        assert Exclusions([pattern], source_count).covers(folder, "a.gz")
+        assert not Exclusions([pattern], source_count).covers(folder, "b")
+    assert not Exclusions(["/logs/*.gz", "other/*.gz"], source_count).covers(folder, "a.gz")
+    assert Exclusions(["logs/*"], source_count).covers(folder, "b") == (source_count > 1)
+
+
+def test_a_local_path_matches_in_any_spelling(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "link").symlink_to(tmp_path)
+    spellings = ("./site", f"{tmp_path}/site", f"{tmp_path}/link/site", f"../{tmp_path.name}/site")
+    for excluded in spellings:
+        exclusions = Exclusions([f"{excluded}/.env"], 1)
+        for source in spellings:
+            assert exclusions.covers(source, ".env")
+            assert exclusions.covers_source(f"{source}/.env", is_folder=False)
+        assert not exclusions.covers("./other", ".env")
