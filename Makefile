@@ -221,7 +221,7 @@ package: $(NODE_STAMP) ## build the package dynamo-node, in dist/
 	@rm -rf build/lib build/bdist.* dist
 	$(BIN)/python -m pip wheel --quiet --no-deps --wheel-dir dist .
 
-release: $(STAMP) ## check the versions; build the wheel, the sdist, the chart and checksums in dist/
+release: $(STAMP) ## build the wheel, the sdist and the chart in dist/; TAG=vX.Y.Z checks the release list
 	@$(BIN)/python -m tools.release $(if $(TAG),--tag "$(TAG)")
 
 constraints: $(MUTATIONS_STAMP) $(DOCS_STAMP) ## write the versions of all packages here to constraints.txt

@@ -7,7 +7,7 @@
 x-node: &node
   # Only the service `secret` builds the image, because several builds of one tag can collide.
   image: dynamo-node
-  # An image of this name in a registry is somebody else's.
+  # Never pull: without a registry in its name, that would be somebody else's image.
   pull_policy: never
   restart: unless-stopped
   stop_grace_period: 5m

@@ -1,6 +1,6 @@
 name: Release
 
-# CONTRIBUTING.md describes the variable and the secrets that this needs.
+# CONTRIBUTING.md describes the repository's settings, and what to do after a failure.
 on:
   push:
     tags: ["v[0-9]*"]
@@ -8,85 +8,164 @@ on:
 permissions:
   contents: read
 
+env:
+  REGISTRY: ${{ vars.REGISTRY }}
+  REPOSITORY_URL: ${{ github.server_url }}/${{ github.repository }}
+
 jobs:
+  tests:
+    uses: ./.github/workflows/tests.yml
+
   build:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - &checkout
+        uses: actions/checkout@v4
         with:
+          fetch-depth: 0 # This includes the tags of other releases.
           persist-credentials: false
+      - name: Refuse to replace a published release
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          published=$(gh release list --exclude-drafts --json tagName --jq '.[].tagName')
+          if grep -Fx "$GITHUB_REF_NAME" <<< "$published"; then
+            echo "::error::$GITHUB_REF_NAME is already published. Release a new version."
+            exit 1
+          fi
       - uses: actions/setup-python@v5
         with:
           python-version: "3.11"
       - uses: mamba-org/setup-micromamba@v2
-      - name: Install Helm
+      - &helm
+        name: Install Helm
         run: |
-          micromamba create --yes --prefix "$RUNNER_TEMP/helm" --channel conda-forge kubernetes-helm
+          micromamba create --yes --prefix "$RUNNER_TEMP/helm" --channel conda-forge kubernetes-helm=4.2.0
           echo "$RUNNER_TEMP/helm/bin" >> "$GITHUB_PATH"
       - run: make release TAG="$GITHUB_REF_NAME"
-        env:
-          REGISTRY: ${{ vars.REGISTRY }}
       - uses: actions/upload-artifact@v4
         with:
           name: dist
           path: dist
           if-no-files-found: error
+          overwrite: true
 
+  # Each architecture has its own runner, because QEMU lacks the locks that LMDB uses.
   image:
-    needs: build
-    runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    strategy:
+      matrix:
+        include:
+          - {arch: amd64, runner: ubuntu-24.04}
+          - {arch: arm64, runner: ubuntu-24.04-arm}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 30
     env:
-      REGISTRY: ${{ vars.REGISTRY }}
+      ARCH: ${{ matrix.arch }}
     steps:
-      - name: Name the image
+      - *checkout
+      - name: Build the image, and store a file through it
         run: |
-          : "${REGISTRY:?Set the repository variable REGISTRY to HOST/NAMESPACE.}"
-          echo "IMAGE=$REGISTRY/dynamo-node:${GITHUB_REF_NAME#v}" >> "$GITHUB_ENV"
-      - uses: actions/checkout@v4
+          docker build --tag "dynamo-node:$ARCH" \
+            --label "org.opencontainers.image.version=${GITHUB_REF_NAME#v}" \
+            --label "org.opencontainers.image.revision=$GITHUB_SHA" \
+            --label "org.opencontainers.image.source=$REPOSITORY_URL" .
+          python3 -m tools.release.smoke "dynamo-node:$ARCH"
+          docker save --output image.tar "dynamo-node:$ARCH"
+      - uses: actions/upload-artifact@v4
         with:
-          persist-credentials: false
-      - uses: docker/setup-qemu-action@v3
-      - uses: docker/setup-buildx-action@v3
-      - name: Build and run the image of each platform
-        run: |
-          for platform in linux/amd64 linux/arm64; do
-            docker buildx build --platform "$platform" --load --tag dynamo-node .
-            docker run --rm --platform "$platform" dynamo-node twistd dynamo --help
-          done
-      - name: Push the image
+          name: image-${{ matrix.arch }}
+          path: image.tar
+          overwrite: true
+
+  # The jobs below publish what those above have tested. Settings turn off steps rather than jobs,
+  # because GitHub skips every job that needs a skipped one.
+  registry:
+    needs: [tests, build, image]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - *checkout
+      - uses: mamba-org/setup-micromamba@v2
+      - *helm
+      - &dist
+        uses: actions/download-artifact@v4
+        with:
+          name: dist
+          path: dist
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: image-*
+      - name: Push the image and the chart
+        if: vars.REGISTRY != ''
         env:
           REGISTRY_USER: ${{ secrets.REGISTRY_USER }}
           REGISTRY_PASSWORD: ${{ secrets.REGISTRY_PASSWORD }}
         run: |
-          printenv REGISTRY_PASSWORD | docker login "${REGISTRY%%/*}" --username "$REGISTRY_USER" --password-stdin
-          docker buildx build --platform linux/amd64,linux/arm64 --push --tag "$IMAGE" \
-            --label "org.opencontainers.image.version=${GITHUB_REF_NAME#v}" \
-            --label "org.opencontainers.image.revision=$GITHUB_SHA" \
-            --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" .
+          : "${REGISTRY_USER:?Set this secret.}" "${REGISTRY_PASSWORD:?Set this secret.}"
+          image=$REGISTRY/dynamo-node:${GITHUB_REF_NAME#v}
+          if ! helm show values dist/*.tgz | grep -Fx "image: $image"; then
+            echo "::error::REGISTRY has changed since the chart was built. Re-run all jobs."
+            exit 1
+          fi
+          login=(login "${REGISTRY%%/*}" --username "$REGISTRY_USER" --password-stdin)
+          printenv REGISTRY_PASSWORD | docker "${login[@]}"
+          printenv REGISTRY_PASSWORD | helm registry "${login[@]}"
+          for arch in amd64 arm64; do
+            docker load --input "image-$arch/image.tar"
+            docker tag "dynamo-node:$arch" "$image-$arch"
+            docker push "$image-$arch"
+          done
+          tags=(--tag "$image")
+          if [ "$(git tag --list --sort=version:refname 'v[0-9]*' | tail -n 1)" = "$GITHUB_REF_NAME" ]; then
+            tags+=(--tag "$REGISTRY/dynamo-node:latest")
+          fi
+          docker buildx imagetools create "${tags[@]}" "$image-amd64" "$image-arm64"
+          helm push dist/*.tgz "oci://$REGISTRY"
 
-  # This comes last, so that no release names an image that does not exist.
+  # This follows the registry, because a file on PyPI can never be replaced.
+  pypi:
+    needs: registry
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    environment: pypi
+    permissions:
+      contents: read
+      id-token: write
+    steps:
+      - *dist
+      - run: mkdir packages && cp dist/*.whl dist/*.tar.gz packages
+      - if: vars.PUBLISH_TO_PYPI == 'true'
+        uses: pypa/gh-action-pypi-publish@release/v1
+        with:
+          packages-dir: packages
+          skip-existing: true # A failed attempt may have uploaded one of the two files.
+
+  # This comes last, so that its notes name only downloads that exist.
   publish:
-    needs: image
+    needs: pypi
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
-        with:
-          name: dist
-          path: dist
+      - *dist
       - name: Publish the files
         env:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
-          REGISTRY: ${{ vars.REGISTRY }}
+          IS_ON_PYPI: ${{ vars.PUBLISH_TO_PYPI == 'true' }}
         run: |
           version=${GITHUB_REF_NAME#v}
-          image=$REGISTRY/dynamo-node:$version
-          changelog=$GITHUB_SERVER_URL/$GH_REPO/blob/$GITHUB_REF_NAME/CHANGELOG.md
+          {
+            echo "See the [changelog]($REPOSITORY_URL/blob/$GITHUB_REF_NAME/CHANGELOG.md)."
+            if [ "$IS_ON_PYPI" = true ]; then
+              echo "- Package on PyPI: \`dynamo-node==$version\`"
+            fi
+            if [ -n "$REGISTRY" ]; then
+              echo "- Image: \`$REGISTRY/dynamo-node:$version\`"
+              echo "- Chart: \`oci://$REGISTRY/dynamo --version $version\`. With \`--reuse-values\`, also set \`image\`."
+            fi
+          } > notes.md
           (cd dist && sha256sum --check SHA256SUMS)
-          gh release create "$GITHUB_REF_NAME" dist/* --verify-tag --title "$version" --notes \
-            "See the [changelog]($changelog). The image is \`$image\`. With \`--reuse-values\`, give it to the chart with \`--set image=$image\`."
+          gh release create "$GITHUB_REF_NAME" dist/* --verify-tag --title "$version" --notes-file notes.md

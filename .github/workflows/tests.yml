@@ -7,23 +7,25 @@ on:
   schedule:
     - cron: "17 4 * * 1"
   workflow_dispatch:
+  workflow_call:
 
 permissions:
   contents: read
 
 # Weekly and manual runs add the repetitions of `make test-release`, and the newest dependencies.
+# A release calls this workflow with the push of its tag as the event, and adds only the repetitions.
 jobs:
   stage:
     name: ${{ matrix.stage }}, ${{ matrix.dependencies }} dependencies
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: ${{ matrix.stage == 'repetitions' && 240 || 60 }}
     strategy:
       fail-fast: false
       matrix:
         stage: [test, offline, live, upgrades, clients, containers, newest, docs, repetitions]
         dependencies: [pinned, newest]
         exclude:
-          - stage: ${{ contains('push pull_request', github.event_name) && 'repetitions' || '' }}
+          - stage: ${{ contains('push pull_request', github.event_name) && github.ref_type != 'tag' && 'repetitions' || '' }}
           - dependencies: ${{ contains('push pull_request', github.event_name) && 'newest' || '' }}
     env:
       CONSTRAINTS: ${{ matrix.dependencies == 'pinned' && 'constraints.txt' || '/dev/null' }}

@@ -5,7 +5,7 @@
 
 x-image: &image
   image: dynamo-node
-  # An image of this name in a registry is somebody else's.
+  # Never pull: without a registry in its name, that would be somebody else's image.
   pull_policy: never
 
 # For the services that mount a file of the clone. After a clone with umask 027, the image's user

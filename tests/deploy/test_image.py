@@ -66,6 +66,12 @@ def test_the_single_container_of_the_guide_and_the_commands_of_its_log(machine):
     remove_container(machine)
 
 
+def test_the_release_stores_a_file_through_the_image(machine):
+    """As in the workflow, Python has only its standard library."""
+    assert "read back" in machine.run("python3 -S -m tools.release.smoke dynamo-node", ROOT)
+    assert machine.run("docker ps --all --quiet; docker volume ls --quiet") == ""
+
+
 @pytest.mark.parametrize(
     "options",
     [

@@ -17,6 +17,7 @@ import pytest_twisted
 from dynamo import __version__
 from tests.support.processes import ROOT, Cluster
 from tests.support.releases import FIRST, Release, each_release
+from tools.release.smoke import check_installation
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -119,6 +120,11 @@ async def test_a_node_of_the_installed_package_serves_the_console(
             assert (await cluster.ask("n1", "GET", f"/{path}")).status == 200, path
     finally:
         await cluster.close()
+
+
+@pytest.mark.needs("curl")
+def test_the_release_stores_a_file_through_the_wheel(tmp_path: Path, wheel: Path) -> None:
+    check_installation(install(wheel, tmp_path / "env").with_name("twistd"), tmp_path)
 
 
 @each_release(in_ci=[FIRST])

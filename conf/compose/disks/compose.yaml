@@ -6,7 +6,7 @@ name: dynamo-disks
 
 x-node: &node
   image: dynamo-node
-  # Never pull: an image of this name in a registry is not this project's.
+  # Never pull: without a registry in its name, that would be somebody else's image.
   pull_policy: never
   restart: unless-stopped
   stop_grace_period: 5m

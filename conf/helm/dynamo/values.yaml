@@ -1,6 +1,6 @@
 # docs/guides/kubernetes.md has the steps.
 
-# No registry has the image. Build it from the Dockerfile, and push it to a registry of yours.
+# If this name has no registry, set it to a release's image, or build the Dockerfile and push that.
 # Give each build a tag of its own, or an upgrade sees no change.
 image: dynamo-node:latest
 imagePullPolicy: IfNotPresent

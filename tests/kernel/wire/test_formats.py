@@ -17,7 +17,11 @@ from dynamo.node.messages import PEER_MESSAGES
 from tests.support.formats import describe_formats, encoded_structs
 
 TABLE = Path(__file__).with_name("formats.txt")
+NO_LINES = "e3b0c44298fc1c14"
+"""The hash of a number that added no tag or field."""
 RELEASED = {
+    "format 1": NO_LINES,
+    "format 2": NO_LINES,
     "protocol 1": "8887d0e0db3b8722",
     "protocol 2": "8190fa994ccf7667",
     "format 3": "b6ce3a9a226f5d73",
@@ -26,13 +30,16 @@ RELEASED = {
     "protocol 4": "3e5c1b7ed5df306d",
     "format 5": "f29ca60e71028262",
     "protocol 5": "c7bc91117e42d58e",
+    "format 6": NO_LINES,
     "format 7": "cc52bb12eb398c6c",
+    "format 8": NO_LINES,
     "protocol 6": "2f695324b45aecf1",
     "protocol 7": "66cfee505a71904f",
     "protocol 8": "9441ce52fceb7f3b",
     "protocol 9": "c8054a580c3ace43",
     "protocol 10": "46518d21e67ab7a4",
     "protocol 11": "851ec1e06b351c3e",
+    "protocol 12": NO_LINES,
 }
 """The hash of each part of the table that a release has. Only a new name for a class or a field may
 change one."""
@@ -58,7 +65,7 @@ def test_the_table_has_every_tag_and_field() -> None:
 def test_released_numbers_keep_their_meaning() -> None:
     table = read_table()
     hashes = {
-        name: hashlib.sha256("\n".join(sorted(table[name])).encode()).hexdigest()[:16]
+        name: hashlib.sha256("\n".join(sorted(table.get(name, []))).encode()).hexdigest()[:16]
         for name in RELEASED
     }
     assert hashes == RELEASED

@@ -1,0 +1,117 @@
+"""Finds the steps of the release list in CONTRIBUTING.md that are not done.
+
+Each check yields a message for each problem, with its remedy.
+"""
+
+from __future__ import annotations
+
+import re
+import tomllib
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import yaml
+
+from dynamo.kernel.storage.state.store_format import FORMATS
+from dynamo.kernel.wire.protocol import SPEAKS
+from tools.release.benchmarks import check_benchmarks
+from tools.release.project import CHART, find_commit, read, read_version, run, search
+
+ARCHIVES = "tests/live/archives/files"
+COMPATIBILITY = "docs/reference/compatibility.md"
+EXCEPTIONS = "tests/live/differential/exceptions.toml"
+FORMAT_TESTS = "tests/kernel/wire/test_formats.py"
+RELEASES = "tests/support/releases.py"
+FIX_HEADINGS = ("Data-loss and security fixes", "Other fixes")
+
+
+def find_problems(root: Path, tags: Sequence[str]) -> Iterator[str]:
+    """Check the whole list if there is a tag, and otherwise only the versions."""
+    yield from check_versions(root)
+    for tag in tags:
+        yield from check_tag(root, tag)
+    if tags:
+        yield from check_changelog(root)
+        yield from check_compatibility_row(root, read_version(root))
+        yield from check_released_numbers(root)
+        yield from check_benchmarks(root)
+        yield from check_previous_release(root)
+
+
+def check_versions(root: Path) -> Iterator[str]:
+    version = read_version(root)
+    chart = yaml.safe_load(read(root, f"{CHART}/Chart.yaml"))
+    versions = {
+        f"`version` in {CHART}/Chart.yaml": chart.get("version"),
+        f"`appVersion` in {CHART}/Chart.yaml": chart.get("appVersion"),
+        "The first section of CHANGELOG.md": search(root, "CHANGELOG.md", r"^## ([^,\s]+)"),
+    }
+    for place, other in versions.items():
+        if other != version:
+            yield f"{place} is {other}, but dynamo/__init__.py has {version}. Make them equal."
+
+
+def check_tag(root: Path, tag: str) -> Iterator[str]:
+    version = read_version(root)
+    if tag != f"v{version}":
+        yield f"The tag is {tag}, but dynamo/__init__.py has {version}, which needs v{version}."
+    elif find_commit(root, tag) not in ("", find_commit(root, "HEAD")):
+        yield f"Another commit has the tag {tag}. Check it out, or raise the versions."
+    if run(["git", "status", "--porcelain", "--untracked-files=no"], root):
+        yield f"The working tree differs from {tag}. Commit or revert the changes."
+
+
+def check_changelog(root: Path) -> Iterator[str]:
+    version = read_version(root)
+    section = re.split(r"^## ", read(root, "CHANGELOG.md"), flags=re.MULTILINE)[1]
+    title, _, text = section.partition("\n")
+    if title != version:
+        yield f'CHANGELOG.md still has the heading "{title}". Make it "{version}".'
+    if not text.lstrip().startswith("- "):
+        yield f"In CHANGELOG.md, begin {version} with a list of what is new."
+    headings = re.findall(r"^### (.+)", text, re.MULTILINE)
+    expected = ["Checklist", *(heading for heading in FIX_HEADINGS if heading in headings)]
+    if headings != expected:
+        yield f"In CHANGELOG.md, {version} has the headings {headings}. Make them {expected}."
+
+
+def check_compatibility_row(root: Path, version: str, commit: str = "") -> Iterator[str]:
+    """Check that the table of releases names the release's tag, or else its `commit`."""
+    table = read(root, COMPATIBILITY).partition("\n## Releases\n")[2].partition("\n## ")[0]
+    cell = table.partition(f"\n| {version} |")[2].partition("|")[0].strip()
+    has_commit = cell != "" and commit.startswith(cell)
+    if f"v{version}" not in cell and not has_commit:
+        row = f"| {version} | {commit[:8] or f'v{version}'} |"
+        yield f'In {COMPATIBILITY}, give the table of releases the row "{row}".'
+
+
+def check_released_numbers(root: Path) -> Iterator[str]:
+    released = search(root, FORMAT_TESTS, r"^RELEASED = \{([^}]*)\}")
+    names = [f"protocol {version}" for version in range(1, SPEAKS[1] + 1)]
+    names += [f"format {number}" for number in FORMATS]
+    for name in names:
+        if f'"{name}":' not in released:
+            yield (
+                f'Add "{name}" to RELEASED in {FORMAT_TESTS}. '
+                "With an empty hash, that test prints the right one."
+            )
+
+
+def check_previous_release(root: Path) -> Iterator[str]:
+    """Check that the tests and the manual know the second release of the changelog."""
+    compared = re.findall(r"^## ([\d.]+)", read(root, "CHANGELOG.md"), re.MULTILINE)[1:3]
+    previous = compared[0]
+    commits = dict(re.findall(r'Release\(\s*"(.+?)",\s*"(\w+)"', read(root, RELEASES)))
+    tagged_commit = find_commit(root, f"v{previous}")
+    if previous not in commits:
+        yield f"Add {previous} with its commit to RELEASES in {RELEASES}."
+    elif tagged_commit not in ("", commits[previous]):
+        yield f"In {RELEASES}, give {previous} the commit of its tag, {tagged_commit}."
+    else:
+        yield from check_compatibility_row(root, previous, commits[previous])
+    if not run(["git", "ls-files", f"{ARCHIVES}/{previous}.tar.xz"], root):
+        yield f"{previous} has no archive. Run `make archives ARGS={previous}`, and commit it."
+    tables = tomllib.loads(read(root, EXCEPTIONS)).values()
+    excused = {name for table in tables for entry in table for name in entry["releases"]}
+    for name in sorted(excused - set(compared)):
+        yield f"Remove {name} from {EXCEPTIONS}. Only the last two releases are compared."
