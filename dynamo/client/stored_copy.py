@@ -61,23 +61,14 @@ class StoredCopy:
             return self._relay_onto_itself(on_progress)
         return self._relay(self._target, on_progress)
 
-    def rewrite(self, on_progress: ProgressCallback) -> NodeAnswer | None:
-        """Copy a file onto itself with all attributes. Return None if it is left as it is."""
+    def rewrite(self, on_progress: ProgressCallback) -> NodeAnswer:
+        """Copy a file onto itself with all attributes, or warn of those that it may lose."""
         try:
             return self._copy_on_server(on_progress, "keep")
         except Failure as failure:
             # Release 0.10.0 would drop attributes, and refuses "keep".
-            is_old_node = failure.code == "bad_body" or is_unknown_route(failure)
-            if not (is_old_node or _can_relay(failure)):
+            if not _can_relay(failure):
                 raise
-        if is_old_node and not self._version:
-            if _BODY_FIELDS.keys() & self._headers.keys():
-                raise Failure("Changing a file's headers needs release 0.11.0 on all nodes.")
-            self.warnings.append(
-                "The file stays as it is. A node before release 0.11.0 would drop its attributes "
-                "in a copy onto itself."
-            )
-            return None
         return self._relay_onto_itself(on_progress)
 
     def _copy_on_server(self, on_progress: ProgressCallback, tags: bool | str) -> NodeAnswer:

@@ -128,6 +128,13 @@ def test_many_small_files_are_in_flight_but_few_large_ones(jobs, size, peak):
     assert gauge.peak == peak
 
 
+def test_a_low_limit_on_open_files_reduces_the_files_in_flight(monkeypatch):
+    monkeypatch.setattr("resource.getrlimit", lambda _: (64, 64))
+    gauge = Gauge(8)
+    make_open_window(32)[1].run(range(96), lambda _: gauge.hold(), lambda _: 0)
+    assert gauge.peak == 8
+
+
 def test_after_a_backoff_even_the_retries_take_turns():
     client, window = make_open_window(32)
     first_attempts, retries = Gauge(32), Gauge(WINDOW_MIN)

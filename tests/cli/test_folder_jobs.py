@@ -192,13 +192,14 @@ def test_no_clobber_keeps_a_file_that_appears_during_a_download(box, monkeypatch
     assert {f.name: f.read_text() for f in Path("out").iterdir()} == {"a": "mine", "b.tmp": "2"}
 
 
-@pytest.mark.parametrize("source", ["./in/a", "-", "box/in/a", "box/f.jpg", "old node"])
+@pytest.mark.parametrize(
+    "source", ["./in/a", "-", "box/in/a", "box/f.jpg", "old node", "old node, itself"]
+)
 def test_cp_sets_headers(box, source):
     put(box, "f.jpg", b"1", {"cache-control": "old"})
-    if source == "old node":
+    if source.startswith("old node"):
         box.prepare("POST /v1/buckets/box/copy/f%2Ejpg", problem(400, "bad_body", "No."))
-        run(box, "cp box/f.jpg box/f.jpg --content-type a/b", 1)
-        source = "box/in/a"
+        source = "box/f.jpg" if source.endswith("itself") else "box/in/a"
     run(box, f"cp {source} box/f.jpg --content-type a/b --cache-control no-store", data=b"1")
     file = box.real.ask("GET", f"{LISTING}/f.jpg", port=API_PORT)
     assert (file.headers["content-type"], file.headers["cache-control"]) == ("a/b", "no-store")

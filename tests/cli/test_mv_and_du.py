@@ -220,9 +220,11 @@ def test_a_copy_onto_itself_warns_and_keeps_tags(store: ScriptedNode, is_old_nod
         store.prepare("POST /v1/buckets/photos/copy/f", problem(400, "bad_body", "Not keep."))
     with Client(store.url) as client:
         client.set_tags("photos", "f", {"a": "b"})
+        version = client.stat("photos", "f").version
         warnings = dynamo(store, "cp photos/f s3://photos/").stderr
         assert "write ./photos/f" in warnings
-        assert ("stays as it is" in warnings) == is_old_node
+        assert ("uploaded again" in warnings) == is_old_node
+        assert client.stat("photos", "f").version != version
         version = client.stat("photos", "f").version
         warnings = dynamo(store, f"cp --version {version} s3://photos/f photos/").stderr
         assert bool(warnings) == is_old_node

@@ -6,6 +6,7 @@ number follows TCP's congestion window: it grows with each success, and a retry 
 
 from __future__ import annotations
 
+import resource
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext
@@ -23,15 +24,25 @@ WINDOW_MIN = 4
 LARGE_FILES_MAX = 4
 SMALL_BYTES_MAX = MIB
 
+DESCRIPTORS_PER_JOB = 8
+"""A download has its connections, its file and that file's folders open."""
+
 RETRY_WAIT_MAX_S = 30.0
 """How long a retry waits for its turn. It may hold a lock that the running files need."""
+
+
+def _fit_open_file_limit(jobs: int) -> int:
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if limit == resource.RLIM_INFINITY:
+        return jobs
+    return min(jobs, max(WINDOW_MIN, limit // DESCRIPTORS_PER_JOB))
 
 
 class FileWindow:
     """Processes files in parallel, and slows down when `client` has to back off."""
 
     def __init__(self, client: NodeClient, jobs: int) -> None:
-        self._jobs = jobs
+        self._jobs = _fit_open_file_limit(jobs)
         self._size: float = min(WINDOW_MIN, jobs)
         self._has_backed_off = False
         self._is_stopped = False
