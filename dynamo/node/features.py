@@ -261,6 +261,7 @@ class FeatureServices:
             self.changes,
             config.cluster.name,
             self.access.requires_keys,
+            self._kernel.redundancy,
         )
         yield BackupApi(catalog).app
         yield LastBackupApi(coordinator).app

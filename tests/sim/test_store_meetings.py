@@ -2,6 +2,8 @@
 
 import json
 from itertools import permutations
+from threading import Lock
+from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
@@ -10,6 +12,7 @@ from dynamo.client.login import NO_LOGIN
 from dynamo.client.node_client import Timing
 from dynamo.client.session import Session
 from dynamo.config.schema import BootstrapConfig
+from dynamo.http.request import Request
 from dynamo.kernel.model.merged_settings import read_settings
 from dynamo.kernel.model.store_meeting import EARLY_S
 from dynamo.sim.clients.http_client import request_bytes
@@ -446,19 +449,75 @@ keys:
 """
 
 
-def apply(machines, machine):
-    """Run `dynamo apply` on a machine. Return True if it has succeeded."""
-
+def run_dynamo(machines, machine, line, stdin="", **variables):
     def forward(url, method, target, headers, blocks, *_):
         fields = {name: value for name, value in headers.items() if name != "Content-Length"}
         request = request_of(method, target, b"".join(blocks or ()), fields)
-        return stream_response(url, machines.send(machine, request))
+        with lock:
+            return stream_response(url, machines.send(machine, request))
 
+    lock = Lock()
     world = machines.world
     session = Session(Timing(world.elapsed, world.run_for, world.elapsed))
     session.login = NO_LOGIN._replace(node="http://127.0.0.1:8001")
-    result = run_command(session, forward, "apply -", DECLARATION, {"SHOP_SECRET": "s" * 20})
-    return result.exit_code == 0
+    return run_command(session, forward, line, stdin, variables)
+
+
+def apply(machines, machine):
+    """Run `dynamo apply` on a machine. Return True if it has succeeded."""
+    return (
+        run_dynamo(machines, machine, "apply -", DECLARATION, SHOP_SECRET="s" * 20).exit_code == 0
+    )
+
+
+def run_backup(machines, machine, line, status=0):
+    with patch.object(Request, "is_local", return_value=True):
+        result = run_dynamo(machines, machine, f"backup {line}", DYNAMO_BACKUP_PASSPHRASE="p" * 20)
+    assert result.exit_code == status, result.output
+
+
+@long
+@pytest.mark.parametrize("has_key", [True, False])
+def test_a_restored_store_does_not_reopen_the_bucket_of_its_original(tmp_path, has_key):
+    machines = make_fleet()
+    start(machines, (1,), ())
+    machines.create_bucket(1, "site", public="read")
+    machines.put(1, "site/file", b"saved")
+    if has_key:
+        assert send(machines, 1, "POST", "/v1/keys", {"name": "app"})[0] == 201
+    run_backup(machines, 1, f"make {tmp_path}")
+    assert run_dynamo(machines, 1, "bucket set site --public no --yes").exit_code == 0
+    machines.kill(1)
+    start(machines, (2, 3), ALL)
+    run_backup(machines, 2, f"restore {tmp_path} --yes")
+    machines.start(1)
+    await_refusal(machines, 1, 2)
+    call(machines, 1, "POST", "/v1/cluster/merge", {"keep": "n1"})
+    machines.await_health(ALL)
+    machines.world.run_for(15)
+    for machine in ALL:
+        bucket = machines.view(machine).identity.buckets.get("site")
+        assert "public" not in read_settings(bucket.properties)
+
+
+@long
+def test_the_backups_of_a_store_continue_after_early_nodes_have_joined_it(tmp_path):
+    machines = make_fleet()
+    start(machines, (1,), ())
+    machines.put(1, "docs/old", b"old")
+    run_backup(machines, 1, f"make {tmp_path}")
+    lineage = machines.view(1).layout.lineage
+    machines.kill(1)
+    start(machines, (2, 3), ALL)
+    machines.put(2, "docs/new", b"new")
+    machines.start(1)
+    machines.await_health(ALL)
+    assert machines.view(1).layout.lineage != lineage
+    run_backup(machines, 2, f"make {tmp_path}", status=1)  # Its listing lacks the old file.
+    assert run_dynamo(machines, 2, "wait").exit_code == 0
+    run_backup(machines, 2, f"make {tmp_path}")
+    run_backup(machines, 2, f"restore {tmp_path} docs --as copy")
+    assert [machines.get(1, f"copy/{key}").body for key in ("old", "new")] == [b"old", b"new"]
 
 
 def start_with_a_client(machines, order, seeds_of, pause_s, applies=False):

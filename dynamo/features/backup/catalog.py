@@ -59,6 +59,8 @@ from dynamo.kernel.model.formats.entries import (
 )
 from dynamo.kernel.model.formats.settings import BOOKKEEPING
 from dynamo.kernel.model.names import check_bucket
+from dynamo.kernel.model.table_merge import list_established_lineages
+from dynamo.kernel.redundancy.service import RedundancyService
 from dynamo.kernel.wire.protocol import BACKUP_RESTORES
 
 LOCAL_ENTRIES = (ADMIN, FIRST_KEY_ENTRY, SEALING, SECRET_CHANGE)
@@ -83,6 +85,7 @@ class CatalogService:
     feed: Feed
     cluster: str
     requires_keys: bool
+    redundancy: RedundancyService
 
     async def read(self, request: CatalogWanted | None = None) -> Catalog:
         """Return the catalog from a majority of the members. Raises `QuorumNotMet`.
@@ -121,9 +124,10 @@ class CatalogService:
             if name.startswith(SEALING)
         ]
         layout = coordinator.view.layout
+        births = (layout.birth, *layout.former_births, *list_established_lineages(live_entries))
         return Catalog(
             cluster=self.cluster,
-            births=(layout.birth, *layout.former_births),
+            births=tuple(dict.fromkeys(births)),
             now_ms=coordinator.wall_ms(),
             buckets=tuple(saved_buckets),
             entries=tuple(entry for group in entries.values() for entry in group),
@@ -131,6 +135,7 @@ class CatalogService:
             sealing_keys=tuple(dict.fromkeys(sealing_keys)),
             permissions=read_permissions(states, table, requires_keys=self.requires_keys),
             segments=export.segments,
+            is_merging=await self.redundancy.has_unfinished_merge(),
         )
 
     async def find_bucket(self, request: OfBucket) -> Bucket:

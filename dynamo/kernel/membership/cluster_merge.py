@@ -122,8 +122,9 @@ class ClusterMerger:
     _rules: MergeRules = attrs.field(factory=lambda: MergeRules(0))
     _lock: Lock = attrs.field(factory=Lock)
 
-    _merge_stamp: int = 0
-    """The timestamp of the latest merge of which this process has received the record."""
+    _received_records: dict[str, Bucket] = attrs.field(factory=dict)
+    _latest_merge: MergeRules = attrs.field(factory=lambda: MergeRules(0))
+    """The latest merge of which this process has received the record."""
 
     _first_lineage: int = 0
     """The first lineage that this process has met."""
@@ -188,12 +189,14 @@ class ClusterMerger:
     def adjust(self, local: Bucket, incoming: Bucket) -> Bucket:
         """See `IncomingStateFilter`."""
         if incoming.name.startswith(MERGE_PREFIX):  # It sorts before the states that it concerns.
-            self._merge_stamp = max(self._merge_stamp, incoming.stamp)
+            known_record = self._received_records.get(incoming.name, incoming)
+            self._received_records[incoming.name] = known_record.merge(incoming)
+            self._latest_merge = MergeRules.from_records([*self._received_records.values()])
         if self._rules.stamp:
             incoming = self._rules.guard(local, incoming, self._now_ms())
-        if self._merge_stamp:
+        if self._latest_merge.stamp:
             default_n = self._identity.buckets.default_copies
-            incoming = keep_missed_changes(local, incoming, self._merge_stamp, default_n)
+            incoming = keep_missed_changes(local, incoming, self._latest_merge, default_n)
         return incoming
 
     async def reconcile_with(

@@ -191,13 +191,17 @@ def combine_buckets(older: Bucket, younger: Bucket, stamp: int, facts: MergeFact
     return _combine_sides(older, first, second, earlier, stamp, facts.default_n)
 
 
-def admit_late_state(result: Bucket, merged: Bucket, late: Bucket, facts: MergeFacts) -> Bucket:
+def admit_late_state(
+    result: Bucket, merged: Bucket, late: Bucket, facts: MergeFacts, *, is_copy: bool
+) -> Bucket:
     """Return `result` with the settings of `late` that the merge has not compared.
 
     `late` is a state from before the merge that produced `merged`, and `result` is their join.
     Either a lagging member took part in the merge, or release 0.8.0, which compares nothing.
+    A bucket that the interim cluster has restored (`is_copy`) has the date of its original.
     """
-    index = int(late.created_ms != merged.created_ms)
+    is_younger = late.created_ms != merged.created_ms or (is_copy and has_absorbed(merged, late))
+    index = int(is_younger)
     differences = list_open_differences(merged.properties)
     conflict = read_conflict(merged.properties)
     if conflict is None or conflict.created_ms[index] != late.created_ms:

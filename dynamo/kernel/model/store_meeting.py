@@ -171,6 +171,8 @@ def _was_founded_early(store: Store, other: Store) -> bool:
     """Return True if it was founded minutes ago, while the other store was silent."""
     if len(store.live_names & other.live_names) > len(store.hosts & other.hosts):
         return False  # Its nodes could not have joined, because a name is taken.
+    if store.table.has_restored_backup:
+        return False  # It was set up on purpose, and may have files that the other has deleted.
     keys = {name for name in store.table.states if name.startswith(BOOTSTRAP_PREFIX)}
     if keys and keys.isdisjoint(other.table.states) and _is_configured(store, other):
         return False  # The other store was not deployed with it.

@@ -50,6 +50,7 @@ from dynamo.kernel.model.formats.entries import (
     ADMIN,
     FIRST_KEY_ENTRY,
     FORMER_ADMIN,
+    RESTORED_PREFIX,
     bucket_id_of_permission,
     holder_of_permission,
     permissions_prefix,
@@ -86,6 +87,10 @@ class ClusterTable(NamedTuple):
         return any(_find_records(self, lineage))
 
     @property
+    def has_restored_backup(self) -> bool:
+        return any(name.startswith(RESTORED_PREFIX) for name in self.states)
+
+    @property
     def seniority(self) -> tuple[float, int]:
         """The sort key that puts the table with the oldest timestamp first."""
         # `created_ms` does not count, because the restore of a backup backdates it.
@@ -110,14 +115,23 @@ class Merge(NamedTuple):
 
 def have_merged(first: ClusterTable, second: ClusterTable) -> bool:
     """Return True if other members have begun the merge. Releases before 0.8.0 left no record."""
+    # Restored keys and grants keep their timestamps, so separate stores can have the same ones.
+    may_share_entries = first.has_restored_backup or second.has_restored_backup
     return (
         first.has_merged_with(second.lineage)
         or second.has_merged_with(first.lineage)
         or any(
             _fingerprint(first.states[name]) == _fingerprint(second.states[name])
             for name in first.states.keys() & second.states.keys()
+            if not (may_share_entries and first.states[name].is_system_entry)
         )
     )
+
+
+def list_established_lineages(states: Iterable[Bucket]) -> list[int]:
+    """Return the clusters that others have merged into. The ring may have another's lineage."""
+    names = (state.name for state in states if state.name.startswith(MERGE_PREFIX))
+    return sorted({int(name.removeprefix(MERGE_PREFIX).partition("/")[0]) for name in names})
 
 
 @attrs.frozen
@@ -130,6 +144,16 @@ class MergeRules:
     interim_fingerprints: frozenset[bytes] = frozenset()
     facts: MergeFacts = attrs.field(default=NO_FACTS, eq=False)
 
+    @classmethod
+    def from_records(cls, records: Sequence[Bucket]) -> MergeRules:
+        stamp, _, fingerprints = _decode_records(records)
+        return cls(stamp, fingerprints)
+
+    def is_restored_copy(self, state: Bucket) -> bool:
+        """Return True for an interim bucket whose date may be that of the established one."""
+        is_backdated = state.created_ms < wall_ms_of(state.made)
+        return is_backdated and not state.is_system_entry and self.is_interim(state)
+
     def is_interim(self, state: Bucket) -> bool:
         return _fingerprint(state) in self.interim_fingerprints
 
@@ -138,7 +162,8 @@ class MergeRules:
         result = self._join(first, second, now_ms)
         older, newer = sorted((first, second), key=lambda state: state.made)
         if result.made == newer.made and _is_late(older, newer, self.stamp):
-            return admit_late_state(result, newer, older, self.facts)
+            is_copy = self.is_restored_copy(older)
+            return admit_late_state(result, newer, older, self.facts, is_copy=is_copy)
         return result
 
     def _reconcile(self, established: Bucket, interim: Bucket, now_ms: int) -> Bucket:
@@ -230,22 +255,24 @@ def plan_table_merge(merge: Merge, now_ms: int, default_n: int) -> TableMergePla
 
 
 def keep_missed_changes(
-    local: Bucket, incoming: Bucket, merge_stamp: int, default_n: int
+    local: Bucket, incoming: Bucket, rules: MergeRules, default_n: int
 ) -> Bucket:
-    """Return `incoming` with the changes of `local` that a merge at this timestamp has missed.
+    """Return `incoming` with the changes of `local` that a merge has missed.
 
     The member that met the other cluster may have lagged behind those that were absent.
     """
+    is_copy = rules.is_restored_copy(local)
     is_reconciled = (
-        local.made <= merge_stamp < incoming.made
+        local.made <= rules.stamp < incoming.made
+        and not is_copy
         and 0 < local.generation <= incoming.generation
         and (local.created_ms, local.since) == (incoming.created_ms, incoming.since)
     )
     result = incoming
     if is_reconciled and incoming.exists and (local.exists or local.is_system_entry):
         result = incoming.merge(_rebase_changes(local, incoming))
-    if _is_late(local, incoming, merge_stamp):
-        return admit_late_state(result, incoming, local, MergeFacts(default_n))
+    if _is_late(local, incoming, rules.stamp):
+        return admit_late_state(result, incoming, local, MergeFacts(default_n), is_copy=is_copy)
     return result
 
 

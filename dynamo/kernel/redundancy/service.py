@@ -98,6 +98,17 @@ class RedundancyService:
             self.standing.end_merge().addErrback(lambda failure: failure.trap(DynamoError))
         return survey
 
+    async def has_unfinished_merge(self) -> bool:
+        """Return True if the owners may lack files that a member has brought from another store."""
+        view = self.view
+        names = [name for name in view.peers.by_name if view.peers.has_foreign_files(name)]
+        if view.readiness.history.is_merge_unverified:
+            names.append(view.name)
+        if not names:
+            return False
+        survey = await self.survey()
+        return view.layout.stage != "steady" or not all(map(survey.proves_handover, names))
+
     async def _gather_survey(self) -> Survey:
         requested_at = self._clock.seconds()
         reports = await self._collect_reports(list_members(self.view), ReadRedundancy())

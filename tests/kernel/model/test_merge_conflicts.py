@@ -73,7 +73,7 @@ def meet_late(older, younger, late, merged=None):
     """Return what a late member stores, whether it meets its own cluster or the other."""
     first = plan([older], [younger])
     merged = merged or first.reconciled[0]
-    result = late.merge(keep_missed_changes(late, merged, first.rules.stamp, DEFAULT_N))
+    result = late.merge(keep_missed_changes(late, merged, first.rules, DEFAULT_N))
     assert describe(first.rules.resolve(late, merged, NOW_MS)) == describe(result)
     assert merged.merge(result) == result == first.rules.resolve(late, result, NOW_MS)
     return result
@@ -216,9 +216,9 @@ def test_a_late_member_brings_along_its_open_conflict(first, second, third):
     late = merge(create(REAL_MS, **first), create(INTERIM_MS, **second))
     stamp = late.last_ballot
     merged = replace(create(INTERIM_MS + 1, **third), made=stamp + (9 << LOGICAL_BITS))
-    result = keep_missed_changes(late, merged, stamp, DEFAULT_N)
+    result = keep_missed_changes(late, merged, MergeRules(stamp), DEFAULT_N)
     check_three_way(result, third, first, second)
-    assert keep_missed_changes(late, result, stamp, DEFAULT_N) == result
+    assert keep_missed_changes(late, result, MergeRules(stamp), DEFAULT_N) == result
 
 
 @given(SETTINGS, SETTINGS)
@@ -266,7 +266,7 @@ def test_the_grants_that_only_one_cluster_has_are_recorded(monkeypatch, holders,
     expected = [("grants", *values)] if values else []
     assert describe(result) == ({}, expected)
     late = edit(buckets[0], REAL_MS + 1, tags="7")
-    result = keep_missed_changes(late, result, result.made - 1, DEFAULT_N)
+    result = keep_missed_changes(late, result, MergeRules(result.made - 1), DEFAULT_N)
     assert describe(result) == ({"tags": "7"}, expected)
 
 
@@ -302,7 +302,7 @@ def test_only_a_state_from_before_the_merge_is_late(stamp, is_late):
     for name in ("max_bytes", "n"):
         late = write_settings(created, {name: 9}, 30)
         for result in (
-            keep_missed_changes(late, merged, stamp, 3),
+            keep_missed_changes(late, merged, MergeRules(stamp), 3),
             MergeRules(stamp).resolve(late, merged, 0),
         ):
             assert (result != merged) == is_late
@@ -320,12 +320,12 @@ def test_only_a_state_from_before_the_merge_is_late(stamp, is_late):
 def test_a_state_without_files_in_the_merged_bucket_is_not_compared(late_fields, merged_fields):
     late = replace(create(INTERIM_MS, n=9), **late_fields)
     merged = replace(create(REAL_MS), made=late.made + 1, **merged_fields)
-    assert keep_missed_changes(late, merged, late.made, DEFAULT_N) == merged
+    assert keep_missed_changes(late, merged, MergeRules(late.made), DEFAULT_N) == merged
 
 
 def test_an_unknown_entry_revokes_nothing():
     entry = Bucket("\0entry").create(20, 0, BucketProperties())
-    assert keep_missed_changes(Bucket(entry.name), entry, 10, DEFAULT_N) == entry
+    assert keep_missed_changes(Bucket(entry.name), entry, MergeRules(10), DEFAULT_N) == entry
 
 
 def test_settings_that_were_waived_or_settled_are_not_compared_again():
@@ -396,3 +396,13 @@ def test_a_repeated_merge_still_names_both_clusters():
         other, state, state.last_ballot, merge_conflicts.NO_FACTS
     )
     assert read_conflict(state.properties).created_ms == (REAL_MS - 100, REAL_MS)
+
+
+@given(SETTINGS, SETTINGS, SETTINGS)
+def test_a_restored_copy_is_not_taken_for_a_later_state_of_its_original(first, second, missed):
+    original = create(REAL_MS, **first)
+    copy = replace(create(INTERIM_MS, **second, max_bytes=9), created_ms=REAL_MS)
+    assert meet_late(original, copy, copy) == merge(original, copy)
+    result = meet_late(original, copy, edit(copy, INTERIM_MS + 1, **missed))
+    settings = read_settings(result.properties)
+    assert all(settings[name] == first.get(name) for name in settings.keys() & HARMFUL)

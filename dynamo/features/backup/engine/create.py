@@ -86,14 +86,14 @@ class BackupRun:
         timing = self.client.timing
         if base is not None:
             self._buckets = {state.bucket.name: state for state in base.buckets}
-            if set(base.catalog.births).isdisjoint(catalog.births):
-                if not is_new_cluster:
-                    raise Failure(
-                        f"{self.repo.path} contains the backup of another cluster, named "
-                        f"{base.catalog.cluster}. Nothing was changed. Use a separate directory. "
-                        "If this cluster was restored from this backup and replaces the old one, "
-                        "add --new-cluster."
-                    )
+            if set(base.catalog.births).isdisjoint(catalog.births) and not is_new_cluster:
+                raise Failure(
+                    f"{self.repo.path} contains the backup of another cluster, named "
+                    f"{base.catalog.cluster}. Nothing was changed. Use a separate directory. "
+                    "If this cluster was restored from this backup and replaces the old one, "
+                    "add --new-cluster."
+                )
+            if base.catalog.births != catalog.births:
                 self._buckets = {n: replace(b, position="") for n, b in self._buckets.items()}
         self.repo.mark_dirty()
         catalog = save_segments(self.client, self.repo, catalog, base.catalog if base else None)
@@ -131,6 +131,11 @@ class BackupRun:
                 self.client, self.repo, self.progress, bucket, indexes, changed_keys
             )
             self._saver.save(partial(self._checkpoint, CHECKPOINT_S))
+            if self.catalog.is_merging:
+                raise Failure(
+                    "Two stores were merging, so files may be missing. "
+                    "Run `dynamo wait`, and back up again."
+                )
         except Failure as failure:
             if failure.code == "no_such_bucket":
                 print_message(f"{bucket.name} was deleted during the backup.")

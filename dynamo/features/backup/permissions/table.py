@@ -49,12 +49,11 @@ from dynamo.kernel.model.formats.entries import (
     ADMIN,
     FORMER_ADMIN,
     ISSUER_PREFIX,
+    RESTORED_PREFIX,
     bucket_id_of_permission,
 )
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.protocol import IDENTITY_POLICIES, ISSUERS
-
-_SOURCE_PREFIX = ADMIN + "/restored/"
 
 
 def read_permissions(
@@ -73,9 +72,9 @@ def read_permissions(
         tuple(s.name.removeprefix(FORMER_ADMIN) for s in states if s.name.startswith(FORMER_ADMIN)),
         requires_keys,
         {
-            int(state.name.removeprefix(_SOURCE_PREFIX)): int(state.properties.entry)
+            int(state.name.removeprefix(RESTORED_PREFIX)): int(state.properties.entry)
             for state in states
-            if state.exists and state.name.startswith(_SOURCE_PREFIX)
+            if state.exists and state.name.startswith(RESTORED_PREFIX)
         },
         {
             state.name.removeprefix(LOGOUT_PREFIX): int(state.properties.entry)
@@ -227,7 +226,7 @@ class PermissionChangeApplier:
     async def record_source_snapshot_time(self, birth: int, time_ms: int) -> None:
         """Record the source cluster's newest snapshot time, to detect outdated backups later."""
         content = BucketProperties(entry=b"%d" % time_ms)
-        await self.buckets.create_or_update(f"{_SOURCE_PREFIX}{birth}", content, change=True)
+        await self.buckets.create_or_update(f"{RESTORED_PREFIX}{birth}", content, change=True)
 
     def _deadline(self) -> float:
         return self.buckets.clock.seconds() + self.buckets.defaults.timeout

@@ -179,6 +179,9 @@ class Catalog(msgspec.Struct, frozen=True):
     segments: tuple[RevocationSegment, ...] = ()
     """The revocations that `permissions` omits, if a cluster has many. Needs format 2."""
 
+    is_merging: bool = False
+    """True while listings may lack files, because two stores have merged."""
+
 
 _EXTRA_FIELDS = [
     field

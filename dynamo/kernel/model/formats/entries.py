@@ -10,6 +10,9 @@ from dynamo.kernel.model.bucket import ENTRY_PREFIX
 ADMIN = ENTRY_PREFIX + "admin"
 """Name of the entry with the digest of the admin token."""
 
+RESTORED_PREFIX = ADMIN + "/restored/"
+"""Name prefix of the entries that record a restore, followed by the saved cluster's lineage."""
+
 FORMER_ADMIN = ADMIN + "/former/"
 """Name prefix of the entries of retired admin tokens, followed by the digest in hex."""
 
