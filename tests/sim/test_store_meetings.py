@@ -717,3 +717,24 @@ def test_a_store_that_has_started_without_the_trial_machine_does_not_yield_to_it
     machines.start(TRIAL, seeds=(2, 3, TRIAL))
     await_refusal(machines, 2, TRIAL)
     assert [is_ready(machines, machine) for machine in (2, 3, TRIAL)] == [True, True, False]
+
+
+@long
+def test_an_early_store_still_yields_after_a_node_has_changed_its_address():
+    machines = make_fleet(bootstrap=False)
+    start(machines, (1,), ())
+    machines.create_bucket(1, "docs")
+    machines.put(1, "docs/old", b"old")
+    machines.kill(1)
+    start(machines, (2, 3), ALL)
+    machines.create_bucket(2, "docs")
+    machines.put(2, "docs/new", b"new")
+    machines.kill(2)
+    machines.restore(4, machines.snapshot(3))
+    members = (1, 2, 4)
+    machines.start(4, "n3", members)
+    start(machines, (2,), members)
+    machines.start(1, seeds=members)
+    machines.await_health(members)
+    machines.world.run_for(15)
+    assert [machines.get(4, f"docs/{key}").body for key in ("old", "new")] == [b"old", b"new"]

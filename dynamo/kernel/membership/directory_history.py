@@ -26,7 +26,7 @@ purge journal (`dynamo.kernel.membership.journal_replay`), and asks the history:
 2. May those versions be freed? Not if the operator may have restored a snapshot to get them back.
    They are then *set aside*: kept on disk, but not served (`may_have_undone`).
 3. If no journal has a round, does it mean anything that the other owners lack a record? Not if
-   they may never have received it (`was_missing`, `predates_merge`).
+   they may never have received it (`was_missing`, `is_merge_unverified`).
 
 This is safe because no fact frees a version by itself. That always takes a client's delete, and
 where the operator's intent is in doubt, the bytes stay. This module detects nothing and erases
@@ -59,9 +59,7 @@ from msgspec.structs import replace
 
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.kernel.model.isolated_writes import CLOCK_SKEW_MS
 from dynamo.kernel.model.purge_evidence import JournalRound
-from dynamo.kernel.model.record import Record
 from dynamo.kernel.model.store_precedence import SeedHistory
 from dynamo.kernel.wire.standing import Standing
 from dynamo.log import make_logger
@@ -134,13 +132,6 @@ class DirectoryHistory:
         has_served = self.served_at_ms > wall_ms_of(missed_round.stamp)
         return (has_served or missed_round.is_inherited) and not is_explained
 
-    def predates_merge(self, record: Record) -> bool:
-        """Return True if a record may come from another cluster, so that no owner ever had it."""
-        return self.is_merge_unverified and any(
-            wall_ms_of(version.stamp) <= self.merged_at_ms + CLOCK_SKEW_MS
-            for version in record.versions
-        )
-
 
 class HistorySource(Protocol):
     """`ReadinessTracker` implements it."""
@@ -177,5 +168,6 @@ def _read_seed_history(identity: NodeIdentity) -> SeedHistory:
     if stored_history.seeds == seeds:
         return stored_history
     # Any seed that can lead to another store was then a seed at the founding too.
-    has_added_only_members = set(seeds) <= {*stored_history.seeds, *identity.node_state.addresses}
+    members = (*identity.node_state.addresses, str(identity.config.advertise.cluster))
+    has_added_only_members = set(seeds) <= {*stored_history.seeds, *members}
     return SeedHistory(seeds, stored_history.founded_at_ms if has_added_only_members else 0)

@@ -155,8 +155,8 @@ class RecordReviewer:
             panel.history.was_absent and has_isolated_write(record)
         ):
             return RecordVerdict.UNVERIFIED  # No other owner had received it, as with w=1.
-        if panel.history.predates_merge(record):
-            return RecordVerdict.UNVERIFIED
+        if panel.history.is_merge_unverified:
+            return RecordVerdict.UNVERIFIED  # It may come from another cluster, whatever its date.
         witnesses = [n for n in replies if n not in lagging_names and panel.is_witness(n)]
         if not witnesses or panel.is_joint_recovery(owners):
             return RecordVerdict.WAIT if panel.is_member_down() else RecordVerdict.UNVERIFIED

@@ -11,7 +11,7 @@ from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
-from dynamo.kernel.model.isolated_writes import CLOCK_SKEW_MS, mark_isolated
+from dynamo.kernel.model.isolated_writes import mark_isolated
 from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.rebalance import record_review
 from dynamo.kernel.rebalance.record_review import RecordReviewer, RecordVerdict
@@ -319,7 +319,10 @@ def test_a_node_that_stops_ends_its_review(node):
     assert node.disk.read(KEY) == FILE
 
 
-@pytest.mark.parametrize(("later_ms", "verdict"), [(0, UNVERIFIED), (1, SET_ASIDE)])
-def test_a_file_that_may_predate_an_unverified_merge_stays(node, later_ms, verdict):
-    node.view.identity.standing.merged_at_ms = 1000
-    assert node.judge(make_rival((1000 + CLOCK_SKEW_MS + later_ms) << LOGICAL_BITS)) is verdict
+@pytest.mark.parametrize("written_ms", [1, 3_600_000])
+@pytest.mark.parametrize(("merged_ms", "verdict"), [(1000, UNVERIFIED), (0, SET_ASIDE)])
+def test_a_file_stays_during_an_unverified_merge_whatever_the_clock(
+    node, written_ms, merged_ms, verdict
+):
+    node.view.identity.standing.merged_at_ms = merged_ms
+    assert node.judge(make_rival(written_ms << LOGICAL_BITS)) is verdict
