@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
+from collections import Counter
 from functools import cache
 from pathlib import Path
 
@@ -32,6 +33,14 @@ def test_links_to_sections_lead_to_existing_headings(page: str) -> None:
     path = ROOT / page
     for target, anchor in re.findall(r"\]\(([^)#:]*)#([^)]+)\)", path.read_text()):
         assert anchor in anchors(path.parent / target if target else path), f"{target}#{anchor}"
+
+
+@pytest.mark.parametrize("page", sorted(set(PAGES) - {"CHANGELOG.md"}))
+def test_a_page_has_each_heading_once(page: str) -> None:
+    """A link leads only to the first."""
+    prose = re.sub(r"^```.*?^```", "", (ROOT / page).read_text(), flags=re.M | re.S)
+    headings = Counter(re.findall(r"^##+ (.+)", prose, re.M))
+    assert [heading for heading, count in headings.items() if count > 1] == []
 
 
 @pytest.mark.parametrize("page", PAGES)
