@@ -90,6 +90,7 @@ def join_chunks(parts: list[Version], part_list: bytes, holders: tuple[str, ...]
         chunks=tuple(chunks),
         sizes=() if is_uniform else tuple(sizes),
         holders=holders,
+        held_as="parts",
         last_chunk=part_list,
     )
 

@@ -11,7 +11,7 @@ backfilled from them. It counts towards the final quorum only once it has every 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from itertools import chain
 from typing import Any, NamedTuple
@@ -29,6 +29,7 @@ from dynamo.kernel.quorum.counting import JointQuorum, describe_faults
 from dynamo.kernel.quorum.hedging import overdue_after_s
 from dynamo.kernel.quorum.latency import LOOKUP_COST
 from dynamo.kernel.quorum.scatter_gather import ScatterGather
+from dynamo.kernel.replica.chunk_verification import VERIFY_BATCH, find_unverified
 from dynamo.kernel.replica.transfer import (
     QUERY_DIGESTS_MAX,
     FetchChunk,
@@ -36,6 +37,7 @@ from dynamo.kernel.replica.transfer import (
     notify_with_retries,
     send_missing_chunks,
 )
+from dynamo.kernel.wire.chunk_batches import CHUNK_BYTES_MAX
 from dynamo.kernel.wire.peer_messages import ChunksDiscard, ChunksMissing
 from dynamo.runtime.memory_budget import SPARE_FRACTION, MemoryBudget, MemoryLease, clear_tracebacks
 from dynamo.runtime.outcomes import gather_results
@@ -120,6 +122,12 @@ class _Request(NamedTuple):
     rate."""
 
 
+class _SharedChunks(NamedTuple):
+    digests: Sequence[bytes]
+    source: FetchChunk
+    trusted_names: Collection[str]
+
+
 class ChunkFanOut(ScatterGather[_RequestId, None]):
     """Sends an upload's chunks to `targets`, of which a quorum must store them all.
 
@@ -159,7 +167,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
         self._gather_timer: IDelayedCall | None = None
         self._dispatched_digests: list[bytes] = []
         """The digests of the chunks that have been handed to the active targets."""
-        self._shared_chunks: tuple[Sequence[bytes], FetchChunk] | None = None
+        self._shared_chunks: _SharedChunks | None = None
         self._discarded_digests: tuple[bytes, ...] = ()
         self._started_at = self._renewed_at = clock.seconds()
         self._renewal_timer = clock.callLater(RETRY_S, self._renew_pins)
@@ -189,11 +197,16 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
         """Wait until a quorum of targets can take another chunk."""
         await self._wait_for_quorum(self._can_take_chunk)
 
-    async def share(self, digests: Sequence[bytes], source: FetchChunk) -> None:
-        """Copy existing chunks from `source` to the targets that lack them, then `complete`."""
-        self._shared_chunks = (digests, source)
+    async def share(
+        self, digests: Sequence[bytes], source: FetchChunk, trusted_names: Collection[str]
+    ) -> None:
+        """Copy existing chunks from `source` to the targets that lack them, then `complete`.
+
+        A target that is not in `trusted_names` verifies those that it already has.
+        """
+        self._shared_chunks = _SharedChunks(digests, source, trusted_names)
         for target in list(self._active.values()):
-            self._backfill(target, digests, source)
+            self._send_shared_chunks(target)
         await self.complete()
 
     async def drain(self) -> None:
@@ -309,16 +322,33 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
             self._backfill(
                 target, tuple(self._dispatched_digests), partial(self._fetch_dispatched, name)
             )
+        self._send_shared_chunks(target)
+
+    def _send_shared_chunks(self, target: _Target) -> None:
         if self._shared_chunks is not None:
-            self._backfill(target, *self._shared_chunks)
+            digests, source, trusted_names = self._shared_chunks
+            verifies = target.replica.name not in trusted_names
+            self._backfill(target, digests, source, verifies=verifies)
 
-    def _backfill(self, target: _Target, digests: Sequence[bytes], source: FetchChunk) -> None:
+    def _backfill(
+        self,
+        target: _Target,
+        digests: Sequence[bytes],
+        source: FetchChunk,
+        *,
+        verifies: bool = False,
+    ) -> None:
         """Start to pin chunks on a target, and to send it those that it lacks from `source`."""
+        unverified_digests = dict.fromkeys(digests if verifies else ())
 
-        async def fetch(digest: bytes) -> bytes:
+        def record_progress() -> None:
             if self._discarded_digests:
                 raise CancelledError  # The upload was discarded.
-            self._response_count += 1  # The target has stored the previous chunk.
+            self._response_count += 1
+
+        async def fetch(digest: bytes) -> bytes:
+            record_progress()  # The target has stored the previous chunk.
+            unverified_digests.pop(digest, None)
             return await source(digest)
 
         async def send(replica: Replica) -> None:
@@ -328,6 +358,13 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
                     replica, batch, fetch, self.upload_id, memory=self._budget
                 )
                 self._response_count += 1
+            found_digests = list(unverified_digests)
+            for offset in range(0, len(found_digests), VERIFY_BATCH):
+                record_progress()
+                batch = found_digests[offset : offset + VERIFY_BATCH]
+                for digest in await find_unverified(replica, batch):
+                    with await self._budget.take(CHUNK_BYTES_MAX):
+                        await replica.write_chunk(digest, await fetch(digest), self.upload_id)
 
         self._track_request(target, digests, (), Deferred.fromCoroutine(send(target.replica)))
 

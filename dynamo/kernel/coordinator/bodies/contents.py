@@ -164,6 +164,7 @@ class FileContentService:
             holders=tuple(
                 [keeper.name for keeper in self._find_lease_nodes(read_result, fragment_holders)]
             ),
+            held_as="replicas" if read_result.record.versions and not version.coded else "other",
             origin=origin,
         )
 

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 from random import Random
-from typing import Any
+from typing import Any, Literal
 
 import attrs
 import msgspec
@@ -110,6 +110,8 @@ class StoredBody:
     holders: tuple[str, ...]
     """Members to fetch missing chunks from."""
 
+    held_as: Literal["parts", "replicas", "other"] = "other"
+    """What the chunks on the `holders` belong to. See `list_trusted_holders`."""
     last_chunk: bytes = b""
     """The bytes of the final chunk if it is new, such as a multipart upload's part list."""
     origin: ChunkOrigin | None = None
@@ -121,6 +123,16 @@ class StoredBody:
 
     async def read(self, size: int) -> bytes:
         raise AssertionError("a stored body is not read again")
+
+    def list_trusted_holders(self, target_count: int) -> tuple[str, ...]:
+        """Return the members on which a copy may use existing chunks without verifying them.
+
+        The source is often deleted next, so the copy must not depend on a corrupt chunk that
+        another file has left. Parts have just been written. A replica of the source is as good as
+        the source, unless the copy has fewer replicas, and may get only the corrupt one.
+        """
+        keeps_replica_count = self.held_as == "replicas" and len(self.holders) <= target_count
+        return self.holders if self.held_as == "parts" or keeps_replica_count else ()
 
 
 @attrs.define(eq=False, repr=False)
@@ -344,7 +356,8 @@ class BodyReplicator:
         try:
             if last_chunk := body.last_chunk:
                 fan_out.send(body.chunks[-1], last_chunk, self.budget.hold(len(last_chunk)))
-            await fan_out.share(existing_chunks, fetch)
+            trusted_names = body.list_trusted_holders(len(targets.names))
+            await fan_out.share(existing_chunks, fetch, trusted_names)
         except BaseException:
             fan_out.discard(body.chunks)
             raise
