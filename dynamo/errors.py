@@ -284,13 +284,13 @@ class TooFewVotes(Unavailable):
 
 
 class PeerFault(DynamoError):
-    """A failure of another node, which `peer` names."""
+    """A failure of another node, which `peer` names if it is known."""
 
     code = "peer_fault"
     http_status = 503
 
     def __init__(self, peer: str, detail: str) -> None:
-        super().__init__(f"{peer}: {detail}")
+        super().__init__(f"{peer}: {detail}" if peer else detail)
         self.peer = peer
         self.detail = detail
 
