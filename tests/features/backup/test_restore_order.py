@@ -76,6 +76,21 @@ def test_repeated_restores_keep_a_standby_equal_to_its_source(old, new):
     assert new.s3.contents() == {"rewritten": b"second"}
 
 
+@pytest.mark.parametrize("condition", [{}, {"if_none_match": "*"}])
+def test_a_standby_follows_a_file_whose_whole_history_was_erased(old, new, condition):
+    old.s3.keep_versions()
+    first = old.s3.put("k", b"first", **condition)
+    old.run("make dir")
+    new.run("restore dir")
+    erase(old.s3, first)
+    old.s3.cluster.pass_time(1)
+    old.s3.put("k", b"second", **condition)
+    old.run("make dir")
+    new.run("restore dir")
+    assert new.s3.contents() == {"k": b"second"}
+    assert len(new.s3.history()) == 2
+
+
 @pytest.mark.parametrize("options", ["", "--overwrite --yes"])
 def test_the_advice_for_hidden_files_does_not_need_their_history(old, options):
     old.s3.put("k", b"saved")

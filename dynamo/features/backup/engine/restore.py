@@ -191,6 +191,8 @@ class RestoreRun:
             saved_records = self.snapshots.list_records(state.indexes, options.prefix)
             use = self._find_use(state.bucket, target)
             conflicts = find_order_conflicts(saved_records, self._list_records(target), use)
+            if use == "standby":
+                self._release_earlier_versions(state.bucket, conflicts)
         return BucketRestorer(
             self.client,
             self.snapshots,
@@ -205,6 +207,12 @@ class RestoreRun:
             verifies=True,
             is_private_copy=options.is_private_copy,
         )
+
+    def _release_earlier_versions(self, saved: SavedBucket, conflicts: OrderConflicts) -> None:
+        """Let the snapshot replace what an earlier one has brought, even if it lacks that history."""
+        for key, rank in list(conflicts.protected_ranks.items()):
+            if self.snapshots.has_earlier_version(saved, key, rank):
+                conflicts.replaced_ranks[key] = conflicts.protected_ranks.pop(key)
 
     def _find_use(self, saved: SavedBucket, target: SavedBucket) -> BucketUse:
         if target.document(restoring.RESTORING):

@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
+from itertools import chain, takewhile
 
 from msgspec.structs import replace
 
@@ -19,13 +20,14 @@ from dynamo.features.backup.rules.manifest import (
     SavedVersion,
     StoredPiece,
 )
-from dynamo.features.backup.rules.restoring import current_versions
+from dynamo.features.backup.rules.restoring import current_versions, list_histories
 from dynamo.features.backup.rules.snapshots import (
     BackupState,
     BucketState,
     PageEntry,
     referenced_blobs,
 )
+from dynamo.features.versioning.rules.import_order import Rank
 
 Indexes = tuple[StoredPiece, ...]
 
@@ -127,6 +129,15 @@ class SnapshotBrowser:
                         if record.name in versions_by_name:
                             versions_by_name[record.name] |= {v.etag: v for v in record.versions}
         return {name: list(versions.values()) for name, versions in versions_by_name.items()}
+
+    def has_earlier_version(self, bucket: SavedBucket, key: str, rank: Rank) -> bool:
+        """Return True if an earlier snapshot of the same bucket has this version of a file."""
+        for time_ms, (created_ms, indexes) in reversed(self._buckets[bucket.name].items()):
+            if time_ms < self.selected.time_ms and created_ms == bucket.created_ms:
+                records = takewhile(lambda r: r.key == key, self.list_records(indexes, key))
+                if any(file.rank == rank for file in chain(*list_histories(records))):
+                    return True
+        return False
 
     def _list_nearest_first(self, bucket: str) -> Iterable[tuple[int, Indexes]]:
         candidates = ((time_ms, indexes) for time_ms, (_, indexes) in self._buckets[bucket].items())
