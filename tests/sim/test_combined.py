@@ -43,7 +43,15 @@ SAMPLE = (
 )
 """Seeds whose plans together have every kind of step and every feature."""
 
-LONG = {"": SAMPLE, "operator": (1,), "identity": (1,), "rebuild": (1,), "undelete": (1,)}
+FOUND_BUGS = (
+    1798970130,  # A move reused a corrupt chunk.
+    1798970471,  # A member went on refusing a node that the others had admitted.
+)
+
+LONG = {
+    "": SAMPLE + FOUND_BUGS,
+    **dict.fromkeys(("operator", "identity", "rebuild", "undelete"), (1,)),
+}
 SEEDS = [
     *(("", seed) for seed in QUICK),
     *(

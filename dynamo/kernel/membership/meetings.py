@@ -171,6 +171,7 @@ class StoreMeetings:
         """Resume the refusal of an earlier process. Gossip must have started."""
         self._has_new_seeds = not self._seeds.is_proven
         self._was_founded_earlier = bool(self._seeds.founded_at_ms)
+        self._view.watch_ring(self._reexamine_refusals)
         if address := self._seeds.refused_at:
             meeting = self._add_meeting(address)
             meeting.is_seed = True
@@ -201,6 +202,12 @@ class StoreMeetings:
         meeting.is_seed |= contact.is_seed
         meeting.is_sought |= contact.is_sought
         self._update_hold()
+
+    def _reexamine_refusals(self) -> None:
+        """Other members may have had grounds for a merge, and have admitted a refused node."""
+        for meeting in self.by_address.values():
+            if meeting.collisions:
+                meeting.repeater.wake()
 
     def follow_primary(self, primary: MemberRecord) -> None:
         """Let a secondary process wait as long as the primary of its host does."""
