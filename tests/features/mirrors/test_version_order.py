@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from click.testing import CliRunner
 
+from dynamo.cli.root import root
 from dynamo.features.mirrors import replicator
 from dynamo.features.mirrors.commands.verify_report import VerificationTotals
+from tests.features.backup.conftest import Operator
 from tests.support.cluster import API_PORT
 from tests.support.sites import make_sites, settle
 
@@ -95,6 +98,31 @@ def test_a_file_that_was_stored_through_rest_is_fetched(monkeypatch, is_native, 
     assert here.contents() == there.contents() == {"k": b"rest"}
     # An S3 target gets the fetched version under a new id, and keeps its own too.
     assert here.verify(mirror) == ({"k": "extra"} if has_versions and not is_native else {})
+
+
+def test_wait_names_a_target_that_serves_its_own_version_after_a_fetch():
+    here, there = make_sites(1, 1)
+    here.keep_versions()
+    etag = here.put("k", b"base").headers["etag"]
+    mirror = here.mirror_to(there)
+    settle(here)
+    there.put("k", b"at the target")
+    here.cluster.pass_time(5)
+    here.put("k", b"at the source", if_match=etag)
+    settle(here)
+    operator = Operator(here)
+    operator.timing = operator.timing._replace(sleep=here.cluster.pass_time)
+
+    def run(words):
+        result = CliRunner().invoke(root, ["mirror", *words.split()], obj=operator)
+        assert result.exit_code == 0, result.output
+        return result.output
+
+    assert "Then run `dynamo mirror verify`" in run("resume box --fetch --yes")
+    assert f"for example in k. Run `dynamo mirror verify box {mirror}`" in run("wait box")
+    run(f"verify box {mirror} --repair --yes")
+    assert run("wait box") == "All files are copied.\n"
+    assert sorted(there.contents().values()) == [b"at the source", b"at the target"]
 
 
 @pytest.mark.parametrize("is_source_rest", [False, True])

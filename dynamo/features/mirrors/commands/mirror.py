@@ -230,7 +230,10 @@ def resume(
     response = client.request("POST", f"{mirror_path(mirror)}/resume", body={"decision": decision})
     activities = {"fetch": "fetching these files", "overwrite": "discarding the conflicting copies"}
     message = f"The mirror is now {activities.get(decision or '', 'rescanning all files')}."
-    session.report_result(response, f"{message} Run `dynamo mirror wait` to wait for completion.")
+    message += " Run `dynamo mirror wait` to wait for completion."
+    if decision == "fetch":
+        message += " Then run `dynamo mirror verify`, because the target may still differ."
+    session.report_result(response, message)
 
 
 @command.command("verify")
@@ -331,13 +334,25 @@ def _describe_completion(states: Iterable[Json], samples: list[tuple[Json, list[
         if omissions
         else "All files are copied."
     )
-    message += "".join(
-        _describe_target_only(
-            mirror, [difference for difference in differences if difference["risk"]]
-        )
-        for mirror, differences in samples
-    )
+    for mirror, differences in samples:
+        at_risk = [difference for difference in differences if difference["risk"]]
+        message += _describe_target_only(mirror, at_risk) or _describe_lasting(mirror, differences)
     return message
+
+
+def _describe_lasting(mirror: Json, differences: list[Json]) -> str:
+    """Return a sentence, with a leading space, about differences that the mirror will not end."""
+    for difference in differences:
+        if not (difference["due"] or difference["held"] or difference["difference"] == "kept"):
+            return (
+                f" {mirror['url']} still differs from the source, for example in "
+                f"{difference['key']}. Run `{_format_command('verify', mirror)}`."
+            )
+    return ""
+
+
+def _format_command(name: str, mirror: Json, *options: str) -> str:
+    return shlex.join(["dynamo", "mirror", name, mirror["bucket"], mirror["id"], *options])
 
 
 def _sample_differences(client: NodeClient, mirror: Json) -> list[Json]:
@@ -360,7 +375,7 @@ def _describe_target_only(mirror: Json, differences: list[Json]) -> str:
         ]
     ):
         return ""
-    command = shlex.join(["dynamo", "mirror", "resume", mirror["bucket"], mirror["id"], "--fetch"])
+    command = _format_command("resume", mirror, "--fetch")
     return escape_control_chars(
         f" {mirror['url']} has files that the source lacks, such as {keys[0]}. They are kept. To "
         f"import them, run `{command}`."
