@@ -52,6 +52,16 @@ def test_a_download_name_replaces_only_the_stored_one_also_of_an_old_version(sto
     assert disposition == "attachment; filename=\"_ b\"; filename*=UTF-8''%C3%A4%20b"
 
 
+@pytest.mark.parametrize("dot", ["%2E", "."])
+def test_a_link_works_if_the_client_unescapes_its_dots(store, dot):
+    for method, body in (("PUT", dot.encode()), ("GET", b"")):
+        link = store.link("a//b.txt", method=method)
+        assert "a%2F%2Fb%2Etxt" in link
+        answer = store.visit(method, link.replace("%2E", dot), body)
+        assert answer.status == 200
+    assert answer.body == dot.encode()
+
+
 @pytest.mark.parametrize("method", ["GET", "PUT"])
 def test_no_parameter_of_a_link_can_be_changed_removed_or_added(store, method):
     store.visit("PUT", store.link("signed", method="PUT"), b"old")

@@ -293,8 +293,9 @@ def presign_query(
         )
     )
     draft = ClientSignature(key_id, time, scope, (b"host",), b"", UNSIGNED, is_link=True)
+    # Some clients send `%2E` as a dot. The canonical path fits both.
     string_to_sign = draft._string_to_sign(
-        path, SignedRequestParts(method, path, query, {b"host": host})
+        _canonical_path(path), SignedRequestParts(method, path, query, {b"host": host})
     )
     return query + b"&X-Amz-Signature=" + sign(signing_key(secret, scope), string_to_sign)
 
