@@ -163,10 +163,8 @@ class FileExists(CallersFault):
     code = "file_exists"
     http_status = 409
 
-    def __init__(self, bucket: str, key: str) -> None:
-        super().__init__(
-            f"Bucket {bucket!r} already has a file named {key!r}. POST /update/file/ replaces it."
-        )
+    def __init__(self, bucket: str, key: str, advice: str) -> None:
+        super().__init__(f"Bucket {bucket!r} already has a file named {key!r}. {advice}")
 
 
 class PreconditionFailed(CallersFault):

@@ -166,7 +166,9 @@ class Move:
             copy_attempt = Attempt(attempt.write[:_REQUEST_BYTES] + digest)
             own_writes.add(copy_attempt.write)
         if not self.overwrites and replaceable_writes - own_writes:
-            raise FileExists(copier.bucket, copier.key)
+            raise FileExists(
+                copier.bucket, copier.key, "Choose another name, or allow overwriting."
+            )
 
         def is_replaceable(version: Version) -> bool:
             return version.write in replaceable_writes | own_writes

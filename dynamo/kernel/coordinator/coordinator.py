@@ -317,7 +317,7 @@ class Coordinator(BucketOperations):
             return
         exists = bool(record.siblings())
         if exists and expect == "absent":
-            raise FileExists(bucket.name, key)
+            raise FileExists(bucket.name, key, "POST /update/file/ replaces it.")
         if not exists and expect == "present":
             raise NoSuchFile(bucket.name, key)
 
