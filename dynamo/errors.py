@@ -163,7 +163,7 @@ class FileExists(CallersFault):
     code = "file_exists"
     http_status = 409
 
-    def __init__(self, bucket: str, key: str, advice: str) -> None:
+    def __init__(self, bucket: str, key: str, advice: str = "Choose another name.") -> None:
         super().__init__(f"Bucket {bucket!r} already has a file named {key!r}. {advice}")
 
 

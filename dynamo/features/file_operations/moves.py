@@ -166,9 +166,7 @@ class Move:
             copy_attempt = Attempt(attempt.write[:_REQUEST_BYTES] + digest)
             own_writes.add(copy_attempt.write)
         if not self.overwrites and replaceable_writes - own_writes:
-            raise FileExists(
-                copier.bucket, copier.key, "Choose another name, or allow overwriting."
-            )
+            raise FileExists(copier.bucket, copier.key)
 
         def is_replaceable(version: Version) -> bool:
             return version.write in replaceable_writes | own_writes

@@ -209,7 +209,7 @@ class RestoreRun:
         )
 
     def _release_earlier_versions(self, saved: SavedBucket, conflicts: OrderConflicts) -> None:
-        """Let the snapshot replace what an earlier one has brought, even if it lacks that history."""
+        """Let the snapshot replace what an earlier one has brought, whatever its history."""
         for key, rank in list(conflicts.protected_ranks.items()):
             if self.snapshots.has_earlier_version(saved, key, rank):
                 conflicts.replaced_ranks[key] = conflicts.protected_ranks.pop(key)
