@@ -98,6 +98,8 @@ class MeetingView(ClusterView, Protocol):
 
     def update_description(self, **changes: Any) -> None: ...
 
+    def watch_ring(self, watcher: Callable[[], None]) -> None: ...
+
 
 class SecretComparison(Protocol):
     """The extension point for the secrets in two bucket tables, which the kernel cannot read."""
