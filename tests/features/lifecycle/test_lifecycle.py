@@ -344,6 +344,16 @@ def test_abandoned_uploads_are_deleted_with_their_parts() -> None:
             assert not any(node.held(name).siblings() for name in names)
 
 
+def test_a_rule_deletes_a_part_that_a_restore_has_left_without_its_marker() -> None:
+    world = Expiring(rule(abort_days=1))
+    cluster = world.cluster
+    part = f"{parts_prefix('k', make_upload_id(cluster.wall_ms(), '0' * 32))}00001"
+    request = PutRequest("b", part, Upload(body=Body(b"x" * 70_000)), options=STRICT)
+    cluster.run(cluster.nodes["n1"].coordinator.put(request))
+    world.pass_days(2.5)
+    assert not any(node.held(part).siblings() for node in cluster.nodes.values())
+
+
 @pytest.mark.parametrize("has_rules", [False, True])
 def test_abandoned_upload_is_deleted_although_all_replicas_are_corrupt(
     has_rules: bool,
