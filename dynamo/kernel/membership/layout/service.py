@@ -574,17 +574,12 @@ class LayoutService:
             return lambda base: self._without_lost_disks(base, layout.version)
         if any(self.progress.can_drop_old_ring(layout, name) for name in lost_members):
             return lambda base: base.finish() if base.version == layout.version else None
-        if layout.stage == "steady":
-            if retired_members := self._host.processes.retired_members(layout):
-                return lambda base: base.forget_evicted(retired_members) if base == layout else None
-            # This node may have forgotten a vote on the next version. If that version repeats the
-            # present ring, the node can vote on the one after it as usual.
-            if self._layout_store.votes_lost_until > layout.version and self.progress.can_agree(
-                layout
-            ):
-                return lambda base: base.renew() if base.version == layout.version else None
-            return None
-        if (
+        is_steady = layout.stage == "steady"
+        if is_steady and (retired_members := self._host.processes.retired_members(layout)):
+            return lambda base: base.forget_evicted(retired_members) if base == layout else None
+        if self._should_renew(layout):
+            return lambda base: base.renew() if base.version == layout.version else None
+        if is_steady or (
             self.hold
             and self.hold.is_active()
             and any(map(layout.is_decommissioning, layout.names()))
@@ -593,6 +588,12 @@ class LayoutService:
         if not self.progress.can_advance(layout) or not self._check_stage_turn():
             return None
         return lambda base: self._next_stage_layout(base, layout.version)
+
+    def _should_renew(self, layout: Layout) -> bool:
+        """Return True if this node may have forgotten a vote. See `Layout.renew`."""
+        is_voter = layout.stage != "going" and layout.in_ring(self.me.name)
+        has_lost_votes = self._layout_store.votes_lost_until > layout.version
+        return is_voter and has_lost_votes and self.progress.can_agree(layout)
 
     def _bootstrap(self, founders: Sequence[RingMember], base: Layout) -> Layout | None:
         # If two separately bootstrapped clusters meet, the one that began with more hosts wins.

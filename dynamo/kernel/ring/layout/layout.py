@@ -240,12 +240,15 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return msgspec.structs.replace(self, removed=tuple(sorted({*self.removed, *names})))
 
     def renew(self) -> Layout:
-        """Return the same ring under a new version.
+        """Return the same rings under a new version.
 
         A member that lost its disk may have forgotten its promises for the version after this one.
-        It can vote again after the version has moved on.
+        It can vote again after the version has moved on. Restored members may even have decided
+        this version a second time, and the new one outranks both results.
         """
-        assert self.stage == "steady", "a change renews the layout anyway"
+        assert self.stage != "going", "the end of the change renews the layout anyway"
+        if self.stage == "coming":
+            return msgspec.structs.replace(self, version=self.version + 1)
         return self._successor(members=self.members)
 
     def switch_reads(self) -> Layout:
