@@ -159,6 +159,17 @@ def test_an_invalid_name_and_a_missing_source_have_failed(box):
         assert outcomes(box, line, 3) == {"a": "moved", "no": "failed"}
 
 
+def test_an_unreadable_source_fails_alone_and_replaces_nothing(box):
+    write(box, "new", {"a": b"intact"})
+    box.prepare(f"GET {LISTING}/in%2Fa", problem(500, "missing_chunks", "No replica."))
+    assert outcomes(box, "mv box/in/a box/new/", 1) == {"a": "failed"}
+    assert "already includes" in run(box, "mv box/in/a box/in/a box/new/", 2).stderr
+    result = run(box, "mv box/in/a box/in/b.tmp box/new/", 1)
+    assert "box/in/a: No replica." in result.stderr
+    files = box.files("box")
+    assert (files["in/a"], files["new/a"], files["new/b.tmp"]) == (b"1", b"intact", b"2")
+
+
 def test_rm_keeps_excluded_files(box):
     line = "rm -r box/in box/in/a --exclude sub/ --exclude box/in/b.tmp --exclude typo"
     assert "--exclude typo matches no file" in run(box, line, 2).stderr

@@ -76,6 +76,8 @@ class MoveJob:
         """Return False if the file has failed."""
         paths = move.source, move.target
         try:
+            if move.source in self._plan.read_failures:
+                raise self._plan.read_failures[move.source]
             result = self._check_move(move) if self._options.dry_run else self._move_file(move)
         except Failure as failure:
             if self._options.no_clobber and failure.code == "file_exists":

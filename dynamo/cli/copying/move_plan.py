@@ -60,6 +60,9 @@ class MovePlan:
         self.missing_sources: dict[Move, Failure] = {}
         """These do not stop the others, since an interrupted run may have moved them."""
 
+        self.read_failures: dict[StoredPath, Failure] = {}
+        """The named files whose content no reachable node has. Their moves fail with this."""
+
         for source in sources:
             name = base_name(source) if target.is_folder else ""
             new_path = StoredPath(target.bucket, target.key + name)
@@ -120,11 +123,20 @@ class MovePlan:
             if source.is_folder and not has_files(client, source) and source.key:
                 raise not_found_error(source)
             return find_folder_and_file(client, source)
-        if not source.is_folder and is_file(client, source):
+        if not source.is_folder and self._is_file(source):
             return [source]
         if source.is_folder or Probe(has_files, client, source.as_folder()).result:
             raise needs_recursive_error(source, "move")
         raise not_found_error(source)
+
+    def _is_file(self, source: StoredPath) -> bool:
+        try:
+            return is_file(self._client, source)
+        except Failure as failure:
+            if failure.code != "missing_chunks":
+                raise
+            self.read_failures[source] = failure
+            return True
 
     def _check_roots(self) -> None:
         for source, target, _ in self.roots:
