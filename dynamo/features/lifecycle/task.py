@@ -7,6 +7,9 @@ A scan reads only the prefixes of enabled rules, and the list of incomplete uplo
 even without a rule. It runs after midnight UTC, when expirations fall due, and when the rules
 change. A scan that takes several steps stores its cursor. It seeks past the versions of a file that
 are too recent to expire.
+
+On one day in `ABANDONED_DAYS` it reads all records, because a restore can leave the parts of an
+upload that is not in that list.
 """
 
 from __future__ import annotations
@@ -27,6 +30,7 @@ from dynamo.features.lifecycle.cursors import ScanCursor, read_cursors, rules_di
 from dynamo.features.lifecycle.expiry import FileExpirer
 from dynamo.features.lifecycle.retained_parts import release_unneeded_parts
 from dynamo.features.lifecycle.rules import (
+    ABANDONED_DAYS,
     DAY_MS,
     LIFECYCLE,
     FileExpiryEvaluator,
@@ -207,9 +211,9 @@ class LifecycleTask(Task):
             self._cursors[bucket.bucket_id] = cursor
             self._requested_ids.discard(bucket.bucket_id)
         rules = decode_rules(bucket.properties.document(LIFECYCLE))
-        return _BucketScan(
-            bucket, rules, _scan_prefixes(rules), cursor, now_ms, cursor.after or b""
-        )
+        reads_all = (now_ms // self._expiry.day_ms + 1) % ABANDONED_DAYS == 0
+        prefixes = [b""] if reads_all else _scan_prefixes(rules)
+        return _BucketScan(bucket, rules, prefixes, cursor, now_ms, cursor.after or b"")
 
     async def _advance_scan(self, scan: _BucketScan) -> None:
         """Apply the rules to the next page of records, and move the cursor."""

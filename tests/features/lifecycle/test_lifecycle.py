@@ -344,14 +344,25 @@ def test_abandoned_uploads_are_deleted_with_their_parts() -> None:
             assert not any(node.held(name).siblings() for name in names)
 
 
-def test_a_rule_deletes_a_part_that_a_restore_has_left_without_its_marker() -> None:
-    world = Expiring(rule(abort_days=1))
+@pytest.mark.parametrize(
+    ("rules", "kept_days", "limit_days"),
+    [([rule(abort_days=2)], 1, 4), ([], ABANDONED_DAYS - 1, 2 * ABANDONED_DAYS + 1)],
+)
+def test_a_part_that_a_restore_has_left_without_its_marker_expires(rules, kept_days, limit_days):
+    world = Expiring(*rules)
     cluster = world.cluster
+    for key in "kkl":
+        world.bucket.put(key, b"x")
     part = f"{parts_prefix('k', make_upload_id(cluster.wall_ms(), '0' * 32))}00001"
     request = PutRequest("b", part, Upload(body=Body(b"x" * 70_000)), options=STRICT)
     cluster.run(cluster.nodes["n1"].coordinator.put(request))
-    world.pass_days(2.5)
-    assert not any(node.held(part).siblings() for node in cluster.nodes.values())
+    holder_counts = []
+    for _ in range(limit_days):
+        world.pass_days(1)
+        holder_counts.append(sum(bool(n.held(part).siblings()) for n in cluster.nodes.values()))
+    assert holder_counts[:kept_days] == [3] * kept_days
+    assert holder_counts[-1] == 0
+    assert world.versions() == list("kkl")
 
 
 @pytest.mark.parametrize("has_rules", [False, True])
