@@ -2,7 +2,8 @@
 
 A version keeps its id, timestamp, metadata and stored bytes, so no encryption key is needed. It
 gets a new dot, which no earlier purge covers. Its member deletes its copy only after a majority of
-the owners has acknowledged the version, and a read has returned it.
+the owners has acknowledged the version, and a read of all owners has returned it. A majority could
+miss a tombstone that one owner alone has, and that would then delete the version everywhere.
 """
 
 from __future__ import annotations
@@ -50,6 +51,10 @@ JOBS_MAX = 1000
 KEPT_FOR_SNAPSHOTS = (
     "The set-aside copies stay during the hold for snapshots. Repeat the restore after the hold, "
     "to free them."
+)
+KEPT_FOR_OWNERS = (
+    "Some set-aside copies stay, because a replica that may know of a later delete did not answer. "
+    "Repeat the restore when `dynamo status` shows no other problem, to free them."
 )
 
 _JobId = tuple[str, bytes]
@@ -115,13 +120,16 @@ class AsideRestorer:
             )
         if reason := _unrestorable_reason(file, bucket):
             return AsideOutcome("failed", reason)
+        file_restore = _FileRestore(self._coordinator, bucket, member, file)
         try:
-            live = await _FileRestore(self._coordinator, bucket, member, file).run()
+            live = await file_restore.run()
         except MissingChunks:
             return AsideOutcome("failed", describe_missing_content(file.version))
         if live is None:
             await view.replica(member).call(AsideResolve(file_id, False))
             return AsideOutcome("superseded")
+        if not file_restore.reads_all_owners:
+            return AsideOutcome("restored", KEPT_FOR_OWNERS)
         try:
             receipt = await self._gate.release_restored(file_id, file, live)
         except HeldForSnapshots:
@@ -144,6 +152,8 @@ class _FileRestore:
         self._version_id = version_id_of(file.key.decode())
         self._options = majority_quorum_options(coordinator, bucket)
         self._keeps_latest = bucket.properties.conflicts == "latest"
+        self.reads_all_owners = True
+        """False once an owner has not answered."""
 
     async def run(self) -> Version | None:
         """Return the version once it is served, or None if it is superseded."""
@@ -165,8 +175,15 @@ class _FileRestore:
         return await self._verify()
 
     async def _read(self) -> ReadResult:
-        read = self._coordinator.replicas.read
-        return await read(self._bucket, self._key, self._options, self._version_id)
+        replicas = self._coordinator.replicas
+        if self.reads_all_owners:
+            owner_count = replicas.quorum_for(self._bucket, self._options, "read").n
+            options = replace(self._options, r=owner_count)
+            try:
+                return await replicas.read(self._bucket, self._key, options, self._version_id)
+            except QuorumNotMet:
+                self.reads_all_owners = False
+        return await replicas.read(self._bucket, self._key, self._options, self._version_id)
 
     async def _make_draft(self) -> Version | None:
         """Return what to write, or None if the version is superseded."""

@@ -176,7 +176,7 @@ class HandoverGate:
     async def release_restored(
         self, file_id: bytes, file: SetAsideFile, live: Version
     ) -> AsideReceipt:
-        """Allow dropping a set-aside file that a majority read has just returned as `live`."""
+        """Allow dropping a set-aside file that a read of all owners has just returned as `live`."""
         record_id = (file.bucket_id, file.key)
         is_last_full_copy = live.coded and not file.version.coded
         if is_last_full_copy and (

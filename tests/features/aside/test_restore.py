@@ -10,7 +10,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from dynamo.features.aside import restore
-from dynamo.kernel.coordinator.requests import STRICT
+from dynamo.kernel.coordinator.requests import STRICT, RequestOptions
 from dynamo.kernel.coordinator.version_import import VersionImport
 from dynamo.kernel.storage.records import set_aside
 from tests.features.aside.conftest import ENCRYPTED, LARGE
@@ -196,4 +196,35 @@ def test_a_restore_during_a_hold_serves_the_file_and_frees_nothing(store) -> Non
     assert restore.KEPT_FOR_SNAPSHOTS in result.output
     assert list_severities(store) == ["warn"]
     store.api("DELETE", "/v1/snapshot/hold")
+    assert (run_restore(store), list_severities(store)) == ((1, 0, 0), [])
+
+
+@pytest.mark.parametrize("is_reachable", [True, False])
+def test_a_tombstone_that_one_owner_alone_has_frees_no_set_aside_copy(store, is_reachable) -> None:
+    cluster = store.cluster
+    store.put("k", LARGE)
+    set_all_aside(cluster, "n2")
+    for node in cluster.up:
+        for task in ("tombstones", "handoff", "antientropy"):
+            node.background.runner.pause(task)
+    cluster.apart("n3")
+    alone = RequestOptions(r=1, w=1, quorum="sloppy")
+    cluster.run(cluster.nodes["n3"].coordinator.delete(BUCKET, "k", options=alone))
+    if is_reachable:
+        cluster.heal()
+        cluster.until(cluster.whole, "n3 is back")
+    assert run_restore(store) == ((0, 1, 0) if is_reachable else (1, 0, 0))
+    assert store.api("GET", "/v1/aside?member=n2")[1]["count"] == 1
+
+
+def test_a_restore_without_an_owner_serves_the_file_and_frees_it_once_repeated(store) -> None:
+    store.put("k", LARGE)
+    set_all_aside(store.cluster, "n2")
+    store.cluster.apart("n3")
+    result = store.dynamo("aside", "restore", "n2")
+    assert (result.exit_code, store.get("k").body) == (0, LARGE)
+    assert restore.KEPT_FOR_OWNERS in result.output
+    assert list_severities(store) == ["warn"]
+    store.cluster.heal()
+    store.cluster.until(store.cluster.whole, "n3 is back")
     assert (run_restore(store), list_severities(store)) == ((1, 0, 0), [])
