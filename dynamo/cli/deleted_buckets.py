@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from dynamo.cli_support.terminal import print_table, print_text
 from dynamo.client.node_client import NodeClient
-from dynamo.client.terminal import print_table, print_text
 from dynamo.text.phrases import render_local_time, render_number, render_size
 
 PATH = "/v1/deleted-buckets"

@@ -8,7 +8,7 @@ import socket
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, NamedTuple
 
-from dynamo.client.session import Session
+from dynamo.cli_support.session import Session
 from dynamo.runtime.paths import exists
 from dynamo.runtime.systemd_service import add_service_variables
 from dynamo.text.phrases import escape_control_chars, render_duration, render_names, render_size

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from dynamo.cli_support.path_arguments import Probe, find_file, has_files, is_file, not_found_error
+from dynamo.cli_support.session import warn
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
-from dynamo.client.paths import Probe, StoredPath, find_file, has_files, is_file, not_found_error
-from dynamo.client.session import warn
+from dynamo.client.paths import StoredPath
 
 
 class FolderContents(StoredPath):

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import os
 from importlib import import_module
+from typing import IO, Any
 
 import click
 
 from dynamo import __version__
 from dynamo.cli.summaries import SUMMARIES
-from dynamo.client.command_aliases import unknown_command_message
-from dynamo.client.session import Session
+from dynamo.cli_support.command_aliases import unknown_command_message
+from dynamo.cli_support.session import Session
+from dynamo.client.failure import Failure
 
 SECTIONS = {
     "Getting started": ("demo", "init", "login", "bucket", "connect"),
@@ -65,7 +67,31 @@ EXTENSIONS = {
 """The modules whose `SUBCOMMANDS` join the group of another module."""
 
 
-class LazyGroup(click.Group):
+class CommandFailed(click.ClickException):
+    """A `Failure` in the form that click prints and exits with."""
+
+    def __init__(self, failure: Failure) -> None:
+        super().__init__(failure.message)
+        self.failure = failure
+        self.exit_code = failure.exit_code  # type: ignore[misc]  # Click reads it from the instance.
+
+    def show(self, file: IO[Any] | None = None) -> None:
+        if self.failure.document:
+            click.echo(self.failure.document)
+        click.echo(self.message, file=file, err=file is None)
+
+
+class MainCommand(click.Command):
+    """The outermost command of a program, which hands each `Failure` to click."""
+
+    def invoke(self, ctx: click.Context) -> Any:
+        try:
+            return super().invoke(ctx)
+        except Failure as failure:
+            raise CommandFailed(failure) from failure
+
+
+class LazyGroup(MainCommand, click.Group):
     """A click group that imports its subcommands lazily."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:

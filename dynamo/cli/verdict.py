@@ -11,12 +11,12 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
+from dynamo.cli_support.roster import is_in_ring
+from dynamo.cli_support.session import Session
+from dynamo.cli_support.threads import run_calls
 from dynamo.client.failure import Failure
 from dynamo.client.network_errors import NetworkError
 from dynamo.client.node_client import NodeAnswer, NodeClient
-from dynamo.client.roster import is_in_ring
-from dynamo.client.session import Session
-from dynamo.client.threads import run_calls
 from dynamo.text.phrases import render_names
 from dynamo.text.problem_reports import (
     HEALTH_UNKNOWN,

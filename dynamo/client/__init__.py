@@ -1,24 +1,24 @@
-"""The Python client (docs/reference/python-client.md) and the code it shares with the CLI.
+"""The Python client (docs/reference/python-client.md). Commands use it too.
 
-    library, results                     `Client`, and what it returns and raises
-    request_headers, bucket_properties   its arguments
-    reads, open_file                     `stat` and `get`, and the file object of `open`
-    put_content                          the `data` and `length` of `put`
-    derived_metadata                     what an update must not carry over
-    node_client, attempts, node_list     retries and failover
-    balanced_client, balanced_nodes      the address of each file
-    partition_aware                      the optional routing of requests to the owners of a file
-    transport, network_errors            single requests through urllib3, and why they fail
-    queue_wait                           the longer timeout for a busy node
-    download, paths, versions            streaming, names and listings
-    upload, multipart                    the choice between one PUT and parts, and the parts
-    upload_source, upload_limits         what an upload reads, and how large it may be
-    pipe_body                            keeps the PUT of a pipe alive while that pauses
-    stored_copy, stored_move             copies and moves
-    newer_routes                         requests that older nodes lack
-    login, failure                       credentials and errors
-
-The other modules serve only the command line: its options, terminal and shell completion.
+library, results                     `Client`, and what it returns and raises
+request_headers, bucket_properties   its arguments
+reads, open_file                     `stat` and `get`, and the file object of `open`
+put_content                          the `data` and `length` of `put`
+derived_metadata                     what an update must not carry over
+node_client, attempts, node_list     retries and failover
+known_members                        the members to which requests may fail over
+balanced_client, balanced_nodes      the address of each file
+partition_aware                      the optional routing of requests to the owners of a file
+transport, metadata_response         single requests through urllib3
+network_errors                       why they fail
+queue_wait                           the longer timeout for a busy node
+download, paths, paging, versions    streaming, names and listings
+upload, multipart                    the choice between one PUT and parts, and the parts
+upload_source, upload_limits         what an upload reads, and how large it may be
+pipe_body                            keeps the PUT of a pipe alive while that pauses
+stored_copy, stored_move             copies and moves
+newer_routes                         requests that older nodes lack
+login, failure                       credentials and errors
 """
 
 from importlib import import_module

@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-from typing import IO, Any
-
-import click
-
 EXIT_FAILURE = 1
 EXIT_USAGE = 2
 EXIT_NOT_FOUND = 3
@@ -26,7 +22,7 @@ EXIT_STATUSES = {
 """Exit statuses by HTTP status. All other errors are `EXIT_FAILURE`."""
 
 
-class Failure(click.ClickException):
+class Failure(Exception):
     """The reason why a request or a command has failed, in one sentence."""
 
     def __init__(
@@ -43,7 +39,8 @@ class Failure(click.ClickException):
         `ends_all` aborts a multi-file operation. `is_outcome_unknown` means that a change may have
         taken effect despite the error."""
         super().__init__(message)
-        self.exit_code = exit_code  # type: ignore[misc]  # Click reads it from the instance.
+        self.message = message
+        self.exit_code = exit_code
         self.code = code
         self.document = document
         self.ends_all = ends_all
@@ -61,9 +58,7 @@ class Failure(click.ClickException):
 
     def add_advice(self, advice: str) -> None:
         """Append a sentence to the message."""
-        self.message += f" {advice}"  # type: ignore[misc]
+        self.message += f" {advice}"
 
-    def show(self, file: IO[Any] | None = None) -> None:
-        if self.document:
-            click.echo(self.document)
-        click.echo(self.message, file=file, err=file is None)
+    def __str__(self) -> str:
+        return self.message

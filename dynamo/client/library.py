@@ -1,4 +1,4 @@
-"""`Client`: buckets and files for Python programs, built on the command line's `NodeClient`."""
+"""`Client`: buckets and files for Python programs, built on `NodeClient`."""
 
 from __future__ import annotations
 
@@ -20,12 +20,13 @@ from dynamo.client.multipart import UploadTarget
 from dynamo.client.network_errors import ErrorAdvice
 from dynamo.client.newer_routes import explain_old_node, with_idempotency_key
 from dynamo.client.node_client import (
+    REAL_TIME,
     NodeAnswer,
     NodeClient,
     Timing,
     quote_segment,
 )
-from dynamo.client.node_list import node_url
+from dynamo.client.node_list import DEFAULT_NODE, node_url
 from dynamo.client.open_file import OpenFile
 from dynamo.client.partition_aware import PartitionAwareClient
 from dynamo.client.paths import StoredPath, list_pages
@@ -53,7 +54,6 @@ from dynamo.client.results import (
     parse_version,
     specific_errors,
 )
-from dynamo.client.session import DEFAULT_NODE, REAL_TIME
 from dynamo.client.stored_copy import StoredCopy
 from dynamo.client.stored_move import require_source_deleted, send_move
 from dynamo.client.upload import Uploader

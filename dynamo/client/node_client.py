@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import secrets
 import threading
+import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing, suppress
 from functools import partial
@@ -65,6 +66,9 @@ class Timing(NamedTuple):
     sleep: Callable[[float], None]
     wall: Callable[[], float]
     """Returns the time since the epoch."""
+
+
+REAL_TIME = Timing(time.monotonic, time.sleep, time.time)  # noqa: TID251
 
 
 class BodyConsumed(Failure):
@@ -403,7 +407,7 @@ class NodeClient:
         """Return True if a response ends its request. Otherwise record it in `attempts`."""
         if response.status == 503 or (repeat and _is_gateway_error(response)):
             refusal = self.make_failure(read_all(response))
-            refusal.exit_code = EXIT_TEMPFAIL  # type: ignore[misc]
+            refusal.exit_code = EXIT_TEMPFAIL
             attempts.add_refusal(response.node, refusal, response.headers.get("Retry-After", ""))
             return False
         attempts.mark_refusing_nodes_failed(served_by=response.node)

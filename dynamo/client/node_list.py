@@ -8,8 +8,6 @@ from collections.abc import Sequence
 from typing import Any
 from urllib.parse import urlsplit
 
-import click
-
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.known_members import CachedCluster, MemberCache
 from dynamo.runtime.local_addresses import is_local_address
@@ -17,6 +15,7 @@ from dynamo.text.decoding import has_unexpanded_variable, unquote
 from dynamo.text.redaction import redact_url
 
 DEFAULT_PORT = 8001
+DEFAULT_NODE = f"127.0.0.1:{DEFAULT_PORT}"
 
 
 def node_url(text: str) -> str:
@@ -76,9 +75,6 @@ class NodeList:
             cached_cluster is None or cached_cluster.day != self._day
         )
         """True if the cached member list, which failover needs, is missing or stale."""
-
-        self.is_quiet = False
-        """True to suppress failover messages."""
 
         self.cluster_host = urlsplit(self._seed_url).hostname or ""
         """The user's name for the cluster. Discovered members may have a certificate for it."""
@@ -186,14 +182,6 @@ class NodeList:
             key=lambda candidate: (candidate in self._failures, candidate != previous_url),
         )
         self.current_url = url
-        if (
-            url != previous_url
-            and not self.is_quiet
-            and (reason := self._failures.get(previous_url))
-        ):
-            click.echo(
-                f"{display_url(previous_url)} {reason}. Using {display_url(url)} instead.", err=True
-            )
         self._failures.pop(url, None)
         return url
 

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from dynamo.client.balancer_address import S3_PORTS
+from dynamo.cli_support.balancer_address import S3_PORTS
 from dynamo.client.login import Login, store_login
 from dynamo.features.s3.commands.client_settings import S3_CLIENTS, render_settings
 from dynamo.features.s3.commands.endpoint import NODE_HEADER, PROBE_PATH

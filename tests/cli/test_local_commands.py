@@ -14,7 +14,7 @@ from tests.support.scripted_node import ScriptedNode, run_command
 
 PATIENT = """
 from dynamo.cli import main
-from dynamo.client import completion
+from dynamo.cli_support import completion
 completion.READ_TIMEOUT_S = 60
 main()
 """

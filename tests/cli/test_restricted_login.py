@@ -6,9 +6,9 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from dynamo.client import balancer_address
+from dynamo.cli_support import balancer_address
+from dynamo.cli_support.session import Session
 from dynamo.client.login import read_login
-from dynamo.client.session import Session
 from tests.support.processes import free_ports
 from tests.support.scripted_node import Reply, ScriptedNode, problem, run_command, scripted_node
 

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
+from dynamo.cli.root import root
 from dynamo.cli.setup import unit
 from dynamo.cli.setup.service_paths import ServicePaths, ServiceUser, list_access_problems
 from dynamo.features.disks.folders import update_disk_list
@@ -29,7 +30,7 @@ def print_unit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     def run(user_id: int | None) -> Result:
         entry = pwd.struct_passwd(("dynamo", "x", user_id or 0, user_id or 0, "", "/", ""))
         monkeypatch.setattr(pwd, "getpwnam", ({"dynamo": entry} if user_id else {}).__getitem__)
-        return CliRunner().invoke(unit.command, ["--conf", str(tmp_path / "node.yaml")])
+        return CliRunner().invoke(root, ["unit", "--conf", str(tmp_path / "node.yaml")])
 
     return run
 

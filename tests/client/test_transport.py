@@ -13,7 +13,7 @@ import pytest
 
 from dynamo.client import Client, Failure, node_client
 from dynamo.client.login import Login, read_login, store_login
-from dynamo.client.session import REAL_TIME
+from dynamo.client.node_client import REAL_TIME
 from dynamo.config.client_certificates import derive_client_ca_pems, issue_server_certificate
 from dynamo.http.request_head import FIELDS_MAX
 from tests.cli.conftest import _own_environment, store

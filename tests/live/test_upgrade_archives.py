@@ -15,7 +15,7 @@ import pytest
 import pytest_twisted
 from twisted.internet.threads import deferToThread
 
-from dynamo.client.session import Timing
+from dynamo.cli_support.session import Timing
 from dynamo.kernel.wire import protocol
 from tests.live.archives.contents import (
     CART,

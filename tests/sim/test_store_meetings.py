@@ -8,9 +8,9 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace
 
+from dynamo.cli_support.session import Session
 from dynamo.client.login import NO_LOGIN
 from dynamo.client.node_client import Timing
-from dynamo.client.session import Session
 from dynamo.config.schema import BootstrapConfig
 from dynamo.http.request import Request
 from dynamo.kernel.model.merged_settings import read_settings

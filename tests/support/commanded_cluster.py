@@ -13,9 +13,9 @@ from click.testing import CliRunner, Result
 from urllib3 import HTTPResponse
 
 from dynamo.cli.root import root
+from dynamo.cli_support.session import Session
 from dynamo.client.network_errors import NetworkError
 from dynamo.client.node_client import Timing
-from dynamo.client.session import Session
 from dynamo.client.transport import ConnectionPools, StreamedResponse
 from dynamo.sim.clients.http_client import Response, request_bytes
 from dynamo.sim.shell import Cluster
@@ -39,8 +39,8 @@ class CommandedCluster(Cluster):
         session.node = f"{host.machine.ip}:{API_PORT}"
         with (
             patch.object(ConnectionPools, "send", self._send),
-            patch("dynamo.client.threads.CONCURRENT_CALLS", 1),
-            patch("dynamo.client.session.member_cache_file", lambda: None),
+            patch("dynamo.cli_support.threads.CONCURRENT_CALLS", 1),
+            patch("dynamo.cli_support.session.member_cache_file", lambda: None),
             patch("dynamo.cli.commands.doctor.exists", lambda path, if_unknown: False),
         ):
             result = CliRunner().invoke(

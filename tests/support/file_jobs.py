@@ -12,9 +12,9 @@ import attrs
 from blake3 import blake3
 
 from dynamo.cli.root import root
+from dynamo.cli_support.session import Session
 from dynamo.client import Client, Failure
 from dynamo.client.node_list import NodeList
-from dynamo.client.session import Session
 from dynamo.client.upload_limits import MIB
 
 REQUEST_BYTES = 5 * MIB

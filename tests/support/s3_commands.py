@@ -14,10 +14,10 @@ from click.testing import CliRunner, Result
 from urllib3 import HTTPResponse
 
 from dynamo.cli.root import root
+from dynamo.cli_support.session import Session
 from dynamo.client.login import NO_LOGIN
 from dynamo.client.network_errors import NetworkError
 from dynamo.client.node_client import Timing
-from dynamo.client.session import Session
 from dynamo.client.transport import ConnectionPools, StreamedResponse
 from dynamo.sim.clients.http_client import Response
 from tests.support.cluster import API_PORT, S3_PORT
@@ -101,7 +101,7 @@ def run_command(
     """Run a command line whose requests go to `send` in place of the network."""
     with (
         patch.object(ConnectionPools, "send", staticmethod(send)),
-        patch("dynamo.client.session.member_cache_file", lambda: None),
+        patch("dynamo.cli_support.session.member_cache_file", lambda: None),
     ):
         return CliRunner(env=variables).invoke(
             root, shlex.split(line), stdin, obj=session, catch_exceptions=False

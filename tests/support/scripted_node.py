@@ -22,8 +22,8 @@ from blake3 import blake3
 from click.testing import CliRunner, Result
 
 from dynamo.cli.root import root
+from dynamo.cli_support.session import Session
 from dynamo.client.node_client import Timing, quote_segment
-from dynamo.client.session import Session
 from tests.support.cluster import API_PORT
 from tests.support.s3 import S3Cluster
 

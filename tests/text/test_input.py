@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.client import option_types
+from dynamo.cli_support import option_types
 from dynamo.errors import BadRequest
 from dynamo.features.apply.rules.declaration import parse_declaration
 from dynamo.features.apply.rules.yaml_tree import FileError

@@ -14,14 +14,11 @@ import click
 from dynamo.cli import deleted_buckets
 from dynamo.cli.bucket_requests import change_properties, fetch_properties, fetch_settings
 from dynamo.cli.bucket_settings import describe_settings
-from dynamo.client.change_warnings import print_warnings
-from dynamo.client.command_aliases import AliasGroup
-from dynamo.client.failure import Failure
-from dynamo.client.network_errors import NetworkError
-from dynamo.client.node_client import NodeAnswer, quote_segment
-from dynamo.client.option_types import COUNT, DAYS, SIZE
-from dynamo.client.paths import STORED_PATH
-from dynamo.client.session import (
+from dynamo.cli_support.change_warnings import print_warnings
+from dynamo.cli_support.command_aliases import AliasGroup
+from dynamo.cli_support.option_types import COUNT, DAYS, SIZE
+from dynamo.cli_support.path_arguments import STORED_PATH
+from dynamo.cli_support.session import (
     Session,
     confirm,
     confirm_or_warn,
@@ -29,7 +26,10 @@ from dynamo.client.session import (
     with_cluster,
     with_yes_option,
 )
-from dynamo.client.terminal import print_table, print_text
+from dynamo.cli_support.terminal import print_table, print_text
+from dynamo.client.failure import Failure
+from dynamo.client.network_errors import NetworkError
+from dynamo.client.node_client import NodeAnswer, quote_segment
 from dynamo.features.erasure_coding import cli_output as codes
 from dynamo.features.lifecycle.retention import list_earlier_expiries
 from dynamo.features.merge_conflicts.command import settle

@@ -10,19 +10,19 @@ import click
 
 from dynamo.cli.bucket_requests import fetch_settings
 from dynamo.cli.bucket_settings import describe_cors_rule
-from dynamo.client.change_warnings import print_warnings
-from dynamo.client.failure import EXIT_DENIED, Failure
-from dynamo.client.node_client import NodeClient, quote_segment
-from dynamo.client.option_types import QuantityType
-from dynamo.client.paths import BUCKET_NAME
-from dynamo.client.session import (
+from dynamo.cli_support.change_warnings import print_warnings
+from dynamo.cli_support.option_types import QuantityType
+from dynamo.cli_support.path_arguments import BUCKET_NAME
+from dynamo.cli_support.session import (
     Session,
     confirm_or_warn,
     warn,
     with_cluster,
     with_yes_option,
 )
-from dynamo.client.terminal import print_text
+from dynamo.cli_support.terminal import print_text
+from dynamo.client.failure import EXIT_DENIED, Failure
+from dynamo.client.node_client import NodeClient, quote_segment
 from dynamo.features.access.commands.key_lookup import warn_if_open
 from dynamo.features.access.commands.key_policy import read_policy_file
 from dynamo.features.object_lock.confirmation import confirm_default_retention, with_mode_option

@@ -6,9 +6,9 @@ import sys
 
 import click
 
-from dynamo.client.local_target import StreamSink, download_to_sink
-from dynamo.client.paths import STORED_PATH, parse_file_path
-from dynamo.client.session import Session, with_cluster
+from dynamo.cli_support.local_target import StreamSink, download_to_sink
+from dynamo.cli_support.path_arguments import STORED_PATH, parse_file_path
+from dynamo.cli_support.session import Session, with_cluster
 
 
 @click.command()

@@ -18,11 +18,12 @@ from dynamo.cli.copying.plan import (
     parse_copy_path,
 )
 from dynamo.cli.copying.target_checks import TargetCheck, describe_folder_clash
+from dynamo.cli_support.option_types import SIZE
+from dynamo.cli_support.path_arguments import ANY_PATH, Probe, has_files, is_file
+from dynamo.cli_support.session import Session, warn, with_cluster, with_yes_option
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.node_client import NodeClient
-from dynamo.client.option_types import SIZE
-from dynamo.client.paths import ANY_PATH, Probe, StoredPath, has_files, is_file
-from dynamo.client.session import Session, warn, with_cluster, with_yes_option
+from dynamo.client.paths import StoredPath
 from dynamo.client.upload import Uploader
 from dynamo.runtime.paths import exists
 from dynamo.text.phrases import escape_control_chars

@@ -23,11 +23,11 @@ from dynamo.cli.host_checks import (
 from dynamo.cli.rollback import check_rollback, has_mixed_releases
 from dynamo.cli.setup.unit import DEFAULT_CONF
 from dynamo.cli.verdict import fetch_verdict, no_problems_route_message
+from dynamo.cli_support.session import Session, with_cluster
+from dynamo.cli_support.terminal import STYLES, print_text
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.network_errors import Unreachable
 from dynamo.client.node_client import NodeClient
-from dynamo.client.session import Session, with_cluster
-from dynamo.client.terminal import STYLES, print_text
 from dynamo.runtime.paths import exists
 from dynamo.text.phrases import escape_control_chars, render_local_time
 

@@ -10,18 +10,18 @@ from typing import Any
 import click
 
 from dynamo.cli.path_lookup import resolve_final_dot, warn_of_unchecked_file
-from dynamo.client.failure import Failure
-from dynamo.client.node_client import NodeClient
-from dynamo.client.paths import (
+from dynamo.cli_support.path_arguments import (
     STORED_PATH,
-    StoredPath,
     find_file,
     list_folder,
     not_found_error,
     parse_path,
 )
-from dynamo.client.session import Session, warn, with_cluster
-from dynamo.client.terminal import ProgressBar, print_table
+from dynamo.cli_support.session import Session, warn, with_cluster
+from dynamo.cli_support.terminal import ProgressBar, print_table
+from dynamo.client.failure import Failure
+from dynamo.client.node_client import NodeClient
+from dynamo.client.paths import StoredPath
 from dynamo.client.versions import list_file_versions, list_versions
 from dynamo.text.phrases import format_count, render_size
 

@@ -6,6 +6,7 @@ import sys
 
 import click
 
+from dynamo.cli_support.session import Session
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.login import (
     Login,
@@ -20,7 +21,6 @@ from dynamo.client.login import (
 )
 from dynamo.client.node_client import NodeClient
 from dynamo.client.node_list import NodeList, node_url
-from dynamo.client.session import Session
 from dynamo.text.keys import join_id_and_secret
 
 

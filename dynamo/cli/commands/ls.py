@@ -12,18 +12,17 @@ from dynamo.cli.path_lookup import (
     warn_of_unchecked_file,
     warn_of_unchecked_folder,
 )
-from dynamo.client.failure import Failure
-from dynamo.client.paths import (
+from dynamo.cli_support.path_arguments import (
     SCHEME,
     STORED_PATH,
     Probe,
-    StoredPath,
     find_file,
-    list_pages,
     not_found_error,
     parse_path,
 )
-from dynamo.client.session import Session, with_cluster
+from dynamo.cli_support.session import Session, with_cluster
+from dynamo.client.failure import Failure
+from dynamo.client.paths import StoredPath, list_pages
 from dynamo.text.phrases import escape_control_chars, format_count, render_local_time, render_size
 
 

@@ -14,10 +14,11 @@ from dynamo.cli.copying.options import with_folder_options, with_no_clobber
 from dynamo.cli.copying.plan import parse_copy_path
 from dynamo.cli.copying.target_checks import TargetCheck, describe_folder_clash
 from dynamo.cli.path_lookup import probe_file
+from dynamo.cli_support.path_arguments import ANY_PATH
+from dynamo.cli_support.session import Session, confirm, warn, with_cluster, with_yes_option
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
-from dynamo.client.paths import ANY_PATH, StoredPath
-from dynamo.client.session import Session, confirm, warn, with_cluster, with_yes_option
+from dynamo.client.paths import StoredPath
 from dynamo.text.phrases import escape_control_chars
 
 _REPEAT_ADVICE = "A move is not atomic. Repeat the command to finish it."

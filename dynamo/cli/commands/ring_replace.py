@@ -10,11 +10,11 @@ import click
 
 from dynamo.cli.commands.ring import Json, plan_warnings
 from dynamo.cli.health import processes_of
-from dynamo.client.completion import complete_member
+from dynamo.cli_support.completion import complete_member
+from dynamo.cli_support.roster import describe_absence, find_node, is_running
+from dynamo.cli_support.session import Session, warn, with_cluster
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
-from dynamo.client.roster import describe_absence, find_node, is_running
-from dynamo.client.session import Session, warn, with_cluster
 from dynamo.text.phrases import escape_control_chars, render_names, render_size
 from dynamo.text.releases import release_sort_key
 

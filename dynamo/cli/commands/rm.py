@@ -8,12 +8,8 @@ from dynamo.cli.copying.exclusions import Exclusions
 from dynamo.cli.copying.options import with_folder_options
 from dynamo.cli.removal.files import Removal
 from dynamo.cli.removal.versions import remove_version
-from dynamo.client.paths import (
-    STORED_PATH,
-    parse_file_path,
-    parse_path,
-)
-from dynamo.client.session import (
+from dynamo.cli_support.path_arguments import STORED_PATH, parse_file_path, parse_path
+from dynamo.cli_support.session import (
     Session,
     with_cluster,
     with_yes_option,

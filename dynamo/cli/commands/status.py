@@ -23,11 +23,11 @@ from dynamo.cli.health import (
     processes_of,
     state_label,
 )
+from dynamo.cli_support.roster import is_evicted, is_in_ring, is_running, list_absent_evicted
+from dynamo.cli_support.session import Session, with_cluster
+from dynamo.cli_support.terminal import STYLES, print_table, print_text
+from dynamo.cli_support.threads import run_calls
 from dynamo.client.failure import Failure
-from dynamo.client.roster import is_evicted, is_in_ring, is_running, list_absent_evicted
-from dynamo.client.session import Session, with_cluster
-from dynamo.client.terminal import STYLES, print_table, print_text
-from dynamo.client.threads import run_calls
 from dynamo.features.backup.status_line import describe_last_backup
 from dynamo.features.deliveries.status_table import print_deliveries
 from dynamo.features.disks.status_table import list_disks, print_disks

@@ -9,15 +9,16 @@ from typing import NamedTuple
 
 import click
 
-from dynamo.client.command_aliases import AliasGroup
+from dynamo.cli_support.command_aliases import AliasGroup
+from dynamo.cli_support.option_types import RETENTION
+from dynamo.cli_support.path_arguments import STORED_PATH, parse_path
+from dynamo.cli_support.session import Session, confirm, with_cluster, with_yes_option
+from dynamo.cli_support.terminal import print_table
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.newer_routes import explain_old_node
 from dynamo.client.node_client import NodeClient
-from dynamo.client.option_types import RETENTION
 from dynamo.client.paging import list_entries
-from dynamo.client.paths import STORED_PATH, StoredPath, parse_path
-from dynamo.client.session import Session, confirm, with_cluster, with_yes_option
-from dynamo.client.terminal import print_table
+from dynamo.client.paths import StoredPath
 from dynamo.text.phrases import MISSING, format_count, render_local_time, render_names, render_size
 
 

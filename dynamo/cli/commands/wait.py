@@ -5,12 +5,12 @@ from __future__ import annotations
 import click
 
 from dynamo.cli.health import check_cluster
+from dynamo.cli_support.option_types import SECONDS
+from dynamo.cli_support.roster import describe_absence, list_absent_evicted
+from dynamo.cli_support.session import Session, with_cluster
+from dynamo.cli_support.terminal import ProgressBar
 from dynamo.client.failure import Failure
 from dynamo.client.node_list import display_url
-from dynamo.client.option_types import SECONDS
-from dynamo.client.roster import describe_absence, list_absent_evicted
-from dynamo.client.session import Session, with_cluster
-from dynamo.client.terminal import ProgressBar
 from dynamo.text.phrases import escape_control_chars, render_duration
 
 POLL_S = 0.5

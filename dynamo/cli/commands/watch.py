@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 
 import click
 
+from dynamo.cli_support.session import Session, with_cluster
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.node_client import NodeClient, read_all
-from dynamo.client.session import Session, with_cluster
 from dynamo.text.phrases import escape_control_chars, render_local_time
 
 if TYPE_CHECKING:

@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext
 from typing import TypeVar
 
+from dynamo.cli_support.threads import run_in_threads
 from dynamo.client.node_client import NodeClient
-from dynamo.client.threads import run_in_threads
 from dynamo.client.upload_limits import MIB
 
 T = TypeVar("T")

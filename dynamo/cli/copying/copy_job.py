@@ -17,20 +17,20 @@ from dynamo.cli.copying.no_clobber import EXISTS_CODES, make_creation_headers
 from dynamo.cli.copying.plan import CopyItem, CopyPlan
 from dynamo.cli.copying.report import JobReport, Outcome
 from dynamo.cli.copying.stored_files import StoredFile, TargetFiles, describe_file, fetch_bucket
-from dynamo.client.download import Download
-from dynamo.client.failure import Failure
-from dynamo.client.local_target import (
+from dynamo.cli_support.local_target import (
     DownloadDirectory,
     StreamSink,
     check_download_path,
     download_to_sink,
 )
+from dynamo.cli_support.session import Session, warn
+from dynamo.cli_support.terminal import ProgressBar
+from dynamo.client.download import Download
+from dynamo.client.failure import Failure
 from dynamo.client.multipart import UploadTarget
 from dynamo.client.node_client import NodeAnswer, quote_segment
 from dynamo.client.paths import StoredPath
-from dynamo.client.session import Session, warn
 from dynamo.client.stored_copy import StoredCopy
-from dynamo.client.terminal import ProgressBar
 from dynamo.client.upload import Uploader
 from dynamo.client.upload_source import ProgressCallback
 from dynamo.runtime.paths import lexists

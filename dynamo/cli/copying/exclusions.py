@@ -7,8 +7,9 @@ from collections.abc import Sequence
 from fnmatch import fnmatchcase
 from functools import cache, partial
 
+from dynamo.cli_support.path_arguments import SCHEME
 from dynamo.client.failure import EXIT_USAGE, Failure
-from dynamo.client.paths import SCHEME, StoredPath
+from dynamo.client.paths import StoredPath
 
 
 class Exclusions:

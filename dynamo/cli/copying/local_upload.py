@@ -9,9 +9,9 @@ import sys
 
 import click
 
+from dynamo.cli_support.session import warn
 from dynamo.client.multipart import UploadTarget
 from dynamo.client.node_client import NodeAnswer
-from dynamo.client.session import warn
 from dynamo.client.upload import Uploader, UploadObserver
 from dynamo.client.upload_source import ProgressCallback, unreadable_file_error
 from dynamo.text.media_types import guess_media_type

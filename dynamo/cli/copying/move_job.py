@@ -13,12 +13,12 @@ from dynamo.cli.copying.concurrency import FileWindow
 from dynamo.cli.copying.move_plan import Move, MovePlan
 from dynamo.cli.copying.report import JobReport, take_error_fields
 from dynamo.cli.copying.stored_files import TargetFiles, fetch_bucket
+from dynamo.cli_support.session import Session, warn
+from dynamo.cli_support.terminal import ProgressBar
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
-from dynamo.client.session import Session, warn
 from dynamo.client.stored_move import require_source_deleted, send_move
-from dynamo.client.terminal import ProgressBar
 from dynamo.text.phrases import escape_control_chars
 
 

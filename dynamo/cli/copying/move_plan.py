@@ -14,16 +14,16 @@ from dynamo.cli.copying.exclusions import Exclusions
 from dynamo.cli.copying.plan import base_name, needs_recursive_error
 from dynamo.cli.copying.stored_files import StoredFile, describe_file
 from dynamo.cli.path_lookup import find_folder_and_file, resolve_final_dot, resolve_target_dots
-from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
-from dynamo.client.node_client import NodeClient
-from dynamo.client.paths import (
+from dynamo.cli_support.path_arguments import (
     Probe,
-    StoredPath,
     has_files,
     is_file,
     list_folder,
     not_found_error,
 )
+from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
+from dynamo.client.node_client import NodeClient
+from dynamo.client.paths import StoredPath
 
 
 class Move(NamedTuple):

@@ -7,9 +7,9 @@ from contextlib import suppress
 from math import ceil
 
 from dynamo.cli.copying.move_plan import MovePlan
+from dynamo.cli_support.session import warn
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
-from dynamo.client.session import warn
 from dynamo.client.upload_limits import MIB
 from dynamo.text.phrases import escape_control_chars, format_seconds, render_size
 

@@ -23,11 +23,8 @@ from dynamo.cli.path_lookup import (
     warn_of_unchecked_file,
     warn_of_unchecked_folder,
 )
-from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
-from dynamo.client.node_client import NodeClient
-from dynamo.client.paths import (
+from dynamo.cli_support.path_arguments import (
     Probe,
-    StoredPath,
     find_file,
     has_files,
     is_file,
@@ -35,6 +32,9 @@ from dynamo.client.paths import (
     not_found_error,
     parse_path,
 )
+from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
+from dynamo.client.node_client import NodeClient
+from dynamo.client.paths import StoredPath
 from dynamo.runtime.paths import is_dir, lexists
 from dynamo.text.phrases import escape_control_chars
 

@@ -6,10 +6,10 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from dynamo.cli.copying.listing_cursor import ListingCursor
+from dynamo.cli_support.session import warn
 from dynamo.client.failure import EXIT_DENIED, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
-from dynamo.client.session import warn
 
 MAJORITY_READ = {"quorum": "strict", "r": "quorum"}
 """A fallback or a single replica could miss a file, or show content that has been replaced."""

@@ -9,11 +9,12 @@ from urllib.parse import quote, urlencode
 
 from dynamo.cli.copying.listing_cursor import ListingCursor
 from dynamo.cli.copying.stored_files import fetch_bucket
+from dynamo.cli_support.path_arguments import has_siblings
+from dynamo.cli_support.session import confirm_or_warn
 from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.client.network_errors import NetworkError
 from dynamo.client.node_client import NodeClient
-from dynamo.client.paths import StoredPath, has_siblings, list_pages
-from dynamo.client.session import confirm_or_warn
+from dynamo.client.paths import StoredPath, list_pages
 from dynamo.text.phrases import render_names
 
 

@@ -18,23 +18,23 @@ from dynamo.cli.path_lookup import (
     find_folder_and_file,
     probe_file,
 )
-from dynamo.client.failure import EXIT_USAGE, Failure
-from dynamo.client.node_client import NodeClient
-from dynamo.client.paths import (
+from dynamo.cli_support.path_arguments import (
     Probe,
-    StoredPath,
     has_files,
     has_siblings,
     list_folder,
     not_found_error,
 )
-from dynamo.client.session import (
+from dynamo.cli_support.session import (
     Session,
     confirm,
     confirm_or_warn,
     warn,
 )
-from dynamo.client.terminal import ProgressBar
+from dynamo.cli_support.terminal import ProgressBar
+from dynamo.client.failure import EXIT_USAGE, Failure
+from dynamo.client.node_client import NodeClient
+from dynamo.client.paths import StoredPath
 from dynamo.text.phrases import escape_control_chars, format_count, render_names
 
 COUNTED_MAX = 10_000

@@ -9,17 +9,15 @@ from functools import partial
 import click
 
 from dynamo.cli.removal.files import check_for_siblings
-from dynamo.client.failure import EXIT_NOT_FOUND, Failure
-from dynamo.client.node_client import NodeClient
-from dynamo.client.paths import (
-    Probe,
-    StoredPath,
-)
-from dynamo.client.session import (
+from dynamo.cli_support.path_arguments import Probe
+from dynamo.cli_support.session import (
     Session,
     confirm,
     warn,
 )
+from dynamo.client.failure import EXIT_NOT_FOUND, Failure
+from dynamo.client.node_client import NodeClient
+from dynamo.client.paths import StoredPath
 from dynamo.client.versions import (
     delete_version,
     is_sibling_id,

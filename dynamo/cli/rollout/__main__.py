@@ -15,10 +15,10 @@ from dynamo.cli.rollout.kubernetes import StatefulSet
 from dynamo.cli.rollout.nodes import Nodes
 from dynamo.cli.rollout.steps import Rollout
 from dynamo.cli.rollout.waiting import Waiter
+from dynamo.cli.root import MainCommand
 from dynamo.client.failure import Failure
 from dynamo.client.login import read_ca
-from dynamo.client.node_client import READ_TIMEOUT_S
-from dynamo.client.session import REAL_TIME
+from dynamo.client.node_client import READ_TIMEOUT_S, REAL_TIME
 from dynamo.config import Config, ConfigError, load
 from dynamo.config.client_certificates import derive_client_ca_pems
 from dynamo.runtime.paths import is_file
@@ -26,7 +26,7 @@ from dynamo.runtime.paths import is_file
 SERVICE_ACCOUNT_DIR = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 
 
-@click.command()
+@click.command(cls=MainCommand)
 @click.argument("phase", type=click.Choice(["pre", "post", "apply"]))
 @click.option("--conf", required=True, help="The configuration file of the image.")
 @click.option("--name", required=True, help="The name of the StatefulSet.")

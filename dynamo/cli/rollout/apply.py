@@ -11,9 +11,9 @@ import click
 
 from dynamo.cli.rollout.nodes import Nodes
 from dynamo.cli.rollout.waiting import Waiter
-from dynamo.cli.root import root
+from dynamo.cli.root import CommandFailed, root
+from dynamo.cli_support.session import Session
 from dynamo.client.failure import EXIT_TEMPFAIL, Failure
-from dynamo.client.session import Session
 
 READY_TIMEOUT_S = 3600.0
 
@@ -32,7 +32,7 @@ def apply_file(nodes: Nodes, pods: Sequence[str], waiter: Waiter, arguments: lis
     try:
         with redirect_stderr(notes):
             root.main(["apply", *arguments], "dynamo", standalone_mode=False, obj=session)
-    except Failure as failure:
+    except CommandFailed as failure:
         advice = "\nFor --force, set the value apply.force." * ("--force" in failure.message)
         advice += "\nFor --yes, set the value apply.compliance." * ("--yes" in failure.message)
         message = waiter.qualify_commands(failure.message) + advice

@@ -9,11 +9,10 @@ import attrs
 from dynamo.cli.health import check_cluster
 from dynamo.cli.rollout.rules import HealthReport, NodeStatus
 from dynamo.cli.verdict import MEMBER_TIMEOUT_S
+from dynamo.cli_support.session import ReportingNodeList, Session
 from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.client.login import Login
 from dynamo.client.network_errors import NetworkError
-from dynamo.client.node_list import NodeList
-from dynamo.client.session import Session
 
 STATUS_TIMEOUT_S = 3 * MEMBER_TIMEOUT_S
 
@@ -33,7 +32,7 @@ class Nodes:
         url = f"{scheme}://{pod}.{self.domain}:{self.port}"
         session = Session()
         session.login = Login(url, admin_token=self.admin_token, ca=self.authorities)
-        session.nodes = NodeList(url, None)
+        session.nodes = ReportingNodeList(url, None)
         session.nodes.is_quiet = True
         return session
 

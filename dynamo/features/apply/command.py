@@ -13,10 +13,10 @@ from typing import BinaryIO, TypeVar
 import attrs
 import click
 
+from dynamo.cli_support.option_types import SECONDS
+from dynamo.cli_support.session import Session, warn, with_cluster, with_yes_option
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
-from dynamo.client.option_types import SECONDS
-from dynamo.client.session import Session, warn, with_cluster, with_yes_option
 from dynamo.features.apply.cluster import check_steps, read_state, read_whole_state, send_step
 from dynamo.features.apply.rules.declaration import Declaration, parse_declaration
 from dynamo.features.apply.rules.export import export_state

@@ -16,14 +16,14 @@ from urllib.parse import urlencode
 import click
 from blake3 import blake3
 
-from dynamo.client.completion import complete_member
+from dynamo.cli_support.completion import complete_member
+from dynamo.cli_support.local_target import DownloadDirectory, DownloadSink
+from dynamo.cli_support.roster import find_processes
+from dynamo.cli_support.session import Session, confirm, with_cluster, with_yes_option
+from dynamo.cli_support.terminal import ProgressBar
 from dynamo.client.failure import EXIT_DENIED, EXIT_USAGE, Failure
-from dynamo.client.local_target import DownloadDirectory, DownloadSink
 from dynamo.client.node_client import BLOCK_BYTES, NodeAnswer, NodeClient, read_all
 from dynamo.client.paging import paginate
-from dynamo.client.roster import find_processes
-from dynamo.client.session import Session, confirm, with_cluster, with_yes_option
-from dynamo.client.terminal import ProgressBar
 from dynamo.runtime.paths import exists, has_entries
 from dynamo.text.phrases import escape_control_chars, format_count, render_size
 from dynamo.text.timestamps import timestamp

@@ -9,13 +9,13 @@ from typing import Any
 
 import click
 
+from dynamo.cli_support.option_types import QuantityType, warn_of_ambiguous_point
+from dynamo.cli_support.path_arguments import STORED_PATH, parse_path
+from dynamo.cli_support.session import Session, warn, with_cluster
+from dynamo.cli_support.terminal import print_table
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_TEMPFAIL, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeAnswer
-from dynamo.client.option_types import QuantityType, warn_of_ambiguous_point
 from dynamo.client.paging import paginate
-from dynamo.client.paths import STORED_PATH, parse_path
-from dynamo.client.session import Session, warn, with_cluster
-from dynamo.client.terminal import print_table
 from dynamo.features.audit.filters import BadTime, normalize_path, read_period
 from dynamo.features.audit.wording import describe_action, describe_client
 from dynamo.text.phrases import (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from dynamo.client.terminal import print_table, print_text
+from dynamo.cli_support.terminal import print_table, print_text
 from dynamo.text.phrases import MISSING, format_count, render_duration, render_names, render_number
 
 Json = Mapping[str, Any]

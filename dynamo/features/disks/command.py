@@ -9,19 +9,19 @@ from typing import Any
 
 import click
 
-from dynamo.client.completion import complete_member
-from dynamo.client.failure import Failure
-from dynamo.client.node_client import NodeAnswer, NodeClient
-from dynamo.client.option_types import SIZE
-from dynamo.client.roster import (
+from dynamo.cli_support.completion import complete_member
+from dynamo.cli_support.option_types import SIZE
+from dynamo.cli_support.roster import (
     describe_absence,
     find_node,
     is_running,
     list_nodes,
     require_same_secret,
 )
-from dynamo.client.session import Session, confirm, with_cluster, with_yes_option
-from dynamo.client.terminal import print_text
+from dynamo.cli_support.session import Session, confirm, with_cluster, with_yes_option
+from dynamo.cli_support.terminal import print_text
+from dynamo.client.failure import Failure
+from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.features.disks.salvage_client import run_salvage
 from dynamo.features.disks.status_table import Json, list_disks, print_disks
 from dynamo.text.phrases import escape_control_chars, render_names, render_size

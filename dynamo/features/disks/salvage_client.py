@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from dynamo.cli_support.session import Session
+from dynamo.cli_support.terminal import ProgressBar
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient, read_all
-from dynamo.client.session import Session
-from dynamo.client.terminal import ProgressBar
 from dynamo.text.phrases import escape_control_chars, format_count
 
 if TYPE_CHECKING:

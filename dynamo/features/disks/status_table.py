@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Mapping
 from typing import Any
 
-from dynamo.client.terminal import print_table
+from dynamo.cli_support.terminal import print_table
 from dynamo.text.phrases import MISSING, render_number, render_size
 
 Json = Mapping[str, Any]

@@ -8,10 +8,10 @@ from typing import Any
 
 import click
 
+from dynamo.cli_support.option_types import QuantityType
+from dynamo.cli_support.terminal import print_table, print_text
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient
-from dynamo.client.option_types import QuantityType
-from dynamo.client.terminal import print_table, print_text
 from dynamo.text.phrases import format_count, render_duration, render_names, render_size
 from dynamo.text.quantities import read_duration
 

@@ -9,10 +9,10 @@ from typing import Any
 
 import click
 
+from dynamo.cli_support.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paging import paginate
-from dynamo.client.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.text.phrases import escape_control_chars, format_count, render_size
 
 Page = list[dict[str, Any]]

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import click
 
+from dynamo.cli_support.path_arguments import STORED_PATH
+from dynamo.cli_support.session import Session, with_cluster
 from dynamo.client.node_client import quote_segment
-from dynamo.client.paths import STORED_PATH
-from dynamo.client.session import Session, with_cluster
 from dynamo.text.phrases import escape_control_chars
 
 _CHOICES = ("older", "younger", "current")

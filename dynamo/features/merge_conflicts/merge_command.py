@@ -6,7 +6,7 @@ from shlex import quote
 
 import click
 
-from dynamo.client.session import Session, confirm, with_cluster, with_yes_option
+from dynamo.cli_support.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.text.phrases import escape_control_chars, format_names
 
 PATH = "/v1/cluster/merge"

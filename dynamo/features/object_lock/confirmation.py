@@ -7,8 +7,8 @@ from typing import Any
 
 import click
 
+from dynamo.cli_support.session import confirm
 from dynamo.client.paths import StoredPath
-from dynamo.client.session import confirm
 from dynamo.features.object_lock.periods import format_default_retention, format_end, format_period
 from dynamo.text.phrases import escape_control_chars
 

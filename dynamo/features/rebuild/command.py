@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import click
 
+from dynamo.cli_support.option_types import DURATION
+from dynamo.cli_support.session import Session, with_cluster
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeAnswer
-from dynamo.client.option_types import DURATION
-from dynamo.client.session import Session, with_cluster
 from dynamo.text.phrases import render_local_time
 
 

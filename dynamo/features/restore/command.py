@@ -11,13 +11,14 @@ from typing import Any
 import attrs
 import click
 
+from dynamo.cli_support.option_types import warn_of_ambiguous_point
+from dynamo.cli_support.path_arguments import STORED_PATH, parse_path
+from dynamo.cli_support.session import Session, with_cluster
+from dynamo.cli_support.terminal import ProgressBar
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.node_client import quote_segment
-from dynamo.client.option_types import warn_of_ambiguous_point
 from dynamo.client.paging import paginate
-from dynamo.client.paths import STORED_PATH, StoredPath, parse_path
-from dynamo.client.session import Session, with_cluster
-from dynamo.client.terminal import ProgressBar
+from dynamo.client.paths import StoredPath
 from dynamo.text.phrases import escape_control_chars, format_count, render_local_time
 from dynamo.text.timestamps import read_timestamp_range
 

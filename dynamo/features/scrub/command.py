@@ -11,7 +11,17 @@ from typing import Any
 
 import click
 
-from dynamo.client.completion import complete_member
+from dynamo.cli_support.completion import complete_member
+from dynamo.cli_support.path_arguments import BUCKET_NAME
+from dynamo.cli_support.roster import (
+    describe_absence,
+    find_processes,
+    list_absent_evicted,
+    list_active_processes,
+)
+from dynamo.cli_support.session import Session, with_cluster
+from dynamo.cli_support.terminal import ProgressBar
+from dynamo.cli_support.threads import run_in_threads
 from dynamo.client.failure import (
     EXIT_CRITICAL,
     EXIT_DENIED,
@@ -21,16 +31,6 @@ from dynamo.client.failure import (
 )
 from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.paging import paginate
-from dynamo.client.paths import BUCKET_NAME
-from dynamo.client.roster import (
-    describe_absence,
-    find_processes,
-    list_absent_evicted,
-    list_active_processes,
-)
-from dynamo.client.session import Session, with_cluster
-from dynamo.client.terminal import ProgressBar
-from dynamo.client.threads import run_in_threads
 from dynamo.text.phrases import escape_control_chars, format_count, render_size
 
 Json = Mapping[str, Any]

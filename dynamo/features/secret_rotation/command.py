@@ -7,12 +7,12 @@ from typing import Any
 
 import click
 
-from dynamo.client.command_aliases import AliasGroup
+from dynamo.cli_support.command_aliases import AliasGroup
+from dynamo.cli_support.option_types import SECONDS
+from dynamo.cli_support.roster import describe_absence, list_absent_evicted
+from dynamo.cli_support.session import Session, confirm, warn, with_cluster, with_yes_option
 from dynamo.client.failure import Failure
 from dynamo.client.login import read_login, store_login
-from dynamo.client.option_types import SECONDS
-from dynamo.client.roster import describe_absence, list_absent_evicted
-from dynamo.client.session import Session, confirm, warn, with_cluster, with_yes_option
 from dynamo.text.phrases import escape_control_chars, render_names
 
 Json = Mapping[str, Any]

@@ -9,10 +9,10 @@ from typing import Any
 import attrs
 import click
 
+from dynamo.cli_support.option_types import SECONDS
+from dynamo.cli_support.path_arguments import STORED_PATH, parse_path
+from dynamo.cli_support.session import Session, with_cluster
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
-from dynamo.client.option_types import SECONDS
-from dynamo.client.paths import STORED_PATH, parse_path
-from dynamo.client.session import Session, with_cluster
 from dynamo.text.phrases import escape_control_chars, render_latency, render_local_time
 
 POLL_S = 1.0

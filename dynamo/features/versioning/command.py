@@ -9,12 +9,13 @@ from typing import Any
 
 import click
 
+from dynamo.cli_support.path_arguments import STORED_PATH, parse_path
+from dynamo.cli_support.session import Session, with_cluster
+from dynamo.cli_support.terminal import print_table
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient, quote_segment
 from dynamo.client.paging import paginate
-from dynamo.client.paths import STORED_PATH, StoredPath, parse_path
-from dynamo.client.session import Session, with_cluster
-from dynamo.client.terminal import print_table
+from dynamo.client.paths import StoredPath
 from dynamo.text.phrases import (
     MISSING,
     escape_control_chars,

@@ -9,14 +9,14 @@ from typing import Any
 
 import click
 
-from dynamo.client.command_aliases import AliasGroup
+from dynamo.cli_support.command_aliases import AliasGroup
+from dynamo.cli_support.option_types import SECONDS
+from dynamo.cli_support.path_arguments import BUCKET_NAME, STORED_PATH, parse_path
+from dynamo.cli_support.session import Session, confirm, with_cluster, with_yes_option
+from dynamo.cli_support.terminal import print_table
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.login import read_ca
 from dynamo.client.node_client import NodeClient, quote_segment
-from dynamo.client.option_types import SECONDS
-from dynamo.client.paths import BUCKET_NAME, STORED_PATH, parse_path
-from dynamo.client.session import Session, confirm, with_cluster, with_yes_option
-from dynamo.client.terminal import print_table
 from dynamo.features.deliveries.status_table import print_deliveries
 from dynamo.text.phrases import escape_control_chars, render_names
 

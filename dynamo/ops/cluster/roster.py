@@ -1,7 +1,7 @@
 """What "all members" means for operators, and why a named one cannot be asked.
 
 An evicted member is outside the ring, but keeps its name and its data, and may return. It belongs
-to the cluster until an operator removes it. `dynamo.client.roster` is the counterpart in commands.
+to the cluster until an operator removes it. `dynamo.cli_support.roster` is for commands.
 """
 
 from __future__ import annotations

@@ -15,9 +15,9 @@ import pytest
 from click.testing import CliRunner, Result
 
 from dynamo.cli.root import root
+from dynamo.cli_support.session import Session
 from dynamo.client.node_client import NodeClient, Timing
 from dynamo.client.node_list import NodeList
-from dynamo.client.session import Session
 from dynamo.features.backup.rules import cipher
 from tests.support.cluster import API_PORT, S3_PORT
 from tests.support.s3 import ADMIN, BUCKET, Answer, S3Cluster

@@ -66,7 +66,9 @@ class Store(ServedCluster):
 @pytest.fixture
 def store(monkeypatch):
     # The nodes' own addresses exist only in the simulation.
-    monkeypatch.setattr("dynamo.client.session.Session.client_of", lambda self, *_: self.client())
+    monkeypatch.setattr(
+        "dynamo.cli_support.session.Session.client_of", lambda self, *_: self.client()
+    )
     monkeypatch.setattr(
         NodeList, "failover_urls", lambda self, silent: list({self.current_url} - silent)
     )

@@ -28,7 +28,7 @@ from dynamo.sim.world.trace import TraceRecorder
 from tests.kernel.assembly.small_store import API_PORT, start_node
 
 IPS = {f"n{number}": f"10.0.0.{number}" for number in range(1, 5)}
-ABOVE_REST = ("features", "node", "ops", "config", "client", "process", "cli")
+ABOVE_REST = ("features", "node", "ops", "config", "client", "process", "cli", "cli_support")
 LARGE = Random(0).randbytes(200_000)
 """A body that is stored in chunks."""
 

@@ -34,11 +34,13 @@ def test_no_table_escapes_the_comparison():
     assert read_tables(ROOT)
     aligning = {
         str(path.relative_to(ROOT))
-        for package in ("cli", "client", "features", "text")
+        for package in ("cli", "cli_support", "client", "features", "text")
         for path in (ROOT / "dynamo" / package).rglob("*.py")
         if ALIGNMENT.search(path.read_text(encoding="utf-8"))
     }
-    assert aligning - ALIGNED_WITHOUT_HEADINGS == {"dynamo/client/terminal.py"}, "Use print_table."
+    assert aligning - ALIGNED_WITHOUT_HEADINGS == {"dynamo/cli_support/terminal.py"}, (
+        "Use print_table."
+    )
 
 
 def read_source(folder, source):

@@ -12,14 +12,15 @@ from typing import Any
 
 import click
 
-from dynamo.client.command_aliases import AliasGroup
+from dynamo.cli_support.command_aliases import AliasGroup
+from dynamo.cli_support.option_types import DURATION, warn_of_ambiguous_point
+from dynamo.cli_support.path_arguments import STORED_PATH, parse_path
+from dynamo.cli_support.session import Session, confirm, warn, with_cluster, with_yes_option
+from dynamo.cli_support.terminal import print_table
 from dynamo.client.failure import Failure
 from dynamo.client.login import read_login, read_piped_line, store_login
 from dynamo.client.node_client import NodeClient, quote_segment
-from dynamo.client.option_types import DURATION, warn_of_ambiguous_point
-from dynamo.client.paths import STORED_PATH, StoredPath, parse_path
-from dynamo.client.session import Session, confirm, warn, with_cluster, with_yes_option
-from dynamo.client.terminal import print_table
+from dynamo.client.paths import StoredPath
 from dynamo.features.access.commands.key_import import import_keys
 from dynamo.features.access.commands.key_lookup import (
     ALL,

@@ -8,10 +8,10 @@ from zipfile import BadZipFile, ZipFile
 
 import click
 
+from dynamo.cli_support.session import Session, confirm, with_cluster, with_yes_option
+from dynamo.cli_support.terminal import print_table
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient, quote_segment
-from dynamo.client.session import Session, confirm, with_cluster, with_yes_option
-from dynamo.client.terminal import print_table
 from dynamo.features.access.commands.key_lookup import (
     Json,
     describe_grants,

@@ -7,10 +7,10 @@ from typing import Any, BinaryIO
 
 import click
 
+from dynamo.cli_support.path_arguments import parse_path
+from dynamo.cli_support.session import Session, warn, with_cluster
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient, quote_segment
-from dynamo.client.paths import parse_path
-from dynamo.client.session import Session, warn, with_cluster
 from dynamo.features.access.commands.key_lookup import Json, describe_grants, find_key, warn_if_open
 from dynamo.features.access.rules.bucket_policy import POLICY_BYTES_MAX, parse_document
 from dynamo.features.access.rules.policy_changes import list_key_policy_warnings

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import click
 
+from dynamo.cli_support.option_types import DURATION, SIZE
+from dynamo.cli_support.path_arguments import STORED_PATH, is_file, parse_file_path
+from dynamo.cli_support.public_names import warn_if_internal
+from dynamo.cli_support.session import Session, warn, with_cluster
 from dynamo.client.failure import EXIT_USAGE, Failure
-from dynamo.client.option_types import DURATION, SIZE
-from dynamo.client.paths import STORED_PATH, is_file, parse_file_path
-from dynamo.client.public_names import warn_if_internal
-from dynamo.client.session import Session, warn, with_cluster
 from dynamo.text.keys import LINK_S_MAX
 from dynamo.text.phrases import render_local_time
 

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING
 
 import click
 
-from dynamo.client.command_aliases import AliasGroup
+from dynamo.cli_support.command_aliases import AliasGroup
+from dynamo.cli_support.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.client.login import Login, read_ca, read_login, store_login
 from dynamo.client.node_client import NodeClient
 from dynamo.client.node_list import NodeList
-from dynamo.client.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.runtime.paths import exists, is_dir
 from dynamo.runtime.systemd_service import add_service_variables
 

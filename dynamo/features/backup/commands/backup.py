@@ -8,11 +8,11 @@ from typing import Any
 
 import click
 
-from dynamo.client.command_aliases import AliasGroup
+from dynamo.cli_support.command_aliases import AliasGroup
+from dynamo.cli_support.option_types import RETENTION
+from dynamo.cli_support.session import Session, confirm, with_yes_option
+from dynamo.cli_support.terminal import ProgressBar, print_table
 from dynamo.client.failure import Failure
-from dynamo.client.option_types import RETENTION
-from dynamo.client.session import Session, confirm, with_yes_option
-from dynamo.client.terminal import ProgressBar, print_table
 from dynamo.features.backup.commands.arguments import (
     read_passphrase,
     require_snapshots,

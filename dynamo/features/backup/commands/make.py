@@ -12,10 +12,10 @@ import attrs
 import click
 from msgspec.structs import replace
 
+from dynamo.cli_support.option_types import PROTECTION, QuantityType
+from dynamo.cli_support.session import Session, with_cluster
+from dynamo.cli_support.terminal import ProgressBar
 from dynamo.client.failure import EXIT_TEMPFAIL, EXIT_USAGE, Failure
-from dynamo.client.option_types import PROTECTION, QuantityType
-from dynamo.client.session import Session, with_cluster
-from dynamo.client.terminal import ProgressBar
 from dynamo.features.backup.commands.arguments import read_passphrase, with_folder
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.check import require_intact

@@ -11,10 +11,16 @@ from typing import Any
 
 import click
 
+from dynamo.cli_support.option_types import warn_of_ambiguous_point
+from dynamo.cli_support.path_arguments import parse_path
+from dynamo.cli_support.session import (
+    Session,
+    confirm,
+    confirm_or_warn,
+    with_cluster,
+    with_yes_option,
+)
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
-from dynamo.client.option_types import warn_of_ambiguous_point
-from dynamo.client.paths import parse_path
-from dynamo.client.session import Session, confirm, confirm_or_warn, with_cluster, with_yes_option
 from dynamo.features.backup.commands.arguments import (
     read_passphrase,
     require_snapshots,

@@ -15,8 +15,8 @@ from typing import NamedTuple
 import attrs
 from msgspec.structs import replace
 
+from dynamo.cli_support.threads import run_in_threads
 from dynamo.client.failure import Failure
-from dynamo.client.threads import run_in_threads
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.cluster_client import ATTEMPTS, THREADS, BackupClient
 from dynamo.features.backup.engine.progress import BackupProgress, format_record

@@ -16,8 +16,8 @@ import attrs
 from blake3 import blake3
 from msgspec.structs import replace
 
+from dynamo.cli_support.threads import run_in_threads
 from dynamo.client.failure import EXIT_DENIED, Failure
-from dynamo.client.threads import run_in_threads
 from dynamo.features.backup.engine import check, pages
 from dynamo.features.backup.engine.cluster_client import ATTEMPTS, THREADS, BackupClient
 from dynamo.features.backup.engine.progress import MESSAGES_MAX, BackupProgress, format_record

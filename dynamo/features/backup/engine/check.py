@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import closing
 
+from dynamo.cli_support.threads import run_in_threads
 from dynamo.client.failure import Failure
-from dynamo.client.threads import run_in_threads
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.cluster_client import THREADS
 from dynamo.features.backup.engine.progress import BackupProgress, format_record

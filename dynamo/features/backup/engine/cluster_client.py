@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from dynamo.bounds import backoff
+from dynamo.cli_support.session import Session
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient, read_all
-from dynamo.client.session import Session
 from dynamo.features.backup.rules import protocol
 from dynamo.features.backup.rules.manifest import Catalog, SavedBucket, SavedRecord, StoredPiece
 from dynamo.kernel.model.formats.last_backup import LastBackup

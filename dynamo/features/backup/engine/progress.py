@@ -7,7 +7,7 @@ from threading import Lock
 
 import click
 
-from dynamo.client.terminal import ProgressBar
+from dynamo.cli_support.terminal import ProgressBar
 from dynamo.features.backup.rules.manifest import SavedRecord
 from dynamo.kernel.model.formats.versions import NULL
 from dynamo.text.phrases import (

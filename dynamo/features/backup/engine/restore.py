@@ -11,8 +11,8 @@ from shlex import quote
 import attrs
 from msgspec.structs import replace
 
+from dynamo.cli_support.terminal import ProgressBar
 from dynamo.client.failure import EXIT_DENIED, Failure
-from dynamo.client.terminal import ProgressBar
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.bucket_restore import BucketRestorer

@@ -7,7 +7,7 @@ from functools import partial, reduce
 
 from msgspec.structs import replace
 
-from dynamo.client import session
+from dynamo.cli_support import session
 from dynamo.client.failure import Failure
 from dynamo.features.access.rules.entries import (
     ALL_BUCKETS,

@@ -7,13 +7,13 @@ from typing import Any, BinaryIO
 
 import click
 
-from dynamo.client.command_aliases import AliasGroup
+from dynamo.cli_support.command_aliases import AliasGroup
+from dynamo.cli_support.option_types import DURATION
+from dynamo.cli_support.session import Session, confirm, warn, with_cluster, with_yes_option
+from dynamo.cli_support.terminal import print_table
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.login import FILE_BYTES_MAX, read_ca
 from dynamo.client.node_client import NodeClient, quote_segment
-from dynamo.client.option_types import DURATION
-from dynamo.client.session import Session, confirm, warn, with_cluster, with_yes_option
-from dynamo.client.terminal import print_table
 from dynamo.features.access.commands.key_lookup import Json, fetch_keys
 from dynamo.text.decoding import decode_text
 from dynamo.text.phrases import (

@@ -9,9 +9,9 @@ from urllib.parse import urlsplit
 
 import click
 
-from dynamo.client.balancer_address import find_balancer_s3_url
+from dynamo.cli_support.balancer_address import find_balancer_s3_url
+from dynamo.cli_support.session import Session, warn, with_cluster
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
-from dynamo.client.session import Session, warn, with_cluster
 from dynamo.features.access.commands.key_lookup import Json, find_key
 from dynamo.features.identity.commands.issuer import fetch_issuers
 from dynamo.text.phrases import escape_control_chars

@@ -9,13 +9,13 @@ from typing import Any
 
 import click
 
-from dynamo.client.command_aliases import AliasGroup
+from dynamo.cli_support.command_aliases import AliasGroup
+from dynamo.cli_support.option_types import RATE
+from dynamo.cli_support.session import Session, confirm, with_cluster, with_yes_option
+from dynamo.cli_support.terminal import print_table
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.login import read_ca
 from dynamo.client.node_client import quote_segment
-from dynamo.client.option_types import RATE
-from dynamo.client.session import Session, confirm, with_cluster, with_yes_option
-from dynamo.client.terminal import print_table
 from dynamo.text.keys import StoreKey, parse_store_credentials
 from dynamo.text.phrases import MISSING, escape_control_chars, render_names, render_size
 

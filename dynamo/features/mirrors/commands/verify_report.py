@@ -8,10 +8,10 @@ from typing import Any
 
 import attrs
 
+from dynamo.cli_support.session import Session
+from dynamo.cli_support.terminal import ProgressBar
 from dynamo.client.node_client import NodeClient, quote_segment
 from dynamo.client.paging import paginate
-from dynamo.client.session import Session
-from dynamo.client.terminal import ProgressBar
 from dynamo.text.phrases import escape_control_chars, format_count, render_number
 
 Json = Mapping[str, Any]

@@ -11,12 +11,12 @@ from typing import IO, Any, NamedTuple, TypeVar
 
 import click
 
+from dynamo.cli_support.session import Session, confirm, warn
+from dynamo.cli_support.terminal import ProgressBar
+from dynamo.cli_support.threads import run_in_threads
 from dynamo.client.failure import EXIT_FAILURE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
-from dynamo.client.session import Session, confirm, warn
-from dynamo.client.terminal import ProgressBar
-from dynamo.client.threads import run_in_threads
 from dynamo.features.object_lock.commands.folder_versions import ListedVersion, find_versions
 from dynamo.features.object_lock.commands.lock_changes import LockChange, describe_lock
 from dynamo.features.object_lock.commands.lock_route import LockName

@@ -7,10 +7,11 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any, NamedTuple
 
+from dynamo.cli_support.path_arguments import not_found_error
+from dynamo.cli_support.session import warn
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
-from dynamo.client.paths import StoredPath, not_found_error
-from dynamo.client.session import warn
+from dynamo.client.paths import StoredPath
 from dynamo.client.versions import list_file_versions, list_versions
 from dynamo.features.object_lock.commands.lock_route import LockName, LockRoute
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import click
 
-from dynamo.client.paths import STORED_PATH, parse_path
-from dynamo.client.session import Session, with_cluster, with_yes_option
+from dynamo.cli_support.path_arguments import STORED_PATH, parse_path
+from dynamo.cli_support.session import Session, with_cluster, with_yes_option
 from dynamo.features.object_lock.commands.folder_job import (
     FolderJob,
     FolderOptions,

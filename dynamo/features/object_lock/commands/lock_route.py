@@ -6,9 +6,10 @@ from typing import Any, Literal, NamedTuple
 
 import click
 
+from dynamo.cli_support.path_arguments import parse_file_path
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient, quote_segment
-from dynamo.client.paths import StoredPath, parse_file_path
+from dynamo.client.paths import StoredPath
 
 LockName = Literal["retention", "legal-hold"]
 

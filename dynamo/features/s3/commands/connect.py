@@ -7,11 +7,11 @@ import shutil
 
 import click
 
+from dynamo.cli_support.public_names import warn_if_internal
+from dynamo.cli_support.roster import describe_absence, list_absent_evicted, list_nodes
+from dynamo.cli_support.session import Session, with_cluster
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_list import node_url
-from dynamo.client.public_names import warn_if_internal
-from dynamo.client.roster import describe_absence, list_absent_evicted, list_nodes
-from dynamo.client.session import Session, with_cluster
 from dynamo.features.s3.commands.balancers import haproxy, nginx
 from dynamo.features.s3.commands.balancers.discovery import (
     UNKNOWN_NAME,

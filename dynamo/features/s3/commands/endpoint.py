@@ -14,11 +14,11 @@ from urllib.parse import urlsplit
 
 import click
 
-from dynamo.client.balancer_address import guess_balancer_s3_url
+from dynamo.cli_support.balancer_address import guess_balancer_s3_url
+from dynamo.cli_support.session import Session
 from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.node_list import display_url
-from dynamo.client.session import Session
 from dynamo.kernel.hosts import host_of
 
 PROBE_TIMEOUT_S = 3.0

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from dynamo.cli_support.session import Session
 from dynamo.client.node_client import quote_segment
-from dynamo.client.session import Session
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem

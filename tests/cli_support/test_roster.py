@@ -2,8 +2,8 @@
 
 import pytest
 
+from dynamo.cli_support.roster import find_node, find_processes, is_running, list_nodes
 from dynamo.client.failure import Failure
-from dynamo.client.roster import find_node, find_processes, is_running, list_nodes
 
 CLUSTER = {
     "node": "n1",

@@ -6,7 +6,7 @@ import os
 import re
 from urllib.parse import urlsplit
 
-from dynamo.client.session import warn
+from dynamo.cli_support.session import warn
 
 
 def warn_if_internal(url: str, remedy: str) -> None:

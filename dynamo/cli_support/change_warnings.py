@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from dynamo.cli_support.session import warn
 from dynamo.client.node_client import NodeAnswer
-from dynamo.client.session import warn
 from dynamo.text.phrases import escape_control_chars
 
 

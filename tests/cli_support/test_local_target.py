@@ -11,8 +11,11 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from dynamo.cli_support.local_target import DownloadDirectory
 from dynamo.client.failure import Failure
-from dynamo.client.local_target import DownloadDirectory
+from tests.cli.conftest import _own_environment
+
+__all__ = ["_own_environment"]
 
 PARTS = st.sampled_from(
     ["a", "b", "", ".", "..", "link", "x" * 300, "\n", "-", "~", "ä", "\\", " "]

@@ -5,8 +5,7 @@ from __future__ import annotations
 import os
 import re
 import sys
-import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import cached_property, wraps
 from typing import Any
 
@@ -16,13 +15,25 @@ from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.known_members import MemberCache, member_cache_file
 from dynamo.client.login import Login, effective_login
 from dynamo.client.network_errors import COMMAND_ADVICE, MEMBER_ADVICE, ErrorAdvice
-from dynamo.client.node_client import READ_TIMEOUT_S, NodeAnswer, NodeClient, Timing
-from dynamo.client.node_list import NodeList, node_url
+from dynamo.client.node_client import READ_TIMEOUT_S, REAL_TIME, NodeAnswer, NodeClient, Timing
+from dynamo.client.node_list import DEFAULT_NODE, NodeList, display_url, node_url
 from dynamo.runtime.paths import exists
 
-DEFAULT_NODE = "127.0.0.1:8001"
 AUTHORITY_POLL_S = 0.5
-REAL_TIME = Timing(time.monotonic, time.sleep, time.time)
+
+
+class ReportingNodeList(NodeList):
+    """Tells the user of each failover, unless `is_quiet`."""
+
+    is_quiet = False
+
+    def choose(self, candidates: Sequence[str]) -> str:
+        previous = self.current_url
+        url = super().choose(candidates)
+        if url != previous and not self.is_quiet and (reason := self._failures.get(previous)):
+            message = f"{display_url(previous)} {reason}. Using {display_url(url)} instead."
+            click.echo(message, err=True)
+        return url
 
 
 class Session:
@@ -44,8 +55,10 @@ class Session:
         return login._replace(node=login.node or node_url(DEFAULT_NODE))
 
     @cached_property
-    def nodes(self) -> NodeList:
-        return NodeList(self.login.node, MemberCache(member_cache_file()), self.timing.wall())
+    def nodes(self) -> ReportingNodeList:
+        return ReportingNodeList(
+            self.login.node, MemberCache(member_cache_file()), self.timing.wall()
+        )
 
     def wait_for_authority(self, timeout_s: float) -> None:
         """Wait for the file in DYNAMO_CA, which a new node writes only when it has started."""
@@ -65,7 +78,7 @@ class Session:
     def client_of(self, address: str, read_timeout_s: float = READ_TIMEOUT_S) -> NodeClient:
         """Return a client for one node, without failover."""
         scheme = self.login.node.partition("://")[0]
-        member = NodeList(f"{scheme}://{address}", None)
+        member = ReportingNodeList(f"{scheme}://{address}", None)
         member.cluster_host = self.nodes.cluster_host
         if scheme == "https" and self.nodes.has_responded:
             member.cluster_ca = self._cluster_ca

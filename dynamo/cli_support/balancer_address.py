@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from urllib.parse import urlsplit
 
+from dynamo.cli_support.session import Session
 from dynamo.client.failure import Failure
 from dynamo.client.login import Login
 from dynamo.client.network_errors import NetworkError
 from dynamo.client.node_client import NodeClient
 from dynamo.client.node_list import NodeList
-from dynamo.client.session import Session
 
 S3_PORTS = {("https", 443): 9443, ("http", 8080): 9080}
 """The S3 port for each API port, in the files of `dynamo connect nginx` and `haproxy`."""
