@@ -31,6 +31,9 @@ class DynamoError(Exception):
     http_headers: tuple[tuple[bytes, bytes], ...] = ()
     """Headers that every API adds to the error response."""
 
+    advice = ""
+    """A sentence that every API adds to the message. Unlike that, no other message quotes it."""
+
     is_rejection = False
     """True if the request certainly changed nothing. Only code that covers all steps of a request
     can know that, so the class of an error never implies it."""
@@ -325,6 +328,7 @@ class StorageFault(DynamoError):
 class StorageFull(StorageFault):
     code = "storage_full"
     http_status = 507
+    advice = "`dynamo doctor` shows an administrator what holds the space, and how to free it."
 
     def __init__(self, detail: str = "This node's disk is full.") -> None:
         super().__init__(detail)

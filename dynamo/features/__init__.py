@@ -42,6 +42,7 @@ Hardware and capacity:
 
     multicore           several processes on one host, each a ring member
     disks               several disks on one host, each a ring member
+    space_usage         what holds the space of a full disk
     erasure_coding      background conversion of large files from replicas to fragments
 
 Backup and recovery:

@@ -103,6 +103,13 @@ def error_status(error: BaseException) -> int | None:
     return error.http_status if isinstance(error, DynamoError) else None
 
 
+def error_message(error: BaseException) -> str:
+    """Return what a client is told about an error."""
+    if error_status(error) is None or not isinstance(error, DynamoError):
+        return UNEXPECTED_DETAIL
+    return f"{error} {error.advice}" if error.advice else str(error)
+
+
 def error_response(error: BaseException, path: bytes, node: str = "") -> HttpResponse:
     """Return the response for an error, in the format of the API that `path` belongs to."""
     status = error_status(error)
@@ -112,7 +119,7 @@ def error_response(error: BaseException, path: bytes, node: str = "") -> HttpRes
         detail = UNEXPECTED_DETAIL
     else:
         code = error.code
-        detail = str(error) or HTTPStatus(status).description
+        detail = error_message(error) or HTTPStatus(status).description
     headers = error_headers(error, status)
     if not is_under_v1(path):
         return json_response(

@@ -9,6 +9,7 @@ from dynamo import __version__
 from dynamo.config import Config
 from dynamo.features.multicore.host_problems import HostProblemCollector
 from dynamo.features.snapshots.service import SnapshotHoldService
+from dynamo.features.space_usage.service import SpaceUsageMeter
 from dynamo.http.certificates import ReloadingCertificate, SelfIssuedCertificate
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
@@ -63,7 +64,12 @@ class NodeMonitoring:
             store, totals, storage.buckets, storage.node_state, checks, forecasts
         )
         examiner = HealthSnapshotter(
-            kernel, config, store, certificate, requires_keys=self._requires_keys
+            kernel,
+            config,
+            store,
+            SpaceUsageMeter(kernel),
+            certificate,
+            requires_keys=self._requires_keys,
         )
         redundancy = RedundancyMonitor(kernel.redundancy, env.reactor, checks)
         self.self_check = SelfCheck(

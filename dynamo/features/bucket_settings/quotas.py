@@ -12,7 +12,9 @@ from dynamo.kernel.coordinator.extension_points import CurrentFileReader
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import Attempt, RequestOptions
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.formats.versions import keeps_versions
+from dynamo.kernel.model.formats.versions import has_versions, keeps_versions
+from dynamo.text.bucket_kinds import format_bucket_set
+from dynamo.text.commands import format_bucket_command
 
 SMALL_BUCKET_FILES = 1000
 """Up to this many files, a scan is cheap, and a single file can make an estimate far too low."""
@@ -24,9 +26,19 @@ class BucketFull(CallersFault):
     code = "bucket_full"
     http_status = 507
 
-    def __init__(self, bucket: str, max_bytes: int) -> None:
+    def __init__(self, bucket: Bucket) -> None:
+        """The message has no usage, because a key that may write need not be allowed to list."""
+        name = bucket.name
         super().__init__(
-            f"This file would exceed the quota of bucket {bucket!r} ({max_bytes} bytes)."
+            f"This file would exceed the quota of bucket {name!r} "
+            f"({bucket.properties.max_bytes or 0} bytes)."
+        )
+        also_counted = "Unfinished uploads"
+        if has_versions(bucket.properties):
+            also_counted = "Old versions and unfinished uploads"
+        self.advice = (
+            f"{also_counted} count too. `{format_bucket_command('du --versions', name)}` shows "
+            f"what to delete, and `{format_bucket_set(name, '--max SIZE')}` raises the quota."
         )
 
 
@@ -47,7 +59,7 @@ class QuotaChecker:
             return  # An earlier attempt stored the file, so it is already counted.
         replaced_versions = () if keeps_versions(bucket.properties, key) else record.siblings()
         if excess_size > sum(version.size for version in replaced_versions):
-            raise BucketFull(bucket.name, bucket.properties.max_bytes or 0)
+            raise BucketFull(bucket)
 
     async def bytes_over_quota(self, bucket: Bucket, added_bytes: int) -> int:
         """Return how far `added_bytes` would put a bucket over its quota: 0 or less if they fit."""

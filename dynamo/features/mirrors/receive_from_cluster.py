@@ -261,16 +261,14 @@ class OfferReceiver:
             await target.commit(finish(draft))
 
     async def _require_quota(self, offer: Offer) -> None:
-        limit = self.bucket.properties.max_bytes
         added_bytes = len(offer.body or b"")
         quotas = self.coordinator.extensions.quotas
         if (
-            limit is not None
-            and added_bytes
+            added_bytes
             and quotas is not None
             and await quotas.bytes_over_quota(self.bucket, added_bytes) > 0
         ):
-            raise BucketFull(self.bucket.name, limit)
+            raise BucketFull(self.bucket)
 
     def _open_uploads(self, offer: Offer) -> ImportUploads:
         return ImportUploads(self.coordinator, self.bucket, offer.key, STRICT)

@@ -9,11 +9,10 @@ from dynamo.features.access.credentials import WrongSignature
 from dynamo.features.s3.errors import XML_CONTENT_TYPE, XML_DECLARATION, S3Error, status_and_code_of
 from dynamo.features.s3.xml import element
 from dynamo.http.errors import (
-    UNEXPECTED_DETAIL,
     HttpResponse,
     NotForS3,
     error_headers,
-    error_status,
+    error_message,
 )
 from dynamo.http.errors import error_response as json_error_response
 from dynamo.rest.ranges import RangeNotSatisfiable
@@ -27,7 +26,7 @@ def xml_error_response(
 ) -> HttpResponse:
     """Return the response for an error. `fields` are the headers of the request."""
     status, code = status_and_code_of(error)
-    detail = UNEXPECTED_DETAIL if error_status(error) is None else str(error)
+    detail = error_message(error)
     headers = [XML_CONTENT_TYPE, *(error.headers if isinstance(error, S3Error) else ())]
     headers += error_headers(error, status)
     elements = [

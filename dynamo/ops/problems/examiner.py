@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Container, Iterable
+from typing import Protocol
 
 import attrs
 
@@ -14,7 +15,7 @@ from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.gossip.swim.member import Liveness
-from dynamo.kernel.hosts import host_of, member_name, members_by_host
+from dynamo.kernel.hosts import host_of, hosts_of, member_name, members_by_host, process_index_of
 from dynamo.kernel.membership.local_health import REACHABLE_S
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.membership.peer_table import PeerState
@@ -34,12 +35,14 @@ from dynamo.ops.cluster.roster import (
 )
 from dynamo.ops.problems.collision_problems import list_collision_problems
 from dynamo.ops.problems.rules.cluster_rules import serving_problems
+from dynamo.ops.problems.rules.disk_rules import is_low_on_space
 from dynamo.ops.problems.rules.snapshot import (
     CertificateUse,
     DiskState,
     HealthSnapshot,
     Partitions,
     PeerSnapshot,
+    SpaceHolder,
 )
 from dynamo.ops.speed.watch import SlownessMonitor
 
@@ -59,6 +62,17 @@ NEVER_REACHED_S = 10.0
 """How long an address that may be forwarded must go unused before that is a problem."""
 
 
+class SpaceMeter(Protocol):
+    """Finds what takes up a disk. `dynamo.features.space_usage` implements it."""
+
+    def list_holders(self) -> tuple[SpaceHolder, ...]:
+        """Return the largest holders, without reading any record."""
+
+    def count_foreign_inodes(self) -> int: ...
+
+    def stop(self) -> None: ...
+
+
 class HealthSnapshotter:
     """Takes snapshots of a node's state, and tracks how long each condition has lasted.
 
@@ -71,6 +85,7 @@ class HealthSnapshotter:
         kernel: Kernel,
         config: Config,
         usage_store: UsageHistoryStore,
+        space_meter: SpaceMeter,
         certificate: ReloadingCertificate | SelfIssuedCertificate | None,
         *,
         requires_keys: bool,
@@ -78,6 +93,7 @@ class HealthSnapshotter:
         self._kernel = kernel
         self._config = config
         self._usage_store = usage_store
+        self.space_meter = space_meter
         self._requires_keys = requires_keys
         self.speed = SlownessMonitor(kernel)
         self.certificates: dict[CertificateUse, ReloadingCertificate | SelfIssuedCertificate] = {}
@@ -110,6 +126,8 @@ class HealthSnapshotter:
         tombstones_wait = self._debounce("tombstones", tombstone_collector.wait_reason)
         copy_counts = self._view.copy_counts()
         next_members = () if self._view.layout.stage == "steady" else self._view.layout.next_members
+        disk = self.disk_state()
+        zones = {member.zone for member in self._view.ring.members}
         return attrs.evolve(
             membership_snapshot(self._view, self._defaults),
             availability=availability,
@@ -121,7 +139,10 @@ class HealthSnapshotter:
             api=str(self._config.advertise.api),
             has_tls="clients" in self.certificates,
             peers=tuple(self._snapshot_peers()),
-            disk=self.disk_state(),
+            disk=disk,
+            space_holders=self.space_meter.list_holders() if is_low_on_space(disk) else (),
+            hint_targets=tuple(hosts_of(self._records.hints.counts)),
+            zone=config.node.zone if len(zones) > 1 else "",
             speed=self.speed.report,
             paused=self._background.runner.paused,
             change_waits=tuple(self._check_ring_change()),
@@ -179,10 +200,13 @@ class HealthSnapshotter:
         growth = self._usage_store.growth_rate
         node = self._config.node
         free_bytes = usable_bytes(space) if space else 0
-        is_listed = bool(self._kernel.env.disks.entries)
+        listed_indexes = {disk.index for disk in self._kernel.env.disks.entries}
+        is_listed = bool(listed_indexes)
+        lacks_inodes = space is not None and free_bytes < space.free - RESERVE_BYTES
         return DiskState(
             path=str(node.data_dir),
             is_listed=is_listed,
+            stores_files=not is_listed or process_index_of(self._view.name) in listed_indexes,
             faults=health.recent_errors,
             silent_s=self.speed.disk_check.silence_s(),
             full=health.is_full,
@@ -193,6 +217,10 @@ class HealthSnapshotter:
             free=free_bytes,
             inodes=space.inodes if space else 0,
             inodes_free=space.inodes_free if space else 0,
+            lacks_inodes=lacks_inodes,
+            foreign_inodes=self.space_meter.count_foreign_inodes() if lacks_inodes else 0,
+            is_over_quota=health.is_full and health.was_full and free_bytes > RESERVE_BYTES,
+            is_reserve_low=space is not None and space.free < RESERVE_BYTES // 2,
             stored=self._records.totals()[1] * (1 if is_listed else node.processes) if space else 0,
             restored=health.recent_restores,
             damaged=corruption_repair.progress()[1],

@@ -48,6 +48,8 @@ def problem_started_notice(problem: Problem, local_name: str) -> Notice:
         level = "error" if problem.severity == "bad" else "warn"
     code = problem.code
     message = f"{problem.says} {problem.means}"
+    if code in ("disk_full", "disk_fills"):
+        message += " `dynamo doctor` says how to free space."
     is_own = code in OWN_PROBLEMS
     is_quiet = code in LOGGED_ONLY
     node = local_name if is_own else problem.about

@@ -117,6 +117,7 @@ class SelfCheck(MemberHealthProvider):
     def stop(self) -> None:
         self.capacity.stop()
         self.examiner.speed.stop()
+        self.examiner.space_meter.stop()
         self._timer.stop()
 
     def problems(self) -> list[tuple[Problem, float]]:

@@ -91,14 +91,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} is low on space, or will soon be full."
-          description: Free up space, or add a node. `dynamo status` says when it will be full.
+          description: Run `dynamo doctor`, which says what holds the space, and how to free it.
       - alert: DynamoDiskAlmostFull
         expr: dynamo_disk_free_bytes / dynamo_disk_size_bytes < 0.05
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} left."
-          description: Free up space, or add a node. A full node stores no new files.
+          description: A full node stores no new files. `dynamo doctor` says how to free space.
 
   - name: dynamo-backups
     rules:

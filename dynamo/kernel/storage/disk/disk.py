@@ -187,7 +187,10 @@ class LocalDisk:
         if store_fault is not None:
             store_fault.raiseException()
         # Record the usage first, because the checks below raise on a full disk.
+        self.health.was_full = self.health.is_full
         self.health.space = space = self._measure_space()
+        if self.chunks.next_count() is not None:
+            self.health.own_bytes = self.engine.bytes_used() + self.chunks.bytes_used()
         self.chunks.maintain()
         # Under a quota, only a trial write shows whether a chunk fits.
         self.chunks.check(PROBE_BYTES if self.health.is_full else 1)

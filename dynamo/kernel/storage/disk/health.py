@@ -63,6 +63,10 @@ class DiskHealthTracker:
         """When each component last completed a call or became busy."""
         self._full_at: float | None = None
         self.space: DiskSpace | None = None
+        self.own_bytes: int | None = None
+        """The size of the store and the chunks when `space` was measured, or None if unknown."""
+        self.was_full = False
+        """True if the disk was already full when `space` was measured."""
         self.backing_devices: frozenset[str] = frozenset()
         """The ids of the file systems and disks below the store and the chunks."""
         self.bytes_per_day: int | None = None

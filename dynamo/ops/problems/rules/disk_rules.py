@@ -6,6 +6,11 @@ from collections.abc import Iterator
 
 from dynamo.ops.capacity.rules import DAY_S, WEEK_S
 from dynamo.ops.problems.rules.snapshot import DiskState, HealthSnapshot, Problem, Remedy, Severity
+from dynamo.ops.problems.rules.space_advice import (
+    advise_on_others,
+    advise_on_space,
+    describe_space_holders,
+)
 from dynamo.text.phrases import format_count, format_size
 
 MONTH_S = 30 * DAY_S
@@ -67,15 +72,11 @@ def _disk_failure_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
 def _space_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     disk = snapshot.disk
     node = snapshot.name
-    space_remedy = Remedy("Free up space, or add a disk or a node.", f"df -h '{disk.path}'")
+    remedies = tuple(advise_on_space(snapshot))
+    usage = describe_space_holders(snapshot)
     inode_note = ""
-    if disk.inodes_free < LOW_SHARE * disk.inodes:
-        inode_note = f" {disk.inodes_free:,} of its {disk.inodes:,} inodes are free."
-        space_remedy = Remedy(
-            "Each chunk of a file takes one inode. Delete files, add a disk or a node, or move the "
-            "data to a file system with more inodes, such as XFS.",
-            f"df -i '{disk.path}'",
-        )
+    if disk.lacks_inodes:
+        inode_note = f" Only {disk.inodes_free:,} of its {disk.inodes:,} inodes are free."
     if disk.limit:
         impact = f"{disk.limit} {node} cannot store new files. It still serves reads and deletes."
         limit_remedy = Remedy(
@@ -91,19 +92,28 @@ def _space_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
             (limit_remedy,),
             stops=True,
         )
+    elif not disk.stores_files:
+        if disk.is_reserve_low:
+            message = f"The disk of the data directory {disk.path} of {node} is nearly full."
+            impact = "It stores no files, but the node needs it for buckets and ring changes."
+            yield Problem("disk_fills", "warn", node, message, impact, (advise_on_others(disk),))
     elif disk.full:
         impact = (
             f"{node} cannot store new files{' on it' * disk.is_listed}. It still serves reads and "
             f"deletes, because it reserves the last {format_size(disk.reserve)} of free space for "
-            "that."
+            f"that.{usage}"
         )
         message = f"{_describe_disk(disk, node)} is full.{inode_note}"
-        yield Problem("disk_full", "bad", node, message, impact, (space_remedy,), stops=True)
+        yield Problem("disk_full", "bad", node, message, impact, remedies, stops=True)
     elif message := _low_space_warning(disk, node):
         message += inode_note
-        yield Problem(
-            "disk_fills", "warn", node, message, "No file is affected yet.", (space_remedy,)
-        )
+        impact = f"No file is affected yet.{usage}"
+        yield Problem("disk_fills", "warn", node, message, impact, remedies)
+
+
+def is_low_on_space(disk: DiskState) -> bool:
+    """Return True if there is a problem whose advice depends on what holds the space."""
+    return disk.stores_files and (disk.full or bool(_low_space_warning(disk, "")))
 
 
 def _low_space_warning(disk: DiskState, node: str) -> str:
@@ -115,6 +125,8 @@ def _low_space_warning(disk: DiskState, node: str) -> str:
         return f"{_describe_disk(disk, node)} will be full in {time_left} at the current rate."
     # A small store on a large disk that other programs have filled is in no danger.
     if disk.free < min(LOW_SHARE * disk.size, max(disk.stored, LOW_BYTES)):
+        if disk.lacks_inodes:
+            return f"{_describe_disk(disk, node)} is running out of inodes."
         return f"{_describe_disk(disk, node)} has only {format_size(disk.free)} left for new files."
     return ""
 

@@ -169,6 +169,39 @@ class PeerSnapshot:
         return not self.downtime_s and self.liveness in ("alive", "suspect")
 
 
+HolderKind = Literal[
+    "files",
+    "old_versions",
+    "locked",
+    "uploads",
+    "bucket",
+    "deleted_bucket",
+    "set_aside",
+    "unowned",
+    "foreign",
+]
+"""What can take up space on a disk.
+
+`bucket` is a bucket that has yet to be split into the first four kinds. `unowned` is the rest of
+the node's data, such as hints, and `foreign` is the rest of the file system.
+"""
+
+
+@attrs.frozen
+class SpaceHolder:
+    """Something that takes up space on a disk."""
+
+    kind: HolderKind
+    size: int
+    bucket: str = ""
+    generation: int = 0
+    """The id of a deleted bucket."""
+
+    is_versioned: bool = False
+    copies: int = 0
+    """The bucket's replication factor."""
+
+
 @attrs.frozen(kw_only=True)
 class DiskState:
     """The disk that holds the data directory."""
@@ -178,6 +211,9 @@ class DiskState:
 
     is_listed: bool = False
     """True if the node has a disk list, so this disk holds only some of its files, or none."""
+
+    stores_files: bool = True
+    """False for a data directory that is not in the node's disk list."""
 
     faults: tuple[str, ...] = ()
 
@@ -203,6 +239,18 @@ class DiskState:
     inodes: int = 0
     inodes_free: int = 0
     """The number of free inodes, or 0 if the file system has no inode limit."""
+
+    lacks_inodes: bool = False
+    """True if the free inodes will run out before the free bytes."""
+
+    foreign_inodes: int = 0
+    """The used inodes that are not the node's chunks."""
+
+    is_over_quota: bool = False
+    """True if the file system refuses writes although it has free space and inodes."""
+
+    is_reserve_low: bool = False
+    """True if less than half of the `reserve` is left."""
 
     stored: int = 0
     """The total size of this node's replicas."""
@@ -305,6 +353,15 @@ class HealthSnapshot:
     partitions: Partitions = attrs.field(factory=Partitions)
     peers: tuple[PeerSnapshot, ...] = ()
     disk: DiskState = attrs.field(factory=DiskState)
+    space_holders: tuple[SpaceHolder, ...] = ()
+    """What takes up the disk, the largest first. Measured only while it is low on space."""
+
+    hint_targets: tuple[str, ...] = ()
+    """The nodes for which this process holds hints."""
+
+    zone: str = ""
+    """This node's zone, or "" if all nodes are in one."""
+
     speed: SpeedReport = attrs.field(factory=SpeedReport)
     slow: tuple[str, ...] = ()
     """Slow nodes, possibly including this one. Set by `extract_slowness_problems`."""

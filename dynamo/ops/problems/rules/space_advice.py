@@ -1,0 +1,180 @@
+"""The advice on a disk that is full or nearly full: what holds the space, and what frees it."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+
+from dynamo.ops.problems.rules.snapshot import (
+    DiskState,
+    HealthSnapshot,
+    HolderKind,
+    Remedy,
+    SpaceHolder,
+)
+from dynamo.text.commands import format_bucket_command
+from dynamo.text.phrases import format_count, format_names, format_size
+
+HOLDERS_MAX = 5
+MINOR_SHARE = 0.1
+"""A holder is left out if it is smaller than this fraction of the largest one."""
+
+_NAMES: dict[HolderKind, str] = {
+    "files": "current files in {}",
+    "old_versions": "old versions in {}",
+    "locked": "locked versions in {}",
+    "uploads": "unfinished uploads in {}",
+    "bucket": "the bucket {}",
+    "deleted_bucket": "the deleted bucket {}",
+    "set_aside": "set-aside files",
+    "unowned": "hints, and deleted or moved data",
+    "foreign": "other files on the same file system",
+}
+
+
+def describe_space_holders(snapshot: HealthSnapshot) -> str:
+    """Return a sentence after a space, or "". It names buckets, so it is only for admins."""
+    holders = [
+        f"{_NAMES[holder.kind].format(holder.bucket)} ({format_size(holder.size)})"
+        for holder in _select_holders(snapshot)
+    ]
+    if _has_foreign_inodes(snapshot.disk):
+        holders.insert(0, f"{_NAMES['foreign']} ({snapshot.disk.foreign_inodes:,} inodes)")
+    return f" Its largest contents: {', '.join(holders)}." if holders else ""
+
+
+def advise_on_space(snapshot: HealthSnapshot) -> Iterator[Remedy]:
+    """Yield the ways to free space, the most effective first, and then the ways to add some."""
+    disk = snapshot.disk
+    path = shlex.quote(disk.path)
+    holders = _select_holders(snapshot)
+    if disk.is_over_quota:
+        yield Remedy(
+            f"The file system refuses writes although it has {format_size(disk.free)} free. Raise "
+            "the disk quota of the node's user or directory, or its limit on the size of files "
+            "(`ulimit -f`, `LimitFSIZE`)."
+        )
+    if _has_foreign_inodes(disk):
+        yield advise_on_others(disk)
+    for holder in holders:
+        yield from _advise_on_holder(snapshot, holder)
+    if disk.lacks_inodes:
+        yield Remedy(
+            "Each file above 64 KiB takes about one inode per MiB, and smaller files take none. "
+            "Delete such files, or move the data to a file system with more inodes, such as XFS.",
+            f"df -i {path}",
+        )
+    elif not holders:
+        yield Remedy("Check the usage of the file system.", f"df -h {path}")
+    yield _advise_on_capacity(snapshot, holders)
+
+
+def advise_on_others(disk: DiskState) -> Remedy:
+    """Return the remedy for files that are not the node's."""
+    mount_point = f'"$(stat -c %m {shlex.quote(disk.path)})"'
+    option, order = ("--inodes", "-n") if disk.lacks_inodes else ("-h", "-h")
+    return Remedy(
+        "On that machine, find the files of other programs, logs and snapshots of the file system, "
+        "and move or delete them. Leave the node's store/ and chunks/ alone.",
+        f"du -ax -d 2 {option} {mount_point} | sort {order} | tail",
+    )
+
+
+def _has_foreign_inodes(disk: DiskState) -> bool:
+    return disk.lacks_inodes and disk.foreign_inodes > MINOR_SHARE * disk.inodes
+
+
+def _select_holders(snapshot: HealthSnapshot) -> list[SpaceHolder]:
+    holders = list(snapshot.space_holders)
+    if snapshot.disk.lacks_inodes:
+        holders = [holder for holder in holders if holder.kind != "foreign"]
+    return [h for h in holders[:HOLDERS_MAX] if h.size >= MINOR_SHARE * holders[0].size]
+
+
+def _advise_on_holder(snapshot: HealthSnapshot, holder: SpaceHolder) -> Iterator[Remedy]:
+    bucket = holder.bucket
+
+    def command(words: str) -> str:
+        return format_bucket_command(words, bucket, snapshot.node)
+
+    match holder.kind:
+        case "files":
+            removal = f"`{format_bucket_command('rm -r', f'{bucket}/FOLDER')}`"
+            if holder.is_versioned:
+                removal += ", and then again with `--old-versions`"
+            yield Remedy(
+                f"Find files in {bucket} that you do not need. Delete them with {removal}.",
+                command("du"),
+            )
+        case "old_versions":
+            yield Remedy(
+                f"Delete the old versions in {bucket} for good. To let them expire from now on, "
+                "use `dynamo bucket set --keep-old`.",
+                command("rm -r --old-versions"),
+            )
+        case "locked":
+            yield Remedy(
+                f"Object lock protects versions in {bucket} until their retention or legal hold "
+                "ends. `dynamo rm --bypass-governance` overrides only a governance retention."
+            )
+        case "uploads":
+            yield Remedy(
+                f"Remove the unfinished uploads in {bucket}. Add `--older-than 1d` to spare those "
+                "that may still be running.",
+                command("uploads rm"),
+            )
+        case "bucket":
+            yield Remedy(
+                f"See how much of {bucket} is old versions or unfinished uploads, and how to "
+                "remove them.",
+                command("du --versions"),
+            )
+        case "deleted_bucket":
+            yield Remedy(
+                f"Free the deleted bucket {bucket}. It can then no longer be restored.",
+                command(f"bucket purge --id {holder.generation}"),
+            )
+        case "set_aside":
+            yield Remedy(
+                f"Save the set-aside files on another disk with `dynamo aside export "
+                f"{snapshot.name} FOLDER`, because they may exist nowhere else. Then discard them.",
+                f"dynamo aside discard {snapshot.name}",
+            )
+        case "unowned":
+            yield from _advise_on_cleanup(snapshot)
+        case "foreign":
+            yield advise_on_others(snapshot.disk)
+
+
+def _advise_on_cleanup(snapshot: HealthSnapshot) -> Iterator[Remedy]:
+    """Yield what the background tasks need in order to free space."""
+    if down_nodes := format_names(snapshot.silent):
+        yield Remedy(
+            f"Start {down_nodes} again. Hints and some deleted data stay while a node is down."
+        )
+    elif targets := format_names(snapshot.hint_targets):
+        yield Remedy(f"Hints are freed when {targets} can take them, which needs free space there.")
+    if snapshot.paused:
+        yield Remedy("Resume the paused background tasks, because some of them free space.")
+    elif not down_nodes:
+        yield Remedy(
+            "Deleted and moved data is freed in the background. If it stays, see the other "
+            "problems, such as a hold for snapshots.",
+            "dynamo doctor",
+        )
+
+
+def _advise_on_capacity(snapshot: HealthSnapshot, holders: list[SpaceHolder]) -> Remedy:
+    """Offer a node only if it would take over replicas from this one."""
+    node = snapshot.name
+    text = f"Or enlarge the file system, or add a disk with `dynamo disk add {node} FOLDER`."
+    copies = [holder.copies for holder in holders if holder.copies]
+    if snapshot.members < (needed := min(copies, default=snapshot.copies)):
+        text += (
+            f" A new node would only add a replica, because the cluster has "
+            f"{format_count(snapshot.members, 'node')} for {needed} replicas."
+        )
+    elif copies:
+        zone = f" in the zone {snapshot.zone}" if snapshot.zone else ""
+        text += f" A new node{zone} would also take over some of the files of {node}."
+    return Remedy(text)
