@@ -204,7 +204,7 @@ def _check_disk(folder: str) -> CheckResult:
             "Change its owner.",
         )
     if usage.free < FREE_FRACTION_MIN * usage.total:
-        return CheckResult("warn", message, "Free up disk space, or add a node.")
+        return CheckResult("warn", message, "Free up space, or add a disk.")
     return CheckResult("ok", message)
 
 

@@ -140,7 +140,72 @@ def test_du_counts_old_versions_on_request(store: ScriptedNode) -> None:
         dynamo(store, f"cp - docs/{key}", data=data)
     dynamo(store, "rm docs/a/g")
     usage = json.loads(dynamo(store, "du docs/a --versions --json").stdout)
-    assert usage == {"bytes": 2, "files": 1, "old_bytes": 5, "old_versions": 2, "folders": []}
+    assert usage == {
+        **{"bytes": 2, "files": 1, "old_bytes": 5, "old_versions": 2, "folders": []},
+        **{"upload_bytes": 0, "uploads": 0},
+    }
+    assert "`dynamo rm -r --old-versions docs/a`" in dynamo(store, "du docs/a --versions").stderr
+
+
+def test_du_reports_unfinished_uploads_beside_its_table(store: ScriptedNode) -> None:
+    client = Client(store.url)
+    path = "/v1/buckets/photos/parts/a/f"
+    upload = client.request("POST", path).json()["upload"]
+    client.request("PUT", path, {"upload": upload, "part": "1"}, body=b"12345")
+    result = dynamo(store, "du photos/a --versions")
+    assert result.stdout.splitlines()[-1].split() == ["total", "0", "B", "0", "0", "B", "0"]
+    assert "1 unfinished upload of 5 B" in result.stderr
+    assert "`dynamo uploads rm photos/a`" in result.stderr
+    assert json.loads(dynamo(store, "du --versions --json").stdout)["upload_bytes"] == 5
+    store.prepare("GET /v1/buckets/photos/uploads", problem(403, "access_denied", "No."))
+    result = dynamo(store, "du photos --versions --json")
+    assert json.loads(result.stdout)["upload_bytes"] is None
+    assert "not counted" in result.stderr
+
+
+def count_old_versions(store: ScriptedNode, path: str = "docs") -> int:
+    return json.loads(dynamo(store, f"du {path} --versions --json").stdout)["old_versions"]
+
+
+def test_rm_deletes_old_versions_and_changes_no_current_file(store: ScriptedNode) -> None:
+    make_versioned_bucket(store)
+    for key in ("a", "a/f", "a/gone", "ab"):
+        for data in (b"old", b"new"):
+            dynamo(store, f"cp - docs/{key}", data=data)
+    dynamo(store, "rm docs/a/gone")
+    line = "rm --old-versions docs/a"
+    assert "Delete 4 old versions in docs/a for good?" in dynamo(store, f"{line} -r", 2).stderr
+    assert len(dynamo(store, f"{line} -r --dry-run").stdout.splitlines()) == 4
+    for options in ("--exclude f", "--version null", "docs/ab"):
+        dynamo(store, f"{line} -r --yes {options}", 2)
+    dynamo(store, f"{line}/ --yes", 2)
+    dynamo(store, f"{line}bc -r --yes", 3)
+    assert count_old_versions(store) == 5
+    assert "1 old version (3 B)" in dynamo(store, f"{line} --yes").stderr
+    dynamo(store, f"{line} -r --yes")
+    assert count_old_versions(store) == count_old_versions(store, "docs/ab") == 1
+    assert store.files("docs") == {"a": b"new", "a/f": b"new", "ab": b"new"}
+
+
+def test_rm_spares_an_old_version_whose_id_a_write_could_take(store: ScriptedNode) -> None:
+    dynamo(store, "bucket make docs --s3")
+    for state in ("on", "paused"):
+        dynamo(store, "cp - docs/f", data=state.encode())
+        dynamo(store, f"bucket set docs --versioning {state} --yes")
+    assert "--versioning on" in dynamo(store, "rm -r --old-versions docs --yes").stderr
+    assert count_old_versions(store) == 1
+    dynamo(store, "bucket set docs --versioning on")
+    dynamo(store, "rm -r --old-versions docs --yes")
+    assert (count_old_versions(store), store.files("docs")) == (0, {"f": b"paused"})
+
+
+def test_rm_goes_on_after_a_locked_old_version(store: ScriptedNode) -> None:
+    make_versioned_bucket(store)
+    for data in (b"1", b"2", b"3"):
+        dynamo(store, "cp - docs/f", data=data)
+    store.prepare("DELETE /v1/buckets/docs/versions/f", problem(403, "version_locked", "No."))
+    assert "protects 1 old version" in dynamo(store, "rm --old-versions docs/f --yes", 4).stderr
+    assert count_old_versions(store) == 1
 
 
 def test_rm_deletes_only_a_confirmed_version(store: ScriptedNode) -> None:

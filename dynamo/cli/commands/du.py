@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from dynamo.cli.path_lookup import resolve_final_dot, warn_of_unchecked_file
+from dynamo.cli.unfinished_uploads import find_uploads, measure_upload
 from dynamo.cli_support.path_arguments import (
     STORED_PATH,
     find_file,
@@ -23,21 +24,27 @@ from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
 from dynamo.client.versions import list_file_versions, list_versions
-from dynamo.text.phrases import format_count, render_size
+from dynamo.text.commands import format_bucket_command
+from dynamo.text.phrases import escape_control_chars, format_count, render_size
 
 _COLUMNS = {"bytes": "SIZE", "files": "FILES"}
 _VERSION_COLUMNS = {"old_bytes": "OLD-SIZE", "old_versions": "OLD-VERSIONS"}
+_UPLOAD_FIELDS = ("upload_bytes", "uploads")
 
 
 @click.command()
 @click.argument("place", required=False, type=STORED_PATH, metavar="[BUCKET[/FOLDER]]")
-@click.option("--versions", is_flag=True, help="Also sum the old versions, even of deleted files.")
+@click.option(
+    "--versions",
+    is_flag=True,
+    help="Also sum the old versions, even of deleted files, and the unfinished uploads.",
+)
 @with_cluster
 def command(session: Session, place: str | None, versions: bool) -> None:
     """Show the size of a folder, and of each folder in it.
 
     Without a path, it shows each bucket. The command lists all files, so a large folder takes a
-    while. The sizes leave out replicas and unfinished uploads.
+    while. The sizes in the table leave out replicas and unfinished uploads.
     """
     client = session.client()
     if place is None:
@@ -47,8 +54,11 @@ def command(session: Session, place: str | None, versions: bool) -> None:
         paths = [resolve_final_dot(client, parse_path(place))]
     total = Counter[str]()
     folders = defaultdict[str, Counter[str]](Counter)
+    notes: list[str] = []
+    uploads = Counter[str]()
     with ProgressBar(session.timing) as bar:
         for path in paths:
+            old_count = total["old_versions"]
             for entry in _list_entries(client, path, versions=versions):
                 usage = _measure_entry(entry)
                 total.update(usage)
@@ -56,13 +66,47 @@ def command(session: Session, place: str | None, versions: bool) -> None:
                 if folder:
                     folders[folder].update(usage)
                 bar.show(f"{total['files']:,} files")
-            if path.key and not total:
+            if total["old_versions"] > old_count:
+                removal = format_bucket_command("rm -r --old-versions", _format_path(path))
+                notes.append(f"`{removal}` deletes the old versions for good.")
+            if versions:
+                notes += _count_uploads(client, path, uploads)
+            if path.key and not (total or uploads["uploads"]):
                 raise not_found_error(path)
-    _print_usage(session, folders, total, _COLUMNS | _VERSION_COLUMNS if versions else _COLUMNS)
+    if versions:
+        fields = {name: None if uploads["unknown"] else uploads[name] for name in _UPLOAD_FIELDS}
+        _print_usage(session, folders, total, _COLUMNS | _VERSION_COLUMNS, fields)
+    else:
+        _print_usage(session, folders, total, _COLUMNS, {})
+    for note in () if session.as_json else notes:
+        click.echo(escape_control_chars(note), err=True)
     if count := total["unreadable"]:
         warn(f"The sizes leave out {format_count(count, 'file')} that cannot be read now.")
     if count := total["conflicted"]:
         warn(f"Of {format_count(count, 'file')} with siblings, only the newest sibling counts.")
+
+
+def _count_uploads(client: NodeClient, path: StoredPath, total: Counter[str]) -> list[str]:
+    """Add the unfinished uploads under a path to `total`, and return a note if there are any."""
+    try:
+        sizes = [measure_upload(client, upload) for upload in find_uploads(client, path)]
+    except Failure as failure:
+        warn(f"Unfinished uploads in {path} are not counted. {failure.message}")
+        total["unknown"] += 1
+        return []
+    if not sizes:
+        return []
+    size = sum(filter(None, sizes))
+    total.update(uploads=len(sizes), upload_bytes=size)
+    return [
+        f"{path} also has {format_count(len(sizes), 'unfinished upload')} of "
+        f"{'at least ' * (None in sizes)}{render_size(size)}. To free that space, run "
+        f"`{format_bucket_command('uploads rm', _format_path(path))}`."
+    ]
+
+
+def _format_path(path: StoredPath) -> str:
+    return f"{path.bucket}/{path.key}" if path.key else path.bucket
 
 
 def _list_entries(
@@ -105,13 +149,15 @@ def _print_usage(
     folders: Mapping[str, Counter[str]],
     total: Counter[str],
     columns: Mapping[str, str],
+    more_fields: Mapping[str, int | None],
 ) -> None:
     if session.as_json:
         entries = [
             {"path": name, **{field: usage[field] for field in columns}}
             for name, usage in folders.items()
         ]
-        click.echo(json.dumps({**{field: total[field] for field in columns}, "folders": entries}))
+        sums = {field: total[field] for field in columns}
+        click.echo(json.dumps({**sums, **more_fields, "folders": entries}))
         return
     rows = [
         (name, *(_format_figure(field, usage[field]) for field in columns))

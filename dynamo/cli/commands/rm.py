@@ -7,6 +7,7 @@ import click
 from dynamo.cli.copying.exclusions import Exclusions
 from dynamo.cli.copying.options import with_folder_options
 from dynamo.cli.removal.files import Removal
+from dynamo.cli.removal.old_versions import OldVersionRemoval
 from dynamo.cli.removal.versions import remove_version
 from dynamo.cli_support.path_arguments import STORED_PATH, parse_file_path, parse_path
 from dynamo.cli_support.session import (
@@ -22,6 +23,11 @@ from dynamo.cli_support.session import (
 @with_folder_options
 @click.option("--version", metavar="ID", help="Delete this version, marker or sibling for good.")
 @click.option(
+    "--old-versions",
+    is_flag=True,
+    help="Delete all old versions for good, even of deleted files. Current files stay.",
+)
+@click.option(
     "--bypass-governance", is_flag=True, help="Delete the version despite a governance retention."
 )
 @with_yes_option
@@ -34,6 +40,7 @@ def command(
     dry_run: bool,
     jobs: int,
     version: str | None,
+    old_versions: bool,
     bypass_governance: bool,
     yes: bool,
 ) -> None:
@@ -41,9 +48,18 @@ def command(
 
     The command asks before it deletes a folder, a version, or a file that has siblings.
     """
+    if old_versions:
+        if version is not None or patterns or len(places) > 1:
+            raise click.UsageError("--old-versions takes one path, and no --version or --exclude.")
+        old_removal = OldVersionRemoval(session, parse_path(places[0]), recursive=deep)
+        if dry_run:
+            old_removal.print_dry_run()
+        else:
+            old_removal.run(jobs, bypass_governance=bypass_governance, yes=yes)
+        return
     if version is None:
         if bypass_governance:
-            raise click.UsageError("--bypass-governance needs --version.")
+            raise click.UsageError("--bypass-governance needs --version or --old-versions.")
         exclusions = Exclusions(patterns, len(places))
         removal = Removal(session, [*map(parse_path, places)], exclusions, recursive=deep)
         if dry_run:

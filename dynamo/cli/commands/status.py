@@ -56,6 +56,7 @@ _PROMINENT_CODES = (
     *MAINTENANCE_PREFIXES,
 )
 
+_EXPLAINED_CODES = ("quorum_lost", "disk_full", "disk_fills")
 _CAVEAT_CODES = (*REDUNDANCY_CODES, HEALTH_UNKNOWN)
 """Even as notes, these keep the cluster from being called healthy."""
 
@@ -204,7 +205,7 @@ def _print_headline(
             escape_control_chars(worst_problem["says"]), fg=STYLES[worst_problem["severity"]]
         )
     click.echo(f"{escape_control_chars(cluster['cluster'])}: {headline}")
-    if worst_problem is not None and worst_problem["code"] == "quorum_lost":
+    if worst_problem is not None and worst_problem["code"] in _EXPLAINED_CODES:
         print_text(worst_problem["means"])  # It names the buckets.
 
 

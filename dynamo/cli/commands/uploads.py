@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
 from datetime import datetime
-from typing import NamedTuple
 
 import click
 
+from dynamo.cli.unfinished_uploads import find_uploads, measure_upload
 from dynamo.cli_support.command_aliases import AliasGroup
 from dynamo.cli_support.option_types import RETENTION
 from dynamo.cli_support.path_arguments import STORED_PATH, parse_path
@@ -16,20 +15,7 @@ from dynamo.cli_support.session import Session, confirm, with_cluster, with_yes_
 from dynamo.cli_support.terminal import print_table
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.newer_routes import explain_old_node
-from dynamo.client.node_client import NodeClient
-from dynamo.client.paging import list_entries
-from dynamo.client.paths import StoredPath
 from dynamo.text.phrases import MISSING, format_count, render_local_time, render_names, render_size
-
-
-class _Upload(NamedTuple):
-    file: StoredPath
-    id: str
-    started: str
-
-    @property
-    def url(self) -> str:
-        return self.file.route_url("parts", upload=self.id)
 
 
 @click.group(cls=AliasGroup)
@@ -49,11 +35,8 @@ def list_uploads(session: Session, place: str) -> None:
     client = session.client()
     path = parse_path(place)
     rows = []
-    for upload in _find_uploads(client, path):
-        response = client.request("GET", upload.url, accept=(403, 404))
-        size = None
-        if response.status == 200:
-            size = sum(part["size"] for part in response.json()["parts"])
+    for upload in find_uploads(client, path):
+        size = measure_upload(client, upload)
         if session.as_json:
             details = {"upload": upload.id, "started": upload.started, "size": size}
             click.echo(json.dumps(upload.file._asdict() | details))
@@ -84,7 +67,7 @@ def remove_uploads(
     """
     client = session.client()
     path = parse_path(place)
-    uploads = [upload for upload in _find_uploads(client, path) if upload_id in (None, upload.id)]
+    uploads = [upload for upload in find_uploads(client, path) if upload_id in (None, upload.id)]
     if upload_id is not None and not uploads:
         raise Failure(f"{path} has no unfinished upload {upload_id!r}.", EXIT_NOT_FOUND)
     if older_than is not None:
@@ -106,12 +89,3 @@ def remove_uploads(
             if failure.code != "no_such_upload":
                 raise
     click.echo(f"Removed: {count}.", err=True)
-
-
-def _find_uploads(client: NodeClient, path: StoredPath) -> Iterator[_Upload]:
-    """Yield the uploads of the file and of the folder that have this name."""
-    with explain_old_node("list uploads"):
-        for entry in list_entries(client, f"{path.bucket_url}/uploads", "uploads", prefix=path.key):
-            file = StoredPath(path.bucket, entry["key"])
-            if file == path or path.as_folder().covers(file):
-                yield _Upload(file, entry["upload"], entry["started"])

@@ -165,12 +165,12 @@ class Removal:
 def _check_file(client: NodeClient, path: StoredPath) -> Failure | None:
     """Raise `Failure` if a path is known to be no file. Return the refusal if that is unknown."""
     if path.is_folder:
-        raise _needs_recursive_error(path)
+        raise needs_recursive_error(path)
     file = probe_file(client, path)
     if file.result:
         return None
     if Probe(has_files, client, path.as_folder()).result:
-        raise _needs_recursive_error(path)
+        raise needs_recursive_error(path)
     if file.refusal is None:
         raise not_found_error(path)
     return file.refusal
@@ -187,7 +187,7 @@ def check_for_siblings(client: NodeClient, file: StoredPath, yes: bool) -> bool:
         return False
 
 
-def _needs_recursive_error(path: StoredPath) -> Failure:
+def needs_recursive_error(path: StoredPath) -> Failure:
     """Return the error for a folder or bucket that is deleted without `--recursive`."""
     advice = "Add -r to delete it recursively."
     if not path.key:
@@ -199,14 +199,14 @@ def _confirm_folder_delete(
     client: NodeClient, folder: StoredPath, files: list[Entry], yes: bool
 ) -> None:
     qualifier = "more than " if len(files) == COUNTED_MAX else ""
-    mirror_note = _describe_affected_mirrors(client, folder)
+    mirror_note = describe_affected_mirrors(client, folder)
     description = f"{qualifier}{format_count(len(files), 'file')} in {folder}{mirror_note}"
     if conflict_count := sum(entry.get("versions", 1) > 1 for entry in files):
         description += f", including {format_count(conflict_count, 'file')} with siblings"
     confirm(f"Delete {description}?", yes, is_warning=bool(mirror_note or conflict_count))
 
 
-def _describe_affected_mirrors(client: NodeClient, folder: StoredPath) -> str:
+def describe_affected_mirrors(client: NodeClient, folder: StoredPath) -> str:
     """Return a prompt suffix that lists the mirrors to which the deletes would propagate."""
     response = client.request("GET", "/v1/mirrors", accept=(401, 403, 404))
     urls = {

@@ -167,6 +167,7 @@ class HealthSnapshotter:
             releases=self._detect_mixed_releases(),
             crowded=self._high_sibling_counts(),
             open_at="" if config.cluster.secrets else exposed_address,
+            requires_keys=self._requires_keys,
             # If the operator wrote `access: open`, the log and /v1/cluster warn of it.
             open_to_clients=config.is_exposed and config.access is None and not self._requires_keys,
             certificates_end_s=self._measure_certificate_lives(),

@@ -417,6 +417,8 @@ class HealthSnapshot:
     open_at: str = ""
     """The cluster address if other machines can use it without a secret, otherwise ""."""
 
+    requires_keys: bool = False
+
     open_to_clients: bool = False
     """True if remote clients need no access key although `access` was not set explicitly."""
 

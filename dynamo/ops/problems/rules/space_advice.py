@@ -19,6 +19,8 @@ HOLDERS_MAX = 5
 MINOR_SHARE = 0.1
 """A holder is left out if it is smaller than this fraction of the largest one."""
 
+_FILE_KINDS = ("files", "old_versions", "uploads", "bucket")
+
 _NAMES: dict[HolderKind, str] = {
     "files": "current files in {}",
     "old_versions": "old versions in {}",
@@ -58,6 +60,14 @@ def advise_on_space(snapshot: HealthSnapshot) -> Iterator[Remedy]:
         yield advise_on_others(disk)
     for holder in holders:
         yield from _advise_on_holder(snapshot, holder)
+    buckets = sorted({holder.bucket for holder in holders if holder.kind in _FILE_KINDS})
+    if buckets and snapshot.requires_keys:
+        grants = " ".join(f"--owner={shlex.quote(bucket)}" for bucket in buckets)
+        yield Remedy(
+            "Commands on files need an access key. If you have only the admin token, create one, "
+            "and pass it to `dynamo login` or in DYNAMO_KEY.",
+            f"dynamo key make cleanup {grants} --expires 1d",
+        )
     if disk.lacks_inodes:
         yield Remedy(
             "Each file above 64 KiB takes about one inode per MiB, and smaller files take none. "
@@ -72,11 +82,11 @@ def advise_on_space(snapshot: HealthSnapshot) -> Iterator[Remedy]:
 def advise_on_others(disk: DiskState) -> Remedy:
     """Return the remedy for files that are not the node's."""
     mount_point = f'"$(stat -c %m {shlex.quote(disk.path)})"'
-    option, order = ("--inodes", "-n") if disk.lacks_inodes else ("-h", "-h")
+    options = f"{'--inodes' if disk.lacks_inodes else '-a'} --exclude=store --exclude=chunks"
     return Remedy(
         "On that machine, find the files of other programs, logs and snapshots of the file system, "
         "and move or delete them. Leave the node's store/ and chunks/ alone.",
-        f"du -ax -d 2 {option} {mount_point} | sort {order} | tail",
+        f"du -hx -d 2 {options} {mount_point} | sort -h | tail",
     )
 
 

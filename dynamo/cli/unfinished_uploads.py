@@ -1,0 +1,38 @@
+"""Finds and measures unfinished uploads, for `dynamo uploads` and `du`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from dynamo.client.newer_routes import explain_old_node
+from dynamo.client.node_client import NodeClient
+from dynamo.client.paging import list_entries
+from dynamo.client.paths import StoredPath
+
+
+class Upload(NamedTuple):
+    file: StoredPath
+    id: str
+    started: str
+
+    @property
+    def url(self) -> str:
+        return self.file.route_url("parts", upload=self.id)
+
+
+def find_uploads(client: NodeClient, path: StoredPath) -> Iterator[Upload]:
+    """Yield the uploads of the file and of the folder that have this name."""
+    with explain_old_node("list uploads"):
+        for entry in list_entries(client, f"{path.bucket_url}/uploads", "uploads", prefix=path.key):
+            file = StoredPath(path.bucket, entry["key"])
+            if file == path or path.as_folder().covers(file):
+                yield Upload(file, entry["upload"], entry["started"])
+
+
+def measure_upload(client: NodeClient, upload: Upload) -> int | None:
+    """Return the size of the stored parts, or None if they cannot be listed."""
+    response = client.request("GET", upload.url, accept=(403, 404))
+    return (
+        sum(part["size"] for part in response.json()["parts"]) if response.status == 200 else None
+    )
