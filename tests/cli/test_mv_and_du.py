@@ -140,18 +140,15 @@ def test_du_counts_old_versions_on_request(store: ScriptedNode) -> None:
         dynamo(store, f"cp - docs/{key}", data=data)
     dynamo(store, "rm docs/a/g")
     usage = json.loads(dynamo(store, "du docs/a --versions --json").stdout)
-    assert usage == {
-        **{"bytes": 2, "files": 1, "old_bytes": 5, "old_versions": 2, "folders": []},
-        **{"upload_bytes": 0, "uploads": 0},
-    }
+    assert (usage.pop("upload_bytes"), usage.pop("uploads")) == (0, 0)
+    assert usage == {"bytes": 2, "files": 1, "old_bytes": 5, "old_versions": 2, "folders": []}
     assert "`dynamo rm -r --old-versions docs/a`" in dynamo(store, "du docs/a --versions").stderr
 
 
 def test_du_reports_unfinished_uploads_beside_its_table(store: ScriptedNode) -> None:
     client = Client(store.url)
-    path = "/v1/buckets/photos/parts/a/f"
-    upload = client.request("POST", path).json()["upload"]
-    client.request("PUT", path, {"upload": upload, "part": "1"}, body=b"12345")
+    upload = client.request("POST", "/v1/buckets/photos/uploads/a/f").json()["upload"]
+    client.request("PUT", f"/v1/buckets/photos/parts/a/f?upload={upload}&part=1", b"12345")
     result = dynamo(store, "du photos/a --versions")
     assert result.stdout.splitlines()[-1].split() == ["total", "0", "B", "0", "0", "B", "0"]
     assert "1 unfinished upload of 5 B" in result.stderr
@@ -203,9 +200,12 @@ def test_rm_goes_on_after_a_locked_old_version(store: ScriptedNode) -> None:
     make_versioned_bucket(store)
     for data in (b"1", b"2", b"3"):
         dynamo(store, "cp - docs/f", data=data)
-    store.prepare("DELETE /v1/buckets/docs/versions/f", problem(403, "version_locked", "No."))
-    assert "protects 1 old version" in dynamo(store, "rm --old-versions docs/f --yes", 4).stderr
-    assert count_old_versions(store) == 1
+    locked = problem(403, "version_locked", "No.")
+    store.prepare("DELETE /v1/buckets/docs/versions/f", locked, Reply(204))
+    assert dynamo(store, "rm --old-versions docs/f --yes --jobs 1", 4).stderr.splitlines() == [
+        "Deleted: 1 old version (1 B).",
+        "Object lock protects 1 old version.",
+    ]
 
 
 def test_rm_deletes_only_a_confirmed_version(store: ScriptedNode) -> None:
@@ -319,7 +319,7 @@ def test_the_advice_at_a_full_quota_works(store: ScriptedNode, line: str) -> Non
     store.real.cluster.pass_time(5)
     advice = dynamo(store, line, 1).stderr
     assert "Repeat the command" not in advice
-    dynamo(store, advice.split("`")[1].removeprefix("dynamo"))
+    dynamo(store, advice.split("`")[-2].removeprefix("dynamo"))
     dynamo(store, line)
 
 

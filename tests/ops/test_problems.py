@@ -297,7 +297,7 @@ def test_damage_that_peers_may_not_repair_has_a_command_that_lists_it() -> None:
 def test_seeds_are_not_blamed_if_the_disk_keeps_a_node_from_joining() -> None:
     problems = find_problems(HealthSnapshot(name="n1", joined=False, disk=DiskState(full=True)))
     assert [(problem.code, len(problem.do)) for problem in problems] == [
-        ("disk_full", 1),
+        ("disk_full", 2),
         ("not_joined", 0),
     ]
 

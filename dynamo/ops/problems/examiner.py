@@ -127,7 +127,6 @@ class HealthSnapshotter:
         copy_counts = self._view.copy_counts()
         next_members = () if self._view.layout.stage == "steady" else self._view.layout.next_members
         disk = self.disk_state()
-        zones = {member.zone for member in self._view.ring.members}
         return attrs.evolve(
             membership_snapshot(self._view, self._defaults),
             availability=availability,
@@ -142,7 +141,8 @@ class HealthSnapshotter:
             disk=disk,
             space_holders=self.space_meter.list_holders() if is_low_on_space(disk) else (),
             hint_targets=tuple(hosts_of(self._records.hints.counts)),
-            zone=config.node.zone if len(zones) > 1 else "",
+            zone=config.node.zone,
+            zone_count=len({member.zone for member in self._view.ring.members}),
             speed=self.speed.report,
             paused=self._background.runner.paused,
             change_waits=tuple(self._check_ring_change()),

@@ -100,7 +100,7 @@ def test_other_programs_are_named_if_they_hold_the_bytes_or_the_inodes() -> None
 def test_a_lack_of_inodes_is_not_reported_as_a_lack_of_bytes() -> None:
     store = Store(DiskSpace(400 * MB, 380 * MB, inodes=400, inodes_free=120))
     assert store.list_problems()[0]["says"] == (
-        "The disk of n1 is running out of inodes. Only 120 of its 400 inodes are free."
+        "The disk of n1 is running out of inodes. 120 of its 400 inodes are free."
     )
     assert [command[:5] for command in store.advised_commands()] == ["df -i"]
 
@@ -131,14 +131,15 @@ def find_full(*holders: SpaceHolder, **state: Any) -> Problem:
     [
         (1, FILES, "only add a replica, because the cluster has 1 node for 3 replicas."),
         (2, FILES, "only add a replica, because the cluster has 2 nodes for 3 replicas."),
-        (3, FILES, "A new node in the zone a would also take over some of the files of n1."),
+        (3, FILES, "a new zone or in the zone 'a' would also take over some of the files of n1."),
         (1, attrs.evolve(FILES, copies=1), "take over some of the files of n1."),
         (3, attrs.evolve(FILES, copies=5), "3 nodes for 5 replicas."),
         (3, SpaceHolder("foreign", MB), "`dynamo disk add n1 FOLDER`."),
     ],
 )
 def test_a_node_is_offered_only_if_it_helps(members: int, holder: SpaceHolder, ending: str) -> None:
-    assert find_full(holder, members=members, alive=members, zone="a").do[-1].text.endswith(ending)
+    problem = find_full(holder, members=members, alive=members, zone="a", zone_count=members)
+    assert problem.do[-1].text.endswith(ending)
 
 
 def test_each_cause_has_its_remedy() -> None:

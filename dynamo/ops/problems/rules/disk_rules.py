@@ -76,7 +76,7 @@ def _space_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     usage = describe_space_holders(snapshot)
     inode_note = ""
     if disk.lacks_inodes:
-        inode_note = f" Only {disk.inodes_free:,} of its {disk.inodes:,} inodes are free."
+        inode_note = f" {disk.inodes_free:,} of its {disk.inodes:,} inodes are free."
     if disk.limit:
         impact = f"{disk.limit} {node} cannot store new files. It still serves reads and deletes."
         limit_remedy = Remedy(

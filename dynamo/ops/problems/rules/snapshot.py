@@ -360,7 +360,7 @@ class HealthSnapshot:
     """The nodes for which this process holds hints."""
 
     zone: str = ""
-    """This node's zone, or "" if all nodes are in one."""
+    zone_count: int = 1
 
     speed: SpeedReport = attrs.field(factory=SpeedReport)
     slow: tuple[str, ...] = ()

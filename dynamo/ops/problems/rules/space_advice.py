@@ -185,6 +185,9 @@ def _advise_on_capacity(snapshot: HealthSnapshot, holders: list[SpaceHolder]) ->
             f"{format_count(snapshot.members, 'node')} for {needed} replicas."
         )
     elif copies:
-        zone = f" in the zone {snapshot.zone}" if snapshot.zone else ""
+        zone = ""
+        if snapshot.zone_count > 1:
+            new_zone = "a new zone or in " if snapshot.zone_count >= needed else ""
+            zone = f" in {new_zone}the zone {snapshot.zone!r}"
         text += f" A new node{zone} would also take over some of the files of {node}."
     return Remedy(text)
