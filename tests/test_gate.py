@@ -112,16 +112,17 @@ def test_a_deadlock_ends_with_its_stack(tmp_path, test):
     assert "in deadlock" in done.stderr
 
 
-def test_a_repetition_may_be_left_out_only_if_its_function_ran() -> None:
+def test_a_repetition_may_be_left_out_only_if_its_function_ran_or_it_has_a_reason() -> None:
     results = [Result("a.py::test_a[1]", "offline")]
-    for repetition, status in (("a.py::test_a[2]", 0), ("a.py::test_b[2]", 1)):
-        assert summarize({"a.py"}, {results[0].test, repetition}, results, {repetition}) == status
+    for name, reason, status in (("a", "", 0), ("b", "", 1), ("b", "It tests a mutant.", 0)):
+        test = f"a.py::test_{name}[2]"
+        assert summarize({"a.py"}, {results[0].test, test}, results, {test: reason}) == status
 
 
 def test_a_recipe_may_be_left_out_only_as_a_repetition() -> None:
     file = "tests/recipes/test_a.py"
     tests = {f"{file}::test_a"}
-    assert summarize({file}, tests, [], repetitions=tests) == 0
+    assert summarize({file}, tests, [], repetitions=dict.fromkeys(tests, "")) == 0
     assert summarize({file}, tests, []) == 1
 
 

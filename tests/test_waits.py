@@ -1,4 +1,4 @@
-"""Tests that no tasks wait for each other in a circle, and that the page of waits is true."""
+"""Tests that the page of waits lists no cycle and names existing code. It may still omit a wait."""
 
 from __future__ import annotations
 
@@ -13,8 +13,7 @@ from tests.support.sources import WAITS, read_table
 PAGE = WAITS.read_text()
 
 
-def test_task_wait_graph_has_no_cycle() -> None:
-    """Otherwise a cluster could stand still for ever."""
+def test_the_documented_waits_have_no_cycle() -> None:
     waits = TopologicalSorter()
     for who, what, *_ in read_table(WAITS, "Waits between tasks"):
         waits.add(who, what)

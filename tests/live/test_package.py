@@ -16,7 +16,7 @@ import pytest_twisted
 
 from dynamo import __version__
 from tests.support.processes import ROOT, Cluster
-from tests.support.releases import FIRST, Release, each_release
+from tests.support.releases import FIRST, LAST, Release, each_release
 from tools.release.smoke import check_installation
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -127,7 +127,7 @@ def test_the_release_stores_a_file_through_the_wheel(tmp_path: Path, wheel: Path
     check_installation(install(wheel, tmp_path / "env").with_name("twistd"), tmp_path)
 
 
-@each_release(in_ci=[FIRST])
+@each_release(in_ci=[FIRST, LAST])
 def test_the_package_replaces_that_of_an_earlier_release(
     tmp_path: Path, wheel: Path, release: Release
 ) -> None:

@@ -19,7 +19,7 @@ import pytest_twisted
 from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES, RETAINED_BUCKETS
 from tests.support.checked_load import CheckedLoad
 from tests.support.processes import ROOT, Answer, Cluster, Process, free_ports, until
-from tests.support.releases import FIRST, RECENT, SECOND, Release, each_release
+from tests.support.releases import FIRST, SECOND, Release, each_release, old_nodes
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -295,7 +295,7 @@ async def test_files_tokens_and_responses_survive_an_upgrade_of_all_nodes_at_onc
         assert before - await upgrade.describe_answers("n1") == set()
 
 
-@each_release(in_ci=RECENT)
+@each_release()
 @pytest_twisted.ensureDeferred
 async def test_clients_notice_neither_an_upgrade_nor_a_downgrade(
     tmp_path: Path, release: Release
@@ -364,7 +364,7 @@ async def test_clients_and_s3_uploads_do_not_notice_an_upgrade_with_a_secret(
         await upgrade_all(upgrade, release, upgrade_node)
 
 
-@each_release(in_ci=RECENT)
+@each_release()
 @pytest_twisted.ensureDeferred
 async def test_the_ring_changes_while_releases_are_mixed(tmp_path: Path, release: Release) -> None:
     old = release.code
@@ -381,6 +381,7 @@ async def test_the_ring_changes_while_releases_are_mixed(tmp_path: Path, release
         await upgrade.use_contexts()
 
 
+@old_nodes
 @pytest.mark.parametrize("asked", ["n1", "n2"], ids=["new", "old"])
 @pytest_twisted.ensureDeferred
 async def test_a_dead_member_is_removed_beside_the_first_release(
@@ -407,7 +408,7 @@ async def test_a_dead_member_is_removed_beside_the_first_release(
         await cluster.close()
 
 
-@each_release(before=CONDITIONAL_WRITES, in_ci=RECENT)
+@each_release(before=CONDITIONAL_WRITES)
 @pytest_twisted.ensureDeferred
 async def test_conditional_writes_wait_for_the_full_upgrade_and_bar_downgrade(
     tmp_path: Path, release: Release
@@ -439,6 +440,7 @@ async def test_conditional_writes_wait_for_the_full_upgrade_and_bar_downgrade(
         await upgrade.start(n4, ROOT)
 
 
+@old_nodes
 @pytest_twisted.ensureDeferred
 async def test_a_member_that_is_down_does_not_count_as_a_release_before_its_own(
     tmp_path: Path,

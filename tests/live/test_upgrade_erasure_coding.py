@@ -10,7 +10,7 @@ import pytest_twisted
 
 from dynamo.kernel.wire.protocol import CODED_FILES
 from tests.support.processes import ROOT, Cluster, until
-from tests.support.releases import RECENT, Release, each_release
+from tests.support.releases import Release, each_release
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -18,7 +18,7 @@ BUCKET = "/v1/buckets/photos"
 CODE = b'{"code": "2+1", "after_s": 0, "force": true}'
 
 
-@each_release(before=CODED_FILES, in_ci=RECENT)
+@each_release(before=CODED_FILES)
 @pytest_twisted.ensureDeferred
 async def test_old_files_are_coded_once_all_nodes_are_new(tmp_path: Path, release: Release) -> None:
     cluster = Cluster(tmp_path, settings={"cluster": {"partitions": 16}})

@@ -18,7 +18,7 @@ from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
 from tests.support.live_webhook import Webhook
 from tests.support.processes import ROOT, Answer, Cluster, Process, free_ports, reactor, until
 from tests.support.receiver import notification, rule
-from tests.support.releases import RECENT, Release, each_release
+from tests.support.releases import Release, each_release
 
 pytestmark = [pytest.mark.live, pytest.mark.needs("linux")]
 
@@ -199,7 +199,7 @@ async def test_feeds_deliveries_and_conditions_continue_where_they_were(
 
 
 @pytest.mark.long
-@each_release(since=HOSTS_AND_FEEDS, in_ci=RECENT)
+@each_release(since=HOSTS_AND_FEEDS)
 @pytest_twisted.ensureDeferred
 async def test_downgrade_keeps_feeds_deliveries_and_conditions(
     tmp_path: Path, release: Release

@@ -16,10 +16,10 @@ from tests.live.test_upgrade_recovery import BUCKET, delete_and_purge, list_set_
 from tests.live.test_upgrade_rollback import require, switch
 from tests.live.test_upgrade_storage import check, running
 from tests.support.processes import ASK_S, ROOT, Cluster, gather, until
-from tests.support.releases import BY_NAME, RECENT, each_release
+from tests.support.releases import BY_NAME, each_release, old_nodes
 from tests.support.scripted_node import run_command
 
-pytestmark = [pytest.mark.live, pytest.mark.long, each_release(since=RELEASE_0_8, in_ci=RECENT)]
+pytestmark = [pytest.mark.live, pytest.mark.long, each_release(since=RELEASE_0_8)]
 
 SETTINGS = {"cluster": {"partitions": 8}, "limits": {"request_timeout": ASK_S}}
 STRICT = b'{"conflicts": "latest", "quorum": "strict"}'
@@ -144,6 +144,7 @@ async def test_a_merged_cluster_keeps_the_files_of_both_sides(tmp_path, release)
             await switch_in_turn(cluster, code, files)
 
 
+@old_nodes
 @pytest_twisted.ensureDeferred
 async def test_set_aside_files_are_restored_after_the_upgrade_or_the_rollback(tmp_path, release):
     """Release 0.7.0 keeps no journal of its deletes, so a restored node sets those files aside."""

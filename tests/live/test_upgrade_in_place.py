@@ -12,7 +12,7 @@ import pytest_twisted
 from dynamo.kernel.wire.protocol import CODED_FILES
 from tests.live.test_hosts import children, running
 from tests.support.processes import ROOT, TWISTD, Cluster, until
-from tests.support.releases import BY_NAME, RECENT, Release, each_release
+from tests.support.releases import Release, each_release
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.needs("linux")]
 
@@ -35,8 +35,7 @@ async def kill_and_read_back(cluster: Cluster, index: int) -> None:
     await until(is_back, f"process {index} serves its files again")
 
 
-# The supervisor of 0.5.0 is the last that sends pickles.
-@each_release(since=CODED_FILES, in_ci=[*RECENT, BY_NAME["0.5.0"]])
+@each_release(since=CODED_FILES)
 @pytest_twisted.ensureDeferred
 async def test_an_old_supervisor_starts_new_processes(release: Release, tmp_path: Path) -> None:
     settings = {"node": {"processes": 2}, "cluster": {"partitions": 16}}

@@ -44,7 +44,7 @@ async def await_collision(cluster: Cluster, name: str) -> None:
 
 
 @pytest.mark.parametrize(("older", "newer"), [("n1", "n2"), ("n2", "n1")])
-@each_release(since=RECONCILED_MERGES, before=JUDGED_MEETINGS, in_ci=())
+@each_release(since=RECONCILED_MERGES, before=JUDGED_MEETINGS)
 @pytest_twisted.ensureDeferred
 async def test_an_earlier_release_merges_nothing_even_with_consent(
     tmp_path: Path, release: Release, older: str, newer: str
@@ -68,7 +68,7 @@ async def test_an_earlier_release_merges_nothing_even_with_consent(
         await cluster.close()
 
 
-@each_release(since=JUDGED_MEETINGS, in_ci=())
+@each_release(since=JUDGED_MEETINGS)
 @pytest_twisted.ensureDeferred
 async def test_a_refusal_of_an_earlier_release_outlasts_the_upgrade_until_consent(
     tmp_path: Path, release: Release

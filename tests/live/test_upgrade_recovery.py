@@ -16,7 +16,7 @@ from tests.live.test_upgrade_features import stop
 from tests.live.test_upgrade_rollback import TOKEN, command, require, switch
 from tests.live.test_upgrade_storage import backup, check, running
 from tests.support.processes import ROOT, Cluster, until
-from tests.support.releases import RECENT, each_release
+from tests.support.releases import each_release
 from tests.support.scripted_node import run_command
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -121,7 +121,7 @@ async def test_an_evicted_node_returns_and_set_aside_files_are_restored(tmp_path
             assert METADATA.items() <= (await require(cluster, "GET", path)).headers.items()
 
 
-@each_release(since=RELEASE_0_7, in_ci=RECENT)
+@each_release(since=RELEASE_0_7)
 @pytest_twisted.ensureDeferred
 async def test_a_backup_of_format_2_is_continued_and_keeps_its_revocations(tmp_path, release):
     settings = {"access": "keys", "cluster": {"partitions": 8, "admin_token": TOKEN}}

@@ -18,7 +18,7 @@ from dynamo.text.releases import release_sort_key
 from tests.live.test_upgrade_storage import backup as run_backup
 from tests.live.test_upgrade_storage import running
 from tests.support.processes import ROOT, Cluster, until
-from tests.support.releases import RELEASES, each_release, run_python
+from tests.support.releases import RELEASES, each_release, old_nodes, run_python
 from tests.support.scripted_node import run_command
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -80,6 +80,7 @@ def test_each_setting_is_attributed_to_the_release_that_added_it():
         assert {each for each in current if not later & {each, each.split(".")[0]}} == set(known)
 
 
+@old_nodes
 @pytest_twisted.ensureDeferred
 async def test_the_named_release_runs_and_its_predecessor_does_not(tmp_path):
     code = {release.name: release.code for release in RELEASES}

@@ -11,6 +11,9 @@ from dynamo.sim.world.schedule import VirtualTimeScheduler
 from dynamo.sim.world.tally import InvariantTally
 from tests.mutants.first_violation import Found, stopping_at_the_first
 from tests.mutants.hunt import Hunt, Kill, hunt_all
+from tests.support.random_seeds import self_test
+
+pytestmark = [pytest.mark.long, self_test]
 
 
 def do(what: Hunt) -> Kill:
@@ -23,7 +26,6 @@ def do(what: Hunt) -> Kill:
     return Kill(what.name, "caught", 1, what.seeds[0], "I1", "text", os.getpid())
 
 
-@pytest.mark.long
 def test_every_hunt_has_an_outcome_and_a_process_of_its_own() -> None:
     """This also holds for hunts that raise an error, are killed or never end."""
     names = ["a", "raises", "dies", "b", "loops", "c"]
@@ -43,7 +45,6 @@ def test_every_hunt_has_an_outcome_and_a_process_of_its_own() -> None:
     assert len({kills[name].cpu for name in "abc"} | {float(os.getpid())}) == 4
 
 
-@pytest.mark.long
 def test_hunt_stops_at_the_first_violation_but_normal_runs_continue() -> None:
     """This saves time. Outside of a hunt, a run continues after a violation."""
     schedule, tally = VirtualTimeScheduler(), InvariantTally()

@@ -18,6 +18,7 @@ from tests.mutants.probes import PROBES as OTHER_PROBES
 from tests.mutants.registry import MUTANTS, SITUATIONS
 from tests.mutants.seeds import KNOWN
 from tests.mutants.stories import STORIES, WrongAnswer
+from tests.support.random_seeds import self_test
 
 PROBES = OTHER_PROBES | SITUATIONS
 
@@ -69,6 +70,7 @@ def test_each_mutant_finds_the_text_that_it_changes() -> None:
     assert changes(before) == []
 
 
+@self_test
 @pytest.mark.long
 @pytest.mark.parametrize("name", sorted(PROBES.keys() - STORIES.keys()))
 def test_mutant_fails_its_probe_only_while_applied(name: str) -> None:
@@ -84,11 +86,18 @@ def test_mutant_fails_its_probe_only_while_applied(name: str) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("name", sorted(PROBES.keys() - STORIES.keys()))
+def test_probe_passes_without_a_mutant(name: str) -> None:
+    assert PROBES[name]()
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("story", dict.fromkeys(STORIES.values()))
 def test_scenario_passes_without_a_mutant(story: Any) -> None:
     story()
 
 
+@self_test
 @pytest.mark.long
 @pytest.mark.parametrize("name", sorted(STORIES))
 def test_mutant_causes_a_wrong_response_in_its_scenario(name: str) -> None:

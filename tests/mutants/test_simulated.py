@@ -13,7 +13,7 @@ from tests.mutants.patch import applied
 from tests.mutants.recovery_scripts import SCRIPTS, SYMPTOMS
 from tests.mutants.registry import MUTANTS, PRESETS
 from tests.sim.test_seeds import SAMPLE
-from tests.support.random_seeds import find_seed
+from tests.support.random_seeds import find_seed, self_test
 
 pytestmark = pytest.mark.long
 
@@ -26,6 +26,7 @@ def run_seed(mutant: str, seed: int, preset: str | None) -> Kill:
     return kill
 
 
+@self_test
 @pytest.mark.parametrize(
     "name", ["dot-counted-from-context", "merge-drops-a-side", "unreadable-counts-as-absent"]
 )
@@ -41,6 +42,7 @@ def test_a_random_run_finds_a_mutant(name: str) -> None:
         assert sound.word == "survived", sound.text
 
 
+@self_test
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_a_combined_run_finds_a_former_fault(name: str) -> None:
     def describe_violations(seed: int) -> str:
@@ -50,3 +52,8 @@ def test_a_combined_run_finds_a_former_fault(name: str) -> None:
     with applied(MUTANTS[name]):
         seed = find_seed(lambda seed: re.search(SYMPTOMS[name], describe_violations(seed)), 10)
     assert describe_violations(seed) == ""
+
+
+@pytest.mark.parametrize("name", SCRIPTS)
+def test_a_script_passes_without_its_mutant(name: str) -> None:
+    assert run(attrs.evolve(SCRIPTS[name], seed=1)).tally.violations == []

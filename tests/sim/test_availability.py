@@ -10,6 +10,7 @@ from dynamo.kernel.quorum.counting import ReadTally
 from dynamo.sim import run as running
 from dynamo.sim.clients import workload
 from dynamo.sim.world.plan import Plan, rounded_fault
+from tests.support.random_seeds import self_test
 
 SECONDS = 30.0
 
@@ -46,6 +47,7 @@ def test_requests_succeed_while_nodes_crash_in_turn(seed: int, size: int) -> Non
     assert violations(crashes_in_turn(seed, size)) == []
 
 
+@self_test
 @pytest.mark.long
 def test_the_oracle_reports_reads_that_give_up_early(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ReadTally, "is_blocked_by", lambda self, absent: False)

@@ -12,9 +12,10 @@ from dynamo.sim.clients.http_client import Response
 from dynamo.sim.clients.operations import classify_outcome
 from dynamo.sim.world.history import History
 from dynamo.sim.world.plan import Operation, Plan
+from tests.support.random_seeds import self_test
 from tests.support.simulated import start_world
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, self_test]
 
 
 def run(*operations: Operation) -> History:

@@ -27,9 +27,10 @@ from dynamo.sim.shrink import plan_from_json, plan_to_json
 from dynamo.sim.world.plan import Plan
 from dynamo.sim.world.tally import InvariantTally
 from tests.support.fork_server import die_with_parent
+from tests.support.random_seeds import self_test
 from tests.support.seed_work import square
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, self_test]
 
 ROOT = Path(__file__).parents[2]
 SEED = 3

@@ -15,7 +15,7 @@ from dynamo.sim.combined.plan import draw
 from dynamo.sim.run import run
 from tests.mutants.first_violation import Found, stopping_at_the_first
 from tests.support.commanded_cluster import CommandedCluster
-from tests.support.random_seeds import find_seed
+from tests.support.random_seeds import find_seed, self_test
 
 pytestmark = pytest.mark.long
 
@@ -30,6 +30,7 @@ def test_the_diagnosis_agrees_with_requests(seed: int) -> None:
     assert outcome.faults["diagnose"], "No request has failed."
 
 
+@self_test
 def test_a_run_notices_a_wrong_diagnosis(monkeypatch: pytest.MonkeyPatch) -> None:
     def describe_violation(seed: int) -> str:
         with suppress(Found), stopping_at_the_first() as violations:

@@ -26,8 +26,9 @@ from tests.mutants.first_violation import Found, stopping_at_the_first
 from tests.mutants.of_mistakes import CODED, SCRIPTS
 from tests.mutants.operator_scripts import PLAIN, make_script
 from tests.mutants.patch import applied
+from tests.support.random_seeds import self_test
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, self_test]
 
 
 class ManualRun(CombinedRun):

@@ -15,6 +15,9 @@ from dynamo.sim.world.reactor import Reactor
 from dynamo.sim.world.schedule import VirtualTimeScheduler
 from dynamo.sim.world.trace import TraceRecorder
 from dynamo.sim.world.world import API_PORT, World
+from tests.support.random_seeds import self_test
+
+pytestmark = [pytest.mark.long, self_test]
 
 GET = request_bytes(b"GET", b"/", [])
 HELLO = b"HTTP/1.1 200 OK\r\nX-A: b\r\nContent-Length: 5\r\n\r\nhello"
@@ -176,7 +179,6 @@ def test_a_request_that_gets_no_connection_is_reported_as_not_sent() -> None:
     assert (answer.failed, answer.sent) == ("timeout", False)
 
 
-@pytest.mark.long
 def test_a_real_node_answers_the_client() -> None:
     """The node serves its production APIs on the simulated reactor."""
     world = World(1, 2, settings={"log": {"level": "critical"}})

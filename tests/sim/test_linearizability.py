@@ -10,6 +10,9 @@ import attrs
 import pytest
 
 from dynamo.sim.oracle.linearizability import ABSENT, ClientCall, find_contradiction
+from tests.support.random_seeds import self_test
+
+pytestmark = [pytest.mark.long, self_test]
 
 
 def put(name, begun, ended, answer="done"):
@@ -111,7 +114,6 @@ def fits(order):
     return True
 
 
-@pytest.mark.long
 def test_the_search_agrees_with_trying_all_orders():
     verdicts = []
     for seed in range(600):

@@ -9,7 +9,7 @@ from dynamo.sim.mirrors.sites import MirrorViolation
 from tests.mutants.of_mirrors import MUTANTS
 from tests.mutants.of_moves import ORDERED_IN_THE_PAST
 from tests.mutants.patch import applied
-from tests.support.random_seeds import find_seed, limit_seeds
+from tests.support.random_seeds import find_seed, limit_seeds, self_test
 
 pytestmark = pytest.mark.long
 
@@ -36,6 +36,7 @@ def describe_violation(seed):
     return ""
 
 
+@self_test
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_seed_detects_an_unsafe_mirror(mutant):
     with applied(mutant):
@@ -43,6 +44,7 @@ def test_seed_detects_an_unsafe_mirror(mutant):
     assert describe_violation(seed) == ""
 
 
+@self_test
 def test_seed_detects_a_move_that_is_ordered_in_the_past():
     def hides_a_file(seed):
         setup = MirrorScenario(seed).setup

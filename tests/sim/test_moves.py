@@ -19,7 +19,7 @@ from tests.mutants.of_moves import (
     make_moves_script,
 )
 from tests.mutants.patch import applied
-from tests.support.random_seeds import find_seed, limit_seeds
+from tests.support.random_seeds import find_seed, limit_seeds, self_test
 
 pytestmark = pytest.mark.long
 
@@ -42,6 +42,7 @@ def test_no_acknowledged_write_is_lost(seed):
     assert outcome.operations["copy 200"]
 
 
+@self_test
 def test_the_common_plan_finds_a_move_that_is_ordered_in_the_past():
     def loses_a_file(seed):
         plan = draw(seed)
@@ -54,6 +55,7 @@ def test_the_common_plan_finds_a_move_that_is_ordered_in_the_past():
     assert run(draw(seed)).tally.violations == []
 
 
+@self_test
 @pytest.mark.parametrize(
     ("bucket", "symptom"),
     [(SIBLINGS, "I26"), (VERSIONED, "is hidden by a move")],
@@ -64,6 +66,7 @@ def test_a_plain_delete_of_the_source_is_detected(bucket, symptom):
         find_seed(lambda seed: symptom in describe_violations(bucket, seed, count=10), 10)
 
 
+@self_test
 def test_a_failed_move_may_not_delete_its_source_without_a_copy(monkeypatch):
     async def delete_and_fail(move):
         await move.coordinator.delete(move.bucket, move.key, options=STRICT)
@@ -73,6 +76,7 @@ def test_a_failed_move_may_not_delete_its_source_without_a_copy(monkeypatch):
     assert "I26" in describe_violations(LATEST)
 
 
+@self_test
 @pytest.mark.parametrize("bucket", [LATEST, VERSIONED], ids=["latest", "versions"])
 def test_a_source_that_stays_is_detected(monkeypatch, bucket):
     async def keep_source(*_):

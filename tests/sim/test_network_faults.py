@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from dynamo.sim.faults.faults import KINDS
 from dynamo.sim.world.network import TCP_TIMEOUT_S
+from tests.support.random_seeds import self_test
 from tests.support.sim_probe import Bench
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, self_test]
 
 
 def test_loss_drops_its_share_of_datagrams_only_between_its_targets() -> None:
@@ -184,11 +184,6 @@ def test_a_fault_between_nodes_that_are_down_is_skipped() -> None:
     bench.inject("loss", "n1", "n2", amount=0.5)
     assert not bench.faults.injected_counts
     assert bench.world.calm_since is not None
-
-
-@pytest.mark.parametrize("kind", sorted(KINDS))
-def test_every_kind_of_fault_has_a_description(kind: str) -> None:
-    assert KINDS[kind].endswith(".")
 
 
 def test_packets_that_are_held_back_arrive_after_the_fault() -> None:

@@ -14,8 +14,9 @@ from dynamo.sim.world.message_text import describe_segment
 from dynamo.sim.world.reactor import Reactor
 from dynamo.sim.world.tally import InvariantTally
 from dynamo.sim.world.world import World
+from tests.support.random_seeds import self_test
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, self_test]
 
 log = Logger("dynamo.anything")
 

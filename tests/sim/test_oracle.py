@@ -23,6 +23,7 @@ from dynamo.sim.world.history import History
 from dynamo.sim.world.plan import Plan
 from dynamo.sim.world.tally import InvariantTally
 from dynamo.sim.world.world import World
+from tests.support.random_seeds import self_test
 
 pytestmark = pytest.mark.long
 
@@ -120,12 +121,14 @@ def test_one_fault_violates_no_invariant(fault: Any) -> None:
     assert set(run.tally.exercised) <= set(INVARIANTS)
 
 
+@self_test
 def test_the_same_seed_gives_the_same_trace() -> None:
     first, second = first_run(kill), Run(1, kill)
     assert first.world.trace.digest() == second.world.trace.digest()
     assert first.tally == second.tally
 
 
+@self_test
 def test_acknowledging_a_write_without_sending_it_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     def begin(self: ReplicaFanOut, record: Any, is_stored: bool = False) -> None:
         self.record, self.acks = record, {self._replication.view.name: record.context}
@@ -136,6 +139,7 @@ def test_acknowledging_a_write_without_sending_it_is_found(monkeypatch: pytest.M
     assert run_is_broken() >= {"I10", "I9"}
 
 
+@self_test
 def test_a_merge_that_forgets_the_old_record_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """The replica replaces its record with the one that it receives."""
 
@@ -148,6 +152,7 @@ def test_a_merge_that_forgets_the_old_record_is_found(monkeypatch: pytest.Monkey
     assert run_is_broken(cut) >= {"I7"}
 
 
+@self_test
 def test_a_write_that_ignores_its_context_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """The versions that the client had read stay beside the new one."""
 
@@ -158,6 +163,7 @@ def test_a_write_that_ignores_its_context_is_found(monkeypatch: pytest.MonkeyPat
     assert run_is_broken() >= {"I8", "I3"}
 
 
+@self_test
 def test_a_scrub_that_does_nothing_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     async def step(self: Scrubber) -> bool:
         return False
@@ -166,6 +172,7 @@ def test_a_scrub_that_does_nothing_is_found(monkeypatch: pytest.MonkeyPatch) -> 
     assert run_is_broken() == {"I6"}
 
 
+@self_test
 @pytest.mark.parametrize("checks_read_repair", [True, False])
 def test_some_runs_leave_repairs_to_anti_entropy(
     monkeypatch: pytest.MonkeyPatch, checks_read_repair: bool

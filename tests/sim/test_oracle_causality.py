@@ -8,8 +8,9 @@ import pytest
 
 from dynamo.sim.oracle import causality
 from dynamo.sim.world.history import ClientDisconnect, Write, WriteOutcome
+from tests.support.random_seeds import self_test
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, self_test]
 
 
 def never(u: Write, v: Write) -> bool:

@@ -13,9 +13,10 @@ from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.sim.world.disk import SimulatedDrive
 from tests.sim.test_oracle_disk_registry import Drives, put
+from tests.support.random_seeds import self_test
 from tests.support.sim_disk import drive_on, step, wait
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, self_test]
 
 DATA = b"data"
 DIGEST = digest_of(DATA)

@@ -24,9 +24,10 @@ from dynamo.sim.oracle.disk_registry import DiskRegistry
 from dynamo.sim.world.history import History, Write, etag_of, make_body
 from dynamo.sim.world.memory_tables import Changes
 from dynamo.sim.world.tally import InvariantTally
+from tests.support.random_seeds import self_test
 from tests.support.sim_disk import drive_on
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, self_test]
 
 MADE = Bucket("b").create(1, 1, BucketProperties())
 

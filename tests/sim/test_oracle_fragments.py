@@ -9,8 +9,9 @@ import pytest
 from dynamo.kernel.model.record import Record, Version
 from dynamo.sim.oracle.disk_mirror import DriveShadowCopy
 from dynamo.sim.oracle.fragments import FragmentChecker
+from tests.support.random_seeds import self_test
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, self_test]
 
 CODED = Record({"a": 2}, (Version("a", 2, 1, b"w", 2, "", chunks=(b"c", b"d"), coded=True),))
 

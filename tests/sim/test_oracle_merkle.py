@@ -16,8 +16,9 @@ from dynamo.sim.oracle.merkle import CHECK_INTERVAL_S, MerkleTreeChecker
 from dynamo.sim.world.memory_tables import DriveReadHandle, MemoryTable, StoreView
 from tests.sim.test_oracle_disk_registry import MADE
 from tests.sim.test_oracle_ring_changes import STEADY, Changing
+from tests.support.random_seeds import self_test
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, self_test]
 
 
 class Compared(Changing):

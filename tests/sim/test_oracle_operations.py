@@ -12,8 +12,9 @@ from dynamo.kernel.storage.row_codec import STATE
 from dynamo.sim.oracle.operations import FAULT_FREE_S, ClientOperationChecker
 from dynamo.sim.world.history import BucketChange, Listing, ObservedRead, RequestResult, Write
 from tests.sim.test_oracle_disk_registry import MADE, Drives, Spoilt, put
+from tests.support.random_seeds import self_test
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, self_test]
 
 CALM = 100.0
 

@@ -12,8 +12,9 @@ from dynamo.sim.oracle.visibility import VersionArrivalTracker
 from tests.sim.test_oracle_disk_registry import MADE, Spoilt, put
 from tests.sim.test_oracle_operations import Run
 from tests.sim.test_oracle_quiescent import at_rest
+from tests.support.random_seeds import self_test
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, self_test]
 
 DOT = (b"row", "n1", 1)
 LATER = 2000.0

@@ -23,8 +23,9 @@ from dynamo.sim.world.history import ObservedRead
 from dynamo.sim.world.schedule import START_S
 from tests.sim.test_oracle_disk_registry import Spoilt, put
 from tests.sim.test_oracle_operations import Run
+from tests.support.random_seeds import self_test
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, self_test]
 
 
 @attrs.define

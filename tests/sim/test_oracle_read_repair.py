@@ -19,8 +19,9 @@ from tests.sim.test_oracle_disk_registry import put
 from tests.sim.test_oracle_operations import Run
 from tests.sim.test_oracle_quiescent import Rest, StubNode, unchanged
 from tests.support.disk import now
+from tests.support.random_seeds import self_test
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, self_test]
 
 
 class Asking(StubNode):

@@ -17,8 +17,9 @@ from dynamo.kernel.storage.state.layout_store import LAYOUT_ROW
 from dynamo.sim.oracle.ring_changes import RingChangeChecker
 from tests.sim.test_oracle_disk_registry import Spoilt, put
 from tests.sim.test_oracle_operations import Run
+from tests.support.random_seeds import self_test
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, self_test]
 
 N1, N2, N3, N4 = (RingMember(f"n{number}") for number in range(1, 5))
 STEADY = Layout(1, 7, (N1, N2, N3))

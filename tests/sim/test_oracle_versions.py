@@ -8,8 +8,9 @@ from dynamo.sim.oracle.versions import VersionListingChecker
 from dynamo.sim.world.history import VersionListing, VersionRemoval
 from tests.sim.test_oracle_operations import Run
 from tests.sim.test_oracle_quiescent import rest
+from tests.support.random_seeds import self_test
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, self_test]
 
 PLACE = ("strict", "k")
 

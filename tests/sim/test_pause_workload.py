@@ -18,8 +18,9 @@ from dynamo.sim.run import plan
 from dynamo.sim.world.history import BucketChange, ObservedRead, Write, WriteOutcome
 from dynamo.sim.world.plan import PlanBuilder
 from tests.sim.test_oracle_operations import Run
+from tests.support.random_seeds import self_test
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, self_test]
 
 NAMES = ("n1", "n2", "n3", "n4", "n5")
 

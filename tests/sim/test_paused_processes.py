@@ -9,7 +9,10 @@ import pytest
 from dynamo.sim.world.network import BUFFERED_PACKETS_MAX
 from dynamo.sim.world.tcp_pipe import WINDOW_BYTES
 from dynamo.sim.world.udp import BUFFER_BYTES, PACKET_BYTES
+from tests.support.random_seeds import self_test
 from tests.support.sim_probe import TCP_PORT, UDP_PORT, Bench, Lines
+
+pytestmark = [pytest.mark.long, self_test]
 
 
 def bench() -> Bench:

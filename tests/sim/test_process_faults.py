@@ -14,9 +14,10 @@ from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
 from dynamo.sim.faults.faults import FAILURES, SCRIPTED_KINDS, draw_faults
 from dynamo.sim.world.plan import UNTIL_END_S, PlannedFault
+from tests.support.random_seeds import self_test
 from tests.support.sim_probe import Bench
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, self_test]
 
 NAMES = ["n1", "n2", "n3", "n4", "n5"]
 

@@ -11,6 +11,7 @@ from dynamo.sim.run import run
 from dynamo.sim.world.plan import Operation, Plan, PlannedFault
 from tests.mutants.patch import applied
 from tests.mutants.registry import MUTANTS
+from tests.support.random_seeds import self_test
 
 NAMES = ("n1", "n2", "n3")
 
@@ -49,6 +50,7 @@ def test_history_of_wins_losses_and_timeouts_is_linearizable():
         assert outcome.operations[told]
 
 
+@self_test
 @pytest.mark.long
 def test_the_oracle_notices_several_winners():
     creates = [

@@ -15,7 +15,10 @@ from zope.interface import implementer
 from dynamo.sim.world.network import TCP_TIMEOUT_S
 from dynamo.sim.world.schedule import START_S, VirtualTimeScheduler
 from tests.support.logs import hearing
+from tests.support.random_seeds import self_test
 from tests.support.sim_probe import Bench, Lines
+
+pytestmark = [pytest.mark.long, self_test]
 
 # The schedule.
 
@@ -158,7 +161,6 @@ def test_a_connection_from_before_a_power_cut_is_reset_once_the_machine_is_back(
     assert near.ended == "ConnectionLost"
 
 
-@pytest.mark.long
 def test_a_kill_closes_connections_and_a_power_cut_leaves_them_half_open() -> None:
     for end, told in ((lambda b: b.world.kill("n2"), "ConnectionDone"), (cut, "")):
         b = Bench(2)

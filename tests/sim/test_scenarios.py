@@ -15,8 +15,9 @@ from dynamo.sim.faults.scenarios import PARTITIONS, PRIORITY_SHARES, SCENARIOS, 
 from dynamo.sim.run import has_ring_changes, is_hints_only, plan
 from dynamo.sim.world.plan import PlanBuilder
 from dynamo.sim.world.world import World
+from tests.support.random_seeds import self_test
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, self_test]
 
 NAMES = [f"n{number}" for number in range(1, 8)]
 

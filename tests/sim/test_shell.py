@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from dynamo.sim.shell import Cluster, RequestFailed
+from tests.support.random_seeds import self_test
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, self_test]
 
 
 def test_a_file_survives_the_death_of_a_node() -> None:

@@ -17,8 +17,9 @@ from dynamo.sim.shrink import (
     plan_to_json,
 )
 from dynamo.sim.world.plan import Operation, Plan, PlannedFault
+from tests.support.random_seeds import self_test
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, self_test]
 
 
 def fault(at: float, kind: str = "kill", seconds: float = 16.0) -> PlannedFault:

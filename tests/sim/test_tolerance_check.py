@@ -10,8 +10,9 @@ from dynamo.kernel.redundancy.rules.participants import Impairment
 from dynamo.sim.combined import tolerance_check
 from dynamo.sim.run import run
 from tests.mutants.operator_scripts import PLAIN, make_script
+from tests.support.random_seeds import self_test
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, self_test]
 
 PLAN = attrs.evolve(make_script(3, PLAIN, (0, "kill", "")), faults=(), seconds=1)
 

@@ -21,8 +21,9 @@ from dynamo.sim.clients.workload import (
 from dynamo.sim.faults.faults import draw_bit_flip_partitions
 from dynamo.sim.run import plan, plan_with_retries
 from dynamo.sim.world.plan import UNTIL_END_S, Operation, PlannedFault
+from tests.support.random_seeds import self_test
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, self_test]
 
 NAMES = ["n1", "n2", "n3", "n4", "n5"]
 

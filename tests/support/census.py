@@ -12,7 +12,7 @@ import json
 import sys
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Generator, Sequence, Set
+from collections.abc import Callable, Generator, Mapping, Sequence, Set
 from pathlib import Path
 
 import attrs
@@ -94,12 +94,13 @@ class Inventory:
 
     def __init__(self) -> None:
         self.tests: set[str] = set()
-        self.repetitions: set[str] = set()
+        self.repetitions: dict[str, str] = {}
+        """The `reason` of each one's marker, or an empty string."""
 
     def pytest_itemcollected(self, item: pytest.Item) -> None:
         self.tests.add(item.nodeid)
-        if item.get_closest_marker("repetition"):
-            self.repetitions.add(item.nodeid)
+        if marker := item.get_closest_marker("repetition"):
+            self.repetitions[item.nodeid] = marker.kwargs.get("reason", "")
 
     def pytest_runtestloop(self) -> bool:
         return True  # Run nothing.
@@ -143,21 +144,21 @@ def print_slow_tests(results: Sequence[Result]) -> None:
 
 
 def summarize(
-    files: Set[str], tests: Set[str], results: Sequence[Result], repetitions: Set[str] = frozenset()
+    files: Set[str], tests: Set[str], results: Sequence[Result], repetitions: Mapping[str, str] = {}
 ) -> int:
     """Print the counts. Return 1 if a test failed or never ran, or if a test file has no test.
 
-    One of the `repetitions` may be missing if its function ran with other parameters, or if it is
-    in one of the `RELEASE_FOLDERS`.
+    One of the `repetitions` may be missing if it has a reason, if its function ran with other
+    parameters, or if it is in one of the `RELEASE_FOLDERS`.
     """
     skipped = {each.test: each.skip_reason for each in results if each.outcome == "skipped"}
     ran = {each.test for each in results if each.outcome != "skipped"}
     functions = {test.partition("[")[0] for test in ran}
     postponed = {
         test
-        for test in repetitions - ran
-        if test.partition("[")[0] in functions or test.startswith(RELEASE_FOLDERS)
-    }
+        for test, reason in repetitions.items()
+        if reason or test.partition("[")[0] in functions or test.startswith(RELEASE_FOLDERS)
+    } - ran
     faults = {
         "Failed": {each.test for each in results if each.outcome == "failed"},
         "Never ran": tests - ran - skipped.keys() - postponed,
@@ -193,7 +194,7 @@ def main() -> int:
     # Tests on the newest Python do not replace those on the oldest.
     results = [each for each in results if each.stage != "newest"]
     is_release_run = any(each.test in inventory.repetitions for each in results)
-    optional = set() if is_release_run else inventory.repetitions
+    optional = {} if is_release_run else inventory.repetitions
     return status or summarize(files, inventory.tests, results, optional)
 
 

@@ -13,6 +13,8 @@ import pytest
 NEW_SEED = "NEW_SEED"
 """The variable with one more seed for each test. The name of a failed test shows its seed."""
 
+self_test = pytest.mark.repetition(reason="It tests the simulator or a mutant, not the product.")
+
 
 def draw_new_seed() -> None:
     """Draw the seed for this run, unless one is given. The workers of pytest inherit it."""

@@ -32,7 +32,6 @@ from dynamo.kernel.wire.protocol import (
     RESERVED_DOTS,
 )
 from tests.support.processes import ROOT, START_S
-from tests.support.random_seeds import repetition
 
 GIT = ("git", "-C", str(ROOT))
 LEFT_OUT = (":!bench", ":!docs", ":!tests")
@@ -110,24 +109,26 @@ RELEASES = (
 )
 BY_NAME = {release.name: release for release in RELEASES}
 RECENT = RELEASES[-2:]
+LAST = RELEASES[-1]
+
+old_nodes = pytest.mark.repetition(reason="It runs nodes of a release before the last.")
 
 
 def each_release(
     since: int = FIRST.protocol,
     before: int = sys.maxsize,
-    in_ci: Container[Release] = (FIRST, *RECENT),
+    in_ci: Container[Release] = (LAST,),
 ) -> pytest.MarkDecorator:
     """Run a test of the second tier with each `release` whose protocol is in this range.
 
-    CI runs the newest of them and those `in_ci`. The others are repetitions. Only a test that
-    starts no old node may pass `RELEASES`, because its cost grows with each release.
+    CI runs those `in_ci`, and the others are repetitions. Only a test that starts no old node may
+    pass that argument, because its cost grows with each release.
     """
-    releases = [each for each in RELEASES if since <= each.protocol < before]
+    long = pytest.mark.long
     cases = [
-        pytest.param(each, id=each.name, marks=pytest.mark.long)
-        if each in in_ci or each == releases[-1]
-        else repetition(each, id=each.name)
-        for each in releases
+        pytest.param(each, id=each.name, marks=[long] if each in in_ci else [long, old_nodes])
+        for each in RELEASES
+        if since <= each.protocol < before
     ]
     return pytest.mark.parametrize("release", cases)
 

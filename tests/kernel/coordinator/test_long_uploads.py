@@ -64,6 +64,7 @@ def test_a_replica_that_restarts_between_two_chunks_is_backfilled() -> None:
     replica.drive.chunks.clear()
     cluster.until(lambda: bool(replica.drive.chunks), "the backfill")
     upload.finish()
+    assert cluster.bodies("n2", "k") == [DATA]
 
 
 def test_a_replica_does_not_count_unless_its_backfill_succeeds() -> None:
@@ -90,10 +91,12 @@ def tight() -> TestCluster:
 def test_an_upload_that_fits_by_deduplication_is_accepted(tight) -> None:
     for key in ("key", "key", "other key"):
         tight.put("n1", key, DATA)
+        assert set(tight.bodies("n2", key)) == {DATA}
 
 
 def test_an_upload_that_fits_because_it_repeats_itself_is_accepted(tight) -> None:
     tight.put("n1", "zeros", bytes(17 << 20))
+    assert tight.bodies("n2", "zeros") == [bytes(17 << 20)]
 
 
 def test_an_upload_that_does_not_fit_leaves_its_space_to_others(tight) -> None:
@@ -101,8 +104,10 @@ def test_an_upload_that_does_not_fit_leaves_its_space_to_others(tight) -> None:
         tight.put("n1", "large", DATA[::-1] + DATA)
     tight.pass_time(1)
     tight.put("n1", "key", DATA)
+    assert tight.bodies("n2", "key") == [DATA]
 
 
 def test_the_chunks_of_an_interrupted_upload_do_not_block_its_retry(tight) -> None:
     SlowUpload(tight, "n1").send(10, 1)
     tight.put("n1", "k", DATA)
+    assert tight.bodies("n2", "k") == [DATA]

@@ -24,7 +24,7 @@ from tests.kernel.storage import test_salvage
 from tests.kernel.storage.test_salvaged_hints import rebuild
 from tests.support.cluster import TestCluster, body_of
 from tests.support.disk import BUCKET_ID, Disk, draft, now
-from tests.support.releases import each_release, run_python
+from tests.support.releases import RELEASES, each_release, run_python
 from tests.support.set_aside import remove_all, set_all_aside
 
 INLINE = body_of(5000)
@@ -168,7 +168,7 @@ print(format_of(LmdbEngine(Path(sys.argv[1])).view()) in FORMATS)
 """
 
 
-@each_release(since=RELEASE_0_6, before=RELEASE_0_7)
+@each_release(since=RELEASE_0_6, before=RELEASE_0_7, in_ci=RELEASES)
 def test_an_older_release_is_locked_out_until_the_files_are_discarded(release, tmp_path: Path):
     def commit(job):
         with closing(LmdbEngine(store)) as engine:

@@ -52,6 +52,7 @@ def find_build(name):
 
 BASELINES = [find_build(os.environ["BASELINE"])] if os.environ.get("BASELINE") else RECENT
 COMPARED = [release.name for release in BASELINES]
+each_baseline = pytest.mark.parametrize("baseline", [*map(repetition, COMPARED[:-1]), COMPARED[-1]])
 
 
 @pytest.fixture(scope="module")
@@ -63,8 +64,9 @@ def builds():
     return found
 
 
-async def run_on_nodes(run, builds, tmp_path_factory):
-    nodes = {name: Node(code, tmp_path_factory.mktemp("node")) for name, code in builds.items()}
+async def run_on_nodes(run, baseline, builds, tmp_path_factory):
+    pair = (baseline, CANDIDATE)
+    nodes = {name: Node(builds[name], tmp_path_factory.mktemp("node")) for name in pair}
 
     async def record(node):
         await node.cluster.start()
@@ -91,14 +93,16 @@ def check(kind, outcomes, compare=find_regressions):
         pytest.fail("\n".join(found), pytrace=False)
 
 
+@each_baseline
 @pytest_twisted.ensureDeferred
-async def test_requests_keep_their_effect(builds, tmp_path_factory):
-    check("requests", await run_on_nodes(run_requests, builds, tmp_path_factory))
+async def test_requests_keep_their_effect(baseline, builds, tmp_path_factory):
+    check("requests", await run_on_nodes(run_requests, baseline, builds, tmp_path_factory))
 
 
+@each_baseline
 @pytest_twisted.ensureDeferred
-async def test_commands_keep_their_effect(builds, tmp_path_factory):
-    outcomes = await run_on_nodes(run_commands, builds, tmp_path_factory)
+async def test_commands_keep_their_effect(baseline, builds, tmp_path_factory):
+    outcomes = await run_on_nodes(run_commands, baseline, builds, tmp_path_factory)
     for command, outcome in outcomes[CANDIDATE].items():
         assert any(each[command].succeeded for each in outcomes.values()), (command, outcome.error)
     check("commands", outcomes)
@@ -138,11 +142,10 @@ def test_settings_keep_their_effect(builds, tmp_path):
 @pytest.mark.parametrize("kind", ["packages", *map(repetition, GENERATORS)])
 @pytest_twisted.ensureDeferred
 async def test_results_are_identical(kind, builds, tmp_path_factory):
-    pair = {name: builds[name] for name in (COMPARED[-1], CANDIDATE)}
     if kind in GENERATORS:
-        outcomes = await run_on_nodes(GENERATORS[kind], pair, tmp_path_factory)
+        outcomes = await run_on_nodes(GENERATORS[kind], COMPARED[-1], builds, tmp_path_factory)
     else:
-        outcomes = {name: read_packages(code) for name, code in pair.items()}
+        outcomes = {name: read_packages(builds[name]) for name in (COMPARED[-1], CANDIDATE)}
     check(kind, outcomes, find_differences)
 
 
