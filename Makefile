@@ -14,6 +14,8 @@ STAMP := $(VENV)/.installed
 DOCS_STAMP := $(VENV)/.installed-docs
 MUTATIONS_STAMP := $(VENV)/.installed-mutations
 LIVE := tests/live tests/browser
+# These tests need programs that are not in .venv.
+NOT_INSTALLED := tests/clients tests/deploy tests/recipes
 UPGRADES := $(wildcard tests/live/test_upgrade*.py) tests/live/differential \
 	$(patsubst %,tests/live/test_%.py,backward_compatibility mixed_releases package)
 UPGRADE_WORKERS ?= auto
@@ -58,7 +60,7 @@ run: $(NODE_STAMP) ## start three nodes on this machine, as an interactive demo
 	@PYTHONDONTWRITEBYTECODE= $(BIN)/python -m dynamo.demo
 
 # Sets of strings iterate in the same order in each run, so all tests use the same examples.
-offline live quick test-changed test-clients test-newest test-upgrades: export PYTHONHASHSEED := 0
+explore offline live quick test-changed test-clients test-newest test-upgrades: export PYTHONHASHSEED := 0
 
 # The live tests leave much of the processor idle, and all else runs in those gaps. It is `nice`,
 # so that the nodes get the processor first.
@@ -87,7 +89,7 @@ unit: offline live
 
 offline: $(STAMP)
 	$(ALLOCATOR) nice $(BIN)/python $(PYTEST) $(BY_FILE) -m "$(MARKERS)" \
-		$(LIVE:%=--ignore=%) --ignore=tests/clients --ignore=tests/deploy --ignore=tests/recipes
+		$(LIVE:%=--ignore=%) $(NOT_INSTALLED:%=--ignore=%)
 
 live: $(STAMP)
 	$(BIN)/python $(PYTEST) $(LIVE_OPTIONS) -m "$(MARKERS)" $(LIVE) $(IGNORED:%=--ignore=%)
@@ -126,8 +128,10 @@ census: $(CLIENTS)/.installed
 costs: $(STAMP) ## the time that the tests of the last .ci/run took, by stage and file
 	@$(BIN)/python -m tests.support.census --costs $(RESULTS)
 
-explore: $(STAMP) ## property tests and seeded tests, with new examples and a new seed
-	$(BIN)/python -m pytest $(BY_FILE) -m "hypothesis or new_seed" --hypothesis-profile=all $(ARGS)
+explore: $(STAMP) ## property tests and seeded tests, with a new seed (NEW_SEED=N replays one)
+	@export NEW_SEED=$${NEW_SEED:-$$(date +%s)}; echo "NEW_SEED=$$NEW_SEED"; \
+	$(BIN)/python -m pytest $(BY_FILE) -m "hypothesis or new_seed" --hypothesis-profile=all \
+		--hypothesis-seed=$$NEW_SEED $(NOT_INSTALLED:%=--ignore=%) $(ARGS)
 
 quick: $(STAMP) ## linters, types and the quick tests of the core, in under a minute
 	$(BIN)/ruff check .
@@ -179,8 +183,7 @@ test-containers: $(STAMP)
 test-recipes: $(STAMP) $(RECIPES)/.installed ## docs/guides/recipes.md, with the real programs (ARGS="-k restic")
 	$(BIN)/python $(PYTEST) tests/recipes $(ARGS)
 
-bench: NAME = load
-bench: $(STAMP) ## a benchmark (NAME=load ARGS=--quick; NAME=list shows all)
+bench: $(STAMP) ## a benchmark (NAME=s3 ARGS=--quick; NAME=list shows all)
 	$(call run-named,bench)
 
 soak: $(STAMP) ## real nodes under faults, for minutes (NAME=sleeping; NAME=list shows all)
@@ -230,7 +233,7 @@ constraints: $(MUTATIONS_STAMP) $(DOCS_STAMP) ## write the versions of all packa
 		$(BIN)/python -m pip freeze --all --exclude pip --exclude-editable; } > constraints.txt
 
 clean: ## remove the environment, caches and the demo's data
-	rm -rf $(VENV) $(LOWEST) $(NEWEST) $(CLIENTS) $(DEPLOY_TOOLS) $(RECIPES) .venv-tools build dist *.egg-info data/n[1-9]* twisted/plugins/dropin.cache
+	rm -rf $(VENV) $(LOWEST) $(NEWEST) $(CLIENTS) $(DEPLOY_TOOLS) $(RECIPES) .venv-bench .venv-tools build dist *.egg-info data/n[1-9]* twisted/plugins/dropin.cache
 	rm -rf .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache _trial_temp
 	find dynamo tests -type d -name __pycache__ -prune -exec rm -rf {} +
 

@@ -40,10 +40,9 @@ settings.load_profile("few")
 
 @pytest.hookimpl(trylast=True)
 def pytest_configure() -> None:
-    """Fix the examples or draw a new seed."""
-    if settings().derandomize:
-        ignore_source_constants()
-    else:
+    """Let the examples depend only on the seed. Draw one unless the profile fixes it."""
+    ignore_source_constants()
+    if not settings().derandomize:
         draw_new_seed()
 
 

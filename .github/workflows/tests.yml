@@ -12,7 +12,7 @@ on:
 permissions:
   contents: read
 
-# Weekly and manual runs add the repetitions of `make test-release`, and the newest dependencies.
+# Weekly and manual runs add the repetitions, the newest dependencies and `.ci/weekly`.
 # A release calls this workflow with the push of its tag as the event, and adds only the repetitions.
 jobs:
   stage:
@@ -47,6 +47,20 @@ jobs:
           name: ${{ matrix.dependencies }}-${{ matrix.stage }}
           path: build/ci/${{ matrix.stage }}.*
           overwrite: true
+
+  weekly:
+    if: ${{ contains('schedule workflow_dispatch', github.event_name) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    strategy:
+      fail-fast: false
+      matrix:
+        job: [seeds, explore, mutations, benchmarks]
+    steps:
+      - *checkout
+      - *python
+      - uses: mamba-org/setup-micromamba@v2
+      - run: sudo env "PATH=$PATH" .ci/weekly ${{ matrix.job }}
 
   census:
     needs: stage
