@@ -22,7 +22,7 @@ from pathlib import Path
 from bench.harness.clusters import S3_PROPERTIES, exported, running_cluster
 from bench.harness.costs import RATE_SHARE, Cost, format_ratio, mean_us, take_turns
 from bench.harness.nodes import ROOT
-from bench.harness.report import format_table, make_parser, publish, say
+from bench.harness.report import add_quick, format_table, make_parser, publish, say
 
 WARM_S, TURN_S = 3.0, 1.0
 HERE = "here"
@@ -79,7 +79,7 @@ def figures(old: Sequence[Cost], new: Sequence[Cost]) -> list[str]:
 
 def main() -> None:
     parser = make_parser(__doc__)
-    parser.add_argument("commit", help="the commit to compare with")
+    parser.add_argument("commit", nargs="?", default="HEAD", help="the commit to compare with")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument(
         "--seconds", type=float, default=10.0, help="duration of each load per round"
@@ -88,6 +88,7 @@ def main() -> None:
     parser.add_argument("--conflicts", nargs="+", default=["siblings"], choices=list(BUCKETS))
     parser.add_argument("--fixed-rate", action="store_true", help="add an open-loop load")
     parser.add_argument("--tls", action="store_true", help="for clients and between nodes")
+    add_quick(parser, rounds=1, seconds=2.0)
     arguments = parser.parse_args()
     commit = arguments.commit
     found: dict[tuple[str, int, str], Turns] = {}

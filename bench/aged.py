@@ -19,7 +19,7 @@ from bench.aging.histories import HISTORIES, History
 from bench.aging.measures import Survey
 from bench.harness.clusters import exported, scratch_folder
 from bench.harness.nodes import ROOT, describe_machine
-from bench.harness.report import format_table, make_parser, publish, say
+from bench.harness.report import add_quick, format_table, make_parser, publish, say
 
 CREATOR = "f9d35ef0d30a4d20a9cb2a54a8c71fad9a0cad77"
 """The commit of release 0.6.0."""
@@ -68,6 +68,7 @@ def parse_options() -> argparse.Namespace:
         )
     parser.add_argument("--members", type=int, choices=(1, 2, 3), default=3, help="cluster size")
     parser.add_argument("--code", type=Path, default=ROOT, help="measure the code in this folder")
+    add_quick(parser, only=["jobs"], jobs=[20], members=1)
     return parser.parse_args()
 
 

@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from bench.harness.clusters import S3_PROPERTIES, running_cluster
 from bench.harness.nodes import Process
-from bench.harness.report import format_table, make_parser, publish
+from bench.harness.report import add_quick, format_table, make_parser, publish
 from dynamo.features.access.rules.signature_v4 import presign_query
 
 SCRIPT = Path(__file__).parent / "harness" / "cores.lua"
@@ -153,6 +153,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, help="how long each measurement runs")
     parser.add_argument("--api", choices=("/v1", "S3"), default="S3")
     parser.add_argument("--rest", action="store_true", help="measure a host without clients")
+    add_quick(parser, rounds=1, seconds=1)
     given = parser.parse_args()
     if given.rest:
         text = measure_rest(given.processes or 8, given.seconds or 60)

@@ -2,7 +2,7 @@
 
 The deleted keys are written directly into three stopped nodes' stores, without the indexes, so no
 tombstone is purged. The benchmark fails unless each client finds the directory, and Dask's
-overwrite leaves only the new rows. It needs `pip install s3fs 'dask[dataframe]'`.
+overwrite leaves only the new rows. It needs `pip install 's3fs>=2025' 'dask[dataframe]'`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from pathlib import Path
 from bench.folders import pause_tasks
 from bench.harness.clusters import scratch_folder
 from bench.harness.nodes import ROOT, free_port, require, start_nodes, stop_all
-from bench.harness.report import format_table, make_parser, publish, say
+from bench.harness.report import add_quick, format_table, make_parser, publish, say
 from dynamo.features.versioning.rules.file_versions import make_delete_marker
 from dynamo.kernel.model.formats.versions import make_version_id, record_key
 from dynamo.kernel.model.record import Record, make_draft
@@ -120,6 +120,7 @@ def main() -> None:
     parser = make_parser(__doc__)
     parser.add_argument("--keys", type=int, default=100_000)
     parser.add_argument("--against", type=Path, help="a folder with the code of another release")
+    add_quick(parser, keys=2000)
     options = parser.parse_args()
     os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
     trees = {"this release": ROOT}

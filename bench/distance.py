@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 from functools import partial
 
+from bench.harness.report import add_quick
 from dynamo.sim import node_logs
 from tests.support.distant_sites import KIB, MIB, DistantSites
 
@@ -16,9 +17,11 @@ from tests.support.distant_sites import KIB, MIB, DistantSites
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rtt", type=float, default=100, help="round-trip time in milliseconds")
-    round_trip_s = parser.parse_args().rtt / 1000
+    parser.add_argument("--mib", type=int, default=64, help="the size of the largest PUT")
+    add_quick(parser, mib=2)
+    options = parser.parse_args()
     node_logs.silence_logs()
-    sites = DistantSites(round_trip_s)
+    sites = DistantSites(options.rtt / 1000)
     count = sites.count_round_trips
     put, get = partial(sites.put, 2 * KIB), partial(sites.send, "GET")
     results = {
@@ -30,7 +33,7 @@ def main() -> None:
         "DELETE": count(partial(sites.send, "DELETE")),
         "PUT 200 KiB": count(partial(sites.put, 200 * KIB)),
         "multipart upload, one part": count(sites.put_multipart),
-        "PUT 64 MiB": count(partial(sites.put, 64 * MIB), repeats=1),
+        f"PUT {options.mib} MiB": count(partial(sites.put, options.mib * MIB), repeats=1),
     }
     print("| Request | Round trips |\n| --- | ---: |")
     for name, round_trips in results.items():

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 
 from bench.harness.clusters import scratch_folder
 from bench.harness.nodes import Process, start_nodes, stop_all
-from bench.harness.report import make_parser, publish
+from bench.harness.report import add_quick, make_parser, publish
 
 BUCKET = "/v1/buckets/flood"
 MIB = 1 << 20
@@ -111,6 +111,7 @@ def main() -> None:
     parser.add_argument("--uploads", type=int, default=1000)
     parser.add_argument("--downloads", type=int, default=1000)
     parser.add_argument("--seconds", type=float, default=15.0, help="length of each load")
+    add_quick(parser, idle=100, uploads=10, downloads=10, seconds=1.0)
     arguments = parser.parse_args()
     with scratch_folder() as folder:
         nodes = start_nodes(folder, arguments.nodes)

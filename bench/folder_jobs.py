@@ -18,7 +18,7 @@ from pathlib import Path
 
 from bench.harness.clusters import exported, scratch_folder
 from bench.harness.nodes import ROOT, require_programs
-from bench.harness.report import format_range, format_table, make_parser, publish, say
+from bench.harness.report import add_quick, format_range, format_table, make_parser, publish, say
 from bench.harness.stores import Store, running_store
 
 FILE_BYTES = 4096
@@ -100,6 +100,7 @@ def main() -> None:
     parser.add_argument("--against", metavar="COMMIT", help="also run `dynamo` of this commit")
     parser.add_argument("--reads", action="store_true", help="also list and download the files")
     parser.add_argument("--tls", action="store_true")
+    add_quick(parser, files=40, rounds=1, tools=["dynamo"])
     options = parser.parse_args()
     require_programs([tool for tool in options.tools if tool != "dynamo"])
     jobs = list(COMMANDS if options.reads else FOLDER_AFTER)

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from bench.harness.clusters import running_cluster
 from bench.harness.nodes import Process, stop_all
-from bench.harness.report import format_range, format_table, make_parser, publish, say
+from bench.harness.report import add_quick, format_range, format_table, make_parser, publish, say
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records.record_rows import RECORDS
@@ -89,6 +89,7 @@ def measure_cpu_ms(
 def main() -> None:
     parser = make_parser(__doc__)
     parser.add_argument("--files", type=int, nargs="+", default=[10_000, 1_000_000])
+    add_quick(parser, files=[10_000])
     options = parser.parse_args()
     with ExitStack() as stack:
         clusters = {files: stack.enter_context(filled_cluster(files)) for files in options.files}

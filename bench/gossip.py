@@ -20,7 +20,7 @@ from pathlib import Path
 
 from bench.harness.clusters import scratch_folder
 from bench.harness.nodes import TWISTD, Process, free_port, stop_all
-from bench.harness.report import make_parser, publish, say
+from bench.harness.report import add_quick, make_parser, publish, say
 
 UDP_HEADER_BYTES = 28
 PATIENCE_S = 60.0
@@ -289,6 +289,7 @@ def main() -> None:
     parser.add_argument("--profiles", default="lan,local")
     parser.add_argument("--kills", type=int, default=5)
     parser.add_argument("--rest", type=float, default=30.0)
+    add_quick(parser, nodes=4, profiles="local", kills=1, rest=2.0)
     args = parser.parse_args()
     try:
         figures = [

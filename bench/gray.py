@@ -40,7 +40,7 @@ from bench.harness.nodes import (
     free_port,
     wait_for_ring,
 )
-from bench.harness.report import format_range, format_table, make_parser, publish, say
+from bench.harness.report import add_quick, format_range, format_table, make_parser, publish, say
 from bench.harness.stores import LABELS, OTHERS, Store, describe_setup, enter_namespace, patiently
 
 PHASES = ("healthy", "stalls", "slow disk", "distant")
@@ -171,6 +171,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=20, help="the duration of each fault")
     parser.add_argument("--rounds", type=int, default=3, help="the parts of that duration")
     parser.add_argument("--sloppy", action="store_true", help="use a default REST bucket")
+    add_quick(parser, stores=["ours"], sizes=[3], seconds=2, rounds=1)
     options = parser.parse_args()
     enter_namespace(options.stores)
     rows = []

@@ -11,8 +11,8 @@ import json
 from bench.harness.clusters import scratch_folder
 from bench.harness.direct_fill import fill_all
 from bench.harness.nodes import MIB, Process, metric, start_nodes, wait_until
-from bench.harness.report import format_range, format_table, make_parser, publish
-from bench.refill import upload
+from bench.harness.refill import upload
+from bench.harness.report import add_quick, format_range, format_table, make_parser, publish
 
 SMALL_BYTES, LARGE_BYTES = 100, 64 * MIB
 COLUMNS = ("data", "start, CPU s", "heap, MiB", "metadata, MiB", "scrub, s", "scrub, CPU s")
@@ -60,6 +60,7 @@ def main() -> None:
     parser.add_argument("--small", type=int, nargs="*", default=[30_000, 300_000], help="files")
     parser.add_argument("--large", type=int, nargs="*", default=[16], help="files of 64 MiB")
     parser.add_argument("--rounds", type=int, default=3)
+    add_quick(parser, small=[1000], large=[1], rounds=1)
     options = parser.parse_args()
     cases = [(f"{count:,} files of {SMALL_BYTES} B", count, 0) for count in options.small]
     cases += [(f"{count:,} files of 64 MiB", 0, count) for count in options.large]

@@ -12,6 +12,7 @@ import argparse
 import statistics
 from collections import Counter
 
+from bench.harness.report import add_quick
 from bench.many import share_rings
 from dynamo.kernel.hosts import host_of, hosts_of, members_by_host
 from dynamo.sim.node_logs import silence_logs
@@ -94,6 +95,7 @@ def main() -> None:
     parser.add_argument("--hosts", type=int, default=10, help="3 or more")
     parser.add_argument("--processes", type=int, default=16)
     parser.add_argument("--only", choices=("gossip", "files"))
+    add_quick(parser, hosts=3, processes=2)
     asked = parser.parse_args()
     silence_logs()
     if asked.only != "files":

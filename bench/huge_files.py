@@ -24,7 +24,7 @@ from botocore.config import Config
 from msgspec.structs import replace
 
 from bench.harness.nodes import KIB, MIB, Process, describe_machine, metric, stop_all, wait_until
-from bench.harness.report import format_table, make_parser, publish, say, verdict
+from bench.harness.report import add_quick, format_table, make_parser, publish, say, verdict
 from bench.harness.stores import Store, running_store
 from dynamo.kernel.model.formats.upload_names import part_key
 from dynamo.kernel.storage.disk.chunks import FileChunks
@@ -236,6 +236,7 @@ def report(sizes: Sequence[str], columns: Sequence[dict[str, float]], page: Path
 def main() -> None:
     parser = make_parser(__doc__)
     parser.add_argument("--sizes", type=int, default=3, help="measure only so many sizes")
+    add_quick(parser, sizes=1)
     given = parser.parse_args()
     sizes = list(PART_COUNTS)[: given.sizes]
     with running_store("ours") as store:

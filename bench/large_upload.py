@@ -30,7 +30,7 @@ from blake3 import blake3
 
 from bench.harness.clusters import S3_PROPERTIES, Cluster, running_cluster, scratch_folder
 from bench.harness.nodes import KIB, MIB, wait_for_ring, wait_until
-from bench.harness.report import format_table, make_parser, publish, say, verdict
+from bench.harness.report import add_quick, format_table, make_parser, publish, say, verdict
 from dynamo.client import Client
 
 SCENARIOS = ("file", "pipe", "resume", "stream", "speed")
@@ -215,6 +215,7 @@ def main() -> None:
     parser.add_argument("--scenarios", nargs="+", choices=SCENARIOS, default=SCENARIOS)
     parser.add_argument("--rounds", type=int, default=1, help="of the scenario speed")
     parser.add_argument("--tls", action="store_true")
+    add_quick(parser, mib=192)
     options = parser.parse_args()
     limit_mib = options.limit_mib or options.mib * 5 // 6
     names = [name for name in options.scenarios if name != "speed"]

@@ -22,7 +22,7 @@ from bench.harness.clusters import exported
 from bench.harness.costs import SETTLE_S, take_turns
 from bench.harness.fixed_rate import LoadGenerator, Result, percentile_s
 from bench.harness.nodes import KIB, ROOT
-from bench.harness.report import format_range, format_table, make_parser, publish, say
+from bench.harness.report import add_quick, format_range, format_table, make_parser, publish, say
 from bench.harness.stores import VERSIONING, Store, running_store
 
 HERE = "here"
@@ -117,11 +117,12 @@ def measure(
 
 def main() -> None:
     parser = make_parser(__doc__)
-    parser.add_argument("commit", help="the commit to compare with")
+    parser.add_argument("commit", nargs="?", default="HEAD", help="the commit to compare with")
     parser.add_argument("--nodes", type=int, nargs="+", default=[3], help="sizes of the cluster")
     parser.add_argument("--files", type=int, default=3000)
     parser.add_argument("--turns", type=int, default=10, help="seconds of each load")
     parser.add_argument("--tls", action="store_true", help="for clients and between nodes")
+    add_quick(parser, files=PAGE_FILES, turns=1)
     options = parser.parse_args()
     if options.files < PAGE_FILES:
         parser.error(f"--files must be at least {PAGE_FILES}, for one full page.")

@@ -35,6 +35,7 @@ import attrs
 import msgspec
 from twisted.internet.defer import Deferred, succeed
 
+from bench.harness.report import add_quick
 from dynamo.config import Config
 from dynamo.kernel.gossip.swim.member import MemberId
 from dynamo.kernel.gossip.swim.messages import State
@@ -247,6 +248,7 @@ def main() -> int:
     parser.add_argument("--founded", type=int, default=100, help="start larger clusters from disks")
     parser.add_argument("--cpu", type=float, default=1800.0, help="seconds for each size")
     parser.add_argument("--row", action="store_true", help="also print the results as JSON")
+    add_quick(parser, members=[5])
     asked = parser.parse_args()
     sizes = asked.members or [10, 30, 100]
     if len(sizes) == 1:

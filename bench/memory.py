@@ -22,7 +22,7 @@ from pathlib import Path
 
 from bench.harness.clusters import scratch_folder
 from bench.harness.nodes import MIB, ROOT, Process, ask, start_nodes, stop_all, wait_until
-from bench.harness.report import format_table, make_parser, publish, say, verdict
+from bench.harness.report import add_quick, format_table, make_parser, publish, say, verdict
 
 SAMPLE_S = 0.02
 TRIES = 60
@@ -137,6 +137,7 @@ def main() -> None:
     parser.add_argument("--clients", type=int, default=32)
     parser.add_argument("--mib", type=int, default=4, help="the size of each file")
     parser.add_argument("--tree", type=Path, default=ROOT, help="the folder with the nodes' code")
+    add_quick(parser, clients=4, mib=2)
     options = parser.parse_args()
     limit = options.limit_mib
     with scratch_folder() as folder:

@@ -6,7 +6,7 @@ through S3, and the requests go to each node in turn. A message includes its rep
 
 from __future__ import annotations
 
-from bench.harness.report import format_table, make_parser, publish
+from bench.harness.report import add_quick, format_table, make_parser, publish
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.sim import node_logs
 from tests.support.cluster import TestCluster
@@ -46,6 +46,7 @@ def count_messages(size: int) -> dict[str, float]:
 def main() -> None:
     parser = make_parser(__doc__)
     parser.add_argument("--sizes", nargs="+", type=int, default=[3, 12, 30])
+    add_quick(parser, sizes=[3])
     options = parser.parse_args()
     node_logs.silence_logs()
     counts = [count_messages(size) for size in options.sizes]

@@ -22,7 +22,7 @@ from functools import partial
 
 from bench.harness.clusters import exported
 from bench.harness.nodes import KIB, MIB, ROOT
-from bench.harness.report import format_range, format_table, make_parser, publish, say
+from bench.harness.report import add_quick, format_range, format_table, make_parser, publish, say
 from bench.harness.s3_jobs import LARGE, make_large_body, measure_price, put_in_parts
 from bench.harness.stores import LABELS, VERSIONING, Store, enter_namespace, running_store
 
@@ -145,6 +145,7 @@ def main() -> None:
     parser.add_argument("--groups", nargs="+", choices=GROUPS, default=GROUPS)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--files", type=int, default=1000, help="at most 1000, which is one page")
+    add_quick(parser, stores=["ours"], groups=["plain"], rounds=1, files=100)
     options = parser.parse_args()
     if options.commit and not options.stores[0].startswith("ours"):
         parser.error("With --commit, the first of --stores must be `ours` or `ours-tls`.")

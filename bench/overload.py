@@ -38,7 +38,7 @@ from bench.harness.nodes import (
     require_programs,
     wait_until,
 )
-from bench.harness.report import format_table, make_parser, publish, say, verdict
+from bench.harness.report import add_quick, format_table, make_parser, publish, say, verdict
 from bench.harness.stores import Store, patiently
 from dynamo.features.s3.commands.balancers import haproxy
 from dynamo.features.s3.commands.balancers.upstreams import CA_FILE, Upstream, Upstreams
@@ -241,6 +241,7 @@ def main() -> None:
     parser.add_argument("--rate", type=int, help="the normal rate; default: 30 %% of the capacity")
     parser.add_argument("--clients", type=int, default=CLIENTS, help="for measuring the capacity")
     parser.add_argument("--commit", help="measure the nodes of this commit")
+    add_quick(parser, nodes=3, seconds=3)
     given = parser.parse_args()
     if given.nodes < 3 or min(given.seconds, given.clients, given.rate or 1) < 1:
         parser.error("--nodes must be at least 3, and the other numbers must be positive.")

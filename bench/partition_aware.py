@@ -16,7 +16,7 @@ from bench.harness.balancer import running_balancer
 from bench.harness.clusters import running_cluster
 from bench.harness.costs import SETTLE_S
 from bench.harness.nodes import KIB, Process, describe_machine, require_programs, wait_for_ring
-from bench.harness.report import format_table, make_parser, publish, say, verdict
+from bench.harness.report import add_quick, format_table, make_parser, publish, say, verdict
 from dynamo.client import Client
 
 RATIO_MAX = 0.75
@@ -83,6 +83,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--files", type=int, default=600, help="for each client and round")
     parser.add_argument("--threads", type=int, default=32)
+    add_quick(parser, nodes=4, rounds=1, files=50, threads=4)
     given = parser.parse_args()
     require_programs(["haproxy"])
     text = compare(given.nodes, given.rounds, given.files, given.threads)

@@ -23,7 +23,7 @@ from pathlib import Path
 from statistics import median
 
 from bench.harness.nodes import list_down_reports
-from bench.harness.report import format_range, format_table, make_parser, publish, say
+from bench.harness.report import add_quick, format_range, format_table, make_parser, publish, say
 from bench.harness.s3_jobs import JOBS, Price
 from bench.harness.stores import LABELS, balanced_store, describe_setup, enter_namespace
 
@@ -90,6 +90,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=3, help="how long each load runs")
     parser.add_argument("--headlines", type=Path, help="put the ratios into this Markdown page")
+    add_quick(parser, stores=["ours"], jobs=["small", "list-page"], rounds=1, seconds=1)
     options = parser.parse_args()
     if options.headlines and "ours" not in options.stores:
         parser.error("--headlines compares with the store `ours`. Add it to --stores.")

@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from bench.harness.fixed_rate import LoadGenerator, percentile_s
 from bench.harness.nodes import KIB, metric
-from bench.harness.report import format_range, format_table, make_parser, publish, say
+from bench.harness.report import add_quick, format_range, format_table, make_parser, publish, say
 from bench.harness.stores import LABELS, Store, describe_setup, enter_namespace, running_store
 
 STORES = ("ours", "ours-tls", "minio", "minio-tls")
@@ -101,6 +101,7 @@ def main() -> None:
     parser.add_argument("--files", type=int, default=3000)
     parser.add_argument("--kib", type=int, default=200, help="the size of each file")
     parser.add_argument("--rounds", type=int, default=3)
+    add_quick(parser, stores=["ours"], files=100, rounds=1)
     options = parser.parse_args()
     enter_namespace(options.stores)
     rows = [

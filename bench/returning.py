@@ -31,7 +31,7 @@ from bench.harness.backlog import SAMPLES, enlarge_backlog, name_file
 from bench.harness.clusters import scratch_folder
 from bench.harness.missed_writes import count_work_left, find_missed_writes, list_store_paths
 from bench.harness.nodes import START_S, free_port, stop_all, wait_until
-from bench.harness.report import format_range, format_table, make_parser, publish, say
+from bench.harness.report import add_quick, format_range, format_table, make_parser, publish, say
 from bench.harness.stores import (
     LABELS,
     OTHERS,
@@ -231,6 +231,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--real", action="store_true", help="send a request for every file")
     parser.add_argument("--idle", action="store_true", help="catch up without clients")
     parser.add_argument("--purge", action="store_true", help="then wait until no tombstone is left")
+    add_quick(parser, files=[2000], missed=["deletes"], versioning=["off"])
     options = parser.parse_args()
     if min(options.files) < 1:
         parser.error("--files must be at least 1.")

@@ -10,7 +10,7 @@ from functools import partial
 
 from bench.harness.clusters import S3_PROPERTIES, running_cluster
 from bench.harness.costs import format_ratio, take_turns
-from bench.harness.report import format_table, make_parser, publish
+from bench.harness.report import add_quick, format_table, make_parser, publish
 
 WARM_S = 2.0
 METHODS = ("PUT", "GET")
@@ -20,6 +20,7 @@ def main() -> None:
     parser = make_parser(__doc__)
     parser.add_argument("--rounds", type=int, default=15)
     parser.add_argument("--seconds", type=float, default=1.0, help="how long each load runs")
+    add_quick(parser, rounds=2)
     arguments = parser.parse_args()
     with running_cluster(s3=True, keys=True) as cluster:
         cluster.add_bucket("bench", S3_PROPERTIES)

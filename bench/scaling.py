@@ -21,7 +21,7 @@ import msgspec
 
 from bench.harness.chart import Panel, draw_bar_chart
 from bench.harness.nodes import KIB, describe_machine, list_down_reports
-from bench.harness.report import format_range, format_table, make_parser, publish, say
+from bench.harness.report import add_quick, format_range, format_table, make_parser, publish, say
 from bench.harness.s3_jobs import JOBS, put_and_get
 from bench.harness.stores import LABELS, balanced_store, describe_setup, enter_namespace
 
@@ -136,6 +136,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=3, help="how long each load runs")
     parser.add_argument("--results", type=Path, help="the JSON file that keeps the results")
     parser.add_argument("--chart", type=Path, help="the SVG file to write")
+    add_quick(parser, stores=["ours"], sizes=[3], rounds=1, seconds=1)
     given = parser.parse_args()
     results = Results(describe_machine())
     if given.results and given.results.exists():

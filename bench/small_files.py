@@ -27,7 +27,7 @@ from bench.harness.costs import Cost, measure_load
 from bench.harness.direct_fill import fill_all
 from bench.harness.limits import Limits
 from bench.harness.nodes import MIB, Process, start_nodes, stop_all
-from bench.harness.report import format_table, make_parser, publish
+from bench.harness.report import add_quick, format_table, make_parser, publish
 
 OBJECTS = "/v1/buckets/bench/objects"
 CLIENTS = 32
@@ -274,6 +274,7 @@ def main() -> None:
     parser.add_argument("--reads", type=int, default=0, help="reads a second for each disk")
     parser.add_argument("--seconds", type=float, default=10.0, help="3 times the length of a run")
     parser.add_argument("--json", type=Path, help="also write all figures to this file")
+    add_quick(parser, objects="2000", seconds=1.0)
     arguments = parser.parse_args()
     steps = [int(step) for step in arguments.objects.split(",")]
     limits = (arguments.memory * MIB, arguments.reads)

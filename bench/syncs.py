@@ -17,8 +17,8 @@ from unittest.mock import patch
 
 from bench.harness.clusters import scratch_folder
 from bench.harness.nodes import MIB, ROOT, Process, start_nodes, stop_all, wait_until
-from bench.harness.report import format_range, format_table, make_parser, publish
-from bench.refill import has_recovered, is_idle, upload
+from bench.harness.refill import has_recovered, is_idle, upload
+from bench.harness.report import add_quick, format_range, format_table, make_parser, publish
 
 
 def count_syncs(folder: Path, nodes: Sequence[Process]) -> int:
@@ -66,6 +66,7 @@ def main() -> None:
     parser.add_argument("--delayed-only", action="store_true", help="skip the run without a delay")
     parser.add_argument("--tree", type=Path, default=ROOT, help="the checkout to measure")
     parser.add_argument("--rounds", type=int, default=3)
+    add_quick(parser, files=2, mib=4, rounds=1)
     options = parser.parse_args()
     mib = options.files * options.mib
     rows = []

@@ -15,7 +15,7 @@ from functools import partial
 
 from bench.harness.clusters import S3_PROPERTIES, running_cluster
 from bench.harness.nodes import KIB, Process, metric, require, wait_for_ring, wait_until
-from bench.harness.report import format_table, make_parser, publish
+from bench.harness.report import add_quick, format_table, make_parser, publish
 
 SETTINGS = (("3", ""), ("3", "4+2"), ("5", ""), ("5", "4+2"))
 LARGE_BYTES, SMALL_BYTES = 8192 * KIB, 4 * KIB
@@ -61,6 +61,7 @@ def measure(nodes: Sequence[Process], n: str, code: str, files: int) -> Iterator
 def main() -> None:
     parser = make_parser(__doc__)
     parser.add_argument("--files", type=int, default=12, help="large files; 50 times as many small")
+    add_quick(parser, files=1)
     options = parser.parse_args()
     with running_cluster(6, zones=1) as cluster:
         wait_for_ring(cluster.nodes)

@@ -10,15 +10,13 @@ from __future__ import annotations
 import math
 import os
 import statistics
-import sys
 import time
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import Any, TypeVar
 
 from bench.harness.clients import Result, Spec, finish_clients, start_clients
-from bench.harness.nodes import Process, busy_seconds, free_port
+from bench.harness.nodes import Process, busy_seconds
 from bench.harness.report import say
 
 SETTLE_S = 0.25
@@ -104,20 +102,3 @@ def cpu_ratio(costs: Sequence[Cost], base: Sequence[Cost]) -> tuple[float, float
 def format_ratio(costs: Sequence[Cost], base: Sequence[Cost]) -> str:
     """Return `cpu_ratio` for a table."""
     return "{:.2f} ± {:.2f}".format(*cpu_ratio(costs, base))
-
-
-def measure_bare_route(folder: Path, seconds: float) -> float:
-    """Return the microseconds that a request to a bare Klein route costs, with 32 clients.
-
-    As a multiple of this, costs on different machines can be compared.
-    """
-    port = free_port()
-    command = [sys.executable, "-m", "bench.harness.bare_route", str(port)]
-    server = Process("bare-route", command, port, folder)
-    try:
-        server.wait("/", [405])
-        workload = Workload([server], Spec([port], "/"))
-        workload.run("POST", 1.0)
-        return workload.run("POST", seconds).cpu_us
-    finally:
-        server.stop()

@@ -7,6 +7,22 @@ import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from statistics import median
+from typing import Any
+
+
+class SetOptions(argparse.Action):
+    """Gives other options the values in `const`."""
+
+    def __call__(self, _parser: object, options: argparse.Namespace, *_: Any, **__: Any) -> None:
+        vars(options).update(self.const)
+
+
+def add_quick(parser: argparse.ArgumentParser, **values: object) -> None:
+    """Add `--quick`, which stands for these options. It shows only that a benchmark works."""
+    listed = ", ".join(f"{name}={value}" for name, value in values.items())
+    parser.add_argument(
+        "--quick", action=SetOptions, nargs=0, const=values, help=f"a short trial: {listed}"
+    )
 
 
 def make_parser(docstring: str | None) -> argparse.ArgumentParser:

@@ -106,7 +106,6 @@ def test_a_node_of_another_version_offers_to_load_the_page_again(show: Open) -> 
 
 
 def test_a_thousand_members_are_shown_in_pages(show: Open, serve: Serve) -> None:
-    """`make bench NAME=console` measures how quickly."""
     cluster = MadeUpCluster(1000, partitions=65536, zones=10)
     for name in ("n214", "n619", "n641"):
         cluster.kill(name)
