@@ -177,3 +177,24 @@ def test_a_run_can_end_after_a_failed_first_stage(
     assert done.returncode == 1
     assert f"Stage {failing_stage} FAILED" in summary
     assert ("Stage docs passed" in summary) == goes_on
+
+
+@pytest.mark.needs("linux")
+def test_the_weekly_run_goes_on_after_a_failure_and_prints_its_command(tmp_path: Path) -> None:
+    tools = tmp_path / ".ci"
+    tools.mkdir()
+    for name, script in {"install": "", "make": '[ "$2" != ARGS=quorums ]'}.items():
+        (tools / name).write_text(f"#!/bin/bash\n{script}\n")
+        (tools / name).chmod(0o755)
+    (tmp_path / "tests").symlink_to(ROOT / "tests")
+    done = subprocess.run(
+        [shutil.copy(ROOT / ".ci/weekly", tools), "mutations"],
+        env={"PATH": f"{tools}:{os.defpath}"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 1
+    assert "Running make mutations ARGS=recovery" in done.stdout
+    assert done.stdout.count("FAILED") == 1
+    assert done.stdout.endswith("run: make mutations ARGS=quorums\n")
