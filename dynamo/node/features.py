@@ -106,7 +106,8 @@ from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.hosts import host_of
 from dynamo.node.messages import PEER_MESSAGES
 from dynamo.node.observers import RequestObservers
-from dynamo.ops.problems.self_check import ProblemSource, SelfCheck
+from dynamo.ops.health.readiness import ReadinessCheck
+from dynamo.ops.problems.self_check import ProblemSource
 from dynamo.rest.openapi.document import BUCKET_DELETES, FILE_WRITES, ExtraErrors
 
 EXTRA_ERRORS: ExtraErrors = {BucketFull: FILE_WRITES, BucketLocked: BUCKET_DELETES}
@@ -301,7 +302,7 @@ class FeatureServices:
         yield CopiesApi(coordinator, self.encryption).app
         yield FileLocksApi(coordinator).app
 
-    def build_s3_app(self, self_check: SelfCheck) -> ApiRoutes:
+    def build_s3_app(self, readiness: ReadinessCheck) -> ApiRoutes:
         """Return the web application of the S3 port."""
         from dynamo.node.s3_port import build_s3  # Slow to import.
 
@@ -315,7 +316,7 @@ class FeatureServices:
             self.encryption,
             self.changes,
             self.webhooks,
-            self_check,
+            readiness,
         )
 
 

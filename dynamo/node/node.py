@@ -98,7 +98,7 @@ class Node(Service):
             *apps,
             OpenApiRoutes(apps, env.in_thread, features.access.security, EXTRA_ERRORS).app,
         )
-        s3 = None if self.config.listen.s3 is None else features.build_s3_app(self.self_check)
+        s3 = None if self.config.listen.s3 is None else features.build_s3_app(self._ops.readiness)
         self.client_ports = build_client_ports(
             kernel,
             certificate,
@@ -108,7 +108,7 @@ class Node(Service):
             self.config.http.trusted_proxies,
             features.settings.inherited_access,
         )
-        self._ops.health.client_ports = self.client_ports
+        self._ops.readiness.client_ports = self.client_ports
 
     def stopService(self) -> Deferred[None]:
         super().stopService()

@@ -30,6 +30,7 @@ from dynamo.ops.events.events_api import EventsApi
 from dynamo.ops.gauges import kernel_gauges
 from dynamo.ops.health.api import HealthApi
 from dynamo.ops.health.messages import HealthRead
+from dynamo.ops.health.readiness import ReadinessCheck
 from dynamo.ops.health.service import HealthCollector
 from dynamo.ops.problems.api import ProblemsApi
 from dynamo.ops.problems.examiner import HealthSnapshotter
@@ -82,7 +83,8 @@ class NodeMonitoring:
             startup_sources=features.startup_sources,
         )
         self._problems = HostProblemCollector(features.processes, self.self_check)
-        self.health = HealthCollector(self.self_check, self._problems)
+        self.readiness = ReadinessCheck(self.self_check)
+        self.health = HealthCollector(self.readiness, self._problems)
         self._health_api = HealthApi(self.health, env.wall_clock)
         kernel.replica.local.handlers[HealthRead] = self.health.handle_read
         self._notices = ClusterNoticeCollector(kernel.cluster.view, env.reactor)
@@ -116,7 +118,9 @@ class NodeMonitoring:
         notices = self._notices
         read_progress = partial(change_progress, kernel)
         holds = SnapshotHoldService(kernel)
-        yield OperatorApi(kernel, config, self_check, holds, requires_keys=self._requires_keys).app
+        yield OperatorApi(
+            kernel, config, self.readiness, holds, requires_keys=self._requires_keys
+        ).app
         replica_count = config.replication.n
         yield RingApi(
             view,

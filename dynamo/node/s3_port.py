@@ -22,7 +22,7 @@ from dynamo.features.website.server import WebsiteServer
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.node.client_ports import site_hosts
-from dynamo.ops.problems.self_check import SelfCheck
+from dynamo.ops.health.readiness import ReadinessCheck
 
 
 def build_s3(
@@ -33,7 +33,7 @@ def build_s3(
     encryption: Encryption,
     feed: Feed,
     webhooks: WebhookRegistry,
-    self_check: SelfCheck,
+    readiness: ReadinessCheck,
 ) -> ApiRoutes:
     rng = kernel.env.fork_rng()
     notifications = NotificationOperations(webhooks, feed)
@@ -58,6 +58,6 @@ def build_s3(
     hosts = site_hosts(kernel)
     sites = WebsiteServer(store, access.gate, hosts)
     health = ClusterHealthChecker(kernel.coordinator, kernel.redundancy)
-    minio = MinioRoutes(kernel.coordinator, self_check, health)
+    minio = MinioRoutes(kernel.coordinator, readiness, health)
     sts = SecurityTokenService(identity.sessions, identity.web_identity, access.gate)
     return S3Api(store, access.gate, hosts.names, operations, sites, minio, sts).app

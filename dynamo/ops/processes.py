@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 
 QueryHandler = Callable[[str], Awaitable[bytes]]
 """Handles a query in this process: takes its argument and returns the encoded response."""
@@ -21,6 +21,12 @@ class HostProcesses:
 
     async def query_others(self, topic: str, argument: str = "") -> dict[str, bytes]:
         """Query the other processes, omitting those that time out."""
+        return {}
+
+    async def query_members(
+        self, names: Iterable[str], topic: str, argument: str, timeout_s: float
+    ) -> dict[str, bytes]:
+        """Query processes of any host, omitting those that fail or time out."""
         return {}
 
     async def query_all(self, topic: str, argument: str = "") -> dict[str, bytes]:

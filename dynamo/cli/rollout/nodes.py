@@ -63,7 +63,10 @@ class Nodes:
         probe_client = self.open_session(pod, "http").client(STATUS_TIMEOUT_S)
         try:
             response = probe_client.get_once("/readyz")
-            problem = "" if response.status == 200 else str(response.json()["problem"])
+            report = response.json()
+            problem = str(
+                report.get("problem", "") if response.status == 200 else report["problem"]
+            )
         except (NetworkError, Failure, KeyError):
             return None
         try:

@@ -33,7 +33,7 @@ class NodeStatus(NamedTuple):
     """What the node in a running pod says about itself."""
 
     problem: str
-    """The code of the problem that makes it unready, or ""."""
+    """The code of the problem that keeps it from serving all requests, or ""."""
 
     cluster: Json | None = None
     """Its response to `GET /v1/cluster`, or None if the job's credentials do not fit."""

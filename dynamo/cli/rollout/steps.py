@@ -117,6 +117,8 @@ class Rollout:
         if self._reschedule_barred_pods(pods):
             return True
         health = self._check_health(pods)
+        if health.wait_reason:
+            pods = [self._correct_readiness(pod) for pod in pods]
         if pod := rules.find_down_pod(pods, health):
             return self._replace(pod)
         if awaited_pods := rules.list_awaited_pods(pods, health):
@@ -137,6 +139,11 @@ class Rollout:
             return self._replace(outdated_pods[0], ignores_budget=bool(exempt_names))
         self._absent_names = exempt_names
         return False
+
+    def _correct_readiness(self, pod: Pod) -> Pod:
+        """Count a pod as unready if it passes its probe only because no other can do more."""
+        status = self._nodes.fetch_status(pod.name) if pod.is_ready else None
+        return pod._replace(is_ready=False) if status and status.problem else pod
 
     def _replace(self, pod: Pod, *, ignores_budget: bool = False) -> bool:
         self._stateful_set.remove_pod(pod, ignores_budget=ignores_budget)

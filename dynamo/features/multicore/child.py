@@ -18,6 +18,7 @@ from twisted.python.failure import Failure
 import dynamo
 from dynamo.features.multicore import supervisor_codec, supervisor_messages
 from dynamo.features.multicore.log_relay import LogRelay
+from dynamo.ops.problems.rules.snapshot import ServiceLevel
 from dynamo.runtime.blocked_threads import BlockedThreadDetector, read_process_io_waits
 from dynamo.runtime.cpu_times import is_runnable, read_queued_s
 from dynamo.runtime.node_reactor import IRealReactor
@@ -120,6 +121,10 @@ class WorkerProcess(ProcessProtocol):
     def is_ready(self) -> bool:
         """True if the member can serve clients."""
         return self.is_serving and self.status is not None and self.status.why_not_ready is None
+
+    @property
+    def service_level(self) -> ServiceLevel:
+        return ServiceLevel.NONE if self.status is None else self.status.service_level
 
     @property
     def was_started(self) -> bool:

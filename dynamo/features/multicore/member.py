@@ -195,7 +195,10 @@ class SupervisedMember:
         is_open = node.client_ports.is_open
         in_ring = self._find_ring_indexes(layout)
         disks = self._find_disks(layout)
-        self._link.report(supervisor_messages.ProcessStatus(problem, is_open, port, in_ring, disks))
+        level = node.self_check.service_level()
+        self._link.report(
+            supervisor_messages.ProcessStatus(problem, is_open, port, in_ring, disks, level)
+        )
         self._poll_interval_s = (
             POLL_S if problem is None else min(self._poll_interval_s * 1.05, POLL_MAX_S)
         )

@@ -58,6 +58,11 @@ class LocalProcesses(HostProcesses):
     async def query_others(self, topic: str, argument: str = "") -> dict[str, bytes]:
         return await self._query(self._other_processes().values(), topic, argument)
 
+    async def query_members(
+        self, names: Iterable[str], topic: str, argument: str, timeout_s: float
+    ) -> dict[str, bytes]:
+        return await self._query(map(self._view.replica, names), topic, argument, timeout_s)
+
     async def query_all(self, topic: str, argument: str = "") -> dict[str, bytes]:
         local_response = await super().query_all(topic, argument)
         return _sort_by_process(local_response | await self.query_others(topic, argument))
@@ -111,9 +116,11 @@ class LocalProcesses(HostProcesses):
         )
         return inf if info is None else info.started
 
-    async def _query(self, peers: Iterable[Replica], topic: str, argument: str) -> dict[str, bytes]:
+    async def _query(
+        self, peers: Iterable[Replica], topic: str, argument: str, timeout_s: float = TIMEOUT_S
+    ) -> dict[str, bytes]:
         calls = {peer.name: peer.call(HostQuestion(topic, argument)) for peer in peers}
-        replies, _ = await gather_replies(self.clock, calls, TIMEOUT_S)
+        replies, _ = await gather_replies(self.clock, calls, timeout_s)
         return {name: reply.body for name, reply in replies.items()}
 
 

@@ -25,7 +25,7 @@ from dynamo.features.multicore import directories, ports, supervisor_messages
 from dynamo.features.multicore.child import STALLED_HEARTBEATS, WorkerProcess
 from dynamo.features.multicore.log_relay import LogRelay
 from dynamo.features.multicore.roster import WorkerRoster
-from dynamo.ops.problems.rules.snapshot import Problem
+from dynamo.ops.problems.rules.snapshot import Problem, ServiceLevel
 from dynamo.runtime.node_reactor import IRealReactor
 from dynamo.runtime.repeater import Repeater
 from dynamo.runtime.worker_threads import Executor
@@ -231,8 +231,8 @@ class HostSupervisor(Service):
         self._check_started()
 
     def _assign_listeners(self) -> None:
-        """Distribute the listening sockets among ready workers. If none is ready, one serves
-        errors."""
+        """Distribute the listening sockets among the workers that can do most. If none can do
+        anything, one serves errors."""
         workers = self._client_workers()
         if not self._is_startup_wait_over:
             if workers and "together" not in self._timers:
@@ -243,9 +243,11 @@ class HostSupervisor(Service):
         listeners = [child for child in workers if child.has_listeners]
         ready_workers = [child for child in workers if child.is_ready]
         standby_indexes = self._roster.standby_processes()
+        best_level = max((child.service_level for child in workers), default=ServiceLevel.NONE)
         acceptors = (
             [c for c in ready_workers if c.index not in standby_indexes]
             or ready_workers
+            or [c for c in workers if c.service_level == best_level > ServiceLevel.NONE]
             or listeners
             or workers[:1]
         )

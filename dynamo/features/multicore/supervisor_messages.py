@@ -15,7 +15,7 @@ import attrs
 
 from dynamo.config.first_start import Preparation
 from dynamo.kernel.ring.layout.host_disks import HostDisk
-from dynamo.ops.problems.rules.snapshot import Problem
+from dynamo.ops.problems.rules.snapshot import Problem, ServiceLevel
 
 ORDERS = 0
 LOG = 2
@@ -106,6 +106,8 @@ class ProcessStatus:
 
     ring_disks: tuple[HostDisk, ...] = ()
     """This host's disks as recorded in the ring, where each disk is a member."""
+
+    service_level: ServiceLevel = ServiceLevel.NONE
 
 
 @attrs.frozen

@@ -52,7 +52,8 @@ from dynamo.ops.cluster.roster import (
     read_evicted_statuses,
 )
 from dynamo.ops.cluster.routing_api import read_cluster_id
-from dynamo.ops.problems.self_check import ProblemSource, SelfCheck
+from dynamo.ops.health.readiness import ReadinessCheck
+from dynamo.ops.problems.self_check import ProblemSource
 from dynamo.ops.startup_log import security_warnings
 from dynamo.rest.permissions import permissions_of
 from dynamo.runtime.outcomes import gather_results
@@ -71,14 +72,15 @@ class OperatorApi:
         self,
         kernel: Kernel,
         config: Config,
-        self_check: SelfCheck,
+        readiness: ReadinessCheck,
         holds: ProblemSource,
         *,
         requires_keys: bool,
     ) -> None:
         self.kernel = kernel
         self.view = kernel.cluster.view
-        self.self_check = self_check
+        self.self_check = self_check = readiness.self_check
+        self._readiness = readiness
         self._holds = holds
         self._started_at = kernel.env.reactor.seconds()
         self._handshakes = SharedResult(kernel.env.reactor, self.view.refresh)
@@ -108,9 +110,10 @@ class OperatorApi:
             503: ResponseSpec(HealthJson, "The node cannot serve clients now."),
         },
     )
-    def check_readiness(self, request: Request) -> HttpResponse:
+    async def check_readiness(self, request: Request) -> HttpResponse:
         """Check that the node can serve clients."""
         problem = self.self_check.host_readiness_problem()
+        is_ready = problem is None or await self._readiness.check()
         health = HealthJson("ready", node=self._visible_name(request))
         # Failing buckets do not change the status, or a balancer would drop all nodes at once.
         buckets = self.self_check.redundancy.unavailable_buckets()
@@ -123,10 +126,12 @@ class OperatorApi:
         health.failed_checks = sorted(self.self_check.checks.errors) or UNSET
         if problem is None:
             return json_response(health)
-        health.status = "not ready"
         health.problem = problem.code
         if request.access.kind != "nobody":
             health.detail = problem.says
+        if is_ready:
+            return json_response(health)
+        health.status = "not ready"
         return json_response(health, 503, [RETRY_AFTER])
 
     def _visible_name(self, request: Request) -> str | UnsetType:

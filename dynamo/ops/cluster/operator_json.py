@@ -21,7 +21,7 @@ class HealthJson(msgspec.Struct):
 
     status: Literal["up", "ready", "not ready"]
     problem: str | UnsetType = UNSET
-    """The code of the problem that keeps the node from serving."""
+    """The code of the problem that keeps the node from serving all requests."""
 
     node: str | UnsetType = UNSET
     detail: str | UnsetType = UNSET

@@ -43,7 +43,7 @@ class _NodeHealthJson(msgspec.Struct):
     failed, it runs an older release, or it has not been asked yet."""
 
     reason: str = ""
-    """Why it is not ready."""
+    """Why it is not ready. That includes a full or read-only disk, even if `/readyz` passes."""
 
 
 class ClusterHealthJson(msgspec.Struct):

@@ -12,7 +12,7 @@ class HealthReply(PeerReply, frozen=True, tag=172):
     """The worst first."""
 
     not_ready_reason: str
-    """Why no process of the host serves clients, or ""."""
+    """Why no process of the host can serve all requests, or ""."""
 
 
 class HealthRead(PeerRequest[HealthReply], frozen=True, tag=172):

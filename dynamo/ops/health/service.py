@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Literal, Protocol
+from typing import Literal
 
 from twisted.internet.defer import Deferred
 
@@ -13,8 +13,8 @@ from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.replica.fan_out import query_members
 from dynamo.kernel.wire.protocol import HEALTH_REPORTS
 from dynamo.ops.health.messages import HealthRead, HealthReply
+from dynamo.ops.health.readiness import ReadinessCheck
 from dynamo.ops.problems.api import HostProblemProvider
-from dynamo.ops.problems.self_check import SelfCheck
 from dynamo.ops.redundancy.watch import INTERVAL_PER_MEMBER_S, INTERVAL_S
 from dynamo.text.problem_reports import SURVEY_CODES
 
@@ -32,23 +32,17 @@ Reports = Mapping[str, HealthReply | MissingReason]
 """Each host's report, or why it is missing."""
 
 
-class ListeningPorts(Protocol):
-    @property
-    def is_open(self) -> bool: ...
-
-
 class HealthCollector:
     """The health reports of all hosts that are up."""
 
-    def __init__(self, check: SelfCheck, host_problems: HostProblemProvider) -> None:
+    def __init__(self, readiness: ReadinessCheck, host_problems: HostProblemProvider) -> None:
+        check = readiness.self_check
         self.view = check.view
         self.host_problems = host_problems
-        self.client_ports: ListeningPorts | None = None
-        """None until the ports are built, which needs all routes."""
+        self._readiness = readiness
         self._check = check
         self._reports = SharedResult(check.clock, self._gather_reports)
         self._survey = SharedResult(check.clock, host_problems.refresh)
-        check.processes.topics["readiness"] = self._encode_readiness
 
     def handle_read(self, request: HealthRead) -> Deferred[HealthReply]:
         return Deferred.fromCoroutine(self._build_report())
@@ -100,23 +94,7 @@ class HealthCollector:
         return reports
 
     async def _build_report(self) -> HealthReply:
-        readiness = Deferred.fromCoroutine(self._check_host_readiness())
+        readiness = Deferred.fromCoroutine(self._readiness.describe_host_fault())
         await self.host_problems.refresh(is_local=True)
         problems = [p for p in self.host_problems.latest() if p[0].code not in SURVEY_CODES]
         return HealthReply(problems[:PROBLEMS_MAX], await readiness)
-
-    async def _check_host_readiness(self) -> str:
-        """Return why the host is not ready, or "". One process is enough to serve its clients."""
-        if not (reason := self._describe_readiness()):
-            return ""
-        other_reasons = await self._check.processes.query_others("readiness")
-        return reason if all(other_reasons.values()) else ""
-
-    def _describe_readiness(self) -> str:
-        if problem := self._check.host_readiness_problem():
-            return problem.says
-        is_open = self.client_ports is not None and self.client_ports.is_open
-        return "" if is_open else "Its client ports are closed."
-
-    async def _encode_readiness(self, _: str) -> bytes:
-        return self._describe_readiness().encode()

@@ -209,6 +209,7 @@ class HealthSnapshotter:
             is_listed=is_listed,
             stores_files=not is_listed or process_index_of(self._view.name) in listed_indexes,
             faults=health.recent_errors,
+            is_read_only=health.is_read_only,
             silent_s=self.speed.disk_check.silence_s(),
             full=health.is_full,
             reserve=RESERVE_BYTES,

@@ -37,6 +37,7 @@ from dynamo.ops.problems.rules.snapshot import (
     HealthSnapshot,
     Problem,
     Remedy,
+    ServiceLevel,
 )
 from dynamo.ops.problems.stall_watch import TaskStallDetector
 from dynamo.ops.processes import HostProcesses
@@ -173,6 +174,20 @@ class SelfCheck(MemberHealthProvider):
             return None
         # The other rules contribute to the explanation.
         return next((problem for problem, _ in self.problems() if problem.stops), None)
+
+    def service_level(self) -> ServiceLevel:
+        """Return what this process can still do despite the problems that fail its readiness."""
+        checks = self._readiness_checks()
+        codes = {problem.code for problem in self._collect_problems(checks) if problem.stops}
+        has_failed_check = not self.checks.errors.keys().isdisjoint(checks)
+        if self.is_stopping or has_failed_check or self._check_awaited_processes():
+            return ServiceLevel.NONE
+        levels = {"disk_full": ServiceLevel.DELETES}
+        if self.kernel.storage.disk.health.is_read_only:
+            levels["disk_fails"] = ServiceLevel.READS
+        return min(
+            (levels.get(code, ServiceLevel.NONE) for code in codes), default=ServiceLevel.WRITES
+        )
 
     def can_serve(self) -> bool:
         problems = self._collect_problems(self._serving_checks())

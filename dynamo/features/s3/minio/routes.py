@@ -16,7 +16,7 @@ from dynamo.features.s3.errors import not_implemented
 from dynamo.features.s3.minio.health import ClusterHealthChecker
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.ops.problems.self_check import SelfCheck
+from dynamo.ops.health.readiness import ReadinessCheck
 
 MINIO = "minio"
 
@@ -32,7 +32,7 @@ _NO_ADMIN_API = (
 @attrs.frozen
 class MinioRoutes:
     coordinator: Coordinator
-    self_check: SelfCheck
+    readiness: ReadinessCheck
     health: ClusterHealthChecker
 
     async def handle_call(self, call: S3Call) -> HttpResponse | None:
@@ -54,7 +54,11 @@ class MinioRoutes:
 
     async def _check_health(self, call: S3Call, check_name: str) -> HttpResponse:
         headers = [(b"Cache-Control", b"no-store")]
-        if check_name != "live" and self.self_check.host_readiness_problem() is not None:
+        if check_name == "cluster":  # It promises writes.
+            is_ready = self.readiness.self_check.host_readiness_problem() is None
+        else:
+            is_ready = check_name == "live" or await self.readiness.check()
+        if not is_ready:
             return HttpResponse(503, [*headers, (b"X-Minio-Server-Status", b"offline")])
         if check_name in ("live", "ready"):
             return HttpResponse(200, headers)

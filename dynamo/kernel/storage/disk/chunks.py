@@ -37,6 +37,7 @@ from dynamo.kernel.storage.disk.chunk_directories import (
 from dynamo.kernel.storage.disk.chunk_files import parse_digest
 from dynamo.kernel.storage.disk.files import (
     BAD_SECTOR_ERRNOS,
+    WriteFault,
     bytes_free,
     drop_cache,
     is_disk_full,
@@ -348,7 +349,7 @@ class FileChunks:
                 self._quarantine.remove(digest, destination)
                 directory.remove(digest, destination)
         except OSError as error:
-            raise StorageFault(f"A chunk cannot be removed: {error.strerror}") from error
+            raise WriteFault(f"A chunk cannot be removed: {error.strerror}") from error
 
     def count(self, first_byte: int) -> Deferred[None]:
         return self._run(partial(self._directories.recount_bytes, first_byte))
@@ -525,7 +526,7 @@ def _translating_write_errors() -> Iterator[None]:
     except OSError as error:
         if is_disk_full(error.errno):
             raise StorageFull from error
-        raise StorageFault(f"A chunk cannot be written: {error.strerror}.") from error
+        raise WriteFault(f"A chunk cannot be written: {error.strerror}.") from error
 
 
 def _is_intact(path: str, digest: bytes) -> bool:

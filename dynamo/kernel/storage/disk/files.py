@@ -47,6 +47,10 @@ _thread_state = threading.local()
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
+class WriteFault(StorageFault):
+    """A write has failed, as on a read-only disk. Reads may still work."""
+
+
 def is_disk_full(code: int | None) -> bool:
     """Return True if an `errno` means a full disk, an exceeded quota or a file size limit."""
     return code in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)

@@ -14,6 +14,7 @@ from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, MissingChunks, NotReady, Overloaded, StorageFault, StorageFull
+from dynamo.kernel.storage.disk.files import WriteFault
 from dynamo.kernel.storage.disk.quarantined_data import QuarantinedData
 from dynamo.kernel.storage.disk.sync_latency import SyncLatencyTracker
 from dynamo.kernel.wire.node_info import DiskSpace
@@ -56,7 +57,8 @@ class DiskHealthTracker:
     ) -> None:
         self._seconds = seconds
         self.check_blocked = check_blocked
-        self._last_faults: dict[str, tuple[float, str]] = {}
+        self._last_faults: dict[str, tuple[float, str, bool]] = {}
+        """Each component's last error: its time, its message, and whether it is a `WriteFault`."""
         self._in_flight: Counter[str] = Counter()
         """Calls in flight, by component."""
         self._progress_at: dict[str, float] = {}
@@ -124,7 +126,11 @@ class DiskHealthTracker:
         if isinstance(fault, StorageFull):
             self._full_at = self._seconds()
         else:
-            self._last_faults[component] = (self._seconds(), str(fault))
+            self._last_faults[component] = (
+                self._seconds(),
+                str(fault),
+                isinstance(fault, WriteFault),
+            )
 
     def has_fault(self, component: str) -> bool:
         """Return True if a component has failed and has not passed a check since."""
@@ -157,12 +163,17 @@ class DiskHealthTracker:
     @property
     def recent_errors(self) -> tuple[str, ...]:
         """The messages of recent disk errors."""
+        return tuple(self._list_recent_faults())
+
+    @property
+    def is_read_only(self) -> bool:
+        """True if there are recent errors, and only writes have caused them."""
+        return set(self._list_recent_faults().values()) == {True}
+
+    def _list_recent_faults(self) -> dict[str, bool]:
         cutoff = self._seconds() - FAULT_REPORTED_S
-        return tuple(
-            dict.fromkeys(
-                message for failed_at, message in self._last_faults.values() if failed_at >= cutoff
-            )
-        )
+        faults = self._last_faults.values()
+        return {message: is_write for at, message, is_write in faults if at >= cutoff}
 
     @property
     def is_full(self) -> bool:

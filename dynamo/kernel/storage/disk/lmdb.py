@@ -34,6 +34,7 @@ from dynamo.kernel.storage.disk.changed_rows import RowBeforeImages
 from dynamo.kernel.storage.disk.engine import TABLES, Job, LeafPageRun, TouchedPages, View
 from dynamo.kernel.storage.disk.files import (
     DirectoryLock,
+    WriteFault,
     bytes_free,
     is_disk_full,
     suggest_remedy,
@@ -407,7 +408,7 @@ class LmdbEngine:
             is_cut_short = is_eio and bytes_free(self._path) < max(self._reserve_bytes, 1 << 20)
             if isinstance(error, lmdb.MapFullError) or is_disk_full(code) or is_cut_short:
                 return self._full_error()
-        return StorageFault(f"The store cannot be written: {error}.")
+        return WriteFault(f"The store cannot be written: {error}.")
 
     def _translate_read_error(self, error: lmdb.Error) -> StorageFault:
         if isinstance(error, DAMAGE_ERRORS):

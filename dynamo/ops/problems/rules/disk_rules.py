@@ -58,7 +58,15 @@ def _disk_failure_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     )
     log_remedy = Remedy("Check the system log for disk errors.", "dmesg | tail")
     # For one of several disks, `disk_away` says how to replace it.
-    remedies = (log_remedy,) if disk.is_listed else (repair_remedy, move_remedy)
+    remedies: tuple[Remedy, ...] = (log_remedy,) if disk.is_listed else (repair_remedy, move_remedy)
+    if disk.is_read_only:
+        impact += " It still serves reads, but cannot start with this disk until it is writable."
+        remount_remedy = Remedy(
+            "Make the disk writable again. Writes then resume without a restart. If a repair needs "
+            f"the disk unmounted, stop {node} only when clients can do without it, and repair one "
+            "node at a time."
+        )
+        remedies = (log_remedy, remount_remedy, *remedies[1:])
     severity: Severity = "warn" if disk.is_listed else "bad"
     for fault in disk.faults:
         message = f"{_describe_disk(disk, node)} is failing: {fault.rstrip('.')}."

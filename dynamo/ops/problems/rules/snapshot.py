@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from enum import IntEnum
 from typing import Literal
 
 import attrs
@@ -29,6 +30,17 @@ WORSE_FORMS: Mapping[str, frozenset[str]] = {
 
 CertificateUse = Literal["clients", "other nodes"]
 """Who a node presents a certificate to."""
+
+
+class ServiceLevel(IntEnum):
+    """What a process can do for clients. Each level includes those below it."""
+
+    NONE = 0
+    READS = 1
+    """Its disk is read-only."""
+    DELETES = 2
+    """Its disk is full."""
+    WRITES = 3
 
 
 class Remedy(msgspec.Struct, frozen=True):
@@ -59,7 +71,7 @@ class Problem(msgspec.Struct, frozen=True):
     """Ways to solve the problem."""
 
     stops: bool = False
-    """True if the problem fails the readiness check. `SelfCheck` lists the rules that may."""
+    """True if the problem fails readiness (`ops.health.readiness`). `SelfCheck` lists its rules."""
 
     size_bytes: int = 0
     """This node's share of a size that the cluster's verdict adds up."""
@@ -216,6 +228,8 @@ class DiskState:
     """False for a data directory that is not in the node's disk list."""
 
     faults: tuple[str, ...] = ()
+    is_read_only: bool = False
+    """True if all `faults` come from writes."""
 
     silent_s: float = 0.0
     """Age of the oldest unanswered request to the disk, in seconds."""
