@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import socket
+import ssl
 from collections.abc import Iterator
+from contextlib import closing, suppress
+from http.client import HTTPException, HTTPSConnection
 from typing import TYPE_CHECKING, NamedTuple
 
 from dynamo.cli_support.session import Session
@@ -23,6 +27,8 @@ FREE_FRACTION_MIN = 0.05
 """The fraction of a disk that should be free."""
 
 CONNECT_S = 1.0
+HANDSHAKE_S = 5.0
+HEALTH_BYTES_MAX = 4096
 
 
 class CheckResult(NamedTuple):
@@ -60,14 +66,13 @@ def check_configuration(session: Session, path: str) -> Iterator[CheckResult]:
         config = load(path, host_name=socket.gethostname(), environ=environ)
         yield CheckResult("ok", f"{escape_control_chars(path)} is valid.")
         yield from (CheckResult("warn", escape_control_chars(warning)) for warning in config.doubts)
-        if _is_running(session, config):
+        if is_running := _is_running(session, config):
             yield CheckResult(
                 "ok", f"{escape_control_chars(config.node.name)} is running on {config.listen.api}."
             )
         else:
             check_usable(config, path, environ)
             yield CheckResult("ok", "Its ports are free.")
-            yield from _check_data_dirs(config)
     except ConfigError as error:
         yield CheckResult(
             "bad",
@@ -75,9 +80,10 @@ def check_configuration(session: Session, path: str) -> Iterator[CheckResult]:
             "Correct the file. The node cannot start with it.",
         )
         return
+    yield from _check_start(config, is_running)
     yield _check_disk(str(config.node.data_dir))
     yield from _check_advertised_addresses(config)
-    yield from _check_certificate(config)
+    yield from _check_certificate(config, session.timing.wall())
     yield from _check_seeds(config)
 
 
@@ -123,55 +129,72 @@ def _check_advertised_addresses(config: Config) -> Iterator[CheckResult]:
 
 
 def _is_running(session: Session, config: Config) -> bool:
-    try:
+    with suppress(OSError):
         response = session.client_of(str(config.listen.api), CONNECT_S).get_once("/healthz")
-    except OSError:
-        return False
-    # A node that requires access keys hides its name from unauthenticated clients.
-    return response.status == 200 and response.json().get("node") in (None, config.node.name)
+        if response.status == 200:
+            # A node that requires access keys hides its name from unauthenticated clients.
+            return response.json().get("node") in (None, config.node.name)
+    return bool(config.tls.cert or config.is_exposed) and _is_running_with_any_certificate(config)
 
 
-def _check_data_dirs(config: Config) -> Iterator[CheckResult]:
-    """Report what would keep each process of a stopped node from opening its directory."""
-    from dynamo.config.cluster_name import with_adopted_name
-    from dynamo.config.member_settings import member_config
-    from dynamo.errors import DynamoError
-    from dynamo.features.multicore.directory_marker import may_hold_only_replica
-    from dynamo.kernel.storage.directory.opening import check_directory
+def _is_running_with_any_certificate(config: Config) -> bool:
+    """Ask the node's own port, without credentials. Its certificate may be what is wrong."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    host, port = config.listen.api
+    connection = HTTPSConnection(host, port, timeout=HANDSHAKE_S, context=context)
+    with suppress(OSError, HTTPException, ValueError, AttributeError), closing(connection):
+        connection.request("GET", "/healthz")
+        body = connection.getresponse().read(HEALTH_BYTES_MAX)
+        health = json.loads(body)
+        return bool(health.get("status") == "up" and health.get("node") in (None, config.node.name))
+    return False
 
-    folder = config.node.data_dir
-    if exists(folder, if_unknown=False) and not os.access(folder, os.R_OK | os.X_OK):
-        return  # `_check_disk` reports this.
-    config = with_adopted_name(config)
-    # A node starts without a missing entry of `node.disks`, and reports it itself.
-    for index in range(1 if config.node.disks else config.node.processes):
-        member = member_config(config, index)
-        try:
-            check_directory(member, has_only_replicas=may_hold_only_replica(member))
-        except DynamoError as error:
+
+def _check_start(config: Config, is_running: bool) -> Iterator[CheckResult]:
+    """Report what a start of the node would refuse, or warn of."""
+    from dynamo.process.dry_run import DryRun
+
+    dry_run = DryRun(config, socket.gethostname(), is_running)
+    dry_run.run()
+    verdict = f"{config.node.name} cannot start{' again' * is_running}."
+    for reason in dry_run.refusals:
+        yield CheckResult("bad", escape_control_chars(f"{verdict} {reason}"))
+    yield from (CheckResult("warn", escape_control_chars(text)) for text in dry_run.warnings)
+    with suppress(OSError):
+        if (owner := config.node.data_dir.stat().st_uid) != os.geteuid():
             yield CheckResult(
-                "bad", escape_control_chars(f"{member.node.name} cannot start. {error}")
-            )
-        except OSError as error:
-            message = f"{member.node.data_dir} cannot be checked: {error.strerror}."
-            yield CheckResult(
-                "warn", escape_control_chars(message), "Run this command as the node's user."
+                "note",
+                f"Permissions were checked for this user, but the data belongs to user {owner}.",
+                "Run this command as the node's user.",
             )
 
 
-def _check_certificate(config: Config) -> Iterator[CheckResult]:
-    """Report advertised addresses that `tls.cert` does not cover."""
-    if config.tls.cert is None:
+def _check_certificate(config: Config, now: float) -> Iterator[CheckResult]:
+    """Report what clients would reject in `tls.cert`, although the node starts with it."""
+    if config.tls.cert is None or config.tls.key is None:
         return
     from cryptography import x509
     from service_identity import CertificateError, VerificationError
     from service_identity import cryptography as identity
 
+    from dynamo.http.certificates import BadCertificate, read_cert_and_key
+
     try:
-        certificate = x509.load_pem_x509_certificate(config.tls.cert.read_bytes())
-    except (OSError, ValueError):
-        yield CheckResult("note", "tls.cert cannot be read as PEM, so its names were not checked.")
-        return
+        chain = read_cert_and_key("tls", config.tls.cert, config.tls.key).certificate
+    except BadCertificate:
+        return  # `_check_start` reports this.
+    certificate = x509.load_pem_x509_certificates(chain)[0]
+    has_expired = now > certificate.not_valid_after_utc.timestamp()
+    if has_expired or now < certificate.not_valid_before_utc.timestamp():
+        yield CheckResult(
+            "bad",
+            f"The certificate in tls.cert {'has expired' if has_expired else 'is not yet valid'}, "
+            "so clients cannot connect.",
+            "Put a valid one into tls.cert and tls.key, or correct the clock. Changed files need "
+            "no restart.",
+        )
     for host in sorted(
         {address.host for address in (config.advertise.api, config.advertise.s3) if address}
     ):
@@ -197,12 +220,6 @@ def _check_disk(folder: str) -> CheckResult:
         f"The disk of {escape_control_chars(folder)} has {render_size(usage.free)} free of "
         f"{render_size(usage.total)}."
     )
-    if not os.access(existing_folder, os.W_OK | os.X_OK):
-        return CheckResult(
-            "bad",
-            f"{escape_control_chars(existing_folder)} cannot be written by this user.",
-            "Change its owner.",
-        )
     if usage.free < FREE_FRACTION_MIN * usage.total:
         return CheckResult("warn", message, "Free up space, or add a disk.")
     return CheckResult("ok", message)

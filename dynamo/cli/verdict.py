@@ -165,9 +165,9 @@ def _query_readiness(client: NodeClient) -> str | None:
     except NetworkError as error:
         # The other members may need seconds to notice that it has stopped.
         return "It is not running." if error.is_refused else None
-    if response.status == 200:  # A full or read-only node may pass the check.
+    if response.status == 200 and b'"problem"' in response.body:  # It is full or read-only.
         report = response.json()
-        return str(report.get("detail") or report.get("problem", ""))
+        return str(report.get("detail") or report["problem"])
     return client.make_failure(response).message if response.status == 503 else ""
 
 

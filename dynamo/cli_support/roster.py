@@ -49,7 +49,7 @@ def describe_absence(cluster: Json, name: str) -> str:
     """Return the state of a node that counts as down, as a sentence."""
     state = "is evicted and down" if is_evicted(cluster, name) else "is down"
     if name in cluster.get("mismatched", ()):
-        state = "is running, but it has another cluster secret or CA"
+        state = "is running, but it has another cluster secret or CA, or a certificate has expired"
     return f"{escape_control_chars(name)} {state}."
 
 

@@ -57,25 +57,30 @@ def discover_name(seeds: Sequence[Address], secret: str) -> str | None:
     return guess if is_certified_by(seeds, make_ca_certificate(secret, guess)) else None
 
 
-def adopt_name(config: Config, host_name: str) -> Config:
+def adopt_name(config: Config, host_name: str, folder: SecretFolder | None = None) -> Config:
     """Let a new node without a cluster name adopt its seeds' generated name.
 
     This lets an unnamed configuration join a cluster created by `dynamo init`. Raise `ConfigError`
     if the name cannot be stored.
     """
     seeds = other_seeds(config)
-    folder = config.node.data_dir
-    if seeds and config.cluster.name == ClusterConfig().name and not exists(folder / "store"):
+    folder = folder or SecretFolder(config.node.data_dir)
+    if (
+        seeds
+        and config.cluster.name == ClusterConfig().name
+        and not exists(folder.data_dir / "store")
+    ):
         secret = next(iter(with_effective_secret(config).cluster.secrets), "")
         if (name := discover_name(seeds, secret)) == derive_name(secret or host_name):
-            SecretFolder(folder).write(ADOPTED_NAME_FILE, f"{name}\n")
-    return with_adopted_name(config)
+            folder.write(ADOPTED_NAME_FILE, f"{name}\n")
+    return with_adopted_name(config, folder)
 
 
-def with_adopted_name(config: Config) -> Config:
+def with_adopted_name(config: Config, folder: SecretFolder | None = None) -> Config:
     """Apply the previously adopted cluster name, if any."""
     is_default = config.cluster.name == ClusterConfig().name
-    name = SecretFolder(config.node.data_dir).read(ADOPTED_NAME_FILE) if is_default else None
+    folder = folder or SecretFolder(config.node.data_dir)
+    name = folder.read(ADOPTED_NAME_FILE) if is_default else None
     if not isinstance(name, str):
         return config
     cluster = msgspec.structs.replace(config.cluster, name=name)

@@ -96,13 +96,14 @@ def prepare_secrets(
     config: Config,
     random_bytes: Callable[[int], bytes],
     probe: Callable[[Iterable[Address], str], SeedProbeResult] = probe_seeds,
+    folder: SecretFolder | None = None,
 ) -> Preparation:
     """Load or generate all secrets that the node needs.
 
     `random_bytes` must be cryptographically secure. `probe` queries the seeds. Raise `ConfigError`
     if the secret is missing or too weak.
     """
-    folder = SecretFolder(config.node.data_dir)
+    folder = folder or SecretFolder(config.node.data_dir)
     is_new = is_data_dir_unused(config.node.data_dir)
     starts_cluster = not (other_seeds(config) or config.cluster.join_only)
     is_first = is_new and starts_cluster
@@ -115,7 +116,7 @@ def prepare_secrets(
         if config.cluster.secret is None and is_first:
             _refuse_lost_directory(config, folder)
             folder.write("cluster", f"{new_secret(random_bytes)}\n")
-            config = with_effective_secret(config)
+            config = with_effective_secret(config, folder)
         if not _is_secret_strong_or_off(config):
             seed_status = probe(other_seeds(config), config.cluster.name)
             _require_safe_secret(config, seed_status)
@@ -194,12 +195,12 @@ def is_data_dir_unused(data_dir: Path) -> bool:
     return not has_store(data_dir) and not exists(data_dir / "chunks" / "tmp")
 
 
-def with_effective_secret(config: Config) -> Config:
+def with_effective_secret(config: Config, folder: SecretFolder | None = None) -> Config:
     """Apply the effective cluster secret: the configured or stored one, or its rotated successor.
 
     Raise `ConfigError` if a secret file is unusable.
     """
-    folder = SecretFolder(config.node.data_dir)
+    folder = folder or SecretFolder(config.node.data_dir)
     secret = config.cluster.secret or folder.read("cluster")
     cluster = msgspec.structs.replace(config.cluster, secret=secret)
     if (secrets := folder.read_rotated().apply(cluster.listed_secrets)) != cluster.listed_secrets:

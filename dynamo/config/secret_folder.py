@@ -36,7 +36,7 @@ from dynamo.config.schema import ConfigError
 from dynamo.config.secret_files import has_bom, read_secret
 from dynamo.config.validation import check_setting
 from dynamo.config.verbatim import needs_legacy_parsing
-from dynamo.kernel.storage.disk.files import make_private_directory, suggest_remedy
+from dynamo.kernel.storage.disk.files import check_writable, make_private_directory, suggest_remedy
 from dynamo.runtime.atomic_file import chown_like, replace_file
 
 SECRET_BYTES = 32
@@ -144,3 +144,20 @@ class SecretFolder:
                 return
         chown_like(self.data_dir, self.path)
         replace_file(path, text.encode(), owner_of=self.data_dir)
+
+
+@attrs.define
+class DryRunSecretFolder(SecretFolder):
+    """A `SecretFolder` that only checks that it could write, and keeps new files in memory."""
+
+    _texts: dict[Path, str] = attrs.field(factory=dict)
+
+    def read(self, name: str) -> str | tuple[str | None, ...] | None:
+        return self._texts.get(self.path / name, "").strip() or super().read(name)
+
+    def _replace(self, path: Path, text: str) -> None:
+        with suppress(OSError):
+            if path.read_bytes() == text.encode():
+                return
+        check_writable(path.parent, text.encode())
+        self._texts[path] = text

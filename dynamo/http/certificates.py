@@ -50,6 +50,8 @@ class BadCertificate(DynamoError):
 class SelfIssuedCertificate:
     """A self-issued certificate, renewed by calling `issue`. `seconds` is a monotonic clock."""
 
+    reload_error = ""
+
     def __init__(
         self, issue: Callable[[], CertificateWithKey], seconds: Callable[[], float]
     ) -> None:
@@ -89,7 +91,7 @@ class ReloadingCertificate:
         self._seconds = seconds
         self._on_new_authorities = on_new_authorities
         self._file_stamps = self._stat_pem_files()
-        self._problem = ""
+        self.reload_error = ""
         """The last reload error, or ""."""
         self._checked_at = seconds()
         self._context, self._expires, self._authorities = load()
@@ -110,17 +112,17 @@ class ReloadingCertificate:
     def _reload(self) -> None:
         """Reload the files if they have changed or the last reload failed."""
         stamps = self._stat_pem_files()
-        if stamps == self._file_stamps and not self._problem:
+        if stamps == self._file_stamps and not self.reload_error:
             return
         self._file_stamps = stamps
         try:
             self._context, self._expires, authorities = self._load()
         except BadCertificate as error:
-            if str(error) != self._problem:
-                self._problem = str(error)
+            if str(error) != self.reload_error:
+                self.reload_error = str(error)
                 log.error("Certificate reload failed; the old one remains in use: {why}", why=error)
             return
-        self._problem = ""
+        self.reload_error = ""
         names = ", ".join(map(str, self._files))
         log.info("Loaded the new certificate from {files}", files=names)
         if authorities != self._authorities:

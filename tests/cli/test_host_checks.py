@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import re
 import socket
 import subprocess
 import sys
+import tempfile
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 import pytest_twisted
 
 from dynamo.config.client_certificates import issue_server_certificate
-from tests.support.processes import ROOT, Cluster, free_ports
+from dynamo.http.certificates import BadCertificate
+from dynamo.kernel.storage.disk.lmdb import LmdbEngine
+from tests.kernel.peers.test_certificates import SECRET, operated
+from tests.support.processes import ROOT, Cluster, free_ports, until
 from tests.support.scripted_node import NOW, Reply, run_command
 
 
@@ -23,6 +29,101 @@ def doctor(store, more: str = ""):
     listen = f"listen: {{api: '127.0.0.1:{api}', cluster: '127.0.0.1:{cluster}'}}"
     Path("node.yaml").write_text(f"node: {{name: n1, data_dir: data}}\n{listen}\n{more}")
     return run_command("doctor", "--conf", "node.yaml", url=store.url)
+
+
+def write_certificate(host: str, issued_at: float) -> None:
+    pair = issue_server_certificate("secret", "demo", [host], issued_at)
+    Path("cert").write_bytes(pair.certificate)
+    Path("key").write_bytes(pair.key)
+
+
+def read_tree() -> dict[Path, tuple[int, int]]:
+    paths = (path for path in Path().rglob("*") if path.name != "node.yaml")
+    return {path: (path.stat().st_mtime_ns, path.stat().st_mode) for path in paths}
+
+
+@pytest.mark.parametrize(
+    ("settings", "reason"),
+    [
+        ("tls: {cert: missing, key: missing}", "tls.cert: "),
+        ("log: {audit: missing/audit.log}", "log.audit: "),
+        ("cluster: {tls: {ca: missing}}", "needs cluster.secret"),
+        (f"cluster: {{secret: {SECRET}, tls: {{ca: missing}}}}", "cluster.tls.ca: "),
+    ],
+)
+def test_what_a_start_refuses_is_reported(store, settings, reason) -> None:
+    result = doctor(store, settings)
+    assert (result.exit_code, reason in " ".join(result.stdout.split())) == (11, True)
+    assert not Path("data").exists()
+
+
+def test_an_expired_member_certificate_is_named(store) -> None:
+    with pytest.raises(BadCertificate):
+        operated(Path(), "n1", name="n1", days=-1)
+    files = "{ca: n1/ca.pem, cert: n1/cert.pem, key: n1/key.pem}"
+    doctor(store, f"cluster: {{secret: {SECRET}, tls: {files}}}")
+    output = " ".join(
+        run_command("doctor", "--conf", "node.yaml", url="127.0.0.1:1").stdout.split()
+    )
+    assert re.search("n1 cannot start. cluster.tls.cert: .* It has expired.", output)
+    assert "Start it" not in output
+
+
+def test_a_read_only_data_directory_is_reported(store, monkeypatch) -> None:
+    def refuse(**options):
+        raise OSError(errno.EROFS, "Read-only file system")
+
+    Path("data").mkdir()
+    monkeypatch.setattr(tempfile, "TemporaryFile", refuse)
+    result = doctor(store)
+    assert (result.exit_code, "remount" in result.stdout) == (11, True)
+
+
+def test_a_directory_that_another_node_uses_is_reported(store) -> None:
+    with closing(LmdbEngine("data/store")):
+        assert "in use by another process (pid" in " ".join(doctor(store).stdout.split())
+
+
+def test_the_first_start_of_a_public_node_with_disks_is_checked_without_a_change(store) -> None:
+    api, cluster = free_ports(2)
+    Path("disk").mkdir()
+    Path("node.yaml").write_text(
+        "node: {name: n1, data_dir: data, disks: [disk]}\n"
+        f"listen: {{api: '0.0.0.0:{api}', cluster: '0.0.0.0:{cluster}'}}\n"
+        f"advertise: {{api: '127.0.0.1:{api}', cluster: '127.0.0.1:{cluster}'}}"
+    )
+    tree = read_tree()
+    assert "cannot start" not in run_command("doctor", "--conf", "node.yaml", url=store.url).stdout
+    assert read_tree() == tree
+    Path("disk").rmdir()
+    assert "n1 cannot start" in run_command("doctor", "--conf", "node.yaml", url=store.url).stdout
+
+
+@pytest.mark.live
+@pytest.mark.long
+@pytest_twisted.ensureDeferred
+async def test_a_node_with_an_expired_public_certificate_is_found_running(store) -> None:
+    api, cluster = free_ports(2)
+    write_certificate("127.0.0.1", NOW - 400 * 86400)
+    Path("node.yaml").write_text(
+        "node: {name: n1, data_dir: data}\ntls: {cert: cert, key: key, required: true}\n"
+        f"listen: {{api: '127.0.0.1:{api}', cluster: '127.0.0.1:{cluster}'}}"
+    )
+    twistd = Path(sys.executable).with_name("twistd")
+    with open("log", "wb") as log:
+        node = subprocess.Popen([twistd, "-n", "dynamo", "--conf", "node.yaml"], stdout=log)
+
+    async def is_logged() -> bool:
+        return "has expired" in Path("log").read_text()
+
+    try:
+        await until(is_logged, "the node reports its certificate")
+        result = run_command("doctor", "--conf", "node.yaml", url=store.url)
+    finally:
+        node.kill()
+        node.wait()
+    assert "n1 is running" in result.stdout
+    assert (result.exit_code, "tls.cert has expired" in result.stdout) == (11, True)
 
 
 def test_a_seed_without_an_address_is_blamed_on_dns(store, monkeypatch) -> None:
@@ -65,7 +166,7 @@ async def test_an_empty_mount_point_for_the_chunks_is_reported(store, tmp_path) 
 
 @pytest.mark.parametrize(("host", "is_reported"), [("store.test", True), ("127.0.0.1", False)])
 def test_a_certificate_without_the_advertised_address_is_reported(store, host, is_reported) -> None:
-    Path("cert").write_bytes(issue_server_certificate("secret", "demo", [host], NOW).certificate)
+    write_certificate(host, NOW)
     assert ("does not cover" in doctor(store, "tls: {cert: cert, key: key}").stdout) is is_reported
 
 

@@ -352,6 +352,14 @@ def test_members_with_the_same_problem_are_replaced_one_at_a_time(names: list[st
     assert len(cluster.removed) == 3
 
 
+def test_full_members_are_replaced_although_they_pass_their_probes() -> None:
+    cluster = Kubernetes()
+    for name in cluster.nodes:
+        cluster.nodes[name] = attrs.evolve(make_unready(name, "disk_full", "012"), ready_at=0)
+    cluster.rollout.replace_pods()
+    assert len(cluster.removed) == 3
+
+
 def test_members_with_different_problems_stay() -> None:
     cluster = Kubernetes()
     cluster.nodes["store-0"] = make_unready("store-0", "disk_full", "012")

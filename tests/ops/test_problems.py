@@ -151,9 +151,16 @@ CASES: list[tuple[list[Problem], str, str, bool, str]] = [
     (
         found(certificates_end_s={"other nodes": -1.0}),
         "member_certificate_ends",
-        "warn",
+        "bad",
         False,
         "has expired",
+    ),
+    (
+        found(reload_errors={"clients": "tls.cert: cert.pem cannot be read.", "other nodes": ""}),
+        "certificate_reload_fails",
+        "warn",
+        False,
+        "tls.cert: cert.pem cannot be read.",
     ),
     (found(log_fault="no room"), "log_fails", "warn", False, "cannot be written: no room"),
 ]

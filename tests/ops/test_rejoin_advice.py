@@ -80,3 +80,19 @@ def test_a_recovery_promises_normal_service_only_while_no_node_is_down():
 
     assert describe_recovery().startswith("Requests are served normally.")
     assert describe_recovery(silent=("n3",)).startswith("It waits for any other owner that is down")
+
+
+def test_an_expired_certificate_is_named_on_both_sides():
+    for changes in (
+        {"rejecting": ("n4",), "expired": ("n4",)},
+        {"locked_out_by": ("n2", "n3"), "expired": ("n1",)},
+        {"locked_out_by": ("n2", "n3"), "certificates_end_s": {"other nodes": -1.0}},
+        {"rejecting_seeds": ("10.0.0.2:7001",), "expired": ("10.0.0.2:7001",)},
+    ):
+        problems = found(has_own_ca=True, **changes)
+        assert problems
+        for problem in problems:
+            assert "has expired" in problem.says
+            assert "new certificate" in problem.do[0].text
+    [problem] = found(joined=False, mismatch=True, expired=("n2",))
+    assert "new certificate" in problem.do[0].text

@@ -60,6 +60,7 @@ def command(session: Session, conf: str | None, rollback: bool) -> None:
         click.get_current_context().exit(_print_json(session, client))
     if conf is None and exists(DEFAULT_CONF, if_unknown=False):
         conf = DEFAULT_CONF
+    host_findings = [] if conf is None else list(check_configuration(session, conf))
     findings = []
     status = 0
     try:
@@ -86,10 +87,9 @@ def command(session: Session, conf: str | None, rollback: bool) -> None:
                 _print_finding(finding)
     except Failure as failure:
         # The cluster's health is unknown, so exit with the status of the failed request.
-        _print_line("bad", _explain_failure(session, failure, conf))
+        _print_line("bad", _explain_failure(session, failure, conf, host_findings))
         status = failure.exit_code
-    if conf is not None:
-        findings += check_configuration(session, conf)
+    findings += host_findings
     if findings:
         click.echo("\nThis machine:")
     for finding in findings:
@@ -98,8 +98,12 @@ def command(session: Session, conf: str | None, rollback: bool) -> None:
     click.get_current_context().exit(max(status, exit_status(severities)))
 
 
-def _explain_failure(session: Session, failure: Failure, conf: str | None) -> str:
-    """Point to this machine's node if it is running at another address than the default."""
+def _explain_failure(
+    session: Session, failure: Failure, conf: str | None, findings: list[CheckResult]
+) -> str:
+    """Point to this machine's node if it has a fault, or runs at another address."""
+    if isinstance(failure, Unreachable) and any(finding.severity == "bad" for finding in findings):
+        return f"{failure.summary} First correct the faults of this machine."
     if conf is None or session.node or not isinstance(failure, Unreachable):
         return failure.message
     address = find_running_node(session, conf)

@@ -75,6 +75,8 @@ REST_ACTIONS: dict[str, str] = {
 _PLAIN_ACTIONS = frozenset((*REST_ACTIONS.values(), "DeleteObject"))
 """The actions that a refusal need not name."""
 
+_OWNER_NEEDS = frozenset(("configure", "ShareBucket", "ManageGrants", "DeleteBucketWithFiles"))
+
 _ACTION_PHRASES: dict[str, str] = {
     "see": "see this bucket",
     "read": "read this file",
@@ -342,7 +344,15 @@ class EnforcedRequestAccess(RequestAccess):
         activity = _ACTION_PHRASES.get(operation.action) or _ACTION_PHRASES[need]
         if action is not None and not action.alias and operation.action not in _PLAIN_ACTIONS:
             activity += f" with s3:{operation.action}"
+        if need in _OWNER_NEEDS and self._lacks_only_grant(operation):
+            command = f"dynamo key allow {self.key_id} --owner {operation.bucket.name}"
+            raise denial_error(self.client, activity, f"the owner's permission (`{command}`)")
         raise denial_error(self.client, activity)
+
+    def _lacks_only_grant(self, operation: AccessOperation) -> bool:
+        """Return True if a permanent key is refused although no policy denies the operation."""
+        is_key = self.key_id in self._table.keys and self.client.session is None
+        return is_key and not decide(self._table, operation).is_explicit_deny
 
     def _prefix_denial_error(self, listing: AccessOperation) -> AccessDenied:
         """Return the error for a refused prefix, which says if only its final slash is missing."""

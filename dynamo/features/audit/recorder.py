@@ -80,11 +80,7 @@ class AuditLog:
         try:
             self._external_file = None if log.audit is None else LogFile(str(log.audit))
         except OSError as error:
-            advice = explain_protection(os.path.dirname(str(log.audit))) or (
-                "give a file in a folder that exists and that this user can write to"
-            )
-            problem = f"{log.audit} cannot be written ({error.strerror}); {advice}"
-            raise ConfigError("log.audit", problem) from None
+            raise explain_unwritable_file(str(log.audit), error) from None
 
     def record(self, request: Request) -> None:
         """Log a completed request if it is within the audit scope."""
@@ -217,3 +213,11 @@ def _is_notable(request: Request) -> bool:
         return True
     is_unauthenticated = request.code == 400 and request.access.kind == "nobody"
     return is_unauthenticated and bool(permissions_of(request).subject)
+
+
+def explain_unwritable_file(path: str, error: OSError) -> ConfigError:
+    """Return the error for a `log.audit` that cannot be opened."""
+    advice = explain_protection(os.path.dirname(path)) or (
+        "give a file in a folder that exists and that this user can write to"
+    )
+    return ConfigError("log.audit", f"{path} cannot be written ({error.strerror}); {advice}")

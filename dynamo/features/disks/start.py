@@ -57,14 +57,15 @@ class StartupDisks:
     """Warnings about unusable entries in `node.disks`."""
 
 
-def prepare_startup_disks(config: Config) -> StartupDisks:
+def prepare_startup_disks(config: Config, *, is_dry_run: bool = False) -> StartupDisks:
     """Label the new disks of a node, store the list, and return it. Raise `ConfigError`."""
     try:
         stored_list = folders.read_disk_list(config.node.data_dir)
         if stored_list is None and not config.node.disks:
             return StartupDisks(None, {}, ())
-        make_private_directory(str(config.node.data_dir))
-        return _DiskDiscovery(config, stored_list).run()
+        if not is_dry_run:
+            make_private_directory(str(config.node.data_dir))
+        return _DiskDiscovery(config, stored_list).run(is_dry_run)
     except OSError as error:
         problem = (
             f"{error.filename} cannot be used ({error.strerror}); {suggest_remedy(error.errno)}"
@@ -100,7 +101,7 @@ class _DiskDiscovery:
         self._probes = _probe_all((*self._configured_folders, *known_folders, "/"))
         self._has_store = lexists(self._data_dir / "store")
 
-    def run(self) -> StartupDisks:
+    def run(self, is_dry_run: bool) -> StartupDisks:
         disk_list = self._stored_list or DiskList()
         if not disk_list.disks:
             disk_list = disk_list.put(*recover_disks(self._node, self._probes).values())
@@ -129,8 +130,9 @@ class _DiskDiscovery:
         if disk_list is self._process_disks:
             # The list may have been lost, so do not turn the data directory into a disk.
             return StartupDisks(None, {}, tuple(warnings))
-        disk_list = self._label_new_disks(disk_list)
-        folders.update_disk_list(self._data_dir, lambda _: disk_list)
+        if not is_dry_run:
+            disk_list = self._label_new_disks(disk_list)
+            folders.update_disk_list(self._data_dir, lambda _: disk_list)
         return StartupDisks(disk_list, self._probes, tuple(warnings))
 
     def _refuse_lost_directory(self, disk_list: DiskList) -> None:

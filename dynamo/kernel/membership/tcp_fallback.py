@@ -18,7 +18,14 @@ from dynamo.kernel.gossip.swim.messages import State
 from dynamo.kernel.gossip.swim.probing import ProbeOutcome
 from dynamo.kernel.membership.admission import PeerAdmission
 from dynamo.kernel.membership.peer_table import Dialer
-from dynamo.kernel.peers.peer_link import SECRET_MISMATCH, SECRET_NOT_PROVEN
+from dynamo.kernel.peers.peer_link import (
+    LOCALLY_EXPIRED,
+    PEER_EXPIRED,
+    SECRET_MISMATCH,
+    SECRET_NOT_PROVEN,
+)
+
+_EXPIRIES = (PEER_EXPIRED, LOCALLY_EXPIRED)
 
 
 @attrs.define(eq=False, repr=False)
@@ -37,7 +44,7 @@ class TcpFallback:
         factory=lambda: BoundedMap(MEMBERS_MAX)
     )
     """The addresses at which the last attempt found a node with another secret or certificate,
-    each with `SECRET_MISMATCH` or `SECRET_NOT_PROVEN`."""
+    each with the `detail` of its error."""
 
     async def probe(self, member: MemberRecord) -> ProbeOutcome:
         """Probe a member over HTTP, and verify the name of the node that responds."""
@@ -64,7 +71,7 @@ class TcpFallback:
                 body = await replica.exchange_state(encode_state(state), self.timeout)
         except PeerProtocolError as error:
             self.refusal = f"The member at {effect.address} {error.detail}."
-            if not effect.name and not error.detail.startswith("belongs"):
+            if not effect.name and not error.detail.startswith(("belongs", *_EXPIRIES)):
                 self.refusal = (
                     f"The seed {effect.address} may be a port for clients: a seed must be the "
                     f"listen.cluster of a member. If the port is right, that member {error.detail}."
@@ -86,7 +93,7 @@ class TcpFallback:
             detail = error.detail
             raise
         finally:
-            if detail in (SECRET_MISMATCH, SECRET_NOT_PROVEN):
+            if detail in (SECRET_MISMATCH, SECRET_NOT_PROVEN, *_EXPIRIES):
                 self.mismatched_addresses[address] = detail
             else:
                 self.mismatched_addresses.pop(address, None)

@@ -43,11 +43,16 @@ from dynamo.kernel.wire.member_certificates import (
 from dynamo.kernel.wire.secret_proof import WITH_PROOF, WITHOUT_PROOF
 from dynamo.text.pem import CertificateWithKey
 
-_VALIDITY_ERRORS = (9, 10)
-"""OpenSSL verification errors: certificate not yet valid, certificate expired."""
+_NOT_YET_VALID = 9
+_EXPIRED = 10
+"""OpenSSL verification errors for the period of validity."""
 
 _UNTRUSTED_ERRORS = (2, 7, 18, 19, 20, 21)
 """OpenSSL verification errors for a chain that does not lead to a trusted CA."""
+
+
+class PeerCertificateExpired(SSL.Error):
+    """The certificate of the other end, or its CA, has expired."""
 
 
 class PeerRequirements(NamedTuple):
@@ -121,14 +126,17 @@ def _load_cluster_tls_files(
     store = context.get_cert_store()
     assert store is not None
     try:
-        crypto.X509StoreContext(
+        verified_chain = crypto.X509StoreContext(
             store,
             crypto.X509.from_cryptography(certificate),
             [crypto.X509.from_cryptography(issuer) for issuer in chain],
-        ).verify_certificate()
+        ).get_verified_chain()
     except crypto.X509StoreContextError as error:
-        if error.errors[0] in _VALIDITY_ERRORS:
-            reason = "It or its CA has expired or is not yet valid. Check the clock, or renew it."
+        culprit = "Its CA" if error.errors[1] else "It"
+        if error.errors[0] == _EXPIRED:
+            reason = f"{culprit} has expired. Renew it, or correct the clock."
+        elif error.errors[0] == _NOT_YET_VALID:
+            reason = f"{culprit} is not yet valid. Check the clock."
         elif pair_files and error.errors[0] not in _UNTRUSTED_ERRORS:
             reason = f"OpenSSL reports: {error.errors[2]}."
         elif pair_files:
@@ -145,7 +153,8 @@ def _load_cluster_tls_files(
         raise BadCertificate(
             f"{subject} cannot be used for mutual TLS. Allow serverAuth and clientAuth."
         )
-    return context, certificate.not_valid_after_utc.timestamp(), authorities
+    expires = min(link.to_cryptography().not_valid_after_utc for link in verified_chain)
+    return context, expires.timestamp(), authorities
 
 
 def _allows_mutual_tls(certificate: x509.Certificate) -> bool:
@@ -227,6 +236,8 @@ class MemberTls:
 
 def _verify_peer(connection: Any, certificate: Any, error: int, depth: int, is_valid: int) -> bool:
     """Return True if the peer's certificate is valid and belongs to the expected member."""
+    if error == _EXPIRED and not is_valid:
+        raise PeerCertificateExpired
     expected_name = connection.get_app_data().name
     if depth or not expected_name:
         return bool(is_valid)

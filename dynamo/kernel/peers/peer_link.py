@@ -21,6 +21,7 @@ from twisted.web.iweb import IResponse
 from dynamo.errors import PeerFault, PeerProtocolError, PeerUnreachable
 from dynamo.kernel.interfaces import LocalMember
 from dynamo.kernel.peers.authenticator import SecretNotProven
+from dynamo.kernel.peers.member_tls import PeerCertificateExpired
 from dynamo.kernel.peers.peer_agent import InMemoryBody
 from dynamo.kernel.peers.treq_client import NO_COOKIES, PeerClient, peer_url, secured_address
 from dynamo.kernel.quorum.latency import PeerLatency
@@ -30,6 +31,8 @@ from dynamo.kernel.wire.request_signing import ANNOUNCED, ANNOUNCED_FROM, HEADER
 
 SECRET_MISMATCH = "has another cluster.secret, cluster.tls or cluster.name"
 SECRET_NOT_PROVEN = "has another cluster.secret, or runs a release before 0.9.0"
+PEER_EXPIRED = "has an expired certificate or CA in cluster.tls"
+LOCALLY_EXPIRED = "rejects this node, whose certificate or CA in cluster.tls has expired"
 
 UNRESPONSIVE_S = 1.0
 """A request that is cancelled after waiting this many seconds counts as a peer failure, unless
@@ -203,6 +206,10 @@ class PeerLink:
             return PeerUnreachable(self.name, "refused the connection", sent=False)
         if isinstance(error, SecretNotProven):
             return PeerProtocolError(self.name or self.address, SECRET_NOT_PROVEN)
+        if isinstance(error, PeerCertificateExpired):
+            return PeerProtocolError(self.name or self.address, PEER_EXPIRED)
+        if isinstance(error, SSL.Error) and "alert certificate expired" in str(error):
+            return PeerProtocolError(self.name or self.address, LOCALLY_EXPIRED)
         if isinstance(error, SSL.Error):
             # The secrets differ, or another node now has this address.
             return PeerProtocolError(self.name or self.address, SECRET_MISMATCH)

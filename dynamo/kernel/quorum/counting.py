@@ -118,8 +118,8 @@ class WriteTally(_Tally):
         return replace(self, pending=self.pending - {name}).verdict == "lost"
 
     def fault_summary(self) -> str:
-        """Describe the failed and pending requests, for an error message."""
-        return describe_faults(self.faults, self.pending)
+        """Describe the failed requests, and the pending ones if they could still make a quorum."""
+        return describe_faults(self.faults, () if self.verdict == "lost" else self.pending)
 
 
 NO_NODES: frozenset[str] = frozenset()
@@ -236,13 +236,13 @@ class ReadTally(_Tally):
         )
 
     def fault_summary(self) -> str:
-        """Describe the failed, pending and possibly stale responses, for an error message."""
+        """Describe the failed and stale responses, and pending ones that could make a quorum."""
         faults = dict(self.faults)
         for name in self.records:
             absent_nodes = sorted(self.awaiting[name] - set(self.records))
             if absent_nodes:
                 faults[name] = f"may miss writes held by {', '.join(absent_nodes)}"
-        return describe_faults(faults, self.pending)
+        return describe_faults(faults, () if self.verdict == "lost" else self.pending)
 
 
 def describe_faults(faults: Mapping[str, str], pending: Iterable[str] = ()) -> str:

@@ -11,7 +11,7 @@ from dynamo.kernel.hosts import host_of, hosts_of, member_name
 from dynamo.kernel.interfaces import ClusterView, MemberStatus
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.membership.peer_table import member_status
-from dynamo.kernel.peers.peer_link import SECRET_NOT_PROVEN
+from dynamo.kernel.peers.peer_link import LOCALLY_EXPIRED, PEER_EXPIRED, SECRET_NOT_PROVEN
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.text.phrases import format_names
@@ -89,7 +89,7 @@ def describe_obstacle(view: Membership, name: str) -> str:
     """Return why a member is running but takes no requests, as sentences, or ""."""
     obstacle = "" if view.is_healthy(name) else view.blocker(name)
     if host_of(name) in list_rejecting_hosts(view):
-        obstacle = "it has another cluster secret or CA"
+        obstacle = _describe_expiry(view, host_of(name)) or "it has another cluster secret or CA"
     return obstacle and f"{name} is running, but {obstacle}. `dynamo doctor` says what to do."
 
 
@@ -112,8 +112,24 @@ def list_rejecting_hosts(view: Membership) -> list[str]:
 
 def list_unproven_hosts(view: Membership) -> list[str]:
     """Return the hosts and addresses that have a trusted certificate, but another secret."""
+    return _list_mismatched(view, SECRET_NOT_PROVEN)
+
+
+def list_expired_hosts(view: Membership) -> list[str]:
+    """Return the hosts and addresses whose certificate was rejected as expired, also this one."""
+    own_hosts = [host_of(view.name)] if _list_mismatched(view, LOCALLY_EXPIRED) else []
+    return [*own_hosts, *_list_mismatched(view, PEER_EXPIRED)]
+
+
+def _describe_expiry(view: Membership, *hosts: str) -> str:
+    """Return a clause that names the expired certificates between this host and others, or ""."""
+    names = {host_of(view.name), *hosts}.intersection(list_expired_hosts(view))
+    return f"the certificate of {format_names(names)} has expired" if names else ""
+
+
+def _list_mismatched(view: Membership, detail: str) -> list[str]:
     mismatches = view.tcp_fallback.mismatched_addresses
-    addresses = [address for address in mismatches if mismatches[address] == SECRET_NOT_PROVEN]
+    addresses = [address for address in mismatches if mismatches[address] == detail]
     peers = view.peers.by_name
     names = (name for name in sorted(peers) if peers[name].member.address in addresses)
     return [*hosts_of(names), *addresses]
@@ -147,5 +163,7 @@ def describe_isolation(view: Membership) -> str:
     if view.admission.is_displaced:
         return f"Another node has the name {host_of(view.name)}."
     if hosts := list_locking_hosts(view):
+        if expiry := _describe_expiry(view, *hosts):
+            return f"{host_of(view.name)} is cut off, because {expiry}."
         return f"{host_of(view.name)} has another cluster secret or CA than {format_names(hosts)}."
     return ""

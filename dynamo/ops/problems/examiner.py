@@ -28,6 +28,7 @@ from dynamo.ops.capacity.rules import DAY_S, seconds_until_full
 from dynamo.ops.capacity.store import UsageHistoryStore, usable_bytes
 from dynamo.ops.change_progress import change_progress
 from dynamo.ops.cluster.roster import (
+    list_expired_hosts,
     list_locking_hosts,
     list_rejecting_hosts,
     list_rejecting_seeds,
@@ -153,6 +154,7 @@ class HealthSnapshotter:
             rejecting_seeds=tuple(list_rejecting_seeds(self._view)),
             has_own_ca=config.cluster.tls.cert is not None,
             unproven=tuple(list_unproven_hosts(self._view)),
+            expired=tuple(list_expired_hosts(self._view)),
             is_recovering=not self._view.identity.node_state.has_all_data,
             address=str(config.advertise.cluster),
             has_lost_address=self._check_address_lost(),
@@ -171,6 +173,7 @@ class HealthSnapshotter:
             # If the operator wrote `access: open`, the log and /v1/cluster warn of it.
             open_to_clients=config.is_exposed and config.access is None and not self._requires_keys,
             certificates_end_s=self._measure_certificate_lives(),
+            reload_errors={use: cert.reload_error for use, cert in self.certificates.items()},
         )
 
     def _measure_certificate_lives(self) -> dict[CertificateUse, float]:

@@ -24,6 +24,7 @@ OWN_PROBLEMS = frozenset(
         "log_fails",
         "certificate_ends",
         "member_certificate_ends",
+        "certificate_reload_fails",
     )
 )
 """Local problems that a node reports to its peers, because they cannot detect them."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -105,5 +106,6 @@ def test_all_messages_are_translated_for_an_old_supervisor(release, commands, tm
     reports = [supervisor_pickles.encode(each).hex() for each in REPORTS]
     arguments = ("-c", OLD_SUPERVISOR, json.dumps(SETTINGS), str(tmp_path), *reports)
     understood, *sent = run_python(release.code, *arguments).splitlines()
-    assert understood == ascii(REPORTS).replace(", size_bytes=0", "")  # Their `Problem` lacks it.
+    newer_fields = ", size_bytes=0|, service_level=<.*?>"
+    assert understood == re.sub(newer_fields, "", ascii(REPORTS))
     assert [supervisor_pickles.decode(bytes.fromhex(each)) for each in sent] == commands

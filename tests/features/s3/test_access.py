@@ -684,3 +684,10 @@ def test_v2_signature_is_valid_only_on_the_s3_port(users: Users) -> None:
         signature = sign_v2(key["secret"], f"GET\n\n\n{ends}\n{path}".encode())
         query = {"AWSAccessKeyId": key["id"], "Expires": ends, "Signature": signature}
         assert users.ask("", "GET", f"{path}?{urlencode(query)}", port=port).status == status
+
+
+def test_a_refused_bucket_policy_names_the_missing_permission(users):
+    bucket = users.make_bucket()
+    message = users.ask("alt", "PUT", f"{bucket}?policy", b"{}").text("Message")
+    assert "`dynamo key allow " in message
+    assert f" --owner {bucket[1:]}`" in message

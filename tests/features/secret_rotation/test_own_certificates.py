@@ -11,6 +11,8 @@ from msgspec.structs import replace
 
 from dynamo.features.secret_rotation.command import _explain_completion
 from dynamo.features.secret_rotation.rules import DROP
+from dynamo.http.certificates import BadCertificate, read_cert_and_key
+from dynamo.kernel.peers.member_tls import make_mutual_tls_context
 from dynamo.kernel.wire.protocol import RELEASE_0_8, RELEASE_0_9
 from dynamo.kernel.wire.secret_proof import PROOF_PREFIX
 from dynamo.sim.shell import RequestFailed
@@ -135,3 +137,29 @@ def test_proofs_begin_only_with_an_exclusion_that_all_members_support(tmp_path, 
     cluster.rotate("n3")
     cluster.start("n3")
     cluster.check_n3_is_out()
+
+
+def test_peers_name_an_expired_certificate(tmp_path, monkeypatch):
+    cluster = CertifiedCluster(tmp_path, monkeypatch)
+    with pytest.raises(BadCertificate):
+        operated(tmp_path, "n3", name="n3", days=-1)
+    ca, cert, key = (tmp_path / f"n3/{name}.pem" for name in ("ca", "cert", "key"))
+    # OpenSSL reads the real clock, so the certificate cannot expire in simulated time.
+    expired = make_mutual_tls_context(read_cert_and_key("tls", cert, key), ca.read_bytes())
+    cluster.kill("n3")
+    cluster.run(10)
+    cluster.start("n3")
+    monkeypatch.setattr(cluster.world.node("n3").kernel.cluster.tls, "getContext", lambda: expired)
+    cluster.run(30)
+    for name in ("n1", "n3"):
+        problems = cluster.ask("/v1/problems", at=name)["problems"]
+        assert "the certificate of n3 has expired" in str(problems), str(problems)
+        assert "replication.n" not in str(problems)
+
+
+def test_missing_certificate_files_are_a_problem_until_they_are_back(tmp_path, monkeypatch):
+    cluster = CertifiedCluster(tmp_path, monkeypatch)
+    for source, target, is_reported in (("shared", "away", True), ("away", "shared", False)):
+        (tmp_path / source).rename(tmp_path / target)
+        cluster.run(10)
+        assert ("certificate_reload_fails" in str(cluster.ask("/v1/problems"))) == is_reported

@@ -316,7 +316,7 @@ BOTH_SIDES = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
 
 
 def sign(
-    name: str, key: Ed25519PrivateKey, host: str = "", days: int = 9, uses: Any = BOTH_SIDES
+    name: str, key: Ed25519PrivateKey, host: str = "", days: int = 3650, uses: Any = BOTH_SIDES
 ) -> bytes:
     """Return a certificate of the operator's authority. With the authority's own key, it is that of
     the authority."""
@@ -427,7 +427,7 @@ def test_members_hear_of_new_authorities_but_not_of_a_renewed_certificate(tmp_pa
     ("signed", "why"),
     [
         ({"name": "n2"}, "does not contain the name of this node, 'n1'"),
-        ({"name": "n1", "days": -1}, "has expired or is not yet valid"),
+        ({"name": "n1", "days": -1}, "It has expired."),
         ({"name": "n1", "uses": BOTH_SIDES[:1]}, "Allow serverAuth and clientAuth"),
     ],
 )

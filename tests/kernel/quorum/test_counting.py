@@ -132,7 +132,7 @@ def test_a_read_of_an_lww_bucket_shows_one_version() -> None:
 
 def test_the_summary_names_failed_and_unresponsive_nodes() -> None:
     """The text is part of the answer with status 503."""
-    tally = WriteTally(2)
+    tally = WriteTally(1)
     tally.add_request("b")
     tally.add_request("a")
     tally.add_fault("a", "refused")
@@ -195,3 +195,13 @@ def test_all_substitutes_for_one_owner_count_once() -> None:
         assert tally.verdict == "pending"
     tally.add_ack("b", {})
     assert tally.verdict == "won"
+
+
+@pytest.mark.parametrize("tally", [WriteTally(2), ReadTally(2)])
+def test_a_lost_quorum_does_not_blame_the_node_that_was_not_awaited(tally) -> None:
+    for name in "abc":
+        tally.add_request(name)
+    tally.add_fault("a", "full")
+    assert tally.fault_summary() == "a: full; b: no answer; c: no answer"
+    tally.add_fault("c", "full")
+    assert tally.fault_summary() == "a: full; c: full"

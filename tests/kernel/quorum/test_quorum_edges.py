@@ -27,7 +27,7 @@ def test_summaries_name_the_failed_and_the_silent_nodes():
     write = WriteTally(2, faults={"a": "timed out"})
     write.add_ack("a", {})
     assert write.fault_summary() == ""
-    read = ReadTally(2, {"a", "b"})
+    read = ReadTally(1, {"a", "b"})
     read.add_fault("a", "a: It is full.")
     assert read.fault_summary() == "a: It is full; b: no answer"
 

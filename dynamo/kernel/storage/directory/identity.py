@@ -48,13 +48,15 @@ def check_directory(
     that has left the ring."""
     check_owner(config, node_of(node_state.actor), node_state.cluster)
     if layout_store.has_left:
-        raise OutOfRing(
-            f"{config.node.data_dir} belongs to a member that left the ring or was removed. It may "
-            "hold files that were deleted since then. To join again, set node.data_dir to a new "
-            "directory. Keep the old one until you have verified that no file is missing.",
-            layout_store.layout,
-            records,
-        )
+        raise OutOfRing(describe_departure(config), layout_store.layout, records)
+
+
+def describe_departure(config: Settings) -> str:
+    return (
+        f"{config.node.data_dir} belongs to a member that left the ring or was removed. It may "
+        "hold files that were deleted since then. To join again, set node.data_dir to a new "
+        "directory. Keep the old one until you have verified that no file is missing."
+    )
 
 
 def describe_replacement(config: Settings, successor: str) -> str:

@@ -19,10 +19,23 @@ from dynamo.errors import Corrupt, DynamoError
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.actors import node_of, random_epoch
 from dynamo.kernel.settings import Settings
-from dynamo.kernel.storage.directory.identity import check_owner
+from dynamo.kernel.storage.directory.decisions import RECLAIM_NAME
+from dynamo.kernel.storage.directory.identity import (
+    check_owner,
+    describe_departure,
+    describe_replacement,
+)
 from dynamo.kernel.storage.disk.disk import PREALLOCATED_BYTES, LocalDisk
 from dynamo.kernel.storage.disk.engine import Transaction
-from dynamo.kernel.storage.disk.files import DirectoryLock, drop_cache, make_private_directory
+from dynamo.kernel.storage.disk.files import (
+    OWNER_FILE,
+    DirectoryLock,
+    check_unlocked,
+    check_writable,
+    drop_cache,
+    is_disk_full,
+    make_private_directory,
+)
 from dynamo.kernel.storage.disk.label import (
     LABEL_FOLDER,
     ChunkDirectoryLabel,
@@ -38,8 +51,9 @@ from dynamo.kernel.storage.row_codec import LAYOUT, MEMBER_LIST
 from dynamo.kernel.storage.salvage.inspection import InspectionResult, inspect_data_file
 from dynamo.kernel.storage.salvage.recheck import recheck_lost_records
 from dynamo.kernel.storage.salvage.replacement import RebuildInputs, replace_store
-from dynamo.kernel.storage.state.layout_store import LAYOUT_ROW
+from dynamo.kernel.storage.state.layout_store import LAYOUT_ROW, OUT_ROW
 from dynamo.kernel.storage.state.node_state import ACTOR, CLUSTER, IDENTITY, MEMBERS_KEY
+from dynamo.kernel.storage.state.standing_store import SUCCESSOR_ROW
 from dynamo.kernel.storage.state.store_format import check_format, highest_format
 from dynamo.log import make_logger
 from dynamo.runtime.node_reactor import INodeReactor
@@ -98,10 +112,31 @@ def open_directory(
 
 
 def check_directory(config: Settings, *, has_only_replicas: bool = False) -> None:
-    """Raise as `open_directory` would for a missing or foreign part, but change nothing."""
+    """Raise as `open_directory` and the kernel would for this store, but change nothing."""
     opener = _DirectoryOpener(config, Random(0), has_only_replicas)
-    if opener.check_store_exists():
-        opener.check_store()
+    if not opener.check_store_exists():
+        return
+    check_unlocked(str(opener.store_dir))
+    opener.check_store()
+    # The supervisor clears the directory of any other process that has left.
+    if OUT_ROW in opener.inspection.meta and not config.node.process:
+        raise DynamoError(describe_departure(config))
+    successor = opener.inspection.read_fact(SUCCESSOR_ROW).decode()
+    if successor and not exists(config.node.data_dir / RECLAIM_NAME):
+        raise DynamoError(describe_replacement(config, successor))
+
+
+def check_directory_writable(data_dir: Path) -> None:
+    """Raise `OSError` if a node could not write its directory. A node starts on a full disk."""
+    store_dir = data_dir / "store"
+    chunks_dir = data_dir / "chunks"
+    files = (store_dir / DATA_FILE, store_dir / OWNER_FILE)
+    for path in (data_dir, store_dir, *files, chunks_dir, chunks_dir / "tmp"):
+        try:
+            check_writable(path)
+        except OSError as error:
+            if not (is_disk_full(error.errno) and exists(store_dir / DATA_FILE)):
+                raise
 
 
 @attrs.define(repr=False)

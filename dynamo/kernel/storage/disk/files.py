@@ -11,14 +11,18 @@ import errno
 import fcntl
 import mmap
 import os
+import re
 import stat
 import sys
+import tempfile
 import threading
 from contextlib import suppress
+from pathlib import Path
 
 from dynamo.errors import StorageFault
 from dynamo.kernel.storage.disk.devices import identify_file_system
 from dynamo.kernel.wire.node_info import DiskSpace
+from dynamo.runtime.paths import is_dir, is_file, lexists
 
 BLOCK_BYTES = 4096
 SCRATCH_BYTES = 1 << 20
@@ -41,6 +45,8 @@ BAD_SECTOR_ERRNOS = tuple(
     getattr(errno, name) for name in _BAD_SECTOR_NAMES if hasattr(errno, name)
 )
 """The `errno` values that indicate unreadable media on this platform."""
+
+OWNER_FILE = "owner.lock"
 
 _KEEP_SIZE = 1
 _thread_state = threading.local()
@@ -120,6 +126,19 @@ def make_private_directory(path: str) -> None:
     if mode & stat.S_IRWXO:
         with suppress(PermissionError):  # Another user may own the directory.
             os.chmod(path, mode & ~stat.S_IRWXO)
+
+
+def check_writable(path: Path, data: bytes = b"") -> None:
+    """Raise `OSError` unless a file or directory can be written or created. Change nothing."""
+    if is_file(path):
+        os.close(os.open(path, os.O_RDWR | os.O_CLOEXEC))
+    elif is_dir(path) or not lexists(path):
+        folder = next(folder for folder in (path, *path.parents) if lexists(folder))
+        try:
+            with tempfile.TemporaryFile(dir=folder) as file:  # On Linux it never has a name.
+                file.write(data)
+        except OSError as error:
+            raise OSError(error.errno, error.strerror, str(folder)) from None
 
 
 def write_file(path: str, data: bytes, *, sync: bool) -> None:
@@ -203,6 +222,26 @@ def _scratch_buffer() -> memoryview:
     return scratch
 
 
+def check_unlocked(path: str) -> None:
+    """Raise as `DirectoryLock` would, if Linux shows the lock. Taking it could fail a start."""
+    with suppress(OSError), open("/proc/locks") as locks:
+        pattern = rf"FLOCK .* {re.escape(_read_owner_pid(path))} \S+:{os.stat(path).st_ino} "
+        if re.search(pattern, locks.read()):
+            raise _describe_lock(path)
+
+
+def _read_owner_pid(path: str) -> str:
+    with suppress(OSError), open(os.path.join(path, OWNER_FILE), "rb") as lock_file:
+        return lock_file.read(20).decode("ascii", "replace").strip() or "unknown"
+    return "unknown"
+
+
+def _describe_lock(path: str) -> StorageFault:
+    return StorageFault(
+        f"The data directory {path} is in use by another process (pid {_read_owner_pid(path)})."
+    )
+
+
 class DirectoryLock:
     """An exclusive `flock` on a directory, released when the process exits.
 
@@ -212,7 +251,7 @@ class DirectoryLock:
 
     def __init__(self, path: str) -> None:
         self._fds = [os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)]
-        lock_path = os.path.join(path, "owner.lock")
+        lock_path = os.path.join(path, OWNER_FILE)
         try:
             self._lock_directory_itself()
             self._lock_file(lock_path)
@@ -220,12 +259,7 @@ class DirectoryLock:
             self.close()
             if not isinstance(error, BlockingIOError):
                 raise
-            owner_pid = "unknown"
-            with suppress(OSError), open(lock_path, "rb") as lock_file:
-                owner_pid = lock_file.read(20).decode("ascii", "replace").strip() or owner_pid
-            raise StorageFault(
-                f"The data directory {path} is in use by another process (pid {owner_pid})."
-            ) from error
+            raise _describe_lock(path) from error
 
     def close(self) -> None:
         while self._fds:

@@ -19,6 +19,11 @@ from dynamo.ops.problems.rules.bucket_rules import (
     format_percentage,
     smaller_quorum_remedies,
 )
+from dynamo.ops.problems.rules.certificate_rules import (
+    certificate_problems,
+    list_expired,
+    renewal_remedy,
+)
 from dynamo.ops.problems.rules.disk_rules import disk_problems
 from dynamo.ops.problems.rules.dns_rules import describe_unresolved, dns_remedies, is_hidden_by_dns
 from dynamo.ops.problems.rules.host_rules import (
@@ -57,9 +62,6 @@ LONG_OUTAGE_S = 3600.0
 CLOCK_SKEW_MAX_S = 1.0
 """The tolerated clock skew."""
 
-EXPIRY_WARNING_S = 14 * 86400.0
-"""How long before a certificate's expiry the warning starts."""
-
 _ABSENCE_CODES = (
     "partitions_unreadable",
     "fragments_missing",
@@ -94,7 +96,12 @@ def find_problems(
         return list(serving_problems(snapshot))
     stops = any(problem.stops for problem in serving_problems(snapshot))
     if isolation := find_isolation_problem(snapshot, stops=stops):
-        return [isolation, *disk_problems(snapshot), *(p for p in feature_problems if p.stops)]
+        return [
+            isolation,
+            *certificate_problems(snapshot),
+            *disk_problems(snapshot),
+            *(p for p in feature_problems if p.stops),
+        ]
     slowness, snapshot = extract_slowness_problems(snapshot)
     host_problems = list(missing_process_problems(snapshot))
     snapshot = merge_host_processes(snapshot)
@@ -198,7 +205,9 @@ def data_directory_problem(fault: str, name: str, explanation: str, *, stops: bo
 
 def _not_joined_problem(snapshot: HealthSnapshot) -> Problem:
     remedies: tuple[Remedy, ...] = (_FIX_CONFIGURATION if snapshot.mismatch else _CHECK_SEEDS,)
-    if not snapshot.mismatch and any(peer.is_unresolved for peer in snapshot.peers):
+    if expired_hosts := list_expired(snapshot, *snapshot.expired):
+        remedies = (renewal_remedy(expired_hosts),)
+    elif not snapshot.mismatch and any(peer.is_unresolved for peer in snapshot.peers):
         remedies = (*dns_remedies(snapshot), *remedies)
     elif not snapshot.mismatch and (
         snapshot.unreached_by or any(peer.tcp_blocked for peer in snapshot.peers)
@@ -337,6 +346,8 @@ def _describe_running_nodes(snapshot: HealthSnapshot) -> str:
     rejecting_hosts = [name for name in snapshot.rejecting if name in snapshot.silent]
     is_untrusted = is_certificate_at_fault(snapshot, *rejecting_hosts)
     credential = "an untrusted certificate" if is_untrusted else "another secret"
+    if list_expired(snapshot, *rejecting_hosts):
+        credential = "an expired certificate on either side"
     groups = {"outdated": snapshot.outdated, f"with {credential}": rejecting_hosts}
     return " ".join(
         f"Up, but {state}: {format_names(names)}." for state, names in groups.items() if names
@@ -619,7 +630,7 @@ def _exposure_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
                 Remedy("Or set `access: open` if only trusted clients can reach this address."),
             ),
         )
-    yield from _certificate_problems(snapshot)
+    yield from certificate_problems(snapshot)
     if snapshot.log_fault:
         yield Problem(
             "log_fails",
@@ -628,24 +639,4 @@ def _exposure_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
             f"The log of {snapshot.name} cannot be written: {snapshot.log_fault}.",
             "No file is affected, but events are missing from the log.",
             (Remedy("Free up space on the log's disk, or repair the log directory."),),
-        )
-
-
-def _certificate_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
-    for use, remaining_s in snapshot.certificates_end_s.items():
-        if remaining_s >= EXPIRY_WARNING_S:
-            continue
-        days = int(remaining_s // 86400)
-        expiry = f"expires in {format_count(days, 'day')}" if days else "expires within a day"
-        if remaining_s < 0:
-            expiry = "has expired"
-        is_for_clients = use == "clients"
-        section = "tls" if is_for_clients else "cluster.tls"
-        yield Problem(
-            "certificate_ends" if is_for_clients else "member_certificate_ends",
-            "warn",
-            snapshot.name,
-            f"The certificate of {snapshot.name} for {use} {expiry}.",
-            f"Once it has expired, {use} cannot connect to this node.",
-            (Remedy(f"Put a new certificate into the files {section}.cert and {section}.key."),),
         )

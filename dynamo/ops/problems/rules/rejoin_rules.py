@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
+from dynamo.ops.problems.rules.certificate_rules import list_expired, renewal_remedy
 from dynamo.ops.problems.rules.snapshot import HealthSnapshot, Problem, Remedy
 from dynamo.text.phrases import format_names
 
@@ -15,6 +16,10 @@ def find_isolation_problem(snapshot: HealthSnapshot, *, stops: bool) -> Problem 
     name = snapshot.name
     impact = f"{name} cannot rejoin, and cannot tell the state of the other nodes."
     stop_remedy = Remedy(f"If {name} was replaced or removed meanwhile, stop this node instead.")
+    if snapshot.locked_out_by and (expired := list_expired(snapshot, *snapshot.locked_out_by)):
+        message = _describe_expiry(name, snapshot.locked_out_by, expired)
+        renewal = (renewal_remedy(expired),)
+        return Problem("certificate_differs", "bad", name, message, impact, renewal, stops)
     if snapshot.locked_out_by and is_certificate_at_fault(snapshot, *snapshot.locked_out_by):
         message = (
             f"{name} cannot connect to {format_names(snapshot.locked_out_by)}, because a "
@@ -54,9 +59,14 @@ def find_isolation_problem(snapshot: HealthSnapshot, *, stops: bool) -> Problem 
 
 def rejecting_peer_problem(snapshot: HealthSnapshot, name: str) -> Problem:
     """Return the problem of another node that is running with the wrong secret or certificate."""
+    if expired := list_expired(snapshot, name):
+        message = _describe_expiry(snapshot.name, [name], expired)
+        impact = f"{name} is running, but counts as down meanwhile."
+        renewal = (renewal_remedy(expired),)
+        return Problem("certificate_differs", "warn", name, message, impact, renewal)
     if is_certificate_at_fault(snapshot, name):
         message = f"{name} is running, but its certificate is not trusted."
-        impact = f"It may have expired, or be from a former CA. {name} counts as down meanwhile."
+        impact = f"It may be from a former CA. {name} counts as down meanwhile."
         remedies = (_certificate_remedy(name),)
         return Problem("certificate_differs", "warn", name, message, impact, remedies)
     peers = "the other nodes" if snapshot.alive > 1 else snapshot.name
@@ -74,6 +84,11 @@ def rejecting_seed_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     name = snapshot.name
     impact = f"{name} serves as a cluster by itself, and shares no files with its seeds."
     drop_remedy = Remedy("If they are meant to stay apart, correct cluster.seeds.")
+    if expired := list_expired(snapshot, *seeds):
+        message = _describe_expiry(name, seeds, expired)
+        renewal = (renewal_remedy(expired), drop_remedy)
+        yield Problem("certificate_differs", "warn", name, message, impact, renewal)
+        return
     if is_certificate_at_fault(snapshot, *seeds):
         message = f"A certificate of {name} or of its seed {format_names(seeds)} is not trusted."
         remedies: tuple[Remedy, ...] = (_certificate_remedy(name), drop_remedy)
@@ -90,6 +105,8 @@ def rejecting_seed_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
 
 
 def secret_remedy(snapshot: HealthSnapshot, name: str) -> Remedy:
+    if expired := list_expired(snapshot, name):
+        return renewal_remedy(expired)
     if is_certificate_at_fault(snapshot, name):
         return _certificate_remedy(name)
     if snapshot.alive > 1:
@@ -100,6 +117,13 @@ def secret_remedy(snapshot: HealthSnapshot, name: str) -> Remedy:
 def is_certificate_at_fault(snapshot: HealthSnapshot, *names: str) -> bool:
     """Return True if the operator's certificates, not the secret, keep these nodes away."""
     return snapshot.has_own_ca and set(names).isdisjoint(snapshot.unproven)
+
+
+def _describe_expiry(name: str, peers: Iterable[str], expired: Iterable[str]) -> str:
+    return (
+        f"{name} cannot connect to {format_names(peers)}, because the certificate of "
+        f"{format_names(expired)} has expired."
+    )
 
 
 def _certificate_remedy(name: str) -> Remedy:

@@ -342,6 +342,9 @@ class HealthSnapshot:
     unproven: tuple[str, ...] = ()
     """The nodes and addresses whose certificate is trusted, but whose secret differs."""
 
+    expired: tuple[str, ...] = ()
+    """The nodes and addresses whose certificate was rejected as expired, also this node."""
+
     has_lost_address: bool = False
     """True if this machine lacks the advertised cluster address, and is not reached there."""
 
@@ -438,6 +441,9 @@ class HealthSnapshot:
 
     certificates_end_s: Mapping[CertificateUse, float] = attrs.field(factory=dict)
     """Seconds for which each certificate of the node is still valid."""
+
+    reload_errors: Mapping[CertificateUse, str] = attrs.field(factory=dict)
+    """Why the files of each certificate cannot be loaded, or ""."""
 
     log_fault: str = ""
     """The reason why the log cannot be written, or "" if it can."""
