@@ -30,6 +30,8 @@ from dynamo.features.bootstrap.service import Bootstrapper
 from dynamo.features.bucket_settings.api import SettingsApi
 from dynamo.features.bucket_settings.quotas import BucketFull, QuotaChecker
 from dynamo.features.bucket_settings.review import SettingsReviewer
+from dynamo.features.compaction.problems import CompactionProblems
+from dynamo.features.compaction.task import StoreCompactor
 from dynamo.features.conditional_writes.acceptor import Acceptor
 from dynamo.features.conditional_writes.stale_proposals import StaleProposalResolver
 from dynamo.features.conditional_writes.take_over import ProposalTakeOver
@@ -193,6 +195,7 @@ class FeatureServices:
         kernel.cluster.view.meetings.secrets = BootstrapSecrets(self.access.keys.sealing)
         self.merge_conflicts = MergeConflictService(coordinator, self.access.keys)
         self.rebuild = AutomaticRebuild(kernel, self.erasure_coding.forecasts, self.audit)
+        self.compaction = _add_compaction(kernel, config)
 
     @property
     def startup_sources(self) -> tuple[ProblemSource, ...]:
@@ -214,6 +217,7 @@ class FeatureServices:
             self.settings,
             self.rebuild,
             self.merge_conflicts,
+            self.compaction,
             SnapshotHoldService(self._kernel),
         )
 
@@ -340,6 +344,14 @@ def _add_secret_rotation(
 
 def _add_scrub(kernel: Kernel, erasure_coding: ErasureCodingService) -> None:
     kernel.replica.local.handlers[ScrubSlice] = ScrubSliceHandler(kernel, erasure_coding).handle
+
+
+def _add_compaction(kernel: Kernel, config: Config) -> CompactionProblems:
+    task = StoreCompactor(kernel)
+    kernel.background.add(task)
+    hold = kernel.background.snapshot_hold
+    store_dir = config.node.data_dir / "store"
+    return CompactionProblems(task, kernel.storage.engine, hold, config.node.name, store_dir)
 
 
 def _add_set_aside_service(kernel: Kernel, coding: ErasureCodingService) -> AsideService:

@@ -1,14 +1,15 @@
 """The process that `test_crash` kills. It commits numbered batches.
 
-Run as `python -m tests.live.storage_child DIRECTORY FIRST`. Each batch is a chunk and two rows
-that refer to it. Every third batch also deletes an older one. The process prints the number of a
-batch once its commit was acknowledged.
+Run as `python -m tests.live.storage_child DIRECTORY FIRST [compact]`. Each batch is a chunk and two
+rows that refer to it. Every third batch also deletes an older one. The process prints the number of
+a batch once its commit was acknowledged. With `compact`, it compacts the store all the time.
 """
 
 from __future__ import annotations
 
 import os
 import sys
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +18,7 @@ from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.runtime.worker_threads import run_inline
+from tests.support.compaction import compact
 
 
 def key_of(number: int) -> bytes:
@@ -37,12 +39,12 @@ def make_job(number: int) -> Any:
     digest = digest_of(chunk_of(number))
 
     def job(t: Any) -> int:
-        t.put("records", key_of(number), digest)
+        t.put("places", key_of(number), digest)
         t.put("refs", digest, key_of(number))
         old = is_deleted_by(number)
         if old is not None:
-            gone = t.get("records", key_of(old))
-            t.delete("records", key_of(old))
+            gone = t.get("places", key_of(old))
+            t.delete("places", key_of(old))
             t.delete("refs", gone)
         return number
 
@@ -54,21 +56,27 @@ def say(line: str) -> None:
     os.write(1, line.encode() + b"\n")
 
 
-def main(directory: str, first: int) -> None:
+def main(directory: str, first: int, is_compacting: bool) -> None:
     engine = LmdbEngine(Path(directory) / "db", reserve_bytes=0)
     chunks = FileChunks(Path(directory) / "chunks", run_inline)
     committer = GroupCommitter(engine, run_inline)
     say("ready")
-    number = first
-    while True:
+    numbers = count(first)
+
+    def commit_batch() -> None:
+        number = next(numbers)
         data = chunk_of(number)
         chunks.write(digest_of(data), data)
         committer.submit(make_job(number)).addCallback(lambda done: say(str(done)))
         old = is_deleted_by(number)
         if old is not None:
             chunks.delete(digest_of(chunk_of(old)))
-        number += 1
+
+    while True:
+        commit_batch()
+        if is_compacting:
+            compact(engine, between_steps=commit_batch)
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], int(sys.argv[2]))
+    main(sys.argv[1], int(sys.argv[2]), "compact" in sys.argv[3:])

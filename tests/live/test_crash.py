@@ -18,8 +18,10 @@ import pytest
 
 from dynamo.errors import StorageFault
 from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
+from dynamo.kernel.storage.disk.engine import TABLES
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records import bodies
+from dynamo.kernel.storage.salvage.inspection import inspect_data_file
 from dynamo.runtime.worker_threads import run_inline
 from tests.live.records_child import AT_ONCE, BUCKET_ID, open_records, write_of
 from tests.live.storage_child import chunk_of, is_deleted_by, key_of
@@ -34,9 +36,11 @@ KILLS = int(os.environ.get("KILLS", "4"))
 """The number of times that a process is killed while it writes. Set it to try more."""
 
 
-def start(directory: Path, first: int, program: str = "storage_child") -> subprocess.Popen[bytes]:
+def start(
+    directory: Path, first: int, program: str = "storage_child", *options: str
+) -> subprocess.Popen[bytes]:
     command = [sys.executable, "-m", f"tests.live.{program}", str(directory), str(first)]
-    child = subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE)
+    child = subprocess.Popen([*command, *options], cwd=ROOT, stdout=subprocess.PIPE)
     assert child.stdout is not None
     assert child.stdout.readline() == b"ready\n"
     return child
@@ -66,7 +70,7 @@ def check(directory: Path, claimed: int) -> int:
     engine = LmdbEngine(directory / "db", reserve_bytes=0)
     chunks = FileChunks(directory / "chunks", run_inline)
     view = engine.view()
-    records = dict(view.scan("records", b""))
+    records = dict(view.scan("places", b""))
     refs = dict(view.scan("refs", b""))
     last = max((int(key) for key in records), default=-1)
 
@@ -107,6 +111,19 @@ def test_no_acknowledged_commit_is_lost_by_kill_9(tmp_path: Path) -> None:
         claimed = kill_after(child, rng.randrange(1, 60), rng.randrange(0, 300_000))
         first = check(tmp_path, claimed) + 1
     assert first > KILLS
+
+
+def test_no_acknowledged_commit_is_lost_by_kill_9_during_a_compaction(tmp_path: Path) -> None:
+    """Most kills follow the last step of a copy, so that they meet the swap of the files."""
+    rng = random.Random(SEED)
+    first = 0
+    for _ in range(2 * KILLS):
+        child = start(tmp_path, first, "storage_child", "compact")
+        answers = rng.choice((len(TABLES) + 1, len(TABLES) + 1, rng.randrange(1, 60)))
+        first = check(tmp_path, kill_after(child, answers, rng.randrange(0, 200_000))) + 1
+        inspection = inspect_data_file(str(tmp_path / "db/data.mdb"), is_suspect=True)
+        assert (inspection.damage, inspection.commit >= first) == ("", True)
+        assert not (tmp_path / "db/data.mdb.compacting").exists()
 
 
 def check_files(directory: Path, claimed: int) -> int:

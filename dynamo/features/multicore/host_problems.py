@@ -24,6 +24,8 @@ PER_PROCESS_CODES = frozenset(
         "store_rebuilt",
         "chunks_quarantined",
         "chunks_unclaimed",
+        "compaction_pending",
+        "compaction_blocked",
         "files_set_aside",
         "fragments_orphaned",
         "gossip_flooded",

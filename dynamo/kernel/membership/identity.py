@@ -189,6 +189,7 @@ class NodeIdentity:
             disks=self.disks.entries if is_first(config.node.name) else (),
             standing=self.standing.current,
             is_join_only=config.cluster.join_only,
+            is_compacting=self.disk_health.compaction == "active",
             opened=self.opened,
             lost=self.lost,
         )

@@ -3,6 +3,7 @@
 plan         draws the features, the cluster and its buckets
 episodes     draws the steps: faults and commands
 clock_corrections adds clocks that are wrong by a day
+compactions  adds unused space in the databases, and faults during their compaction
 sizes        shrinks batches, pages and journals
 cluster      the machines and their process supervisor
 folders      simulated disk lists and mount points, for `POST /v1/disks`

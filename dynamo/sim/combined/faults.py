@@ -26,7 +26,7 @@ KINDS = (
     *DISK_STATE_KINDS,
     *("host_down", "kill", "stop", "disk_down", "empty_disk", "damage_store"),
     *("read_errors", "misread", "corrupt", "corrupt_record", "fill"),
-    *("corrupt_fragment_row", "corrupt_fragments"),
+    *("corrupt_fragment_row", "corrupt_fragments", "leave_free_pages"),
 )
 
 
@@ -209,6 +209,11 @@ class FaultRunner(StepRunner):
         for drive in drives:
             drive.bytes_max = round(drive.bytes_used * (1 + step.amount))
         return bool(drives)
+
+    def _leave_free_pages(self, host: str, step: PlannedFault) -> bool:
+        for name in self.cluster.world.present_processes(host):
+            self.cluster.drives[name].leave_free_pages()
+        return True
 
     def _disk_down(self, host: str, step: PlannedFault) -> bool:
         name = self._select_member(host, step)

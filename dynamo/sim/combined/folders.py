@@ -7,7 +7,7 @@ from pathlib import Path
 
 from dynamo.features.disks.rules.disk_list import DiskList, DiskProbeResult, Label, ListedDisk
 from dynamo.kernel.ring.layout.host_disks import HostDisk
-from dynamo.sim.world.monitored_disk import AMPLE_BYTES
+from dynamo.sim.world.memory_engine import AMPLE_BYTES
 
 
 class SimulatedFolders:

@@ -27,7 +27,7 @@ from dynamo.sim.world.disk_timing import (
     SimCommitThread,
     SimPreloader,
 )
-from dynamo.sim.world.memory_engine import SimEngine
+from dynamo.sim.world.memory_engine import AMPLE_BYTES, SimEngine
 from dynamo.sim.world.memory_tables import (
     Changes,
     DriveReadHandle,
@@ -246,6 +246,14 @@ class SimulatedDrive:
         bit, tables[name].values[key] = _flip_bit(rng, tables[name].values[key])
         self.counts["record_flipped"] += 1
         return f"bit {bit} of the value at {key.hex()} in {name}"
+
+    def leave_free_pages(self) -> None:
+        """Make the store's file much larger than its rows, as a mass delete does."""
+        self._store.unused_bytes = AMPLE_BYTES
+
+    @property
+    def compactions(self) -> int:
+        return self._store.compactions
 
     def wipe(self) -> None:
         """Delete the data directory. The drive must be closed."""

@@ -6,8 +6,9 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from dynamo.errors import StorageFault, StorageFull
-from dynamo.kernel.storage.disk.changed_rows import RowBeforeImages
-from dynamo.kernel.storage.disk.engine import Job, LeafPageRun, TouchedPages
+from dynamo.kernel.storage.disk.changed_rows import ChangedKeys, RowBeforeImages
+from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
+from dynamo.kernel.storage.disk.engine import Job, LeafPageRun, StoreUsage, TouchedPages, Write
 from dynamo.kernel.storage.disk.transaction import commit_jobs, is_freeing_job
 from dynamo.sim.world.memory_tables import (
     DriveReadHandle,
@@ -18,6 +19,9 @@ from dynamo.sim.world.memory_tables import (
     StoreView,
 )
 
+AMPLE_BYTES = 2**30
+"""The free space that a drive without a limit reports."""
+
 
 class SimEngine(DriveReadHandle):
     """An `Engine` on an in-memory `MemoryStore`.
@@ -26,6 +30,8 @@ class SimEngine(DriveReadHandle):
     only jobs that free space run, and they may change rows only if `has_reserve()` is true.
     After `hold_commit()`, the next commit is neither visible nor durable until `publish_commit()`.
     """
+
+    spare_file = ""
 
     def __init__(
         self,
@@ -38,6 +44,7 @@ class SimEngine(DriveReadHandle):
         self._free_space = free_space
         self._is_holding = False
         self._changes: RowBeforeImages | None = None
+        self._copy: MemoryCopy | None = None
         self._loaded: set[tuple[str, bytes]] = set()
         self.pending_commit: dict[str, Rows] | None = None
         """The changes of the prepared commit, or None."""
@@ -68,7 +75,17 @@ class SimEngine(DriveReadHandle):
         return self._store.commit_number
 
     def bytes_used(self) -> int:
-        return self._store.bytes_used()
+        return self._store.bytes_used() + self._store.unused_bytes
+
+    def measure_usage(self) -> StoreUsage:
+        used_bytes = self._store.bytes_used()
+        free_bytes = self._free_space()
+        free_bytes = RESERVE_BYTES + (AMPLE_BYTES if free_bytes is None else max(free_bytes, 0))
+        return StoreUsage(self.bytes_used(), used_bytes, used_bytes, free_bytes)
+
+    def begin_copy(self, changes: ChangedKeys, size: int, *, uses_spare: bool) -> MemoryCopy:
+        self._copy = MemoryCopy(self._store, changes)
+        return self._copy
 
     def close(self) -> None:
         self.closed = True
@@ -123,7 +140,8 @@ class SimEngine(DriveReadHandle):
         if is_growing and free_bytes is not None and free_bytes < 0:
             raise StorageFull
         transaction = MemoryTransaction(self._store.tables)
-        outcomes = [transaction.run(job, self._changes) for job in jobs]
+        changed_keys = None if self._copy is None else self._copy.changes
+        outcomes = [transaction.run(job, self._changes, changed_keys) for job in jobs]
         if transaction.has_changes:
             if free_bytes is not None and (free_bytes < 0 or transaction.growth() > free_bytes):
                 raise StorageFull
@@ -131,6 +149,39 @@ class SimEngine(DriveReadHandle):
             if not self._is_holding:
                 self.publish_commit()
         return outcomes
+
+
+class MemoryCopy:
+    """A `StoreCopy`. Its tables replace those of the store, so a wrong copy shows as lost data."""
+
+    def __init__(self, store: MemoryStore, changes: ChangedKeys) -> None:
+        self.changes: ChangedKeys | None = changes
+        self._store = store
+        self._tables = MemoryStore().tables
+
+    def append(self, table: str, rows: Sequence[tuple[bytes, bytes]]) -> None:
+        self.update([(table, key, value) for key, value in rows])
+
+    def update(self, writes: Sequence[Write]) -> None:
+        for table, key, value in writes:
+            self._tables[table].set(key, value)
+
+    def count(self, table: str) -> int:
+        return len(self._tables[table].values)
+
+    def inode(self) -> int:
+        return self._store.compactions + 1
+
+    def sync(self) -> None:
+        """Do nothing, because a crash discards the copy."""
+
+    def install(self) -> None:
+        self._store.tables.update(self._tables)
+        self._store.unused_bytes = 0
+        self._store.compactions += 1
+
+    def close(self) -> None:
+        self.changes = None
 
 
 class MemoryEngine(SimEngine):

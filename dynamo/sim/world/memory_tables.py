@@ -106,6 +106,9 @@ class MemoryStore:
         self.tables = tables or {table: MemoryTable() for table in TABLES}
         self.commit_number = 0
         """The number of the last commit."""
+        self.unused_bytes = 0
+        """The size of the free pages, which take no space on the simulated drive."""
+        self.compactions = 0
         self.on_commit: Callable[[Changes], None] | None = None
         """Receives the changes of each commit when it becomes visible."""
         self._views: list[weakref.ref[StoreView]] = []

@@ -17,12 +17,9 @@ from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.sim.world.disk import SimDisk, SimulatedDrive
 from dynamo.sim.world.disk_chunks import BlockingCall, SimChunkStore
 from dynamo.sim.world.disk_timing import DiskThreadScheduler, Scheduler
-from dynamo.sim.world.memory_engine import SimEngine
+from dynamo.sim.world.memory_engine import AMPLE_BYTES, SimEngine
 
 READ_ERROR = "Input/output error"
-
-AMPLE_BYTES = 2**30
-"""The free space that a drive without a limit reports."""
 
 _CHANGING_EVENTS = ("wiped", "rolled_back", "crash", "chunk_flipped", "record_flipped")
 

@@ -90,6 +90,13 @@ def test_an_unfinished_upload_does_not_make_a_useless_purge_sufficient():
     assert not is_purged_after(cluster, SHORTAGE_MIN_S + 1, -150_000)
 
 
+@pytest.mark.parametrize("state", ["waiting", "active"])
+def test_a_shortage_that_a_compaction_will_end_purges_nothing(state) -> None:
+    cluster = with_deleted_bucket()
+    cluster.nodes["n1"].kernel.storage.disk.health.compaction = state
+    assert not is_purged_after(cluster, SHORTAGE_MIN_S + 1, 0)
+
+
 def test_brief_shortages_purge_nothing() -> None:
     cluster = with_deleted_bucket()
     for usable in (0, THRESHOLD, 0):

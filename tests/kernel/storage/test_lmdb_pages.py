@@ -324,8 +324,8 @@ def test_the_system_reads_all_pages_of_a_value_in_the_background(
     with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as pages:
         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_RANDOM)
         for key in range(500, 600):
-            with engine._read_transaction() as txn:
-                first, _ = engine._pages._find_overflow(
+            with engine._read_transaction() as (_, txn):
+                first, _ = engine._data.pages._find_overflow(
                     engine._read_tree_header(txn, "bodies"), b"%04d" % key
                 )
             assert not is_in_memory(pages, first, count)

@@ -25,7 +25,8 @@ const WORDS = {
   feeds: "Change feed trimming",
   sweep: "Chunk garbage collection",
   census: "File count",
-  packing: "Index compaction",
+  packing: "Index packing",
+  compaction: "Database compaction",
   retention: "Index caching",
 };
 const REPAIR_EVERY = 15;

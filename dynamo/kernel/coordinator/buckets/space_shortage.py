@@ -58,7 +58,8 @@ class SpaceShortageDetector:
         """Return the retained buckets to purge now. Call this every few seconds."""
         retained_buckets = dict(self.records.buckets.retained)
         usable_bytes, threshold = self._measure_space()
-        if usable_bytes >= threshold:
+        # A compaction takes space only for a time, and then frees more.
+        if usable_bytes >= threshold or self.health.compaction:
             self.reset()
             return []
         if self._short_since is None:
@@ -113,7 +114,7 @@ def _estimate_freed_bytes(
     """Estimate the bytes that purging each bucket frees here.
 
     Chunks that other buckets share do not count. Inline bodies count only if the disk `is_full`,
-    because the store reuses their pages but does not shrink.
+    because the store reuses their pages, while its compaction may not fit.
     """
     view = records.engine.view()
     sizes = {bucket_id: size for bucket_id, (_, _, size) in read_sizes(view).items()}

@@ -1,13 +1,17 @@
-"""The rows that commits have changed since a snapshot, for `moving_scan`."""
+"""The rows that commits have changed since a snapshot, for `moving_scan` and for compaction."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from dynamo.errors import Overloaded
+
 CHANGED_BYTES_MAX = 64 << 20
 """The memory for the rows that change between two steps. Beyond it, the scan must start over."""
 
 ROW_OVERHEAD_BYTES = 200
+
+CHANGED_KEYS_MAX = CHANGED_BYTES_MAX // ROW_OVERHEAD_BYTES
 
 
 class RowBeforeImages:
@@ -33,3 +37,24 @@ class RowBeforeImages:
         if self._size > CHANGED_BYTES_MAX:
             self.has_overflowed = True
             self.old_values.clear()
+
+
+class ChangedKeys:
+    """The table and key of each changed row. Like `RowBeforeImages`, but without the values."""
+
+    def __init__(self) -> None:
+        self._keys: set[tuple[str, bytes]] = set()
+
+    def add(self, writes: Iterable[tuple[str, bytes, bytes | None]]) -> None:
+        if len(self._keys) <= CHANGED_KEYS_MAX:
+            self._keys.update([(table, key) for table, key, _ in writes])
+
+    def take(self) -> set[tuple[str, bytes]]:
+        """Return the rows since the last call. Call this between commits.
+
+        Raises `Overloaded` if there were too many to remember.
+        """
+        if len(self._keys) > CHANGED_KEYS_MAX:
+            raise Overloaded("list of changed rows")
+        keys, self._keys = self._keys, set()
+        return keys

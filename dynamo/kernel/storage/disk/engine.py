@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple, Protocol
 
-from dynamo.kernel.storage.disk.changed_rows import RowBeforeImages
+from dynamo.kernel.storage.disk.changed_rows import ChangedKeys, RowBeforeImages
 
 KEY_BYTES_MAX = 511
 """LMDB's default limit on key length."""
@@ -79,6 +79,24 @@ class TouchedPages(NamedTuple):
     """The number of pages that were not in the page cache."""
 
 
+class StoreUsage(NamedTuple):
+    """How much of the store's file is needed, and how much space there is for a copy."""
+
+    file_bytes: int
+
+    used_bytes: int
+    """The size of the pages that hold rows. The other pages are free."""
+
+    packed_bytes: int
+    """The estimated size of a copy, whose pages are full."""
+
+    free_bytes: int
+    """The free space of the store's disk, including the reserve for deletes."""
+
+    spare_free_bytes: int | None = None
+    """The free space of the spare directory, or None if the operator has provided none."""
+
+
 class View(Protocol):
     """A consistent snapshot of the last commit."""
 
@@ -111,8 +129,45 @@ Job = Callable[[Transaction], Any]
 exception becomes its outcome."""
 
 
+Write = tuple[str, bytes, bytes | None]
+"""A table, a key and its value. None deletes the row."""
+
+
+class StoreCopy(Protocol):
+    """A new file for the store, which the caller fills and then installs in place of the old one.
+
+    Until then, a crash or an error leaves the store as it was. The methods block, must not overlap,
+    and raise `StorageFault`.
+    """
+
+    def append(self, table: str, rows: Sequence[tuple[bytes, bytes]]) -> None:
+        """Add rows after the last one of a table. Raises `Corrupt` if they are out of order."""
+
+    def update(self, writes: Sequence[Write]) -> None: ...
+
+    def count(self, table: str) -> int: ...
+
+    def inode(self) -> int: ...
+
+    def sync(self) -> None:
+        """Write the rows so far to the disk, so that `install` has little left to write."""
+
+    def install(self) -> None:
+        """Durably replace the store's file. Call this between commits.
+
+        The commit number does not decrease, and open views remain valid.
+        """
+
+    def close(self) -> None:
+        """Free the file that is not in use: the old one after `install`, otherwise the copy."""
+
+
 class Engine(Protocol):
     """An ordered key-value store with snapshot reads and atomic commits."""
+
+    @property
+    def spare_file(self) -> str:
+        """The path of the store's file while it is in the spare directory, otherwise ""."""
 
     def view(self) -> View:
         """Return a snapshot of the last commit, valid until control returns to the reactor."""
@@ -180,6 +235,15 @@ class Engine(Protocol):
 
     def bytes_used(self) -> int:
         """Return the size of the store on disk."""
+
+    def measure_usage(self) -> StoreUsage:
+        """Return the use of the file and its disk. Reads some pages. Thread-safe."""
+
+    def begin_copy(self, changes: ChangedKeys, size: int, *, uses_spare: bool) -> StoreCopy:
+        """Create an empty copy with `size` bytes allocated. Call this between commits.
+
+        Later commits report their writes to `changes`, until the copy is closed.
+        """
 
     def close(self) -> None: ...
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, fail
@@ -76,6 +76,8 @@ class DiskHealthTracker:
         self.quarantined = QuarantinedData()
         self.limit_reason = ""
         """Why the store cannot grow despite free disk space, or ""."""
+        self.compaction: Literal["", "waiting", "active"] = ""
+        """The state of a compaction that will free space, set by `dynamo.features.compaction`."""
         self._restore_count = 0
         self._restored_at: float | None = None
         self.sync_times: dict[str, SyncLatencyTracker] = {}

@@ -30,8 +30,8 @@ from typing import Any
 import lmdb
 
 from dynamo.errors import Corrupt, StorageFault, StorageFull
-from dynamo.kernel.storage.disk.changed_rows import RowBeforeImages
-from dynamo.kernel.storage.disk.engine import TABLES, Job, LeafPageRun, TouchedPages, View
+from dynamo.kernel.storage.disk.changed_rows import ChangedKeys, RowBeforeImages
+from dynamo.kernel.storage.disk.engine import Job, LeafPageRun, StoreUsage, TouchedPages, View
 from dynamo.kernel.storage.disk.files import (
     DirectoryLock,
     WriteFault,
@@ -39,16 +39,18 @@ from dynamo.kernel.storage.disk.files import (
     is_disk_full,
     suggest_remedy,
 )
-from dynamo.kernel.storage.disk.lmdb_device import UncachedDeviceView, find_mapping
-from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE, choose_map_bytes, open_environment
-from dynamo.kernel.storage.disk.lmdb_pages import PAGE_HEADER_BYTES, LmdbPageAccessor
+from dynamo.kernel.storage.disk.lmdb_copy import FileLocations, LmdbCopy
+from dynamo.kernel.storage.disk.lmdb_device import UncachedDeviceView
+from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE, OpenFile, choose_map_bytes, open_file
+from dynamo.kernel.storage.disk.lmdb_pages import PAGE_HEADER_BYTES
 from dynamo.kernel.storage.disk.lmdb_transaction import (
     DAMAGE_ERRORS,
     LmdbTransaction,
     LmdbView,
     ZeroCopyView,
 )
-from dynamo.kernel.storage.disk.loaded_values import ValueAddressCache, evict_value, page_of
+from dynamo.kernel.storage.disk.lmdb_usage import PackedSizeEstimator, measure_used_bytes
+from dynamo.kernel.storage.disk.loaded_values import evict_value, page_of
 from dynamo.kernel.storage.disk.path_checks import PathReplacementDetector
 from dynamo.kernel.storage.disk.reserve import SpaceReserve
 from dynamo.kernel.storage.disk.sync_latency import SyncLatencyTracker
@@ -97,45 +99,52 @@ class LmdbEngine:
         self._lock = DirectoryLock(self._path)
         data_file = os.path.join(self._path, DATA_FILE)
         self._reserve = SpaceReserve(data_file, preallocated_bytes, reserve_bytes)
+        self._locations = FileLocations(self._path)
         try:
+            self._locations.remove_unfinished_copy()
             self._map_bytes = map_bytes or choose_map_bytes(self._path)
-            self._open()
+            self._data = self._open()
             sync_directory(self._path)
             sync_directory(os.path.dirname(os.path.abspath(self._path)))
             self._file = PathReplacementDetector(data_file)
-            self._pages = LmdbPageAccessor(data_file)
         except (lmdb.Error, OSError) as error:
             self._lock.close()
             raise _translate_open_error(self._path, error) from error
-        self._loaded_values = ValueAddressCache()
         # A file from another architecture may have a different page size.
-        self._page_bytes: int = self._env.stat()["psize"]
+        self._page_bytes: int = self._data.env.stat()["psize"]
         self._has_native_pages = self._page_bytes == mmap.PAGESIZE
-        self._commit_number: int = self._env.info()["last_txnid"]
+        self._commit_number: int = self._data.env.info()["last_txnid"]
         self.last_commit = self._commit_number
         """The number of the last commit that is known to be durable."""
         self._max_file_bytes = 0
         """The largest file size observed, used to detect truncation."""
         self._views: list[weakref.ref[LmdbView]] = []
         self._changes: RowBeforeImages | None = None
-        self._closed = self._needs_reopen = False
+        self._copy: LmdbCopy | None = None
+        self._rename_lock = threading.Lock()
+        self._estimator = PackedSizeEstimator()
+        self._closed = self._needs_reopen = self._needs_rename_sync = False
         self._used_bytes = self._file_bytes()
         self._reserve.replenish(self._used_bytes)
 
+    @property
+    def spare_file(self) -> str:
+        return self._locations.spare_file
+
     def view(self) -> LmdbView:
-        return self._track_view(self._open_view(LmdbView))
+        return self._track_view(self._open_view(self._data, LmdbView))
 
     def view_in_place(self) -> LmdbView:
-        return self._track_view(self._open_view(ZeroCopyView, buffers=True))
+        return self._track_view(self._open_view(self._data, ZeroCopyView, buffers=True))
 
     def view_device(self, decayed_rows: list[tuple[str, bytes]]) -> View:
-        if not self._mapping:
+        data = self._data
+        if not data.mapping:
             return self.view()
-        self._file.check()
-        cached_view = self._track_view(self._open_view(LmdbView, buffers=True))
-        return UncachedDeviceView(
-            cached_view, self._file.path, self._mapping, self._pages, decayed_rows
-        )
+        with self._rename_lock:
+            self._file.check()
+        cached_view = self._track_view(self._open_view(data, LmdbView, buffers=True))
+        return UncachedDeviceView(cached_view, data.mapping, data.pages, decayed_rows)
 
     def _track_view(self, view: LmdbView) -> LmdbView:
         self._views.append(weakref.ref(view))
@@ -144,16 +153,18 @@ class LmdbEngine:
         return view
 
     def snapshot(self) -> LmdbView:
-        return self._open_view(LmdbView)
+        return self._open_view(self._data, LmdbView)
 
     def track_changes(self, changes: RowBeforeImages | None) -> None:
         self._changes = changes
 
-    def _open_view(self, view_class: type[LmdbView], buffers: bool = False) -> LmdbView:
+    def _open_view(
+        self, data: OpenFile, view_class: type[LmdbView], buffers: bool = False
+    ) -> LmdbView:
         try:
             return view_class(
-                self._env.begin(buffers=buffers),
-                self._dbs,
+                data.env.begin(buffers=buffers),
+                data,
                 self.last_commit,
                 self._translate_read_error,
             )
@@ -161,36 +172,36 @@ class LmdbEngine:
             raise self._translate_read_error(error) from error
 
     def load(self, table: str, key: bytes) -> None:
-        with self._read_transaction() as txn:
-            if (value := txn.get(key, db=self._dbs[table])) and self._has_native_pages:
-                self._loaded_values.add(key, value)
+        with self._read_transaction() as (data, txn):
+            if (value := txn.get(key, db=data.dbs[table])) and self._has_native_pages:
+                data.loaded_values.add(key, value)
 
     def touch_index(self, table: str, start: bytes, count: int) -> TouchedPages:
-        with self._read_transaction() as txn:
-            return self._pages.touch_leaves(self._read_tree_header(txn, table), start, count)
+        with self._read_transaction() as (data, txn):
+            return data.pages.touch_leaves(self._read_tree_header(txn, table), start, count)
 
     def prefetch_value(self, table: str, key: bytes) -> int:
-        with self._read_transaction() as txn:
-            return self._pages.prefetch_value(self._read_tree_header(txn, table), key)
+        with self._read_transaction() as (data, txn):
+            return data.pages.prefetch_value(self._read_tree_header(txn, table), key)
 
     def poll_prefetch(self, token: int) -> bool:
-        return self._pages.touch(token)
+        return self._data.pages.touch(token)
 
     def evict_value(self, table: str, key: bytes) -> None:
-        with self._read_transaction() as txn:
-            if (value := txn.get(key, db=self._dbs[table])) and self._has_native_pages:
+        with self._read_transaction() as (data, txn):
+            if (value := txn.get(key, db=data.dbs[table])) and self._has_native_pages:
                 evict_value(value)
 
     def has_loaded(self, table: str, key: bytes, size: int) -> bool:
-        return self._loaded_values.has(key, size)
+        return self._data.loaded_values.has(key, size)
 
     def count(self, table: str) -> int:
-        with self._read_transaction() as txn:
-            return int(txn.stat(self._dbs[table])["entries"])
+        with self._read_transaction() as (data, txn):
+            return int(txn.stat(data.dbs[table])["entries"])
 
     def count_pages(self, table: str) -> int:
-        with self._read_transaction() as txn:
-            return int(txn.stat(self._dbs[table])["leaf_pages"])
+        with self._read_transaction() as (data, txn):
+            return int(txn.stat(data.dbs[table])["leaf_pages"])
 
     def measure_pages(self, table: str, start: bytes, count: int) -> LeafPageRun:
         pages = 0
@@ -200,8 +211,8 @@ class LmdbEngine:
         usable_bytes = self._page_bytes - PAGE_HEADER_BYTES
         # A longer row has only its key and a page number in the pages of its table.
         row_bytes_max = usable_bytes // 2 - 4
-        with self._read_transaction() as txn:
-            cursor = txn.cursor(self._dbs[table])
+        with self._read_transaction() as (data, txn):
+            cursor = txn.cursor(data.dbs[table])
             if not (self._has_native_pages and cursor.set_range(start)):
                 return LeafPageRun(b"", 1.0)
             for key, value in cursor.iternext():
@@ -227,6 +238,51 @@ class LmdbEngine:
     def bytes_used(self) -> int:
         return self._used_bytes
 
+    def measure_usage(self) -> StoreUsage:
+        try:
+            with self._read_transaction() as (data, txn):
+                used_bytes = measure_used_bytes(data, txn)
+                packed_bytes = self._estimator.estimate(data, txn)
+            return StoreUsage(
+                self._used_bytes, used_bytes, packed_bytes, *self._locations.measure_free_space()
+            )
+        except OSError as error:
+            raise StorageFault(f"The store cannot be read: {error}.") from error
+
+    def begin_copy(self, changes: ChangedKeys, size: int, *, uses_spare: bool) -> LmdbCopy:
+        self.check()
+        with self._read_transaction() as (_, txn):
+            catalog = {bytes(name): bytes(tree) for name, tree in txn.cursor()}
+        copy = self._copy = LmdbCopy(self, self._locations, changes, self._map_bytes)
+        try:
+            copy.create(catalog, size, uses_spare=uses_spare)
+        except StorageFault:
+            copy.close()
+            raise
+        return copy
+
+    def switch_file(self, data: OpenFile, rename: Callable[[], None]) -> OpenFile:
+        """Continue with a copy, which `rename` puts at the store's path. Return the old file."""
+        self.check()
+        if self._needs_reopen:  # The old file may hold a commit that was reported as failed.
+            raise StorageFault("The store cannot be written.")
+        new_file = PathReplacementDetector(self._file.path, data.pages.stat())
+        with self._rename_lock:
+            rename()
+            old_data, self._data, self._file = self._data, data, new_file
+        self._needs_rename_sync = True
+        self.last_commit = self._commit_number = data.env.info()["last_txnid"]
+        self._max_file_bytes = 0
+        self._used_bytes = self._file_bytes()
+        self._reserve.forget_allocation()
+        return old_data
+
+    def sync_rename(self) -> None:
+        """Make the name of a new file durable. No commit succeeds before this has."""
+        if self._needs_rename_sync:
+            sync_directory(self._locations.home_file.parent)
+            self._needs_rename_sync = False
+
     def check(self) -> None:
         """Raise `StorageFault` if the data file was moved, replaced or truncated."""
         max_size = self._max_file_bytes
@@ -245,7 +301,7 @@ class LmdbEngine:
         try:
             self._reopen()
             self._reserve.replenish(self._used_bytes)
-            with self._env.begin() as txn:
+            with self._data.env.begin() as txn:
                 if self._is_map_full() and self._available_bytes(txn) < 1 << 20:
                     raise self._full_error()
         except (lmdb.Error, OSError) as error:
@@ -255,25 +311,18 @@ class LmdbEngine:
         """Close the store and all its views, and unlock the directory."""
         if not self._closed:
             self._closed = True
-            self._env.close()
-            self._pages.close()
+            if self._copy is not None:
+                self._copy.close()
+            self._data.env.close()
+            self._data.pages.close()
             self._lock.close()
 
-    def _open(self) -> None:
+    def _open(self) -> OpenFile:
         """Open LMDB and create missing tables, using the reserve if the disk is full."""
         while True:
-            env = None
             try:
-                env = open_environment(self._path, self._map_bytes)
-                with env.begin(write=True) as txn:
-                    self._dbs = {table: env.open_db(table.encode(), txn) for table in TABLES}
-                with env.begin(buffers=True) as txn:
-                    self._mapping = find_mapping(txn.get(b"meta"))
-                self._env = env
-                return
+                return open_file(self._path, self._map_bytes)
             except (lmdb.Error, OSError) as error:
-                if env is not None:
-                    env.close()
                 if not (is_disk_full(_errno_of(error)) and self._reserve.release()):
                     raise
 
@@ -281,21 +330,22 @@ class LmdbEngine:
         """Reopen LMDB after a fatal error, such as a failed meta page write."""
         if not self._needs_reopen:
             return
-        self._env.close()
+        self._data.env.close()
         self._file.check()
-        self._open()
-        if self._env.info()["last_txnid"] != self.last_commit:
-            self._env.close()
+        self._data = self._open()
+        if self._data.env.info()["last_txnid"] != self.last_commit:
+            self._data.env.close()
             # The node's in-memory state no longer matches the store.
             raise self._report_damage("it contains a commit that was reported as failed")
         self._needs_reopen = False
 
     @contextmanager
-    def _read_transaction(self) -> Iterator[Any]:
+    def _read_transaction(self) -> Iterator[tuple[OpenFile, Any]]:
         """Open a zero-copy read transaction, and translate its errors."""
+        data = self._data
         try:
-            with self._env.begin(buffers=True) as txn:
-                yield txn
+            with data.env.begin(buffers=True) as txn:
+                yield data, txn
         except lmdb.Error as error:
             raise self._translate_read_error(error) from error
 
@@ -321,12 +371,14 @@ class LmdbEngine:
         try:
             self.check()
             self._reopen()
-            txn = self._env.begin(write=True)
+            self.sync_rename()
+            txn = self._data.env.begin(write=True)
             available_bytes = self._available_bytes(txn) if is_growing else 0
             if available_bytes < 0:
                 raise self._full_error()
-            transaction = LmdbTransaction(txn, self._dbs, self._translate_read_error)
-            outcomes = [transaction.run(job, self._changes) for job in jobs]
+            transaction = LmdbTransaction(txn, self._data.dbs, self._translate_read_error)
+            changed_keys = None if self._copy is None else self._copy.changes
+            outcomes = [transaction.run(job, self._changes, changed_keys) for job in jobs]
             if transaction.has_changes:
                 if is_growing and available_bytes < _estimate_growth(transaction, self._page_bytes):
                     raise self._full_error()
@@ -350,7 +402,7 @@ class LmdbEngine:
     def _recover(self) -> None:
         """Try to reopen LMDB if a failed commit has left it unusable."""
         try:
-            self._env.begin(write=True).abort()
+            self._data.env.begin(write=True).abort()
         except lmdb.Error:
             self._needs_reopen = True
             with suppress(lmdb.Error, OSError, StorageFault):
@@ -359,8 +411,8 @@ class LmdbEngine:
     def _available_bytes(self, txn: Any) -> int:
         """Return how many bytes a commit may add without using the reserve for deletes.
 
-        Free pages inside the file also count as reserve, since the file never shrinks. Counting
-        them reads every table's statistics, so it only happens on a nearly full disk.
+        Free pages inside the file count too, since LMDB uses them first. Counting them reads every
+        table's statistics, so it only happens on a nearly full disk.
         """
         self._reserve.extend_allocation(self._used_bytes)
         free_bytes = (
@@ -368,7 +420,7 @@ class LmdbEngine:
         )
         if free_bytes >= AMPLE_BYTES:
             return free_bytes
-        return max(free_bytes, self._free_page_bytes(txn) - self._reserve_bytes)
+        return free_bytes + self._used_bytes - measure_used_bytes(self._data, txn)
 
     def _is_map_full(self) -> bool:
         """Return True if the map size, rather than the disk, limits the store."""
@@ -385,17 +437,9 @@ class LmdbEngine:
             "address space of this process."
         )
 
-    def _free_page_bytes(self, txn: Any) -> int:
-        """Return the size of the free pages inside the file."""
-        stats = [txn.stat(db) for db in self._dbs.values()]
-        used_pages: int = sum(
-            stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats
-        )
-        return self._used_bytes - used_pages * self._page_bytes
-
     def _file_bytes(self) -> int:
         """Return the high-water mark of the memory map, in bytes."""
-        page_count: int = self._env.info()["last_pgno"] + 1
+        page_count: int = self._data.env.info()["last_pgno"] + 1
         return page_count * self._page_bytes
 
     def _translate_write_error(self, error: Exception) -> StorageFault:

@@ -32,16 +32,15 @@ def find_mapping(data: memoryview) -> range:
 
 @attrs.define(eq=False, repr=False, slots=False)
 class UncachedDeviceView:
-    """Implements `Engine.view_device`. `cached_view` returns buffers in the `mapping` of `path`."""
+    """Implements `Engine.view_device`. `cached_view` returns buffers in the file's `mapping`."""
 
     cached_view: LmdbView
-    path: str
     mapping: range
     pages: LmdbPageAccessor
     decayed_rows: list[tuple[str, bytes]]
 
     def __attrs_post_init__(self) -> None:
-        self._read_blocks = lru_cache(16)(partial(read_device, self.path))
+        self._read_blocks = lru_cache(16)(partial(read_device, self.pages.open_path))
 
     def get(self, table: str, key: bytes) -> bytes | None:
         if self.cached_view.get(table, key) is None:  # A misread key appears as a neighbor.
@@ -85,7 +84,7 @@ class UncachedDeviceView:
         start, stop, _ = self._aligned_file_range(data, FOLIO_BYTES)
         unmap_pages(self.mapping[start:stop])
         self.pages.unmap()
-        drop_cache(self.path, start, stop - start)
+        drop_cache(self.pages.open_path, start, stop - start)
 
     def _aligned_file_range(self, data: memoryview, unit: int) -> tuple[int, int, int]:
         """Return the aligned file range around `data`, and the offset of `data` in that range."""

@@ -14,6 +14,7 @@ import os
 import struct
 import sys
 from collections.abc import Iterator
+from contextlib import closing
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -346,6 +347,25 @@ class LmdbFileParser:
             return sum(self._read_at(n * size, 8) == _NUMBER.pack(n) for n in range(2, 64))
 
         return max(PAGE_SIZES, key=count_matches)
+
+
+def raise_commit_number(path: str, commit: int) -> None:
+    """Let both meta pages of a closed file describe its last commit, numbered at least `commit`.
+
+    The number is never lowered, because the free list has rows under the earlier ones. The change
+    is not atomic, and not synced.
+    """
+    with closing(LmdbFileParser(path)) as parser:
+        if len(parser.meta_pages) != 2:
+            raise Corrupt(f"The first two pages of {path} cannot be read.")
+        last_commit, page_bytes, *_ = parser.meta_pages[0]
+    commit = max(commit, last_commit)
+    with open(path, "r+b") as file:
+        file.seek(last_commit % 2 * page_bytes + PAGE_HEADER_BYTES)
+        *fields, _ = _META.unpack(file.read(_META.size))
+        for number in (commit - 1, commit):  # The parity of a number selects its page.
+            file.seek(number % 2 * page_bytes + PAGE_HEADER_BYTES)
+            file.write(_META.pack(*fields, number))
 
 
 def _is_in_order(keys: list[bytes], span: UnreadableRange) -> bool:

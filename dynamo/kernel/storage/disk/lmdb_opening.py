@@ -10,13 +10,18 @@ from __future__ import annotations
 import mmap
 import os
 import tempfile
+import weakref
 from contextlib import suppress
 from typing import Any
 
+import attrs
 import lmdb
 
 from dynamo.kernel.storage.disk.engine import TABLES
 from dynamo.kernel.storage.disk.files import disk_space
+from dynamo.kernel.storage.disk.lmdb_device import find_mapping
+from dynamo.kernel.storage.disk.lmdb_pages import LmdbPageAccessor
+from dynamo.kernel.storage.disk.loaded_values import ValueAddressCache
 
 DATA_FILE = "data.mdb"
 LOCK_FILE = "lock.mdb"
@@ -32,6 +37,41 @@ again, and the heap needs space too."""
 
 GROWTH_BYTES = 128 << 20
 """Minimum map size beyond the end of the file, so that deletes always work."""
+
+
+@attrs.frozen(eq=False, repr=False)
+class OpenFile:
+    """An open data file. A compaction replaces it, so take all parts from the same instance.
+
+    It is closed when its last reference is dropped, so keep one while you use a transaction.
+    """
+
+    env: Any
+    dbs: dict[str, Any]
+    mapping: range
+    pages: LmdbPageAccessor
+    loaded_values: ValueAddressCache = attrs.field(factory=ValueAddressCache)
+
+    def __attrs_post_init__(self) -> None:
+        weakref.finalize(self, self.env.close).atexit = False
+
+
+def open_file(folder: str, map_bytes: int) -> OpenFile:
+    """Open the store in a directory, and create missing tables. Raises as `open_environment`."""
+    env = open_environment(folder, map_bytes)
+    try:
+        dbs = open_tables(env)
+        with env.begin(buffers=True) as txn:
+            mapping = find_mapping(txn.get(b"meta"))
+        return OpenFile(env, dbs, mapping, LmdbPageAccessor(os.path.join(folder, DATA_FILE)))
+    except BaseException:
+        env.close()
+        raise
+
+
+def open_tables(env: Any) -> dict[str, Any]:
+    with env.begin(write=True) as txn:
+        return {table: env.open_db(table.encode(), txn) for table in TABLES}
 
 
 def choose_map_bytes(folder: str) -> int:

@@ -15,6 +15,7 @@ import mmap
 import os
 import struct
 import sys
+import weakref
 from bisect import bisect_right
 from contextlib import suppress
 from functools import lru_cache
@@ -84,6 +85,10 @@ class LmdbPageAccessor:
     def __init__(self, path: str) -> None:
         # Keep the file open, because the path may be replaced later.
         self._file = open(path, "rb")  # noqa: SIM115
+        self.close = weakref.finalize(self, self._file.close)
+        """Closes the file. The memory map is released by garbage collection."""
+        self.open_path = f"/proc/self/fd/{self._file.fileno()}"
+        """On Linux, a path that leads to this file even after it was replaced."""
         self._can_touch = CAN_READ_NOWAIT and sys.byteorder == "little"
         self._byte_buffer = bytearray(1)
         self._map: mmap.mmap | None = None
@@ -92,9 +97,8 @@ class LmdbPageAccessor:
         if sys.platform == "linux" and self._can_touch:
             os.posix_fadvise(self._file.fileno(), 0, 0, os.POSIX_FADV_RANDOM)
 
-    def close(self) -> None:
-        """Close the file. The memory map is released by garbage collection."""
-        self._file.close()
+    def stat(self) -> os.stat_result:
+        return os.fstat(self._file.fileno())
 
     def unmap(self) -> None:
         """Unmap all pages until their next access, so that they can be evicted. Thread-safe."""
@@ -161,6 +165,30 @@ class LmdbPageAccessor:
             return 0
         self._prefetch(page_number * PAGE_BYTES, size)
         return page_number + (size - 1) // PAGE_BYTES
+
+    def sample_row_bytes(self, tree: bytes, count: int) -> float:
+        """Return the mean size of the rows in `count` evenly spaced leaf pages, or 0. Thread-safe.
+
+        A value in overflow pages does not count.
+        """
+        rows = size = 0
+        with suppress(*_IGNORED_ERRORS):
+            for index in range(count if tree else 0):
+                shorts = memoryview(self._read_leaf(tree, (index + 0.5) / count)).cast("H")
+                lower, upper = shorts[6:8]
+                rows += (lower - PAGE_HEADER_BYTES) // 2
+                size += lower - PAGE_HEADER_BYTES + PAGE_BYTES - upper
+        return size / rows if rows > 0 else 0
+
+    def _read_leaf(self, tree: bytes, position: float) -> bytes:
+        """Read the leaf page at a position between 0 and 1."""
+        _, _, depth, _, _, _, _, page_number = TREE_HEADER.unpack(tree)
+        page = os.pread(self._file.fileno(), PAGE_BYTES, page_number * PAGE_BYTES)
+        for _ in range(depth - 1):
+            _, children = _parse_branch(page)
+            index, position = divmod(position * len(children), 1)
+            page = os.pread(self._file.fileno(), PAGE_BYTES, children[int(index)] * PAGE_BYTES)
+        return page
 
     def _prefetch(self, offset: int, size: int) -> None:
         """Prefetch a byte range of the file."""

@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import lmdb
 
 from dynamo.errors import StorageFault
 from dynamo.kernel.storage.disk.transaction import JournaledTransaction
+
+if TYPE_CHECKING:
+    from dynamo.kernel.storage.disk.lmdb_opening import OpenFile
 
 DAMAGE_ERRORS = (
     lmdb.CorruptedError,
@@ -54,10 +57,10 @@ class _LmdbLookupMixin:
 class LmdbView(_LmdbLookupMixin):
     """A snapshot of the last commit, closed when its last reference is dropped."""
 
-    def __init__(
-        self, txn: Any, dbs: dict[str, Any], opened_commit: int, read_fault: ReadFault
-    ) -> None:
-        super().__init__(txn, dbs, read_fault)
+    def __init__(self, txn: Any, data: OpenFile, opened_commit: int, read_fault: ReadFault) -> None:
+        super().__init__(txn, data.dbs, read_fault)
+        self._data: OpenFile | None = data
+        """Keeps the file open after a compaction has replaced it."""
         self.opened_commit = opened_commit
         """The number of the last commit when the view was opened."""
         self.thread_id = threading.get_ident()
@@ -96,6 +99,7 @@ class LmdbView(_LmdbLookupMixin):
 
     def close(self) -> None:
         self._txn.abort()
+        self._data = None
 
 
 class ZeroCopyView(LmdbView):

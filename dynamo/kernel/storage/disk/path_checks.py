@@ -18,9 +18,9 @@ class PathReplacementDetector:
     Writes to an open file succeed after it is moved or deleted, but are lost at the next startup.
     """
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, original_stat: os.stat_result | None = None) -> None:
         self.path = path
-        self._original_stat = os.stat(path)
+        self._original_stat = original_stat or os.stat(path)
 
     def check(self) -> os.stat_result:
         """Stat the path. Raises `StorageFault` if it is missing or has a different inode."""

@@ -52,6 +52,10 @@ class SpaceReserve:
             self._in_place = preallocate_range(self._path, file_bytes, self._size)
             self._allocated_end = file_bytes + self._size
 
+    def forget_allocation(self) -> None:
+        """Note that the path has a new file, which has no preallocation yet."""
+        self._allocated_end = 0
+
     def replenish(self, file_bytes: int) -> None:
         """Replenish the reserve as far as free space allows."""
         with suppress(OSError):  # The next check of the disk tries again.

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, TypeVar
 
 from dynamo.errors import StorageFault, StorageFull
-from dynamo.kernel.storage.disk.changed_rows import RowBeforeImages
+from dynamo.kernel.storage.disk.changed_rows import ChangedKeys, RowBeforeImages
 from dynamo.kernel.storage.disk.engine import KEY_BYTES_MAX, Job, Transaction
 
 J = TypeVar("J", bound=Callable[..., Any])
@@ -74,10 +74,10 @@ class JournaledTransaction(Transaction):
             self._undo_log.append((table, key, old_value))
             self.has_changes = True
 
-    def run(self, job: Job, changes: RowBeforeImages | None = None) -> Any:
+    def run(self, job: Job, *trackers: RowBeforeImages | ChangedKeys | None) -> Any:
         """Run a job. Return its result, or the exception it raised after undoing its writes.
 
-        Its writes are reported to `changes`. Raises `engine_error` if the store itself failed.
+        Its writes are reported to `trackers`. Raises `engine_error` if the store itself failed.
         """
         self._undo_log.clear()
         outcome: Any
@@ -89,8 +89,9 @@ class JournaledTransaction(Transaction):
                 self._undo()
         if self.engine_error is not None:
             raise self.engine_error
-        if changes is not None:
-            changes.add(self._undo_log)
+        for tracker in trackers:
+            if tracker is not None:
+                tracker.add(self._undo_log)
         return outcome
 
     def _undo(self) -> None:

@@ -1,0 +1,95 @@
+"""When a compaction is due, and where its copy fits."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynamo.features.compaction.rules import SETTLE_S, CompactionPolicy, Usage
+from dynamo.text.quantities import DAY_S
+
+MIB = 1 << 20
+RESERVE = 64
+
+
+def usage_of(file, used, capacity, packed=None, spare=None):
+    """Return a measurement from sizes in MiB."""
+    sizes = (file, used, used if packed is None else packed, capacity + RESERVE)
+    return Usage(*(round(size * MIB) for size in sizes), spare and spare * MIB, RESERVE * MIB)
+
+
+def is_due(policy, usage, now=0.0):
+    assert not policy.observe(usage, now), "it waits for the deletes to end"
+    return policy.observe(usage, now + SETTLE_S)
+
+
+@pytest.mark.parametrize(
+    ("usage", "expected"),
+    [
+        (usage_of(120, 1, capacity=0), True),
+        (usage_of(120, 1, capacity=111), True),
+        (usage_of(120, 1, capacity=10**6), True),
+        (usage_of(120, 100, capacity=0), True),
+        (usage_of(120, 120, capacity=0, packed=60), True),
+        (usage_of(120, 120, capacity=10**6, packed=50), False),
+        (usage_of(120, 100, capacity=101), False),
+        (usage_of(120, 110, capacity=0), False),
+        (usage_of(50, 1, capacity=10**6), False),
+        (usage_of(4, 1, capacity=0), False),
+    ],
+)
+def test_a_compaction_is_due_if_its_gain_matters(usage, expected):
+    assert is_due(CompactionPolicy(), usage) is expected
+
+
+@given(st.integers(50, 10**6), st.floats(0.1, 1), st.integers(0, 10**6))
+def test_a_store_keeps_at_most_a_fifth_of_its_capacity(file, deleted_share, capacity):
+    policy = CompactionPolicy()
+    policy.record_compaction(0.0)
+    usage = usage_of(file, int(file * (1 - deleted_share)), capacity)
+    assert is_due(policy, usage) or usage.free_page_bytes < usage.capacity_bytes / 5
+
+
+def test_a_compaction_follows_a_mass_delete():
+    policy = CompactionPolicy()
+    due = [policy.observe(usage_of(1000, max(1000 - 10 * s, 0), 0), s) for s in range(0, 120, 5)]
+    assert 100 < 5 * due.index(True) <= 100 + SETTLE_S
+
+
+@given(st.lists(st.tuples(st.floats(0.96, 1.04), st.floats(1, 2.5)), max_size=50))
+def test_steady_writes_lead_to_no_second_compaction_even_on_a_full_disk(measurements):
+    policy = CompactionPolicy()
+    policy.record_compaction(0.0)
+    for day, (size_factor, split_factor) in enumerate(measurements):
+        packed = 100 * size_factor
+        usage = usage_of(packed * split_factor + 3, packed * split_factor, 0, packed)
+        assert not is_due(policy, usage, day * DAY_S)
+
+
+def test_half_empty_pages_count_again_once_the_rows_have_shrunk():
+    policy = CompactionPolicy()
+    policy.record_compaction(0.0)
+    assert not is_due(policy, usage_of(150, 150, 0, packed=100))
+    assert is_due(policy, usage_of(150, 150, 0, packed=50), 100.0)
+
+
+def test_a_disk_with_ample_space_is_compacted_once_a_day_unless_hurried():
+    policy = CompactionPolicy()
+    policy.record_compaction(0.0)
+    usage = usage_of(1000, 10, capacity=10**6)
+    assert not is_due(policy, usage, DAY_S / 2)
+    assert is_due(policy, usage, DAY_S)
+    assert CompactionPolicy().observe(usage_of(1000, 990, 10**6), 0.0, is_hurried=True)
+
+
+@pytest.mark.parametrize(
+    ("usage", "fits"),
+    [
+        (usage_of(500, 50, 0), (True, False)),
+        (usage_of(500, 250, 0), (False, False)),
+        (usage_of(500, 250, 0, spare=200), (False, False)),
+        (usage_of(500, 250, 0, spare=300), (False, True)),
+        (usage_of(10, 5, -RESERVE, spare=300), (False, False)),
+    ],
+)
+def test_a_copy_may_use_the_reserve_and_must_be_able_to_return(usage, fits):
+    assert (usage.fits_home, usage.fits_spare) == fits
