@@ -25,7 +25,7 @@ from bench.harness.clients import body_of, filler
 from bench.harness.nodes import ROOT
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import Record, make_draft
-from dynamo.kernel.repair.compaction import Compaction
+from dynamo.kernel.repair.packing import PagePacker
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records.record_rows import decode_stored
 from dynamo.kernel.storage.records.row_keys import BASE_BYTES
@@ -69,7 +69,7 @@ def fill(store: Path, prefix: str, clients: int, each: int, size: int, now_ms: i
         while now(records.key_index.flush(records.committer, records.merkle_index.copies_of)):
             pass
     # A node does this in the background, as soon as not everything fits into memory.
-    packing = Compaction(records)
+    packing = PagePacker(records)
     while now(Deferred.fromCoroutine(packing.step())):
         pass
     engine.close()

@@ -1,6 +1,7 @@
 """Real nodes return the space of deleted small files, and keep their identity."""
 
 import shutil
+import subprocess
 from itertools import count
 
 import pytest
@@ -40,10 +41,11 @@ async def await_compaction(node):
 @pytest_twisted.ensureDeferred
 async def test_large_files_get_the_space_of_the_small_files_that_filled_a_disk(tmp_path, mount):  # noqa: F811
     mount("tmpfs", tmp_path / "n1")
+    subprocess.run(["mount", "-o", "remount,size=150M", tmp_path / "n1"], check=True)
     cluster = Cluster(tmp_path, ["n1"], SMALL_RING)
     async with running(cluster, ROOT):
         await require(cluster, "PUT", BUCKET)
-        statuses = await send_all(cluster, "PUT", range(1000), SMALL)
+        statuses = await send_all(cluster, "PUT", range(1500), SMALL)
         assert statuses[-1] == 507
         stored = [number for number, status in enumerate(statuses) if status == 200]
         assert max(await send_all(cluster, "DELETE", stored)) < 300

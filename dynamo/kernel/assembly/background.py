@@ -29,12 +29,12 @@ from dynamo.kernel.repair.anti_entropy import AntiEntropy
 from dynamo.kernel.repair.bucket_cleanup import PurgedBucketCleaner
 from dynamo.kernel.repair.bucket_expiry import RetainedBucketPurger
 from dynamo.kernel.repair.chunk_sweep import OrphanChunkSweeper
-from dynamo.kernel.repair.compaction import Compaction
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
 from dynamo.kernel.repair.hinted_handoff import HintedHandoff
 from dynamo.kernel.repair.index_maintenance import IndexMaintenance
 from dynamo.kernel.repair.index_retention import IndexCacheWarmer
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
+from dynamo.kernel.repair.packing import PagePacker
 from dynamo.kernel.repair.partition_sync import RepairContext
 from dynamo.kernel.repair.purge_rounds import PurgeRounds
 from dynamo.kernel.repair.scrub import Scrubber
@@ -154,7 +154,7 @@ class BackgroundTasks:
             self.hinted_handoff,
             self.index_maintenance,
             self.sweep,
-            Compaction(self._storage.records),
+            PagePacker(self._storage.records),
             IndexCacheWarmer(self._storage.records),
             self.anti_entropy,
             self.disk_recovery,

@@ -9,6 +9,6 @@ scrub                scrub        detects corruption (`scrub_schedule`, `table_c
 corruption_repair    mending      replaces corrupt data from other replicas
 index_maintenance    census       loads the Merkle trees and flushes the key index
 chunk_sweep          sweep        reconciles chunk files with their references
-compaction           packing      compacts the LMDB pages of the records table
+packing              packing      packs the LMDB pages of the records table
 index_retention      retention    keeps the LMDB index pages in the page cache
 """

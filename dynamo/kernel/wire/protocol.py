@@ -133,7 +133,10 @@ KEY_USE_RECORDS = RELEASE_0_10  # The request `KeyUseRead`.
 RELEASE_0_11 = 12
 CONTINUED_PUTS = RELEASE_0_11  # Every member honors `Prefer: multipart` in the PUT of a file.
 
-SPEAKS = (FIRST_RELEASE, RELEASE_0_11)
+# Release 0.12.0.
+RELEASE_0_12 = 13
+
+SPEAKS = (FIRST_RELEASE, RELEASE_0_12)
 """The oldest and newest protocol version that this release supports."""
 
 _VERSION_PATTERN = re.compile(rb"v(\d{1,9});")

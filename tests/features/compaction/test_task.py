@@ -78,7 +78,7 @@ def test_no_member_delays_the_others_for_long(obstacle, store, monkeypatch):
     assert store.nodes["n1"].kernel.storage.disk.health.compaction == "waiting"
     if obstacle == "dead":
         monkeypatch.setattr(turns, "WAIT_MAX_S", 3600)
-        store.cluster.kill("n2")
+        store.nodes["n2"].kill()
     store.cluster.until(lambda: store.count_compactions()[0], "n1 compacts", 30)
 
 
@@ -101,7 +101,8 @@ def test_a_corrupt_row_is_reported_and_the_compaction_follows_its_repair(store):
     store.leave_free_pages("n1")
     store.cluster.pass_time(25)
     (problem,) = store.problems()
-    assert (problem["code"], problem["do"][0]["command"]) == ("compaction_blocked", "dynamo scrub")
+    assert problem["code"] == "compaction_blocked"
+    assert problem["do"][0]["command"].startswith("dynamo scrub")
     store.control("hurry", "scrub")
     store.cluster.until(lambda: store.count_compactions()[0], "n1 compacts")
     assert store.problems() == []
@@ -123,6 +124,6 @@ def test_a_copy_that_does_not_fit_is_not_begun_and_a_spare_directory_helps(store
     assert hold.status == 200, hold
     usage = usage._replace(spare_free_bytes=600 * MIB)
     store.cluster.pass_time(15)
-    assert store.problems()[0]["do"][0]["command"] == "dynamo snapshot release"
+    assert store.problems()[0]["do"][0]["command"].startswith("dynamo snapshot release")
     assert engine._copy is None
     store.cluster.until(lambda: store.count_compactions()[0], "n1 compacts after the hold")

@@ -48,9 +48,12 @@ class SpaceReserve:
             or self._allocated_end - file_bytes > self._size // 2
         ):
             return
-        if bytes_free(self._folder) >= self._size + self._spare_bytes:
-            self._in_place = preallocate_range(self._path, file_bytes, self._size)
-            self._allocated_end = file_bytes + self._size
+        usable_bytes = bytes_free(self._folder) - self._spare_bytes
+        # On a disk that fills up, the last free bytes go here too, so the file cannot use it up.
+        if usable_bytes >= (1 if self._allocated_end else self._size):
+            end = min(max(self._allocated_end, file_bytes) + usable_bytes, file_bytes + self._size)
+            self._in_place = preallocate_range(self._path, file_bytes, end - file_bytes)
+            self._allocated_end = end
 
     def forget_allocation(self) -> None:
         """Note that the path has a new file, which has no preallocation yet."""

@@ -12,7 +12,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from dynamo.kernel.repair import compaction
-from dynamo.kernel.repair.compaction import Compaction
+from dynamo.kernel.repair.packing import PagePacker
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records.record_store import RecordStore
 from tests.support.disk import BUCKET_ID, build_records, now, record
@@ -40,7 +40,7 @@ def rows(records: RecordStore) -> list[tuple[bytes, bytes]]:
     return list(records.engine.view().scan("records", b""))
 
 
-def finish(packing: Compaction) -> int:
+def finish(packing: PagePacker) -> int:
     """Step the task until it is idle. Return the number of pages that it packed."""
     before = packing.pages_rewritten
     while now(Deferred.fromCoroutine(packing.step())):
@@ -51,29 +51,29 @@ def finish(packing: Compaction) -> int:
 def test_sparse_pages_are_compacted(records: RecordStore) -> None:
     """The rows stay the same, and take up fewer pages."""
     pages, before = records.engine.count_pages("records"), rows(records)
-    assert finish(Compaction(records, pages_min=10)) > pages // 2
+    assert finish(PagePacker(records, pages_min=10)) > pages // 2
     assert records.engine.count_pages("records") < 0.8 * pages
     assert rows(records) == before
 
 
 def test_a_table_is_compacted_again_only_after_it_has_grown(records: RecordStore) -> None:
     """A restarted node remembers when it was packed."""
-    finish(Compaction(records, pages_min=10))
+    finish(PagePacker(records, pages_min=10))
     commits = records.committer.commits
-    assert finish(Compaction(records, pages_min=10)) == 0
+    assert finish(PagePacker(records, pages_min=10)) == 0
     assert records.committer.commits == commits
     fill(records, range(KEYS, KEYS + KEYS // 4))  # These split the pages, and do not fill them.
     pages = records.engine.count_pages("records")
-    assert finish(Compaction(records, pages_min=10)) > pages // 2
+    assert finish(PagePacker(records, pages_min=10)) > pages // 2
 
 
 def test_a_table_that_fits_into_memory_is_not_compacted(records: RecordStore) -> None:
     records.preloader.seconds = lambda: records.preloader.reads_until + 1
-    assert finish(Compaction(records, pages_min=10)) == 0
+    assert finish(PagePacker(records, pages_min=10)) == 0
 
 
 def test_a_small_table_is_never_compacted(records: RecordStore) -> None:
-    assert finish(Compaction(records)) == 0
+    assert finish(PagePacker(records)) == 0
 
 
 def test_write_between_scan_and_commit_is_kept(
@@ -90,7 +90,7 @@ def test_write_between_scan_and_commit_is_kept(
         return found
 
     monkeypatch.setattr(records.preloader, "call", look_and_write)
-    finish(Compaction(records, pages_min=10))
+    finish(PagePacker(records, pages_min=10))
     changed = next(written)
     assert changed > 100
     for number, name in enumerate(names):
@@ -99,13 +99,13 @@ def test_write_between_scan_and_commit_is_kept(
 
 
 def test_hurrying_compacts_a_cached_table_that_has_hardly_grown(records, monkeypatch) -> None:
-    monkeypatch.setattr("dynamo.kernel.repair.compaction.GROWTH", 100)
-    packing = Compaction(records, pages_min=10)
+    monkeypatch.setattr("dynamo.kernel.repair.packing.GROWTH", 100)
+    packing = PagePacker(records, pages_min=10)
     finish(packing)
     fill(records, range(KEYS, KEYS + KEYS // 4))
     records.preloader.seconds = lambda: records.preloader.reads_until + 1
     assert finish(packing) == 0
-    monkeypatch.setattr(Compaction, "is_hurried", lambda self: True)
+    monkeypatch.setattr(PagePacker, "is_hurried", lambda self: True)
     assert finish(packing) > 0
 
 

@@ -1,4 +1,4 @@
-"""Compacts table `records`, so that more of it fits in the page cache.
+"""Packs table `records`, so that more of it fits in the page cache.
 
 LMDB splits a full page in half, so random inserts leave pages about half full, whereas appends fill
 them. This task therefore deletes the rows of adjacent pages and reinserts them in order, in one
@@ -19,20 +19,20 @@ from dynamo.kernel.storage.records.record_rows import RECORDS, decode_stored
 from dynamo.kernel.storage.records.record_store import RecordStore
 
 PACKED = b"packed"
-"""The row of `meta` with the table's page count after the last compaction."""
+"""The row of `meta` with the table's page count after the last pass."""
 
 GROWTH = 1.25
-"""The growth factor that triggers another compaction."""
+"""The growth factor that triggers another pass."""
 
 PAGES_MIN = 2048
-"""Tables with fewer pages (8 MiB) are never compacted."""
+"""Tables with fewer pages (8 MiB) are never packed."""
 
 PAGES_AT_ONCE = 8
 """Pages rewritten as one run. Short runs waste space in their last page, long ones at B-tree branch
 boundaries."""
 
 SPARSE_FILL = 0.72
-"""Runs with a lower fill ratio are compacted."""
+"""Runs with a lower fill ratio are packed."""
 
 RUNS_EXAMINED = 8
 """Maximum page runs examined per step: half a second on a slow disk."""
@@ -42,7 +42,7 @@ RUNS_PACKED = 4
 
 
 @attrs.define(eq=False, repr=False)
-class Compaction(Task):
+class PagePacker(Task):
     name = "packing"
     idle_s = 60.0
     needs_membership = False
@@ -53,7 +53,7 @@ class Compaction(Task):
     """Pages rewritten since startup."""
 
     _cursor: bytes | None = None
-    """The cursor of the running compaction, or None."""
+    """The cursor of the running pass, or None."""
 
     async def step(self) -> bool:
         engine = self.records.engine
