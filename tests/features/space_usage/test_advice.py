@@ -146,6 +146,7 @@ def test_each_cause_has_its_remedy() -> None:
     unowned = SpaceHolder("unowned", MB)
     assert find_full(unowned, silent=("n2",)).do[0].text.startswith("Start n2 again.")
     assert "when n2 can take them" in find_full(unowned, hint_targets=("n2",)).do[0].text
+    assert "ring change" in find_full(FILES, next_hosts=("n1", "n2")).do[1].text
     assert "aside discard n1" in find_full(SpaceHolder("set_aside", MB)).do[0].command
     assert "quota" in find_full(disk=DiskState(full=True, is_over_quota=True)).do[0].text
     assert "key make cleanup --owner=docs" in find_full(FILES, requires_keys=True).do[1].command

@@ -76,6 +76,8 @@ def advise_on_space(snapshot: HealthSnapshot) -> Iterator[Remedy]:
         )
     elif not holders:
         yield Remedy("Check the usage of the file system.", f"df -h {path}")
+    if snapshot.next_hosts:
+        yield Remedy("Data that the ring change moves off this disk is freed when the change ends.")
     yield _advise_on_capacity(snapshot, holders)
 
 
