@@ -11,6 +11,7 @@ from typing import NamedTuple
 import attrs
 from twisted.internet.interfaces import IReactorTime
 
+from dynamo.errors import StorageFault
 from dynamo.features.object_lock.rules import lock_reason
 from dynamo.features.versioning.rules.file_versions import FileVersion, VersionSorter
 from dynamo.kernel.model.formats.upload_names import parse_upload_key
@@ -122,7 +123,12 @@ class BucketScanner:
             self._scan = _Scan(*next(iter(self._due.items())), self.clock.seconds())
         scan = self._scan
         now_ms = self.wall_ms()
-        if await self.records.preloader.call(lambda: scan.step(self.records, now_ms)):
+        try:
+            is_complete = await self.records.preloader.call(lambda: scan.step(self.records, now_ms))
+        except StorageFault:  # It is reported as a problem of its own.
+            self._scan = None
+            return None
+        if is_complete:
             now = self.clock.seconds()
             renew_at = now + REST_FACTOR * (now - scan.started_at)
             self._results[scan.bucket_id] = _Result(scan.counters, +scan.sizes, renew_at)

@@ -127,9 +127,8 @@ class HealthSnapshotter:
         tombstones_wait = self._debounce("tombstones", tombstone_collector.wait_reason)
         copy_counts = self._view.copy_counts()
         next_members = () if self._view.layout.stage == "steady" else self._view.layout.next_members
-        disk = self.disk_state()
         return attrs.evolve(
-            membership_snapshot(self._view, self._defaults),
+            self._add_disk_state(membership_snapshot(self._view, self._defaults)),
             availability=availability,
             partitions=self._count_partitions(availability),
             process=config.node.process + 1 if config.node.processes > 1 else 0,
@@ -139,11 +138,6 @@ class HealthSnapshotter:
             api=str(self._config.advertise.api),
             has_tls="clients" in self.certificates,
             peers=tuple(self._snapshot_peers()),
-            disk=disk,
-            space_holders=self.space_meter.list_holders() if is_low_on_space(disk) else (),
-            hint_targets=tuple(hosts_of(self._records.hints.counts)),
-            zone=config.node.zone,
-            zone_count=len({member.zone for member in self._view.ring.members}),
             speed=self.speed.report,
             paused=self._background.runner.paused,
             change_waits=tuple(self._check_ring_change()),
@@ -169,11 +163,23 @@ class HealthSnapshotter:
             releases=self._detect_mixed_releases(),
             crowded=self._high_sibling_counts(),
             open_at="" if config.cluster.secrets else exposed_address,
-            requires_keys=self._requires_keys,
             # If the operator wrote `access: open`, the log and /v1/cluster warn of it.
             open_to_clients=config.is_exposed and config.access is None and not self._requires_keys,
             certificates_end_s=self._measure_certificate_lives(),
             reload_errors={use: cert.reload_error for use, cert in self.certificates.items()},
+        )
+
+    def _add_disk_state(self, snapshot: HealthSnapshot) -> HealthSnapshot:
+        """Add the disk's state, and what the advice on a lack of space depends on."""
+        disk = self.disk_state()
+        return attrs.evolve(
+            snapshot,
+            disk=disk,
+            space_holders=self.space_meter.list_holders() if is_low_on_space(disk) else (),
+            hint_targets=tuple(hosts_of(self._records.hints.counts)),
+            zone=self._config.node.zone,
+            zone_count=len({member.zone for member in self._view.ring.members}),
+            requires_keys=self._requires_keys,
         )
 
     def _measure_certificate_lives(self) -> dict[CertificateUse, float]:

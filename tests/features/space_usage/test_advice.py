@@ -72,8 +72,8 @@ def test_the_advice_follows_the_content(monkeypatch: pytest.MonkeyPatch) -> None
     ]
     assert store.advised_commands() == commands
     assert store.list_problems()[0]["means"].endswith(
-        "unfinished uploads in docs (501 kB), old versions in docs (301 kB), the deleted bucket "
-        "gone (200 kB), current files in docs (100 kB)."
+        "unfinished uploads in docs (501 kB); old versions in docs (301 kB); the deleted bucket "
+        "gone (200 kB); current files in docs (100 kB)."
     )
     store.ask("DELETE", upload.path())
     assert store.advised_commands() == commands[1:]

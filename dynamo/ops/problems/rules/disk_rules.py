@@ -89,7 +89,8 @@ def _space_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
         impact = f"{disk.limit} {node} cannot store new files. It still serves reads and deletes."
         limit_remedy = Remedy(
             "Raise the virtual address space limit (`ulimit -v`, `LimitAS`) if there is one, and "
-            "restart. Otherwise add a node, or use a kernel with a larger address space."
+            "restart. Otherwise add a disk, which gets a process of its own, or use a kernel with "
+            "a larger address space."
         )
         yield Problem(
             "disk_full",

@@ -29,20 +29,49 @@ _NAMES: dict[HolderKind, str] = {
     "bucket": "the bucket {}",
     "deleted_bucket": "the deleted bucket {}",
     "set_aside": "set-aside files",
-    "unowned": "hints, and deleted or moved data",
+    "unowned": "{hints}database overhead and deleted or moved data",
     "foreign": "other files on the same file system",
 }
+
+_BUCKET_REMEDIES: dict[HolderKind, tuple[str, str]] = {
+    "files": ("Find files in {bucket} that you do not need. Delete them with {removal}.", "du"),
+    "old_versions": (
+        "Delete the old versions in {bucket} for good. To let them expire from now on, use "
+        "`dynamo bucket set --keep-old`.",
+        "rm -r --old-versions",
+    ),
+    "locked": (
+        "Object lock protects versions in {bucket} until their retention or legal hold ends. "
+        "`dynamo rm --old-versions --bypass-governance` overrides only a governance retention.",
+        "",
+    ),
+    "uploads": (
+        "Remove the unfinished uploads in {bucket}. Add `--older-than 1d` to spare those that may "
+        "still be running.",
+        "uploads rm",
+    ),
+    "bucket": (
+        "See how much of {bucket} is old versions or unfinished uploads, and how to remove them.",
+        "du --versions",
+    ),
+    "deleted_bucket": (
+        "Free the deleted bucket {bucket}. It can then no longer be restored.",
+        "bucket purge --id {id}",
+    ),
+}
+"""The text of each remedy, and the words of its command before the bucket's name."""
 
 
 def describe_space_holders(snapshot: HealthSnapshot) -> str:
     """Return a sentence after a space, or "". It names buckets, so it is only for admins."""
+    hints = f"hints for {format_names(snapshot.hint_targets)}, " if snapshot.hint_targets else ""
     holders = [
-        f"{_NAMES[holder.kind].format(holder.bucket)} ({format_size(holder.size)})"
+        f"{_NAMES[holder.kind].format(holder.bucket, hints=hints)} ({format_size(holder.size)})"
         for holder in _select_holders(snapshot)
     ]
     if _has_foreign_inodes(snapshot.disk):
         holders.insert(0, f"{_NAMES['foreign']} ({snapshot.disk.foreign_inodes:,} inodes)")
-    return f" Its largest contents: {', '.join(holders)}." if holders else ""
+    return f" Its largest contents: {'; '.join(holders)}." if holders else ""
 
 
 def advise_on_space(snapshot: HealthSnapshot) -> Iterator[Remedy]:
@@ -104,58 +133,27 @@ def _select_holders(snapshot: HealthSnapshot) -> list[SpaceHolder]:
 
 
 def _advise_on_holder(snapshot: HealthSnapshot, holder: SpaceHolder) -> Iterator[Remedy]:
-    bucket = holder.bucket
-
-    def command(words: str) -> str:
-        return format_bucket_command(words, bucket, snapshot.node)
-
-    match holder.kind:
-        case "files":
-            removal = f"`{format_bucket_command('rm -r', f'{bucket}/FOLDER')}`"
-            if holder.is_versioned:
-                removal += ", and then again with `--old-versions`"
-            yield Remedy(
-                f"Find files in {bucket} that you do not need. Delete them with {removal}.",
-                command("du"),
-            )
-        case "old_versions":
-            yield Remedy(
-                f"Delete the old versions in {bucket} for good. To let them expire from now on, "
-                "use `dynamo bucket set --keep-old`.",
-                command("rm -r --old-versions"),
-            )
-        case "locked":
-            yield Remedy(
-                f"Object lock protects versions in {bucket} until their retention or legal hold "
-                "ends. `dynamo rm --bypass-governance` overrides only a governance retention."
-            )
-        case "uploads":
-            yield Remedy(
-                f"Remove the unfinished uploads in {bucket}. Add `--older-than 1d` to spare those "
-                "that may still be running.",
-                command("uploads rm"),
-            )
-        case "bucket":
-            yield Remedy(
-                f"See how much of {bucket} is old versions or unfinished uploads, and how to "
-                "remove them.",
-                command("du --versions"),
-            )
-        case "deleted_bucket":
-            yield Remedy(
-                f"Free the deleted bucket {bucket}. It can then no longer be restored.",
-                command(f"bucket purge --id {holder.generation}"),
-            )
-        case "set_aside":
-            yield Remedy(
-                f"Save the set-aside files on another disk with `dynamo aside export "
-                f"{snapshot.name} FOLDER`, because they may exist nowhere else. Then discard them.",
-                f"dynamo aside discard {snapshot.name}",
-            )
-        case "unowned":
-            yield from _advise_on_cleanup(snapshot)
-        case "foreign":
-            yield advise_on_others(snapshot.disk)
+    node = snapshot.name
+    if holder.kind == "foreign":
+        yield advise_on_others(snapshot.disk)
+    elif holder.kind == "unowned":
+        yield from _advise_on_cleanup(snapshot)
+    elif holder.kind == "set_aside":
+        yield Remedy(
+            f"Save the set-aside files on another disk with `dynamo aside export {node} FOLDER`, "
+            "because they may exist nowhere else. Then discard them.",
+            f"dynamo aside discard {node}",
+        )
+    else:
+        text, words = _BUCKET_REMEDIES[holder.kind]
+        removal = f"`{format_bucket_command('rm -r', f'{holder.bucket}/FOLDER')}`"
+        if holder.is_versioned:
+            removal += ", and then again with `--old-versions`"
+        words = words.format(id=holder.generation)
+        yield Remedy(
+            text.format(bucket=holder.bucket, removal=removal),
+            words and format_bucket_command(words, holder.bucket, snapshot.node),
+        )
 
 
 def _advise_on_cleanup(snapshot: HealthSnapshot) -> Iterator[Remedy]:
