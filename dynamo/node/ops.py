@@ -64,13 +64,9 @@ class NodeMonitoring:
         capacity = CapacityMonitor(
             store, totals, storage.buckets, storage.node_state, checks, forecasts
         )
+        space_meter = SpaceUsageMeter(kernel, features.processes)
         examiner = HealthSnapshotter(
-            kernel,
-            config,
-            store,
-            SpaceUsageMeter(kernel),
-            certificate,
-            requires_keys=self._requires_keys,
+            kernel, config, store, space_meter, certificate, requires_keys=self._requires_keys
         )
         redundancy = RedundancyMonitor(kernel.redundancy, env.reactor, checks)
         self.self_check = SelfCheck(

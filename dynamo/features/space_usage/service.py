@@ -1,19 +1,26 @@
-"""Divides the used space of this member's disk among its holders."""
+"""Divides the used space of a disk among its holders."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from heapq import nlargest
+from math import inf
 
 import attrs
+import msgspec
+from twisted.internet.defer import Deferred
 
 from dynamo.features.space_usage.bucket_scans import RECORD_BYTES, BucketScanner
 from dynamo.kernel.assembly.kernel import Kernel
+from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.formats.versions import has_versions
 from dynamo.kernel.storage.disk.disk import PREALLOCATED_BYTES
 from dynamo.kernel.storage.records import set_aside
 from dynamo.kernel.storage.records.bucket_sizes import BucketSize
-from dynamo.ops.problems.rules.snapshot import SpaceHolder
+from dynamo.kernel.wire.node_info import DiskSpace
+from dynamo.ops.problems.rules.snapshot import SpaceHolder, SpaceUsage
+from dynamo.ops.processes import HostProcesses
 
 BUCKETS_MAX = 5
 """Only this many of the largest live buckets are examined, and as many deleted ones."""
@@ -24,42 +31,104 @@ FILE_SYSTEM_SHARE = 0.1
 DIRECTORY_INODES = 300
 """The approximate number of inodes in a data directory without chunks."""
 
+AGREEMENT_SHARE = 0.05
+"""A report holds while the free space has changed by at most this share of the disk."""
+
+
+class _Report(msgspec.Struct, frozen=True):
+    """What one process has on its file system."""
+
+    space: DiskSpace
+    own_bytes: int | None
+    """Its usage when `space` was measured, or None if unknown."""
+
+    chunk_count: int
+    holders: list[SpaceHolder]
+
 
 class SpaceUsageMeter:
-    """Implements `SpaceMeter`. Sizes are estimates, since compression and erasure coding vary."""
+    """Implements `SpaceMeter` for all of the node's processes on this process's file system.
 
-    def __init__(self, kernel: Kernel) -> None:
+    Sizes are estimates, because the counters ignore compression and erasure coding.
+    """
+
+    def __init__(self, kernel: Kernel, processes: HostProcesses) -> None:
         self._kernel = kernel
         self._records = kernel.storage.records
         self._health = kernel.storage.disk.health
         self._scanner = BucketScanner(self._records, kernel.env.reactor, kernel.coordinator.wall_ms)
+        self._processes = processes
+        self._other_reports: dict[str, _Report] = {}
+        self._is_fetching = False
+        processes.topics["space"] = self._encode_report
 
-    def list_holders(self) -> tuple[SpaceHolder, ...]:
+    def measure(self) -> SpaceUsage:
+        if (space := self._health.space) is None:
+            return SpaceUsage()
+        if not self._is_fetching:
+            self._is_fetching = True
+            checks = self._kernel.env.metrics.checks
+            Deferred.fromCoroutine(checks.run_async("space usage", self._fetch_other_reports))
+        other_reports = self._list_other_reports(space)
+        reports = [self._make_report(space), *filter(None, other_reports)]
+        sizes = Counter[SpaceHolder]()
+        for report in reports:
+            for holder in report.holders:
+                sizes[attrs.evolve(holder, size=0)] += holder.size
+        foreign_inodes = 0
+        if all(other_reports):
+            sizes[SpaceHolder("foreign", 0)] = _measure_foreign_bytes(space, reports)
+            own_inodes = sum(report.chunk_count + DIRECTORY_INODES for report in reports)
+            foreign_inodes = max(space.inodes - space.inodes_free - own_inodes, 0)
+        holders = (attrs.evolve(holder, size=size) for holder, size in (+sizes).most_common())
+        return SpaceUsage(tuple(holders), foreign_inodes)
+
+    def stop(self) -> None:
+        self._scanner.stop()
+
+    def _list_other_reports(self, space: DiskSpace) -> list[_Report | None]:
+        """Return the reports of the processes that may share the disk, or None if one is stale."""
+        view = self._kernel.cluster.view
+        reports: list[_Report | None] = []
+        for name in view.layout.members_of(host_of(view.name)):
+            report = self._other_reports.get(name)
+            is_shared = (
+                report.space.id == space.id if report else not self._kernel.env.disks.entries
+            )
+            if name == view.name or not is_shared:
+                continue
+            change = inf if report is None else abs(report.space.free - space.free)
+            reports.append(report if change <= AGREEMENT_SHARE * space.size else None)
+        return reports
+
+    async def _fetch_other_reports(self) -> None:
+        try:
+            for name, body in (await self._processes.query_others("space")).items():
+                if body:
+                    self._other_reports[name] = msgspec.json.decode(body, type=_Report)
+        finally:
+            self._is_fetching = False
+
+    async def _encode_report(self, _: str) -> bytes:
+        space = self._health.space
+        return b"" if space is None else msgspec.json.encode(self._make_report(space))
+
+    def _make_report(self, space: DiskSpace) -> _Report:
         counters = self._records.bucket_sizes()
-        aside_bytes = set_aside.read_totals(self._records.engine.view()).size
-        counted_bytes = aside_bytes + sum(map(_estimate_bytes, counters.values()))
         disk = self._kernel.storage.disk
-        own_bytes = counted_bytes
+        aside_bytes = set_aside.read_totals(disk.engine.view()).size
+        own_bytes = counted_bytes = aside_bytes + sum(map(_estimate_bytes, counters.values()))
         if disk.chunks.next_count() is not None:
             own_bytes = disk.engine.bytes_used() + disk.chunks.bytes_used()
         holders = [
             *self._list_live_buckets(counters),
             *self._list_deleted_buckets(counters),
             SpaceHolder("set_aside", aside_bytes),
-            SpaceHolder("unowned", own_bytes - counted_bytes),
+            SpaceHolder("unowned", max(own_bytes - counted_bytes, 0)),
         ]
-        scale = self._count_sharers() * min(own_bytes / max(counted_bytes, 1), 1)
+        scale = min(own_bytes / max(counted_bytes, 1), 1)
         holders = [attrs.evolve(holder, size=round(holder.size * scale)) for holder in holders]
-        holders.append(SpaceHolder("foreign", self._measure_foreign_bytes()))
-        return tuple(sorted((h for h in holders if h.size > 0), key=lambda holder: -holder.size))
-
-    def count_foreign_inodes(self) -> int:
-        space = self._health.space
-        own_inodes = self._count_sharers() * (self._records.engine.count("refs") + DIRECTORY_INODES)
-        return max(space.inodes - space.inodes_free - own_inodes, 0) if space else 0
-
-    def stop(self) -> None:
-        self._scanner.stop()
+        return _Report(space, self._health.own_bytes, disk.engine.count("refs"), holders)
 
     def _list_live_buckets(self, counters: dict[bytes, BucketSize]) -> Iterator[SpaceHolder]:
         table = self._records.buckets
@@ -94,23 +163,15 @@ class SpaceUsageMeter:
                 "deleted_bucket", _estimate_bytes(size), bucket.name, bucket.generation
             )
 
-    def _measure_foreign_bytes(self) -> int:
-        space = self._health.space
-        if space is None or self._health.own_bytes is None:
-            return 0
-        own_bytes = self._count_sharers() * (self._health.own_bytes + PREALLOCATED_BYTES)
-        foreign_bytes = space.size - space.free - own_bytes
-        return foreign_bytes if foreign_bytes > FILE_SYSTEM_SHARE * space.size else 0
 
-    def _count_sharers(self) -> int:
-        """Return how many of this node's processes use this file system. They hold equal shares."""
-        view = self._kernel.cluster.view
-        space = self._health.space
-        if space is None or self._kernel.env.disks.entries:
-            return 1
-        peers = filter(None, map(view.peers.by_name.get, view.layout.members_of(view.name)))
-        disks = (peer.info.disk if peer.info else None for peer in peers)
-        return 1 + sum(disk is None or disk.id == space.id for disk in disks)
+def _measure_foreign_bytes(space: DiskSpace, reports: list[_Report]) -> int:
+    """Return the used bytes that no report explains, or 0 if they are few or unknown."""
+    foreign_bytes = space.size - space.free
+    for report in reports:
+        if report.own_bytes is None:
+            return 0
+        foreign_bytes -= report.own_bytes + PREALLOCATED_BYTES
+    return foreign_bytes if foreign_bytes > FILE_SYSTEM_SHARE * space.size else 0
 
 
 def _estimate_bytes(size: BucketSize) -> int:

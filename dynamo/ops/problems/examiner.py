@@ -43,7 +43,7 @@ from dynamo.ops.problems.rules.snapshot import (
     HealthSnapshot,
     Partitions,
     PeerSnapshot,
-    SpaceHolder,
+    SpaceUsage,
 )
 from dynamo.ops.speed.watch import SlownessMonitor
 
@@ -66,10 +66,8 @@ NEVER_REACHED_S = 10.0
 class SpaceMeter(Protocol):
     """Finds what takes up a disk. `dynamo.features.space_usage` implements it."""
 
-    def list_holders(self) -> tuple[SpaceHolder, ...]:
-        """Return the largest holders, without reading any record."""
-
-    def count_foreign_inodes(self) -> int: ...
+    def measure(self) -> SpaceUsage:
+        """Return the usage without reading any record. Later calls may be more detailed."""
 
     def stop(self) -> None: ...
 
@@ -175,7 +173,7 @@ class HealthSnapshotter:
         return attrs.evolve(
             snapshot,
             disk=disk,
-            space_holders=self.space_meter.list_holders() if is_low_on_space(disk) else (),
+            space_usage=self.space_meter.measure() if is_low_on_space(disk) else SpaceUsage(),
             hint_targets=tuple(hosts_of(self._records.hints.counts)),
             zone=self._config.node.zone,
             zone_count=len({member.zone for member in self._view.ring.members}),
@@ -212,7 +210,6 @@ class HealthSnapshotter:
         free_bytes = usable_bytes(space) if space else 0
         listed_indexes = {disk.index for disk in self._kernel.env.disks.entries}
         is_listed = bool(listed_indexes)
-        lacks_inodes = space is not None and free_bytes < space.free - RESERVE_BYTES
         return DiskState(
             path=str(node.data_dir),
             is_listed=is_listed,
@@ -228,8 +225,7 @@ class HealthSnapshotter:
             free=free_bytes,
             inodes=space.inodes if space else 0,
             inodes_free=space.inodes_free if space else 0,
-            lacks_inodes=lacks_inodes,
-            foreign_inodes=self.space_meter.count_foreign_inodes() if lacks_inodes else 0,
+            lacks_inodes=space is not None and free_bytes < space.free - RESERVE_BYTES,
             is_over_quota=health.is_full and health.was_full and free_bytes > RESERVE_BYTES,
             is_reserve_low=space is not None and space.free < RESERVE_BYTES // 2,
             stored=self._records.totals()[1] * (1 if is_listed else node.processes) if space else 0,

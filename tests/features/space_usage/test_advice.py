@@ -8,6 +8,7 @@ from typing import Any
 
 import attrs
 import pytest
+from twisted.internet.defer import Deferred, succeed
 
 from dynamo.errors import StorageFull
 from dynamo.features.s3.error_responses import xml_error_response
@@ -17,7 +18,13 @@ from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.storage.disk.disk import PREALLOCATED_BYTES, RESERVE_BYTES
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.ops.problems.rules.cluster_rules import find_problems
-from dynamo.ops.problems.rules.snapshot import DiskState, HealthSnapshot, Problem, SpaceHolder
+from dynamo.ops.problems.rules.snapshot import (
+    DiskState,
+    HealthSnapshot,
+    Problem,
+    SpaceHolder,
+    SpaceUsage,
+)
 from tests.support.s3 import API_PORT, S3Cluster
 
 MB = 10**6
@@ -97,6 +104,26 @@ def test_other_programs_are_named_if_they_hold_the_bytes_or_the_inodes() -> None
     assert store.advised_commands()[0].startswith("du -hx -d 2 --inodes ")
 
 
+def test_the_data_of_another_process_is_not_taken_for_another_program(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    store, other = Store(), Store()
+    other.begin("f", "docs").put(1, other.content())
+    other.list_problems()
+    store.health.own_bytes, other.health.own_bytes = 0, 890 * MB
+    answers: dict[str, bytes] = {}
+    monkeypatch.setattr(type(store.kernel.cluster.view.layout), "members_of", lambda *_: ["n1/1"])
+    processes = store.cluster.up[0].self_check.processes
+    monkeypatch.setattr(processes, "query_others", lambda _: succeed(answers))
+    meter = store.cluster.up[0].self_check.examiner.space_meter
+    assert "foreign" not in {holder.kind for holder in meter.measure().holders}
+    query = other.cluster.up[0].self_check.processes.query_all("space")
+    Deferred.fromCoroutine(query).addCallback(lambda own: answers.update({"n1/1": own["n1"]}))
+    assert [holder.kind for holder in meter.measure().holders] == ["uploads"]
+    store.health.space = DiskSpace(1000 * MB, 500 * MB)
+    assert meter.measure().holders == (), "a stale report"
+
+
 def test_a_lack_of_inodes_is_not_reported_as_a_lack_of_bytes() -> None:
     store = Store(DiskSpace(400 * MB, 380 * MB, inodes=400, inodes_free=120))
     assert store.list_problems()[0]["says"] == (
@@ -122,7 +149,7 @@ FILES = SpaceHolder("files", MB, "docs", copies=3)
 
 def find_full(*holders: SpaceHolder, **state: Any) -> Problem:
     state = {"disk": DiskState(path="/data", full=True), "api": "n1:8001", "copies": 3} | state
-    problems = find_problems(HealthSnapshot(name="n1", space_holders=holders, **state))
+    problems = find_problems(HealthSnapshot(name="n1", space_usage=SpaceUsage(holders), **state))
     return next(problem for problem in problems if problem.code == "disk_full")
 
 

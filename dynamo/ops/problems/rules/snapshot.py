@@ -214,6 +214,17 @@ class SpaceHolder:
     """The bucket's replication factor."""
 
 
+@attrs.frozen
+class SpaceUsage:
+    """What takes up a disk."""
+
+    holders: tuple[SpaceHolder, ...] = ()
+    """The largest first."""
+
+    foreign_inodes: int = 0
+    """The used inodes that are not the node's."""
+
+
 @attrs.frozen(kw_only=True)
 class DiskState:
     """The disk that holds the data directory."""
@@ -256,9 +267,6 @@ class DiskState:
 
     lacks_inodes: bool = False
     """True if the free inodes will run out before the free bytes."""
-
-    foreign_inodes: int = 0
-    """The used inodes that are not the node's chunks."""
 
     is_over_quota: bool = False
     """True if the file system refuses writes although it has free space and inodes."""
@@ -370,8 +378,8 @@ class HealthSnapshot:
     partitions: Partitions = attrs.field(factory=Partitions)
     peers: tuple[PeerSnapshot, ...] = ()
     disk: DiskState = attrs.field(factory=DiskState)
-    space_holders: tuple[SpaceHolder, ...] = ()
-    """What takes up the disk, the largest first. Measured only while it is low on space."""
+    space_usage: SpaceUsage = attrs.field(factory=SpaceUsage)
+    """Measured only while the disk is low on space."""
 
     hint_targets: tuple[str, ...] = ()
     """The nodes for which this process holds hints."""

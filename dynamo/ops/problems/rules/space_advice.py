@@ -69,8 +69,8 @@ def describe_space_holders(snapshot: HealthSnapshot) -> str:
         f"{_NAMES[holder.kind].format(holder.bucket, hints=hints)} ({format_size(holder.size)})"
         for holder in _select_holders(snapshot)
     ]
-    if _has_foreign_inodes(snapshot.disk):
-        holders.insert(0, f"{_NAMES['foreign']} ({snapshot.disk.foreign_inodes:,} inodes)")
+    if _has_foreign_inodes(snapshot):
+        holders.insert(0, f"{_NAMES['foreign']} ({snapshot.space_usage.foreign_inodes:,} inodes)")
     return f" Its largest contents: {'; '.join(holders)}." if holders else ""
 
 
@@ -85,7 +85,7 @@ def advise_on_space(snapshot: HealthSnapshot) -> Iterator[Remedy]:
             "the disk quota of the node's user or directory, or its limit on the size of files "
             "(`ulimit -f`, `LimitFSIZE`)."
         )
-    if _has_foreign_inodes(disk):
+    if _has_foreign_inodes(snapshot):
         yield advise_on_others(disk)
     for holder in holders:
         yield from _advise_on_holder(snapshot, holder)
@@ -121,12 +121,13 @@ def advise_on_others(disk: DiskState) -> Remedy:
     )
 
 
-def _has_foreign_inodes(disk: DiskState) -> bool:
-    return disk.lacks_inodes and disk.foreign_inodes > MINOR_SHARE * disk.inodes
+def _has_foreign_inodes(snapshot: HealthSnapshot) -> bool:
+    disk = snapshot.disk
+    return disk.lacks_inodes and snapshot.space_usage.foreign_inodes > MINOR_SHARE * disk.inodes
 
 
 def _select_holders(snapshot: HealthSnapshot) -> list[SpaceHolder]:
-    holders = list(snapshot.space_holders)
+    holders = list(snapshot.space_usage.holders)
     if snapshot.disk.lacks_inodes:
         holders = [holder for holder in holders if holder.kind != "foreign"]
     return [h for h in holders[:HOLDERS_MAX] if h.size >= MINOR_SHARE * holders[0].size]
