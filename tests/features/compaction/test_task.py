@@ -105,7 +105,7 @@ def test_a_corrupt_row_is_reported_and_the_compaction_follows_its_repair(store):
     assert problem["do"][0]["command"].startswith("dynamo scrub")
     store.control("hurry", "scrub")
     store.cluster.until(lambda: store.count_compactions()[0], "n1 compacts")
-    assert store.problems() == []
+    store.cluster.until(lambda: not store.problems(), "the problem ends", 1)
 
 
 def test_a_copy_that_does_not_fit_is_not_begun_and_a_spare_directory_helps(store, monkeypatch):
