@@ -47,6 +47,10 @@ class BalancedFleet(OperatedFleet):
         disk = self.kernel(name).storage.disk
         disk.health.record_fault("store", StorageFault(error))
 
+    def expire_certificate(self, name):
+        certificate = SimpleNamespace(expires=0, reload_error="")
+        self.world.node(name).self_check.examiner.certificates["other nodes"] = certificate
+
     def freeze_disk(self, name):
         self.world.hosts[name].drive.stalled = True
         self.kernel(name).storage.disk.check = Deferred
@@ -56,6 +60,7 @@ FAULTS = {
     "full": (lambda c: c.fill_disk("n3"), 11, "disk full"),
     "dead or read-only": (lambda c: c.break_disk("n3", "Input/output error"), 11, "disk failing"),
     "frozen disk": (lambda c: c.freeze_disk("n3"), 11, "disk hung"),
+    "expired certificate": (lambda c: c.expire_certificate("n3"), 11, "certificate expired"),
     "stopped": (lambda c: c.stop("n3"), 10, "stopped"),
     "frozen node": (lambda c: c.pause("n3"), 10, "down"),
 }
@@ -74,7 +79,7 @@ def test_one_address_gives_the_same_verdict_as_all(fault):
         headlines.append(output.partition(" NODE ")[0])
         for line in ("doctor", "doctor --json"):
             assert "n3" in cluster.say(line, status)
-        assert "n3" in cluster.say("wait --timeout 1", 1)
+        assert "n3" in cluster.say("wait --timeout 1", int(fault != "expired certificate"))
     assert headlines[0] == headlines[1]
 
 

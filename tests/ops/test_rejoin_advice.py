@@ -94,5 +94,7 @@ def test_an_expired_certificate_is_named_on_both_sides():
         for problem in problems:
             assert "has expired" in problem.says
             assert "new certificate" in problem.do[0].text
+    outage = found(alive=1, needed=2, silent=("n2", "n3"), certificates_end_s={"other nodes": -1})
+    assert "new certificate" in outage[0].do[0].text
     [problem] = found(joined=False, mismatch=True, expired=("n2",))
     assert "new certificate" in problem.do[0].text

@@ -52,7 +52,8 @@ _PROMINENT_CODES = (
     "files_set_aside",
     "fragments_orphaned",
     "secret_differs",
-    "certificate_differs",
+    "certificate_",
+    "member_certificate_ends",
     *MAINTENANCE_PREFIXES,
 )
 
@@ -158,6 +159,11 @@ def _find_degraded_states(members: list[Any], problems: list[Any]) -> dict[str, 
     )
     fault_states = {
         p["about"]: _FAULT_STATES[p["code"]] for p in problems if p["code"] in _FAULT_STATES
+    }
+    fault_states |= {
+        p["about"]: "certificate expired"
+        for p in problems
+        if p["code"].endswith("certificate_ends") and p["severity"] == "bad"
     }
     healthy_nodes = {member["name"] for member in members if state_label(member) == "healthy"}
     unknown_states = {

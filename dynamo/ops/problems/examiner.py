@@ -125,8 +125,9 @@ class HealthSnapshotter:
         tombstones_wait = self._debounce("tombstones", tombstone_collector.wait_reason)
         copy_counts = self._view.copy_counts()
         next_members = () if self._view.layout.stage == "steady" else self._view.layout.next_members
+        membership = membership_snapshot(self._view, self._defaults)
         return attrs.evolve(
-            self._add_disk_state(membership_snapshot(self._view, self._defaults)),
+            self._add_disk_state(self._add_credentials(membership)),
             availability=availability,
             partitions=self._count_partitions(availability),
             process=config.node.process + 1 if config.node.processes > 1 else 0,
@@ -134,19 +135,12 @@ class HealthSnapshotter:
             disks=self._listed_disks(),
             process_capacities=self._process_capacities(),
             api=str(self._config.advertise.api),
-            has_tls="clients" in self.certificates,
             peers=tuple(self._snapshot_peers()),
             speed=self.speed.report,
             paused=self._background.runner.paused,
             change_waits=tuple(self._check_ring_change()),
             change_needs=tuple(self._view.layouts.missing_members()),
             next_hosts=tuple(members_by_host(member.name for member in next_members)),
-            rejecting=tuple(list_rejecting_hosts(self._view)),
-            locked_out_by=tuple(list_locking_hosts(self._view)),
-            rejecting_seeds=tuple(list_rejecting_seeds(self._view)),
-            has_own_ca=config.cluster.tls.cert is not None,
-            unproven=tuple(list_unproven_hosts(self._view)),
-            expired=tuple(list_expired_hosts(self._view)),
             is_recovering=not self._view.identity.node_state.has_all_data,
             address=str(config.advertise.cluster),
             has_lost_address=self._check_address_lost(),
@@ -163,8 +157,6 @@ class HealthSnapshotter:
             open_at="" if config.cluster.secrets else exposed_address,
             # If the operator wrote `access: open`, the log and /v1/cluster warn of it.
             open_to_clients=config.is_exposed and config.access is None and not self._requires_keys,
-            certificates_end_s=self._measure_certificate_lives(),
-            reload_errors={use: cert.reload_error for use, cert in self.certificates.items()},
         )
 
     def _add_disk_state(self, snapshot: HealthSnapshot) -> HealthSnapshot:
@@ -180,9 +172,21 @@ class HealthSnapshotter:
             requires_keys=self._requires_keys,
         )
 
-    def _measure_certificate_lives(self) -> dict[CertificateUse, float]:
+    def _add_credentials(self, snapshot: HealthSnapshot) -> HealthSnapshot:
+        """Add the state of the certificates, and the nodes whose credentials do not match."""
         now = self._wall_clock()
-        return {use: certificate.expires - now for use, certificate in self.certificates.items()}
+        return attrs.evolve(
+            snapshot,
+            has_tls="clients" in self.certificates,
+            has_own_ca=self._config.cluster.tls.cert is not None,
+            certificates_end_s={use: cert.expires - now for use, cert in self.certificates.items()},
+            reload_errors={use: cert.reload_error for use, cert in self.certificates.items()},
+            rejecting=tuple(list_rejecting_hosts(self._view)),
+            locked_out_by=tuple(list_locking_hosts(self._view)),
+            rejecting_seeds=tuple(list_rejecting_seeds(self._view)),
+            unproven=tuple(list_unproven_hosts(self._view)),
+            expired=tuple(list_expired_hosts(self._view)),
+        )
 
     def _check_address_lost(self) -> bool:
         """Return True if the advertised address is not this machine's, and is not forwarded."""

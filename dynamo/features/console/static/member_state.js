@@ -22,7 +22,10 @@ const CAUSES = {
 };
 
 /** Return how a member is impaired although it is up, or undefined. */
-const impairmentOf = ({name}) => IMPAIRMENTS[cluster.problems.find(found => found.about === name && found.code in IMPAIRMENTS)?.code];
+const impairmentOf = ({name}) => cluster.problems.filter(found => found.about === name).map(labelOf).find(Boolean);
+
+const labelOf = ({code, severity}) =>
+  code.endsWith("certificate_ends") && severity === "bad" ? "certificate expired" : IMPAIRMENTS[code];
 
 /** Return how many disks of a node cannot be used. */
 const missingDisks = ({disks = []}) => disks.filter(disk => disk.state === "away").length;

@@ -317,6 +317,7 @@ def _outage_remedies(snapshot: HealthSnapshot) -> tuple[Remedy, ...]:
     disk_hosts = members_by_host(name for name in processes if name in snapshot.disks)
     mount_remedy = Remedy(f"Mount or repair the missing disks of {format_names(disk_hosts)}.")
     candidates = (
+        (renewal_remedy([snapshot.name]), list_expired(snapshot) and not snapshot.rejecting),
         (slowness_remedy(snapshot), snapshot.slow),
         (start_remedy, down_hosts),
         (check_remedy, suspected_hosts),
@@ -345,10 +346,10 @@ def _describe_running_nodes(snapshot: HealthSnapshot) -> str:
     """Name the members that are running, but do not serve, or return ""."""
     rejecting_hosts = [name for name in snapshot.rejecting if name in snapshot.silent]
     is_untrusted = is_certificate_at_fault(snapshot, *rejecting_hosts)
-    credential = "an untrusted certificate" if is_untrusted else "another secret"
+    cause = "with an untrusted certificate" if is_untrusted else "with another secret"
     if list_expired(snapshot, *rejecting_hosts):
-        credential = "an expired certificate on either side"
-    groups = {"outdated": snapshot.outdated, f"with {credential}": rejecting_hosts}
+        cause = "cut off by an expired certificate"
+    groups = {"outdated": snapshot.outdated, cause: rejecting_hosts}
     return " ".join(
         f"Up, but {state}: {format_names(names)}." for state, names in groups.items() if names
     )
