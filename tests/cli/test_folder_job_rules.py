@@ -145,8 +145,9 @@ def test_after_a_backoff_even_the_retries_take_turns():
             client.timing.sleep(1)
         retries.hold()
 
+    timing = client.timing
     window.run(range(32), process, lambda _: 0)
-    assert retries.peak == WINDOW_MIN
+    assert (retries.peak, client.timing) == (WINDOW_MIN, timing)
 
 
 @pytest.mark.parametrize("source_count", [1, 2])

@@ -49,15 +49,16 @@ class FileWindow:
         self._running_threads: set[int] = set()
         self._vacancy = threading.Condition()
         self._large_files = threading.Semaphore(LARGE_FILES_MAX)
-        self._sleep = client.timing.sleep
-        client.timing = client.timing._replace(sleep=self._back_off)
+        self._client = client
+        self._timing = client.timing
 
     def run(
         self, files: Iterable[T], process: Callable[[T], bool], size_of: Callable[[T], int | None]
     ) -> None:
         """`process` returns False for a file that failed, and raises to stop all.
 
-        A file of unknown size counts as large.
+        A file of unknown size counts as large. Until this returns, the window runs the pauses
+        between the client's retries.
         """
 
         def process_in_turn(file: T) -> None:
@@ -67,7 +68,11 @@ class FileWindow:
                 if not self._is_stopped and process(file):
                     self._grow()
 
-        run_in_threads(files, lambda: process_in_turn, self._jobs)
+        self._client.timing = self._timing._replace(sleep=self._back_off)
+        try:
+            run_in_threads(files, lambda: process_in_turn, self._jobs)
+        finally:
+            self._client.timing = self._timing
 
     @contextmanager
     def _take_turn(self) -> Iterator[None]:
@@ -99,7 +104,7 @@ class FileWindow:
         with self._vacancy:
             self._has_backed_off = True
             self._size = min(max(self._size / 2, WINDOW_MIN), self._jobs)
-        self._sleep(seconds)
+        self._timing.sleep(seconds)
         with self._vacancy:
             is_running = threading.get_ident() in self._running_threads
             if is_running and len(self._running_threads) > self._size:
