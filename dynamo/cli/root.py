@@ -10,7 +10,7 @@ import click
 
 from dynamo import __version__
 from dynamo.cli.summaries import SUMMARIES
-from dynamo.cli_support.command_aliases import unknown_command_message
+from dynamo.cli_support.command_aliases import resolve_synonym, unknown_command_message
 from dynamo.cli_support.session import Session
 from dynamo.client.failure import Failure
 
@@ -98,6 +98,7 @@ class LazyGroup(MainCommand, click.Group):
         return [name for names in SECTIONS.values() for name in names]
 
     def get_command(self, ctx: click.Context, name: str) -> click.Command | None:
+        name = resolve_synonym(name, self.list_commands(ctx))
         if name not in self.list_commands(ctx):
             return None
         subcommand: click.Command = import_module(
@@ -113,7 +114,7 @@ class LazyGroup(MainCommand, click.Group):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         command_names = self.list_commands(ctx)
         if (
-            args[0] not in command_names
+            resolve_synonym(args[0], command_names) not in command_names
             and not args[0].startswith("-")
             and not ctx.resilient_parsing
         ):

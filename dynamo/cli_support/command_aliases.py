@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 
 import click
 
-_ALIASES = {"create": "make", "list": "ls", "revoke": "rm", "delete": "rm"}
-"""Aliases accepted within a command group."""
+_SYNONYMS = {"ls": "list", "list": "ls", "rm": "remove", "remove": "rm"}
+"""Names that are interchangeable in every group."""
+
+_ALIASES = {"create": "make", "revoke": "rm", "delete": "rm"}
+"""Further aliases, accepted below the root command."""
 
 _SUGGESTIONS = {
     "delete": "rm",
     "get": "cp",
-    "list": "ls",
     "mb": "bucket make",
     "move": "mv",
     "put": "cp",
@@ -24,11 +26,16 @@ _SUGGESTIONS = {
 """Subcommands of other S3 tools, and the closest equivalent to suggest."""
 
 
+def resolve_synonym(name: str, command_names: Container[str]) -> str:
+    """Return the name under which a group has the subcommand `name`."""
+    return name if name in command_names else _SYNONYMS.get(name, name)
+
+
 class AliasGroup(click.Group):
     """A click group that also accepts aliases, such as `create` for `make`."""
 
     def get_command(self, ctx: click.Context, name: str) -> click.Command | None:
-        return super().get_command(ctx, _ALIASES.get(name, name))
+        return super().get_command(ctx, _ALIASES.get(name) or resolve_synonym(name, self.commands))
 
 
 def unknown_command_message(name: str, command_names: Iterable[str]) -> str:

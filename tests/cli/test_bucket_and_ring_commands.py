@@ -6,9 +6,11 @@ import json
 import re
 from typing import Any
 
+import click
 import pytest
 import yaml
 
+from dynamo.cli.root import root
 from dynamo.config import build
 from dynamo.config.shared_settings import read_shared_settings
 from tests.support.s3 import S3Cluster
@@ -41,6 +43,19 @@ def test_unknown_subcommand_suggests_the_closest_match(words: str, close: str) -
     result = run_command(*words.split())
     assert result.exit_code == 2
     assert f"`dynamo {close}`" in result.stderr
+
+
+def test_ls_and_list_and_rm_and_remove_work_in_every_group() -> None:
+    synonyms = {"ls": "list", "list": "ls", "rm": "remove", "remove": "rm"}
+    groups: list[tuple[str, click.Group]] = [("", root)]
+    for words, group in groups:
+        for name in group.list_commands(context := click.Context(group)):
+            if isinstance(command := group.get_command(context, name), click.Group):
+                groups.append((f"{words} {name}", command))
+            if name in synonyms:
+                assert group.get_command(context, synonyms[name]) is command, words
+                assert run_command(*words.split(), synonyms[name], "--help").exit_code == 0
+    assert " disk" in dict(groups)
 
 
 def test_bucket_create_alias_is_accepted(store: ScriptedNode) -> None:

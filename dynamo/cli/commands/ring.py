@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from dynamo.cli.health import describe_hold, describe_ring_change
+from dynamo.cli_support.command_aliases import AliasGroup
 from dynamo.cli_support.completion import complete_member
 from dynamo.cli_support.roster import find_node, is_evicted, require_same_secret
 from dynamo.cli_support.session import Session, confirm, warn, with_cluster, with_yes_option
@@ -40,7 +41,7 @@ _force_option = click.option(
 _member_argument = click.argument("name", shell_complete=complete_member)
 
 
-@click.group()
+@click.group(cls=AliasGroup)
 def command() -> None:
     """Plan rebalancing, and decommission, remove or replace nodes.
 

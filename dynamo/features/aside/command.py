@@ -16,6 +16,7 @@ from urllib.parse import urlencode
 import click
 from blake3 import blake3
 
+from dynamo.cli_support.command_aliases import AliasGroup
 from dynamo.cli_support.completion import complete_member
 from dynamo.cli_support.local_target import DownloadDirectory, DownloadSink
 from dynamo.cli_support.roster import find_processes
@@ -43,7 +44,7 @@ _prefix_option = click.option(
 )
 
 
-@click.group()
+@click.group(cls=AliasGroup)
 def command() -> None:
     """List, restore, export or discard the files that a node has set aside.
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from dynamo.cli_support.command_aliases import AliasGroup
 from dynamo.cli_support.completion import complete_member
 from dynamo.cli_support.option_types import SIZE
 from dynamo.cli_support.roster import (
@@ -47,7 +48,7 @@ _accept_loss = click.option(
 _dry_run = click.option("--dry-run", is_flag=True, help="Show the plan without applying it.")
 
 
-@click.group()
+@click.group(cls=AliasGroup)
 def command() -> None:
     """List, add, replace, remove or salvage disks.
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from dynamo.cli_support.command_aliases import AliasGroup
 from dynamo.cli_support.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
@@ -18,7 +19,7 @@ from dynamo.text.phrases import escape_control_chars, format_count, render_size
 Page = list[dict[str, Any]]
 
 
-@click.group()
+@click.group(cls=AliasGroup)
 def command() -> None:
     """List or free erasure-coded fragments that belong to no file.
 
