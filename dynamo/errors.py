@@ -25,6 +25,9 @@ class DynamoError(Exception):
     code = "internal"
     """The stable error code in API responses."""
 
+    subject = ""
+    """What the error is about, where a client acts on that and the code does not say it."""
+
     http_status: int | None = None
     """None for an error that must never reach a client. If it does, it counts as a bug."""
 
@@ -55,8 +58,9 @@ class CallersFault(DynamoError):
 class BadRequest(CallersFault):
     """An invalid part of a request. `code` says which kind of part."""
 
-    def __init__(self, code: str, detail: str, http_status: int = 400) -> None:
+    def __init__(self, code: str, detail: str, http_status: int = 400, subject: str = "") -> None:
         super().__init__(detail)
+        self.subject = subject
         self.code = code
         self.http_status = http_status
 
@@ -193,6 +197,7 @@ class NoSuchMember(CallersFault):
 
     def __init__(self, member: str) -> None:
         super().__init__(f"The ring has no member named {member!r}.")
+        self.subject = member
 
 
 class OperationRefused(CallersFault):
@@ -200,8 +205,9 @@ class OperationRefused(CallersFault):
 
     http_status = 409
 
-    def __init__(self, code: str, detail: str) -> None:
+    def __init__(self, code: str, detail: str, subject: str = "") -> None:
         super().__init__(detail)
+        self.subject = subject
         self.code = code
 
 
@@ -213,6 +219,10 @@ class TooLarge(CallersFault):
 
     def __init__(self, label: str, limit: int, receiver: str = "this node") -> None:
         super().__init__(f"The {label} is larger than the {limit} bytes {receiver} accepts.")
+
+
+class MetadataTooLarge(TooLarge):
+    subject = "metadata"
 
 
 class TooManyVersions(CallersFault):
@@ -307,6 +317,10 @@ class PeerProtocolError(PeerFault):
     """A peer's response violates the protocol."""
 
     code = "peer_broke_protocol"
+
+
+class PeerOfOtherCluster(PeerProtocolError):
+    """A peer has another `cluster.name`."""
 
 
 class PeerRefused(PeerProtocolError):

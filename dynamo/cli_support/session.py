@@ -172,7 +172,6 @@ def confirm(prompt: str, yes: bool, *, is_warning: bool = False) -> None:
             warn(f"{prompt.removesuffix(' Go on?').removesuffix(' Continue?')} Confirmed by --yes.")
         return
     if not sys.stdin.isatty():
-        raise Failure(
-            f"{prompt} Cannot prompt without a terminal. If you are sure, add --yes.", EXIT_USAGE
-        )
+        message = f"{prompt} Cannot prompt without a terminal. If you are sure, add --yes."
+        raise Failure(message, EXIT_USAGE, subject="yes")
     click.confirm(prompt, abort=True, err=True)

@@ -31,17 +31,19 @@ class Failure(Exception):
         exit_code: int = EXIT_FAILURE,
         code: str = "",
         *,
+        subject: str = "",
         document: bytes = b"",
         ends_all: bool = False,
         is_outcome_unknown: bool = False,
     ) -> None:
-        """`code` is the API error code, and `document` the raw response to print, if any.
+        """`code` and `subject` are those of the API, and `document` the raw response to print.
         `ends_all` aborts a multi-file operation. `is_outcome_unknown` means that a change may have
         taken effect despite the error."""
         super().__init__(message)
         self.message = message
         self.exit_code = exit_code
         self.code = code
+        self.subject = subject
         self.document = document
         self.ends_all = ends_all
         self.is_outcome_unknown = is_outcome_unknown

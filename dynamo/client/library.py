@@ -538,7 +538,7 @@ class Client:
         try:
             self._upload(UploadTarget(file, headers, query), data)
         except Failure as failure:
-            if failure.code != "bad_parameter" or "keep_attributes" not in failure.message:
+            if (failure.code, failure.subject) != ("bad_parameter", "keep_attributes"):
                 raise
             # The node is older than 0.6.0.
             self._upload(UploadTarget(file, headers, {"w": w}), data)

@@ -27,6 +27,7 @@ from dynamo.client.login import NO_LOGIN, Login
 from dynamo.client.network_errors import COMMAND_ADVICE, ErrorAdvice, NetworkError, explain_outage
 from dynamo.client.node_list import NodeList, display_url
 from dynamo.client.queue_wait import CHECK_INTERVAL_S, RequestTimeoutExtender
+from dynamo.text.older_nodes import read_subject
 from dynamo.text.phrases import escape_control_chars
 
 if TYPE_CHECKING:
@@ -279,6 +280,7 @@ class NodeClient:
             detail if message else escape_control_chars(detail),
             status,
             code,
+            subject=read_subject({n: _json_field(response, n) for n in ("subject", "detail")}),
             document=response.body if self._keep_errors else b"",
             ends_all=code in _FATAL_CODES,
             is_outcome_unknown=not is_rejected or bool(attempts and attempts.is_outcome_unknown),

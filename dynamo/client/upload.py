@@ -188,7 +188,7 @@ class Uploader:
         except Failure as failure:
             if failure.code == "digest_mismatch":
                 raise file_changed_error() from None
-            is_too_long = failure.code == "too_large" and "metadata" not in failure.message
+            is_too_long = failure.code == "too_large" and failure.subject != "metadata"
             if is_too_long and not self._limits.multipart:
                 failure.add_advice(UPGRADE_ADVICE)
             raise

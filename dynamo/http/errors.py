@@ -61,7 +61,7 @@ class HttpResponse(msgspec.Struct, frozen=True):
     body: bytes = b""
 
 
-class ProblemDocument(msgspec.Struct):
+class ProblemDocument(msgspec.Struct, omit_defaults=True):
     """An error under `/v1` (RFC 9457)."""
 
     type: str
@@ -74,6 +74,9 @@ class ProblemDocument(msgspec.Struct):
 
     code: str
     """A stable, machine-readable error code, such as `no_such_bucket`."""
+
+    subject: str = ""
+    """What some errors are about, such as the name of an unknown parameter."""
 
 
 class FailureJson(msgspec.Struct):
@@ -119,6 +122,7 @@ def error_response(error: BaseException, path: bytes, node: str = "") -> HttpRes
             FailureJson("Failure", code, detail, node or msgspec.UNSET), status, headers
         )
     problem = ProblemDocument(PROBLEM_TYPE + code, HTTPStatus(status).phrase, status, detail, code)
+    problem.subject = error.subject if isinstance(error, DynamoError) else ""
     return HttpResponse(
         status, [(b"Content-Type", PROBLEM_JSON), *headers], msgspec.json.encode(problem)
     )

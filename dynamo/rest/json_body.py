@@ -113,7 +113,16 @@ def decode_body(
     try:
         return msgspec.convert(document, body_type)
     except msgspec.ValidationError:
-        raise BadRequest(code, _describe_validation_error(document, body_type)) from None
+        try:
+            raise BadRequest(code, _describe_validation_error(document, body_type)) from None
+        except _UnknownField as unknown:
+            name, advice = unknown.args
+            detail = f"There is no field {_format_value(name)}. {advice}"
+            raise BadRequest(code, detail, subject=name[:EXCERPT_CHARS_MAX]) from None
+
+
+class _UnknownField(Exception):
+    """Has the path of the field, and advice."""
 
 
 def _parse_object(body: bytes) -> dict[str, Any]:
@@ -180,7 +189,7 @@ def _find_entry_type(annotation: Any, *, is_mapping: bool) -> Any:
 
 
 def _describe_field_error(document: dict[str, Any], struct: type[Any], path: str) -> str:
-    """Describe the first invalid, unknown or missing field of an object, or return ""."""
+    """Describe the first invalid or missing field, or return "". Raise for an unknown one."""
     fields = {field.encode_name: field for field in _list_fields(struct)}
     for name, value in document.items():
         if name not in fields:
@@ -190,7 +199,7 @@ def _describe_field_error(document: dict[str, Any], struct: type[Any], path: str
                 if suggestions
                 else f"Valid fields: {', '.join(fields)}."
             )
-            return f"There is no field {_format_value(join_field_path(path, name))}. {advice}"
+            raise _UnknownField(join_field_path(path, name), advice)
         try:
             msgspec.convert(value, fields[name].type)
         except msgspec.ValidationError:

@@ -139,7 +139,7 @@ def read_query(
         if name not in allowed:
             allowed_names = ", ".join(sorted(allowed)) or "none"
             raise _parameter_error(
-                f"There is no parameter {name!r} here. The parameters are: {allowed_names}."
+                f"There is no parameter {name!r} here. The parameters are: {allowed_names}.", name
             )
         if name in params:
             raise _parameter_error(f"The parameter {name!r} is given twice.")
@@ -253,5 +253,5 @@ def _read_timeout(params: Mapping[str, str]) -> float | None:
     return seconds
 
 
-def _parameter_error(detail: str) -> BadRequest:
-    return BadRequest("bad_parameter", detail)
+def _parameter_error(detail: str, unknown_name: str = "") -> BadRequest:
+    return BadRequest("bad_parameter", detail, subject=unknown_name)

@@ -17,7 +17,7 @@ import re
 from collections.abc import Callable, Mapping
 from functools import lru_cache
 
-from dynamo.errors import BadRequest, TooLarge, UnsupportedFeature
+from dynamo.errors import BadRequest, MetadataTooLarge, UnsupportedFeature
 from dynamo.http.request import Request
 from dynamo.http.request_body import read_all
 from dynamo.http.route_description import ParameterTypes, documented
@@ -198,7 +198,7 @@ def read_stored_headers(fields: Fields) -> dict[str, str]:
     for name in STORED_HEADERS.keys() & fields.keys():
         size += len(name) + len(fields[name])
     if size > META_BYTES_MAX:
-        raise TooLarge("metadata", META_BYTES_MAX)
+        raise MetadataTooLarge("metadata", META_BYTES_MAX)
     if "" in meta:
         raise BadRequest("bad_header", "An X-Dynamo-Meta- header has no name after the prefix.")
     return meta

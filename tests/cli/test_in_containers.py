@@ -10,6 +10,7 @@ from dynamo.cli.rollout.apply import apply_file
 from dynamo.cli.rollout.rules import NodeStatus
 from dynamo.cli.rollout.waiting import Waiter
 from dynamo.cli_support import session
+from dynamo.client.failure import Failure
 from dynamo.client.login import Login
 from tests.support.scripted_node import FakeTime, Reply, run_command
 
@@ -31,6 +32,10 @@ def test_the_apply_job_does_not_wait_for_a_file_in_the_volume_of_a_node(
     apply_file(nodes, ["store-0"], Waiter(time.timing, "default", "store-0"), [str(file)])
     assert store.files("uploads") == {}
     assert time.slept == []
+    store.prepare("GET /v1/deleted-buckets", Reply(200, {"buckets": [{"name": "gone"}]}))
+    file.write_text("buckets: {gone: {}}")
+    with pytest.raises(Failure, match="For --force, set the value apply"):
+        apply_file(nodes, ["store-0"], Waiter(time.timing, "default", "store-0"), [str(file)])
 
 
 @pytest.mark.parametrize("command", ["connect aws", "link --upload photos/a"])

@@ -223,7 +223,7 @@ def _fetch_plan(client: NodeClient, action: str, hosts: Sequence[str]) -> Json:
     try:
         plan: Json = client.request("GET", "/v1/ring/plan", {action: host_list}).json()
     except Failure as failure:
-        if len(hosts) > 1 and failure.code == "no_such_member" and host_list in failure.message:
+        if len(hosts) > 1 and failure.code == "no_such_member" and failure.subject == host_list:
             raise Failure(
                 "This node runs an older release, which removes only one node at a time. Name one "
                 "node, or choose an upgraded member with --node."

@@ -16,6 +16,10 @@ from dynamo.cli_support.session import Session
 from dynamo.client.failure import EXIT_TEMPFAIL, Failure
 
 READY_TIMEOUT_S = 3600.0
+_ADVICE = {
+    "force": "\nFor --force, set the value apply.force.",
+    "yes": "\nFor --yes, set the value apply.compliance.",
+}
 
 
 def apply_file(nodes: Nodes, pods: Sequence[str], waiter: Waiter, arguments: list[str]) -> None:
@@ -32,10 +36,9 @@ def apply_file(nodes: Nodes, pods: Sequence[str], waiter: Waiter, arguments: lis
     try:
         with redirect_stderr(notes):
             root.main(["apply", *arguments], "dynamo", standalone_mode=False, obj=session)
-    except CommandFailed as failure:
-        advice = "\nFor --force, set the value apply.force." * ("--force" in failure.message)
-        advice += "\nFor --yes, set the value apply.compliance." * ("--yes" in failure.message)
-        message = waiter.qualify_commands(failure.message) + advice
+    except CommandFailed as error:
+        failure = error.failure
+        message = waiter.qualify_commands(failure.message) + _ADVICE.get(failure.subject, "")
         raise Failure(message, failure.exit_code) from None
     finally:
         click.echo(waiter.qualify_commands(notes.getvalue()), nl=False)

@@ -37,11 +37,12 @@ class _PlannedStepsJson(msgspec.Struct, forbid_unknown_fields=True):
     steps: list[PlannedStep]
 
 
-class _StepRefusalJson(msgspec.Struct):
+class _StepRefusalJson(msgspec.Struct, omit_defaults=True):
     step: int
     """The position in `steps`, from 0."""
 
     detail: str
+    subject: str = ""
 
 
 class _StepRefusalsJson(msgspec.Struct):
@@ -102,7 +103,7 @@ class ApplyApi:
             try:
                 await rehearsal.take(step)
             except CallersFault as error:
-                refusals.append(_StepRefusalJson(index, str(error)))
+                refusals.append(_StepRefusalJson(index, str(error), error.subject))
             if (index + 1) % _STEPS_PER_TURN == 0:
                 await deferLater(self.coordinator.clock, 0)  # type: ignore[arg-type]
         return json_response(_StepRefusalsJson(refusals))

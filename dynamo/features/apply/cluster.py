@@ -19,6 +19,7 @@ from dynamo.features.apply.rules.key_plan import is_covered
 from dynamo.features.apply.rules.state import Json, State, list_grants
 from dynamo.features.apply.rules.steps import WHOLE_FILE, Note, Plan, Step, make_path
 from dynamo.features.apply.rules.survey import CHECK_BYTES_MAX, AccessSurvey
+from dynamo.text.older_nodes import read_subject
 from dynamo.text.phrases import escape_control_chars
 
 
@@ -95,7 +96,8 @@ def check_steps(client: NodeClient, plan: Plan) -> None:
         response = client.request("POST", "/v1/apply/check", body=body, accept=(404,))
         # Release 0.8.0 lacks the route. A load balancer may choose such a node for any request.
         for refusal in response.json().get("refusals", ()):
-            plan.blockers.append(note_refusal(steps[refusal["step"]], refusal["detail"]))
+            step = steps[refusal["step"]]
+            plan.blockers.append(note_refusal(step, refusal["detail"], read_subject(refusal)))
 
 
 def send_step(client: NodeClient, step: Step) -> None:
@@ -109,7 +111,7 @@ def send_step(client: NodeClient, step: Step) -> None:
         message = escape_control_chars(note_refusal(step, failure.message).message)
         if failure.is_refusal:  # The token was accepted, so a setting forbids the change.
             raise Failure(message, code=failure.code) from None
-        raise Failure(message, failure.exit_code, failure.code) from None
+        raise Failure(message, failure.exit_code, failure.code, subject=failure.subject) from None
 
 
 def _check_new_key(client: NodeClient, fields: Json) -> str:

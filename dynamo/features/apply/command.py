@@ -176,7 +176,8 @@ class _Run:
             outcome = (
                 "The file is partly applied." if self.has_sent_step else "Nothing was changed."
             )
-            raise Failure("\n".join([*self._format(plan.blockers + plan.skipped_keys), outcome]))
+            message = "\n".join([*self._format(plan.blockers + plan.skipped_keys), outcome])
+            raise Failure(message, subject="force" * any(n.needs_force for n in plan.blockers))
         count = format_count(len(self.changes), "change")
         summary = f"{count} would be made." if self.dry_run else f"{count} made."
         if plan.skipped_keys:
@@ -252,5 +253,5 @@ class _Run:
     def _format(self, notes: Iterable[Note]) -> list[str]:
         return [
             escape_control_chars(text if line == WHOLE_FILE else f"{self.label}:{line}: {text}")
-            for line, text in dict.fromkeys(notes)
+            for line, text, _ in dict.fromkeys(notes)
         ]

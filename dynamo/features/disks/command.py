@@ -203,8 +203,8 @@ def _send_change(client: NodeClient, change: Json) -> NodeAnswer:
         )
     if response.status == 409:
         failure = client.make_failure(response)
-        message = re.sub(r'send \{"(\w+)": true\}', _field_to_cli_option, failure.message)
-        raise failure if message == failure.message else Failure(message, failure.exit_code)
+        failure.message = re.sub(r'send \{"(\w+)": true\}', _field_to_cli_option, failure.message)
+        raise failure
     return response
 
 

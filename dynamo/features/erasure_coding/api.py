@@ -337,13 +337,13 @@ class ErasureCodingApi:
         fill a disk."""
         if plan.is_less_safe:
             reason = f"{describe_risk(plan)} If that is what you want, ask again with force."
-            raise OperationRefused(_LESS_SAFE.code, reason)
+            raise OperationRefused(_LESS_SAFE.code, reason, "force")
         forecast = await self.forecasts.forecast()
         if forecast and (
             reason := await self.forecasts.in_thread(partial(forecast.describe_overflow, plan))
         ):
             raise OperationRefused(
-                _NO_SPACE.code, f"{reason} Free some space first, or ask again with force."
+                _NO_SPACE.code, f"{reason} Free some space first, or ask again with force.", "force"
             )
 
     async def _list_coded_buckets(self) -> list[Bucket]:

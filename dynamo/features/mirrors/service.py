@@ -122,9 +122,8 @@ class Mirrors:
         try:
             return await prepare_target(self.coordinator, source, remote_name, target)
         except DeliveryFailed as error:
-            raise OperationRefused(
-                "remote_failed", f"{remote.url} cannot be used. {error}"
-            ) from None
+            detail = f"{remote.url} cannot be used. {error}"
+            raise OperationRefused("remote_failed", detail, error.subject) from None
 
     def open_bucket(self, remote: Remote, name: str, prefix: str) -> RemoteBucketClient:
         """Return a client for a remote bucket. Raise `ValueError` for an invalid URL or CA."""

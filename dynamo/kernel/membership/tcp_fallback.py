@@ -9,7 +9,7 @@ from contextlib import contextmanager
 import attrs
 
 from dynamo.bounds import BoundedMap
-from dynamo.errors import DynamoError, PeerProtocolError, PeerUnreachable
+from dynamo.errors import DynamoError, PeerOfOtherCluster, PeerProtocolError, PeerUnreachable
 from dynamo.kernel.gossip.datagram_codec import BadDatagram, decode_state, encode_state
 from dynamo.kernel.gossip.swim.effects import StartPushPull
 from dynamo.kernel.gossip.swim.liveness_rules import MEMBERS_MAX
@@ -64,7 +64,7 @@ class TcpFallback:
                 body = await replica.exchange_state(encode_state(state), self.timeout)
         except PeerProtocolError as error:
             self.refusal = f"The member at {effect.address} {error.detail}."
-            if not effect.name and not error.detail.startswith("belongs"):
+            if not effect.name and not isinstance(error, PeerOfOtherCluster):
                 self.refusal = (
                     f"The seed {effect.address} may be a port for clients: a seed must be the "
                     f"listen.cluster of a member. If the port is right, that member {error.detail}."

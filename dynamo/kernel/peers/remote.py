@@ -20,6 +20,7 @@ from dynamo.errors import (
     Corrupt,
     DynamoError,
     MissingChunks,
+    PeerOfOtherCluster,
     PeerProtocolError,
     PeerRefused,
     PeerUnreachable,
@@ -163,7 +164,7 @@ class RemoteReplica:
     async def exchange_state(self, state: bytes, timeout: float) -> bytes:
         code, data = await self._link.request("POST", "/peer/state", state, timeout)
         if code == 400 and b"other_cluster" in data:
-            raise PeerProtocolError(self.name or self.address, "belongs to another cluster.name")
+            raise PeerOfOtherCluster(self.name or self.address, "belongs to another cluster.name")
         if code != 200:
             raise PeerProtocolError(
                 self.name or self.address, f"returned HTTP {code} for a member list exchange"

@@ -74,6 +74,7 @@ GRANT_RENEWED_S = 1.0
 DISK_FULL_MESSAGE = (
     "The disk of this node is full, so it cannot copy its missing files. Free up space."
 )
+"""Peers compare the text; do not change it."""
 
 log = make_logger()
 

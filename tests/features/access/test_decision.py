@@ -81,8 +81,16 @@ def may(table, *what, **more):
 def test_a_deny_in_a_later_document_overrides_an_allow_in_an_earlier_one():
     documents = (("first", text([ALL])), ("second", text([deny("GetObject", "box/*")])))
     table = AccessTable({"app": StoredKey("app", b"", policy=KeyPolicy(documents))})
-    assert decide(table, operation("GetObject")) == (False, "statement 1 of policy 'second'", True)
-    assert decide(table, operation("PutObject")) == (True, "statement 1 of policy 'first'", False)
+    assert decide(table, operation("GetObject"))[:3] == (
+        False,
+        "statement 1 of policy 'second'",
+        True,
+    )
+    assert decide(table, operation("PutObject"))[:3] == (
+        True,
+        "statement 1 of policy 'first'",
+        False,
+    )
 
 
 def test_no_action_bypasses_the_session_policy():
@@ -146,7 +154,7 @@ def test_no_action_bypasses_the_session_policy():
     ],
 )
 def test_a_refusal_names_its_cause(table, asked, reason, is_explicit):
-    assert decide(table, asked) == (False, reason, is_explicit)
+    assert decide(table, asked)[:3] == (False, reason, is_explicit)
 
 
 def test_a_permission_names_its_source():
@@ -159,7 +167,7 @@ def test_a_permission_names_its_source():
         (operation("GetObject", box(ALL)), "statement 1 of the bucket policy"),
         (operation("GetObject", box(public="read")), "the bucket's property `public`"),
     ):
-        assert decide(app(creates=True), asked) == (True, reason, False)
+        assert decide(app(creates=True), asked)[:3] == (True, reason, False)
 
 
 def test_the_admin_configures_buckets_but_reads_no_files():

@@ -66,7 +66,7 @@ def command(
     try:
         response = client.request("POST", "/v1/links", body=body)
     except Failure as failure:
-        if failure.code == "bad_body" and "There is no field" in str(failure):
+        if failure.code == "bad_body" and failure.subject in body:
             raise Failure(
                 "This node's release does not have these options. Upgrade it first."
             ) from None

@@ -56,6 +56,9 @@ class Decision(NamedTuple):
     is_explicit_deny: bool = False
     """True if a Deny statement applies, as opposed to a lack of permission."""
 
+    is_by_bucket_policy: bool = False
+    """True if a statement of the bucket policy allows it."""
+
 
 _BY_ADMIN = Decision(True, "the admin token")
 _BY_GRANT = Decision(True, "a grant or the ownership of the bucket")
@@ -205,7 +208,7 @@ def _decide_for_guest(
         if statement is None:
             return _NO_PERMISSION
     if statement is not None and policy is not None:
-        return Decision(True, f"{statement.label} of the bucket policy")
+        return Decision(True, f"{statement.label} of the bucket policy", is_by_bucket_policy=True)
     if not is_restricted and table.is_public(operation.bucket, action.need):
         return Decision(True, "the bucket's property `public`")
     if action.kind == "object" or not rules.has_acls:

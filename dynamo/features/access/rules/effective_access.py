@@ -98,7 +98,7 @@ def find_allowing_statements(bucket: Bucket, key_id: str | None) -> dict[str, li
             operation, matcher = query.make_case(action, is_best=True)
             decision = decide(query.table, operation)
             # A public access block can disable the statements, and something else may then allow.
-            if decision.is_allowed and decision.reason.endswith("of the bucket policy"):
+            if decision.is_by_bucket_policy:
                 labels |= matcher.allowing_labels
         for label in labels:
             activities_by_label[label].append(name)

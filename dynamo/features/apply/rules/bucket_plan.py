@@ -75,13 +75,13 @@ def plan_bucket(plan: Plan, bucket: Entry, state: State, force: bool) -> None:
     plan.warnings += review_public_access(bucket, result, state)
 
 
-def note_refusal(step: Step, reason: str) -> Note:
+def note_refusal(step: Step, reason: str, subject: str = "") -> Note:
     """Place the reason for which a node refuses a step at the setting that it probably means."""
     names = [_FILE_NAMES.get(field, field) for field in step.body or ()]
     names.sort(key=lambda name: name.replace("_", " ") not in reason.lower())
     line = step.entry.line_of(names[0]) if names else step.entry.source.line
     advice = reason.replace("ask again with force", "add --force")
-    return Note(line, f"The {step.entry.subject} cannot be changed. {advice}")
+    return Note(line, f"The {step.entry.subject} cannot be changed. {advice}", subject == "force")
 
 
 @attrs.frozen
@@ -190,12 +190,14 @@ def _check_kind(bucket: Entry, state: State, force: bool) -> Iterator[Note]:
                 bucket.source.line,
                 f"{name} was deleted, and `dynamo bucket undelete {quote(name)}` can still restore "
                 "it. To create an empty bucket instead, add --force.",
+                needs_force=True,
             )
         if not is_s3_bucket_name(name) and conflicts is None:
             yield Note(bucket.source.line, f"The name of a new S3 bucket has {S3_NAME_RULE}.")
     elif current["conflicts"] == "siblings" and conflicts == "latest" and not force:
         message = "keep only the newest one with `conflicts: latest`. To accept it, add --force"
-        yield Note(bucket.line_of("conflicts"), f"Files in {name} with siblings {message}.")
+        message = f"Files in {name} with siblings {message}."
+        yield Note(bucket.line_of("conflicts"), message, needs_force=True)
 
 
 def _check_keep_old(plan: Plan, bucket: Entry, current: Json) -> None:

@@ -66,6 +66,7 @@ class Step:
 class Note(NamedTuple):
     line: int
     message: str
+    needs_force: bool = False
 
 
 class RetentionChange(NamedTuple):

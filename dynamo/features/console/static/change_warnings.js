@@ -47,7 +47,7 @@ async function previewWarnings(path, change) {
     return (await post(path, {...change, dry_run: true}, "PUT")).warnings ?? [];
   } catch (error) {
     // An older node has no dry run. A balancer may send the change to a newer one, so a lock must not continue.
-    const isOlderNode = error.status === 400 && error.message.includes("dry_run");
+    const isOlderNode = error.status === 400 && error.subject === "dry_run";
     if (isOlderNode && !change.locks) return [];
     throw error;
   }

@@ -143,11 +143,7 @@ def _add_remote(client: NodeClient, remote: Json, only_for: str) -> str:
     try:
         client.request("PUT", f"/v1/remotes/{name}", body={**remote, "only_for": only_for})
     except Failure as failure:
-        if (
-            failure.code == "remote_failed"
-            and " 403 " in failure.message
-            and not remote.get("key_id")
-        ):
+        if failure.subject == "key_id" and not remote.get("key_id"):
             advice = f"Set {KEY_VARIABLE} to an access key for the target, as ID.SECRET."
             raise Failure(f"{failure.message} {advice}") from None
         raise

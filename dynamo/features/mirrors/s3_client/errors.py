@@ -67,6 +67,7 @@ class StoreRefused(DeliveryFailed):
         self.status = status = (
             response.status if response.status >= 300 else _STATUS_OF_CODE.get(self.store_code, 400)
         )
+        self.subject = "key_id" if response.status == 403 else ""
         self.date = response.headers.get(b"date", b"").decode("latin-1")
         self.region = _find_region(response, self.store_message)
         message = f"The target returned {response.status} {self.store_code}".strip()

@@ -19,7 +19,7 @@ from dynamo.kernel.hosts import member_name
 from dynamo.kernel.ring.ring import RingMember
 
 SANDBOX_FAULT = "is read-only, because ReadWritePaths= does not list it in "
-"""The fault of a disk that systemd protects. The name of the unit follows."""
+"""The fault of a disk that systemd protects, before the unit's name. Peers compare the text."""
 
 
 class HostDisk(msgspec.Struct, frozen=True, omit_defaults=True):
