@@ -93,7 +93,7 @@ def problem(response: Response) -> tuple[int, str]:
     """Return the status and the code of an error under `/v1`."""
     told = response.json()
     assert response.headers["content-type"] == "application/problem+json"
-    assert set(told) == {"type", "title", "status", "detail", "code"}
+    assert set(told) - {"subject"} == {"type", "title", "status", "detail", "code"}
     assert told["status"] == response.status
     assert told["type"] == PROBLEM_TYPE + told["code"]
     assert told["detail"]
