@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from dynamo.cli.health import describe_hold, describe_ring_change
+from dynamo.cli_support.command_aliases import AliasGroup
 from dynamo.cli_support.completion import complete_member
 from dynamo.cli_support.roster import find_node, is_evicted, require_same_secret
 from dynamo.cli_support.session import Session, confirm, warn, with_cluster, with_yes_option
@@ -40,7 +41,7 @@ _force_option = click.option(
 _member_argument = click.argument("name", shell_complete=complete_member)
 
 
-@click.group()
+@click.group(cls=AliasGroup)
 def command() -> None:
     """Plan rebalancing, and decommission, remove or replace nodes.
 
@@ -222,7 +223,7 @@ def _fetch_plan(client: NodeClient, action: str, hosts: Sequence[str]) -> Json:
     try:
         plan: Json = client.request("GET", "/v1/ring/plan", {action: host_list}).json()
     except Failure as failure:
-        if len(hosts) > 1 and failure.code == "no_such_member" and host_list in failure.message:
+        if len(hosts) > 1 and failure.code == "no_such_member" and failure.subject == host_list:
             raise Failure(
                 "This node runs an older release, which removes only one node at a time. Name one "
                 "node, or choose an upgraded member with --node."

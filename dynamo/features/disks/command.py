@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from dynamo.cli_support.command_aliases import AliasGroup
 from dynamo.cli_support.completion import complete_member
 from dynamo.cli_support.option_types import SIZE
 from dynamo.cli_support.roster import (
@@ -47,7 +48,7 @@ _accept_loss = click.option(
 _dry_run = click.option("--dry-run", is_flag=True, help="Show the plan without applying it.")
 
 
-@click.group()
+@click.group(cls=AliasGroup)
 def command() -> None:
     """List, add, replace, remove or salvage disks.
 
@@ -202,8 +203,8 @@ def _send_change(client: NodeClient, change: Json) -> NodeAnswer:
         )
     if response.status == 409:
         failure = client.make_failure(response)
-        message = re.sub(r'send \{"(\w+)": true\}', _field_to_cli_option, failure.message)
-        raise failure if message == failure.message else Failure(message, failure.exit_code)
+        failure.message = re.sub(r'send \{"(\w+)": true\}', _field_to_cli_option, failure.message)
+        raise failure
     return response
 
 
