@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import errno
 from typing import Any
 
 import attrs
 import pytest
 
+from dynamo.errors import StorageFault
 from dynamo.kernel.ring.layout.host_disks import SANDBOX_FAULT, HostDisk
+from dynamo.kernel.storage.disk.health import DiskHealthTracker
 from dynamo.kernel.wire.speed import SpeedReport
 from dynamo.ops.problems.rules.cluster_rules import find_problems
 from dynamo.ops.problems.rules.snapshot import DiskState, HealthSnapshot, PeerSnapshot
@@ -65,8 +68,12 @@ def test_a_disk_that_systemd_protects_is_not_to_be_replaced() -> None:
 
 
 def test_files_of_another_user_are_not_a_disk_to_be_replaced() -> None:
-    fault = "The chunk 173c cannot be read: Permission denied"
-    problems = find_problems(look(disk=DiskState(faults=(fault,))))
+    fault = StorageFault("The chunk 173c cannot be read: Permission denied")
+    fault.__cause__ = OSError(errno.EACCES, "Permission denied")
+    health = DiskHealthTracker(float)
+    health.record_fault("chunks", fault)
+    disk = DiskState(faults=health.recent_errors, is_access_denied=health.is_access_denied)
+    problems = find_problems(look(disk=disk))
     (problem,) = (each for each in problems if each.code == "disk_fails")
     assert problem.says.endswith("Permission denied.")
     assert ["chown -R" in remedy.text for remedy in problem.do] == [True]

@@ -208,6 +208,7 @@ class LocalDisk:
         self.health.limit_reason = str(fault) if isinstance(fault, AddressSpaceExhausted) else ""
         if not isinstance(fault, StorageFault):
             fault = StorageFault(f"The data directory {self._data_dir} cannot be used: {fault}")
+            fault.__cause__ = failure.value
         self.health.record_fault("check", fault)
 
     def stop_reading(self) -> Deferred[None]:

@@ -5,9 +5,10 @@ Operators see them in `GET /v1/problems`, `/readyz`, the log and `dynamo_disk_fa
 
 from __future__ import annotations
 
+import errno
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, fail
@@ -45,6 +46,13 @@ _NOT_DISK_FAULTS = (Corrupt, MissingChunks, DiskStalled)
 """`dynamo.kernel.repair.corruption_repair` handles damage, and a late commit is no disk error."""
 
 
+class _RecordedFault(NamedTuple):
+    at: float
+    message: str
+    is_write: bool
+    is_denied: bool
+
+
 class DiskHealthTracker:
     """The errors and free space of one disk. `seconds` is a monotonic clock.
 
@@ -57,8 +65,7 @@ class DiskHealthTracker:
     ) -> None:
         self._seconds = seconds
         self.check_blocked = check_blocked
-        self._last_faults: dict[str, tuple[float, str, bool]] = {}
-        """Each component's last error: its time, its message, and whether it is a `WriteFault`."""
+        self._last_faults: dict[str, _RecordedFault] = {}
         self._in_flight: Counter[str] = Counter()
         """Calls in flight, by component."""
         self._progress_at: dict[str, float] = {}
@@ -128,10 +135,11 @@ class DiskHealthTracker:
         if isinstance(fault, StorageFull):
             self._full_at = self._seconds()
         else:
-            self._last_faults[component] = (
+            self._last_faults[component] = _RecordedFault(
                 self._seconds(),
                 str(fault),
-                isinstance(fault, WriteFault),
+                is_write=isinstance(fault, WriteFault),
+                is_denied=getattr(fault.__cause__, "errno", None) == errno.EACCES,
             )
 
     def has_fault(self, component: str) -> bool:
@@ -140,7 +148,7 @@ class DiskHealthTracker:
 
     def clear_faults_before(self, component: str, started_at: float) -> None:
         """Clear a component's errors that predate a successful check begun at `started_at`."""
-        if component in self._last_faults and self._last_faults[component][0] < started_at:
+        if component in self._last_faults and self._last_faults[component].at < started_at:
             del self._last_faults[component]
 
     def space_with_growth_rate(self) -> DiskSpace | None:
@@ -165,17 +173,21 @@ class DiskHealthTracker:
     @property
     def recent_errors(self) -> tuple[str, ...]:
         """The messages of recent disk errors."""
-        return tuple(self._list_recent_faults())
+        return tuple(dict.fromkeys(fault.message for fault in self._list_recent_faults()))
 
     @property
     def is_read_only(self) -> bool:
         """True if there are recent errors, and only writes have caused them."""
-        return set(self._list_recent_faults().values()) == {True}
+        return {fault.is_write for fault in self._list_recent_faults()} == {True}
 
-    def _list_recent_faults(self) -> dict[str, bool]:
+    @property
+    def is_access_denied(self) -> bool:
+        """True if the permissions of a file have caused a recent error."""
+        return any(fault.is_denied for fault in self._list_recent_faults())
+
+    def _list_recent_faults(self) -> list[_RecordedFault]:
         cutoff = self._seconds() - FAULT_REPORTED_S
-        faults = self._last_faults.values()
-        return {message: is_write for at, message, is_write in faults if at >= cutoff}
+        return [fault for fault in self._last_faults.values() if fault.at >= cutoff]
 
     @property
     def is_full(self) -> bool:

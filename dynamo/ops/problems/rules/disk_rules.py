@@ -70,7 +70,7 @@ def _disk_failure_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     severity: Severity = "warn" if disk.is_listed else "bad"
     for fault in disk.faults:
         message = f"{_describe_disk(disk, node)} is failing: {fault.rstrip('.')}."
-        advice = (_OWNER_REMEDY,) if "Permission denied" in fault else remedies
+        advice = (_OWNER_REMEDY,) if disk.is_access_denied else remedies
         yield Problem("disk_fails", severity, node, message, impact, advice, stops=True)
     if disk.silent_s:
         message = f"{_describe_disk(disk, node)} is unresponsive."

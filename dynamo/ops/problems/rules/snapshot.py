@@ -242,6 +242,9 @@ class DiskState:
     is_read_only: bool = False
     """True if all `faults` come from writes."""
 
+    is_access_denied: bool = False
+    """True if the permissions of a file have caused one of the `faults`."""
+
     silent_s: float = 0.0
     """Age of the oldest unanswered request to the disk, in seconds."""
 
