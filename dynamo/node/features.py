@@ -158,9 +158,7 @@ class FeatureServices:
         kernel.replica.local.handlers.update(legacy_requests.handlers())
         self.audit = _add_observers(kernel).audit
         day_s = config.lifecycle.day_seconds
-        kernel.background.add(
-            LifecycleTask(kernel.coordinator, kernel.storage.records, day_s, self.audit)
-        )
+        kernel.background.add(LifecycleTask(coordinator, kernel.storage.records, day_s, self.audit))
         self.feed = _add_change_feed(kernel, config)
         self.changes = self.feed.reader
         self.acceptor = _add_conditional_writes(kernel)

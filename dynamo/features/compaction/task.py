@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from math import inf
 from random import Random
-from typing import Literal, NamedTuple
+from typing import Literal, NamedTuple, TypeVar
 
 from twisted.internet.defer import CancelledError
 
 from dynamo.bounds import backoff
-from dynamo.errors import DynamoError, StorageFull
+from dynamo.errors import DynamoError, StorageFault, StorageFull
 from dynamo.features.compaction.copier import RowCopier
 from dynamo.features.compaction.rules import GAIN_BYTES_MIN, CompactionPolicy, Usage
 from dynamo.features.compaction.turns import CompactionTurns
@@ -33,6 +34,8 @@ CATCH_UP_STEPS_MAX = 20
 
 Destination = Literal["home", "spare", "nowhere"]
 
+T = TypeVar("T")
+
 log = make_logger()
 
 
@@ -52,7 +55,6 @@ class StoreCompactor(Task):
         self._engine = kernel.storage.engine
         self._clock = kernel.env.reactor
         self._in_reader = kernel.storage.disk.preloader.run
-        self._between_commits = kernel.storage.committer.between_commits
         self._turns = CompactionTurns(kernel.cluster.view, kernel.storage.disk.health, self._clock)
         self._rng = Random(kernel.cluster.identity.boot)
         self._copier: RowCopier | None = None
@@ -163,6 +165,20 @@ class StoreCompactor(Task):
                 break
             await self._in_reader(copier.step)
         return self.choose_destination(usage) == destination
+
+    async def _between_commits(self, call: Callable[[], T]) -> T:
+        """Run a call on the commit thread. Its errors must not count as faults of the disk."""
+
+        def catch_fault() -> T | StorageFault:
+            try:
+                return call()
+            except StorageFault as fault:
+                return fault
+
+        result = await self._kernel.storage.committer.between_commits(catch_fault)
+        if isinstance(result, StorageFault):
+            raise result
+        return result
 
     async def _close(self, copier: RowCopier) -> None:
         self._copier = None

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from dynamo.errors import StorageFault
 from dynamo.features.compaction import copier, turns
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.kernel.storage.disk.engine import StoreUsage
@@ -106,6 +107,21 @@ def test_a_corrupt_row_is_reported_and_the_compaction_follows_its_repair(store):
     store.control("hurry", "scrub")
     store.cluster.until(lambda: store.count_compactions()[0], "n1 compacts")
     store.cluster.until(lambda: not store.problems(), "the problem ends", 1)
+
+
+def test_a_copy_that_cannot_be_written_is_no_fault_of_the_disk(store, monkeypatch):
+    def refuse(*arguments, **options):
+        raise StorageFault("The spare directory is read-only.")
+
+    storage = store.nodes["n1"].kernel.storage
+    monkeypatch.setattr(storage.engine, "begin_copy", refuse)
+    watched = storage.disk.health.watch("store", storage.disk.run)
+    monkeypatch.setattr(storage.committer, "between_commits", watched)
+    store.leave_free_pages("n1")
+    store.cluster.pass_time(25)
+    (problem,) = store.problems()
+    assert problem["means"].endswith("has changed nothing. The spare directory is read-only.")
+    assert storage.disk.health.recent_errors == ()
 
 
 def test_a_copy_that_does_not_fit_is_not_begun_and_a_spare_directory_helps(store, monkeypatch):

@@ -16,6 +16,7 @@ import pytest
 from dynamo.errors import Corrupt, StorageFault, StorageFull
 from dynamo.kernel.storage.disk import lmdb, lmdb_opening, reserve
 from dynamo.kernel.storage.disk.engine import Job
+from dynamo.kernel.storage.disk.files import WriteFault
 from dynamo.kernel.storage.disk.lmdb import AddressSpaceExhausted, LmdbEngine
 from dynamo.kernel.storage.disk.lmdb_opening import LOCK_BYTES
 from dynamo.kernel.storage.disk.lmdb_transaction import LmdbView
@@ -104,7 +105,7 @@ def test_a_system_error_outside_lmdb_fails_the_jobs_too(
     with monkeypatch.context() as patch:
         patch.setattr(lmdb, "bytes_free", broken)
         outcome = engine.commit([put(b"a", b"1")])[0]
-    assert type(outcome) is StorageFault
+    assert type(outcome) is WriteFault
     assert engine.commit([put(b"a", b"1")]) == [None]
 
 
@@ -163,7 +164,7 @@ def test_store_reopens_after_a_failed_meta_page_write(engine: LmdbEngine, tmp_pa
                 if is_store and fcntl.fcntl(handle, fcntl.F_GETFL) & os.O_DSYNC:
                     os.dup2(read_only.fileno(), handle)
     (outcome,) = engine.commit([put(b"k", b"refused")])
-    assert type(outcome) is StorageFault
+    assert type(outcome) is WriteFault
     assert engine.view().get("records", b"k") == before
     assert engine.commit([put(b"k", b"taken")]) == [None]
     assert engine.view().get("records", b"k") == b"taken"
