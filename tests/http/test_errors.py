@@ -56,7 +56,7 @@ def test_each_failure_of_the_cluster_has_its_status_and_code(
 ) -> None:
     response = answer_to(error, path)
     assert FORMATS[path](response) == expected
-    assert response.json()["detail"] == str(error)
+    assert response.json()["detail"] == f"{error} {error.advice}".rstrip()
     assert response.headers.get("retry-after") == ("1" if response.status == 503 else None)
 
 

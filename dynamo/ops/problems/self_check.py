@@ -182,7 +182,7 @@ class SelfCheck(MemberHealthProvider):
         has_failed_check = not self.checks.errors.keys().isdisjoint(checks)
         if self.is_stopping or has_failed_check or self._check_awaited_processes():
             return ServiceLevel.NONE
-        levels = {"disk_full": ServiceLevel.DELETES}
+        levels = dict.fromkeys(("disk_full", "disk_fills"), ServiceLevel.DELETES)
         if self.kernel.storage.disk.health.is_read_only:
             levels["disk_fails"] = ServiceLevel.READS
         return min(

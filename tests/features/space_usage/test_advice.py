@@ -136,12 +136,16 @@ def test_a_removed_disk_is_not_full() -> None:
     store = Store()
     store.kernel.env.disks.entries = (HostDisk(1, 1000 * MB, 1, "/new"),)
     check = store.cluster.up[0].self_check
+
+    def list_findings() -> list[tuple[str, str]]:
+        return [(p.code, p.severity) for p, _ in check.problems() if p.code.startswith("disk_f")]
+
+    assert list_findings() == []
     store.health.record_fault("check", StorageFull())
-    assert check.readiness_problem() is None
-    assert not [problem for problem, _ in check.problems() if problem.code.startswith("disk_f")]
+    assert list_findings() == [("disk_fills", "note")]
+    assert check.can_serve()
     store.health.space = DiskSpace(1000 * MB, MB)
-    (warning,) = (problem for problem, _ in check.problems() if problem.code.startswith("disk_f"))
-    assert (warning.severity, "stores no files" in warning.means) == ("warn", True)
+    assert list_findings() == [("disk_fills", "warn")]
 
 
 FILES = SpaceHolder("files", MB, "docs", copies=3)

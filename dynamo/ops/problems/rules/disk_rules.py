@@ -102,10 +102,8 @@ def _space_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
             stops=True,
         )
     elif not disk.stores_files:
-        if disk.is_reserve_low:
-            message = f"The disk of the data directory {disk.path} of {node} is nearly full."
-            impact = "It stores no files, but the node needs it for buckets and ring changes."
-            yield Problem("disk_fills", "warn", node, message, impact, (advise_on_others(disk),))
+        if disk.full or disk.is_reserve_low:
+            yield _spare_directory_problem(disk, node)
     elif disk.full:
         impact = (
             f"{node} cannot store new files{' on it' * disk.is_listed}. It still serves reads and "
@@ -118,6 +116,20 @@ def _space_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
         message += inode_note
         impact = f"No file is affected yet.{usage}"
         yield Problem("disk_fills", "warn", node, message, impact, remedies)
+
+
+def _spare_directory_problem(disk: DiskState, node: str) -> Problem:
+    """Report a data directory that stores no files. Its process leaves clients to the others."""
+    return Problem(
+        "disk_fills",
+        "warn" if disk.is_reserve_low else "note",
+        f"{node}:{disk.path}",
+        f"The data directory {disk.path} of {node} has little free space.",
+        f"It stores no files. Buckets and ring changes need part of its last "
+        f"{format_size(disk.reserve)}.",
+        (advise_on_others(disk),),
+        stops=disk.full,
+    )
 
 
 def is_low_on_space(disk: DiskState) -> bool:
