@@ -44,7 +44,7 @@ SLOW_STATES = {"disk_slow": "slow disk", "node_slow": "slow", "processors_starve
 _CAUSE_RANKS = {
     **dict.fromkeys(OUTAGE_CODES, -1),
     **dict.fromkeys(("node_away", "disk_away", "directory_outdated"), 0),
-    **dict.fromkeys(SLOW_STATES, 1),
+    **dict.fromkeys((*SLOW_STATES, "transfer_paused"), 1),
 }
 """The sort rank of failing requests, and of root causes, which precede their other effects."""
 
@@ -276,7 +276,19 @@ def list_restart_blockers(cluster: Json, drained_processes: Container[str] = ())
         reasons.append(describe_ring_change(change))
     elif joining := [name for name in joining if name not in evicted_disks]:
         reasons.append(_describe_joiners(joining, evicted))
+    if pause := describe_paused_transfers(cluster):
+        reasons.append(pause)
     return reasons
+
+
+def describe_paused_transfers(cluster: Json) -> str:
+    """Return sentences about the nodes that have no space for their new replicas, or ""."""
+    if not (names := cluster.get("paused_transfers")):
+        return ""
+    return (
+        f"The transfer to {render_names(names)} is paused, to keep the remaining space for "
+        "uploads. Delete files, or add disks or a node. See `dynamo doctor`."
+    )
 
 
 def describe_recovery(cluster: Json) -> str:

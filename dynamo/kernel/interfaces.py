@@ -90,6 +90,8 @@ class RingChangeStatus:
     """Why the verification has last started over, or ""."""
     work_done: int = 0
     """A number that changes while any member makes progress."""
+    paused: tuple[str, ...] = ()
+    """The hosts whose incoming transfers wait for space, with or without a ring change."""
 
 
 DISTANT_S = 0.01

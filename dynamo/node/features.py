@@ -108,6 +108,7 @@ from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.hosts import host_of
 from dynamo.node.messages import PEER_MESSAGES
 from dynamo.node.observers import RequestObservers
+from dynamo.ops.capacity.plans import SpacePlanner
 from dynamo.ops.health.readiness import ReadinessCheck
 from dynamo.ops.problems.self_check import ProblemSource
 from dynamo.rest.openapi.document import BUCKET_DELETES, FILE_WRITES, ExtraErrors
@@ -154,8 +155,7 @@ class FeatureServices:
         self.encryption = coordinator.extensions.cipher
         self.uploads = UploadsApi(coordinator, self.encryption)
         kernel.storage.records.counter = VersionCounter(kernel.storage.records)
-        legacy_requests = FirstReleaseResponder(coordinator.replicas.writer, coordinator.buckets)
-        kernel.replica.local.handlers.update(legacy_requests.handlers())
+        _add_first_release_responder(kernel)
         self.audit = _add_observers(kernel).audit
         day_s = config.lifecycle.day_seconds
         kernel.background.add(LifecycleTask(coordinator, kernel.storage.records, day_s, self.audit))
@@ -171,6 +171,7 @@ class FeatureServices:
         )
         kernel.env.metrics.add_gauges(partial(last_backup_gauges, coordinator))
         self.erasure_coding = ErasureCodingService(kernel)
+        self.space = _add_space_planner(kernel, self.erasure_coding)
         _add_scrub(kernel, self.erasure_coding)
         self.processes = _add_local_processes(kernel)
         self.disks = DiskService(kernel, preparation.host_directory, self.erasure_coding.forecasts)
@@ -275,7 +276,7 @@ class FeatureServices:
             self.erasure_coding.forecasts,
         )
         yield codes.app
-        yield ApplyApi(coordinator, self.access.keys, codes).app
+        yield ApplyApi(coordinator, self.access.keys, codes, self.space).app
         yield OrphansApi(self._kernel.background.purge_rounds).app
         yield SettingsApi(coordinator).app
         yield FileTagsApi(coordinator, require_tag_access).app
@@ -338,6 +339,26 @@ def _add_secret_rotation(
     rotator = SecretRotator(kernel, MemberSecrets(kernel, preparation, sealing_keys), sealing_keys)
     kernel.replica.local.handlers.update(rotator.handlers())
     return rotator
+
+
+def _add_space_planner(kernel: Kernel, coding: ErasureCodingService) -> SpacePlanner:
+    coordinator = kernel.coordinator
+    planner = SpacePlanner(
+        kernel.cluster.view,
+        kernel.storage.buckets,
+        coordinator.totals,
+        coding.forecasts,
+        kernel.env.in_thread,
+    )
+    if isinstance(reviewer := coordinator.extensions.settings, SettingsReviewer):
+        reviewer.space = planner
+    return planner
+
+
+def _add_first_release_responder(kernel: Kernel) -> None:
+    coordinator = kernel.coordinator
+    responder = FirstReleaseResponder(coordinator.replicas.writer, coordinator.buckets)
+    kernel.replica.local.handlers.update(responder.handlers())
 
 
 def _add_scrub(kernel: Kernel, erasure_coding: ErasureCodingService) -> None:

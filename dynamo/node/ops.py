@@ -58,11 +58,11 @@ class NodeMonitoring:
         cluster = kernel.cluster
         store = UsageHistoryStore(storage.disk, storage.committer, env.wall_clock)
         store.load()
-        self._code_forecasts = forecasts = features.erasure_coding.forecasts
+        self._space = features.space
         totals = kernel.coordinator.totals
         checks = env.metrics.checks
         capacity = CapacityMonitor(
-            store, totals, storage.buckets, storage.node_state, checks, forecasts
+            store, totals, storage.buckets, storage.node_state, checks, self._space.codes
         )
         space_meter = SpaceUsageMeter(kernel, features.processes)
         examiner = HealthSnapshotter(
@@ -126,7 +126,8 @@ class NodeMonitoring:
             env.in_thread,
             replica_count,
             kernel.storage.records.count_bytes_by_copies,
-            self._code_forecasts,
+            self._space.codes,
+            self._space,
         ).app
         yield RedundancyApi(self_check.redundancy).app
         yield ProblemsApi(self._problems).app

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from dynamo.kernel.assembly.kernel import Kernel
-from dynamo.kernel.hosts import members_by_host
+from dynamo.kernel.hosts import hosts_of, members_by_host
 from dynamo.kernel.interfaces import RingChangeStatus
 from dynamo.kernel.ring.layout.data_requirements import TransferReport
 
@@ -41,4 +41,5 @@ def merge_transfer_reports(reports: Mapping[str, TransferReport]) -> RingChangeS
         records_left=sum(drain.records_left for drain in drains),
         restart_reason=max((drain.restart_reason for drain in drains), default=""),
         work_done=sum(report.work_done for report in all_reports),
+        paused=tuple(hosts_of(sorted(name for name in reports if reports[name].is_paused))),
     )

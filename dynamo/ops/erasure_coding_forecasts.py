@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
@@ -30,6 +31,14 @@ class ErasureCodingForecast:
     def coded_bytes(self, member: str) -> int:
         """Return the size of the files for which a member has the record but no full replica."""
         return 0
+
+    def coded_size(self, bucket_id: bytes) -> int:
+        """Return the size of a bucket's coded files, each counted once."""
+        return 0
+
+    def load(self, ring: Ring) -> Mapping[str, float]:
+        """Return the bytes of the fragments that each member of a ring would have."""
+        return Counter()
 
     def plan_change(
         self, before: Ring, after: Ring, healthy_members: Collection[str]

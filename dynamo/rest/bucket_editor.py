@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 
 import attrs
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from dynamo.errors import BucketExists, NoSuchBucket
@@ -21,6 +22,7 @@ from dynamo.rest.bucket_properties import BucketChangeJson, overlay_documents
 from dynamo.rest.parameters import IDEMPOTENCY_HEADER, read_idempotent_attempt
 from dynamo.rest.permissions import permissions_of
 from dynamo.rest.warning_header import add_warning_header
+from dynamo.text.setting_changes import ChangeWarning
 
 EditDocuments = Callable[[BucketProperties], Mapping[str, str]]
 """Maps the latest properties to new configuration entries; "" deletes one. It may raise."""
@@ -36,6 +38,7 @@ class BucketEditor:
     _transition: tuple[BucketProperties | None, BucketProperties] | None = attrs.field(
         default=None, init=False
     )
+    _space_warnings: list[ChangeWarning] = attrs.field(factory=list, init=False)
 
     async def create(self, properties: BucketProperties) -> str:
         """Create the bucket, and return the coordinating node. Raises `BucketExists`."""
@@ -73,6 +76,8 @@ class BucketEditor:
             self._record(old, new)
             return new
 
+        if (review := self._coordinator.extensions.settings) is not None and change.n is not UNSET:
+            self._space_warnings = await review.check_space(self._name, properties)
         if change.dry_run:
             bucket = await self._begin_preview()
             permissions.require_create_bucket(self._name)
@@ -173,6 +178,8 @@ class BucketEditor:
         if review is None or self._transition is None:
             return
         request = self._request
-        request.warnings = review.list_warnings(self._name, *self._transition)
+        request.warnings = (
+            review.list_warnings(self._name, *self._transition) + self._space_warnings
+        )
         if request.operation:  # The responses of S3 have no field for them.
             add_warning_header(request)

@@ -13,6 +13,7 @@ WarningKind = Literal[
     "weakens_protection",
     "no_effect",
     "irreversible",
+    "lacks_space",
 ]
 
 

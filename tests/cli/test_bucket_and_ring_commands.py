@@ -22,6 +22,7 @@ PLAN = {
     "seconds": 161.0,
     "lowest_copies": 3,
     "why_not": None,
+    "fits": True,
 }
 
 

@@ -116,7 +116,7 @@ RESULTS = {
     },
     "ring plan --weight n4:2": {
         "up": (0, "Clients are not affected."),
-        "down": (0, "Clients are not affected."),
+        "down": (0, "Files never have fewer than 2 replicas."),
         "evicted": (1, "n4 is evicted"),
         "outdated": (0, "replica"),
         "removed": (3, "no member named 'n4'"),

@@ -28,6 +28,7 @@ from dynamo.kernel.peers import peer_agent
 from dynamo.kernel.peers.api import BATCH_BYTES_MAX
 from dynamo.kernel.peers.remote import RemoteReplica
 from dynamo.kernel.peers.treq_client import peer_client
+from dynamo.kernel.replica.headroom import HeadroomGuard
 from dynamo.kernel.replica.incoming_backlog import IncomingBacklog
 from dynamo.kernel.replica.local import LocalReplica
 from dynamo.kernel.replica.new_owners import RereplicationTracker
@@ -38,6 +39,7 @@ from dynamo.kernel.ring.recovery import MerkleComparisonHistory, PartitionPullTr
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
+from dynamo.kernel.storage.disk.health import DiskHealthTracker
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire import peer_messages
@@ -115,6 +117,7 @@ class Pair:
                 exchanges,
                 earlier,
                 IncomingBacklog(NoGossip(), reactor),
+                HeadroomGuard(records, DiskHealthTracker(reactor.seconds), waits, reactor),
             ),
             reserver=DotReserver(records, lambda: "n2"),
             hybrid=HybridClock(),

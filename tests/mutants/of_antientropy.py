@@ -115,7 +115,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.replica.read_dependencies:ReadDependencies.members_awaited",
-                "if self._has_all_data:",
+                "if self.has_all_data:",
                 "if True:",
             ),
         ),

@@ -210,6 +210,7 @@ def test_a_plan_lists_the_moves_to_the_next_ring(query: str, member: RingMember 
         "fragments_fit": True,
         "notes": [],
         "warnings": [],
+        "fits": None,
         "loss": None,
     }
     assert made.moves

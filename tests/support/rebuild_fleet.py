@@ -26,7 +26,7 @@ DISK_SIZES = (0, 2**30, 2**30)
 
 
 class RebuildScenarioCluster(MachineFleet):
-    """`size` hosts, all running. The last `with_disks` have two disks each."""
+    """`size` hosts, all running. The last `with_disks` have two disks each. `spares` can join."""
 
     def __init__(
         self,
@@ -34,12 +34,14 @@ class RebuildScenarioCluster(MachineFleet):
         size: int,
         *,
         with_disks: int = 0,
+        spares: int = 0,
         rebuild_after: float | None = REBUILD_AFTER_S,
     ) -> None:
         disks = {f"n{size - number}": DISK_SIZES for number in range(with_disks)}
         world = World(
             seed,
-            size,
+            size + spares,
+            founders=size if spares else 0,
             settings={"cluster": CLUSTER, "repair": {"rebuild_after": rebuild_after}},
             processes=dict.fromkeys(disks, len(DISK_SIZES)),
             disks=disks,
@@ -49,9 +51,9 @@ class RebuildScenarioCluster(MachineFleet):
         for name, host in world.hosts.items():
             rng = Random(f"{seed}:disk:{name}")
             host.drive = MonitoredDrive(ThreadScheduler(host.machine), rng, name, CHUNK_BYTES)
-        for name in world.names:
+        for name in world.members:
             world.start(name)
-        self.await_ring(world.names)
+        self.await_ring(world.members)
 
     def members_of(self, unit: str) -> Sequence[str]:
         """Return the members of a host, or the member of a disk."""

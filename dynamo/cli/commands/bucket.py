@@ -29,7 +29,7 @@ from dynamo.cli_support.session import (
 from dynamo.cli_support.terminal import print_table, print_text
 from dynamo.client.failure import Failure
 from dynamo.client.network_errors import NetworkError
-from dynamo.client.node_client import NodeAnswer, quote_segment
+from dynamo.client.node_client import NodeAnswer, NodeClient, quote_segment
 from dynamo.features.erasure_coding import cli_output as codes
 from dynamo.features.lifecycle.retention import list_earlier_expiries
 from dynamo.features.merge_conflicts.command import settle
@@ -220,9 +220,10 @@ def update_bucket(session: Session, name: str, yes: bool, **properties: Any) -> 
             "one. Switching back does not restore the others.",
             yes,
         )
+    is_n_confirmed = "n" in changes and not yes and _confirm_shortage(client, path, changes["n"])
     if changes:
         response = change_properties(client, path, old_properties, changes)
-        print_warnings(response, except_for=["conflicts"])
+        print_warnings(response, except_for=["conflicts", *["n"] * is_n_confirmed])
     if "public" in changes and not (changes["public"] or bucket.get("public")):
         _warn_if_still_open(bucket)  # The node warns only of what a request changes.
     if settings:
@@ -431,6 +432,18 @@ def _purge_deleted(session: Session, name: str, bucket_id: int | None, yes: bool
     confirm(f"Permanently free the data of {subject} named {escape_control_chars(name)}?", yes)
     response = session.client().request("POST", f"{path}/purge", _id_query(bucket_id), repeat=False)
     session.report_result(response, "")
+
+
+def _confirm_shortage(client: NodeClient, path: str, copies: int | None) -> bool:
+    """On a terminal, ask before a replication factor that does not fit. Return True if it asked."""
+    if not sys.stdin.isatty():
+        return False
+    preview = client.request("PUT", path, body={"n": copies, "dry_run": True}, accept=(400,))
+    for warning in preview.json().get("warnings", ()):
+        if warning["kind"] == "lacks_space":
+            confirm_or_warn(escape_control_chars(warning["message"]))
+            return True
+    return False
 
 
 def _id_query(bucket_id: int | None) -> dict[str, str]:

@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from dynamo.cli.health import describe_hold, describe_ring_change
+from dynamo.cli.health import describe_hold, describe_paused_transfers, describe_ring_change
 from dynamo.cli_support.command_aliases import AliasGroup
 from dynamo.cli_support.completion import complete_member
 from dynamo.cli_support.roster import find_node, is_evicted, require_same_secret
@@ -112,7 +112,10 @@ def leave_ring(session: Session, name: str, force: bool, yes: bool) -> None:
         session.print_response(response)
         return
     _follow_departure(
-        session, [name], f"`dynamo ring cancel {escape_control_chars(name)}` stops it."
+        session,
+        [name],
+        f"`dynamo ring cancel {escape_control_chars(name)}` stops it.",
+        is_handover=True,
     )
 
 
@@ -283,7 +286,8 @@ def _describe_redundancy(action: str, name: str, plan: Json) -> str:
     copies = format_count(plan["lowest_copies"], "replica")
     if plan.get("notes") or plan.get("warnings"):
         return f"Replicated files never have fewer than {copies}."
-    return f"Files never have fewer than {copies}. Clients are not affected."
+    impact = " Clients are not affected." if plan.get("fits") else ""
+    return f"Files never have fewer than {copies}.{impact}"
 
 
 def _reword_error_for_cli(message: str) -> str:
@@ -291,7 +295,9 @@ def _reword_error_for_cli(message: str) -> str:
     return escape_control_chars(message.replace('send {"force": true}', "use --force"))
 
 
-def _follow_departure(session: Session, hosts: Sequence[str], advice: str) -> None:
+def _follow_departure(
+    session: Session, hosts: Sequence[str], advice: str, *, is_handover: bool = False
+) -> None:
     """Show progress until these nodes have left the ring. Raise `Failure` if that is blocked."""
     subject = f"{render_names(hosts)} {'has' if len(hosts) == 1 else 'have'}"
     client = session.client()
@@ -300,12 +306,16 @@ def _follow_departure(session: Session, hosts: Sequence[str], advice: str) -> No
     try:
         with ProgressBar(session.timing) as bar:
             while True:
-                change = client.fetch_cluster().json().get("change")
+                cluster = client.fetch_cluster().json()
+                change = cluster.get("change")
                 if change is None or set(hosts).isdisjoint(change["leaving"]):
                     break
-                stuck_polls = stuck_polls + 1 if change.get("missing") else 0
+                # A removal ends despite a pause, and the others then recover the rest.
+                pause = describe_paused_transfers(cluster) if is_handover else ""
+                stuck_polls = stuck_polls + 1 if change.get("missing") or pause else 0
                 if stuck_polls >= STUCK_POLLS:
-                    reasons = "\n".join(map(escape_control_chars, change["waits_for"]))
+                    waits_for = change["waits_for"] if change.get("missing") else [pause]
+                    reasons = "\n".join(map(escape_control_chars, waits_for))
                     raise Failure(
                         f"{subject} not left the ring yet. The change is blocked and "
                         f"will resume automatically.\n{reasons}",
@@ -327,6 +337,8 @@ def _follow_departure(session: Session, hosts: Sequence[str], advice: str) -> No
         click.echo(f"The change continues in the background. {advice}", err=True)
         raise
     click.echo(f"{subject} left the ring.", err=True)
+    if pause := describe_paused_transfers(cluster):
+        warn(pause)
     if fragments := describe_pending_fragments(fetch_codes(client), with_reason=False):
         click.echo(
             f"{escape_control_chars(fragments)} `dynamo wait` returns when that is done.", err=True

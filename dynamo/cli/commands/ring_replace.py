@@ -42,8 +42,10 @@ def replace(session: Session, name: str) -> None:
     plan_response = client.request(
         "GET", "/v1/ring/plan", {"remove": name, "limit": 1}, accept=(404, 503)
     )
-    for warning in plan_warnings(plan_response.json()) if plan_response.status == 200 else ():
-        click.echo(f"{escape_control_chars(warning)}\n")
+    plan = plan_response.json() if plan_response.status == 200 else {}
+    for warning in plan_warnings(plan):
+        if warning != plan.get("shortage"):  # The replacement takes the data, not the others.
+            click.echo(f"{escape_control_chars(warning)}\n")
     _print_replacement(member, cluster, _fetch_shared_settings(client, cluster))
 
 

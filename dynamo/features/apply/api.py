@@ -24,6 +24,7 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.entries import BOOTSTRAP_PREFIX
 from dynamo.kernel.model.formats.settings import SETTINGS, label_of
+from dynamo.ops.capacity.plans import SpacePlanner
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 from dynamo.runtime.steps import map_in_steps
@@ -50,12 +51,16 @@ class _StepRefusalsJson(msgspec.Struct):
 
     refusals: list[_StepRefusalJson]
 
+    warnings: list[str] | msgspec.UnsetType = msgspec.UNSET
+    """Set if the higher replication factors of the steps together would not fit on the disks."""
+
 
 @attrs.define(eq=False, repr=False)
 class ApplyApi:
     coordinator: Coordinator
     keys: AccessKeyManager
     codes: ErasureCodingApi
+    space: SpacePlanner
 
     app = ApiRoutes()
 
@@ -106,7 +111,8 @@ class ApplyApi:
                 refusals.append(_StepRefusalJson(index, str(error), error.subject))
             if (index + 1) % _STEPS_PER_TURN == 0:
                 await deferLater(self.coordinator.clock, 0)  # type: ignore[arg-type]
-        return json_response(_StepRefusalsJson(refusals))
+        shortage = await self.space.check_replication(rehearsal.list_replication_factors())
+        return json_response(_StepRefusalsJson(refusals, [shortage] if shortage else msgspec.UNSET))
 
 
 def _is_open_to_anonymous(bucket: Bucket) -> bool:

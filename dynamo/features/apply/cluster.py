@@ -98,6 +98,7 @@ def check_steps(client: NodeClient, plan: Plan) -> None:
         for refusal in response.json().get("refusals", ()):
             step = steps[refusal["step"]]
             plan.blockers.append(note_refusal(step, refusal["detail"], read_subject(refusal)))
+        plan.warnings += (Note(WHOLE_FILE, text) for text in response.json().get("warnings", ()))
 
 
 def send_step(client: NodeClient, step: Step) -> None:

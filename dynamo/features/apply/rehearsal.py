@@ -80,6 +80,11 @@ class Rehearsal:
             self._refused_buckets.add(step.bucket)
             raise
 
+    def list_replication_factors(self) -> dict[str, int | None]:
+        """Return the `n` of the buckets that the steps have changed."""
+        entries = self._changed_entries.values()
+        return {entry.name: entry.properties.n for entry in entries if not entry.is_system_entry}
+
     async def _change_properties(self, name: str, change: BucketChangeJson) -> None:
         bucket = self._get_entry(name)
         properties = change.apply_to(bucket.properties if bucket.exists else BucketProperties())

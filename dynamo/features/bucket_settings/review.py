@@ -14,19 +14,25 @@ from dynamo.features.access.rules.bucket_rules import (
 from dynamo.features.bucket_settings.rules import validation, values, warnings
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.ops.capacity.plans import SpacePlanner
 from dynamo.text.setting_changes import ChangeWarning, SettingChange
 
 
-@attrs.frozen
+@attrs.define(eq=False, repr=False)
 class SettingsReviewer:
     """Implements the coordinator's `SettingsReview` extension point."""
 
     _buckets: BucketCoordinator
+    space: SpacePlanner | None = None
 
     def check(self, name: str, old: BucketProperties, documents: Mapping[str, str]) -> None:
         if text := documents.get(POLICY):
             require_storable(parse_new_policy(text, name), self._buckets)
         validation.check_documents(name, old, documents)
+
+    async def check_space(self, name: str, new: BucketProperties) -> list[ChangeWarning]:
+        message = self.space and await self.space.check_replication({name: new.n})
+        return [ChangeWarning("lacks_space", "n", message)] if message else []
 
     def list_changes(
         self, old: BucketProperties | None, new: BucketProperties

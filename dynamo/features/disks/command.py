@@ -249,6 +249,8 @@ def describe_plan(change: Json, plan: Json) -> Iterator[str]:
             f"Usable capacity stays at {render_size(new_capacity)}. {plan['limited_by']} is "
             "the limit."
         )
+    if plan.get("warning"):
+        yield escape_control_chars(plan["warning"])
     if plan["restarts"]:
         yield (
             f"{change['node']} restarts once for this change. Its clients must use another "

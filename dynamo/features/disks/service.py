@@ -26,7 +26,6 @@ from dynamo.features.disks.folders import DiskFileOperations
 from dynamo.features.disks.rules import plan
 from dynamo.features.disks.rules.changes import (
     SIZE_MIN,
-    DiskUsage,
     check_new_folder,
     find_disk,
     make_disk,
@@ -53,6 +52,7 @@ from dynamo.kernel.ring.layout.layout import members_on_host, replace_host_membe
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.storage.disk.files import suggest_remedy
 from dynamo.kernel.wire.protocol import DISK_SIZES
+from dynamo.ops.capacity.fit import DiskUsage, warn_of_shortage
 from dynamo.text.phrases import format_names, format_size
 
 # How often a request checks whether the supervisor has picked up its change.
@@ -118,6 +118,9 @@ class DiskPlan(msgspec.Struct):
 
     cancels_removal: bool = False
     """True if the added disk was being removed, and now stays."""
+
+    warning: str = ""
+    """Says if the data would not fit with space left for uploads."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -449,12 +452,7 @@ class _PendingChange:
         shrinks = capacity is not None and (
             old_capacity is None or capacity.size < old_capacity.size
         )
-        if (
-            capacity is not None
-            and shrinks
-            and capacity.size < used_bytes
-            and not self._change.force
-        ):
+        if capacity and shrinks and capacity.size < used_bytes and not self._change.force:
             raise OperationRefused(
                 "too_little_room",
                 f"The files take {format_size(used_bytes)}, and only "
@@ -476,9 +474,16 @@ class _PendingChange:
             + forecast.plan_change(old_ring, new_ring, complete_members).bytes,
             is_lost=self.abandons_disk,
             loss=loss or None,
+            warning=self._warn_of_shortage(new_ring, replicated_bytes) if shrinks else "",
             restarts=self._stored_list is None,
             cancels_removal=added_disk is not None and added_disk.index in leaving_indexes,
         )
+
+    def _warn_of_shortage(self, ring: Ring, replicated_bytes: int) -> str:
+        shares = plan.compute_storage_shares(ring, replicated_bytes, self._forecast)
+        used_bytes = replicated_bytes + self._forecast.size
+        loads = {name: share * used_bytes for name, share in shares.items()}
+        return warn_of_shortage(plan.forecast_ring(ring, self._usages, loads))
 
     def _build_rings(self) -> tuple[Ring, Ring]:
         """Return the rings before and after the change. Raises `OperationRefused`."""

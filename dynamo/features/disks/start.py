@@ -19,7 +19,6 @@ from dynamo.config.member_settings import member_directory
 from dynamo.errors import OperationRefused
 from dynamo.features.disks import folders
 from dynamo.features.disks.rules.changes import (
-    DiskUsage,
     check_new_folder,
     make_disk,
     measure_disks,
@@ -35,6 +34,7 @@ from dynamo.features.disks.rules.disk_list import (
 from dynamo.features.multicore.directories import find_used_indexes
 from dynamo.kernel.storage.directory.opening import ACCEPT_LOSS_MARKER
 from dynamo.kernel.storage.disk.files import make_private_directory, suggest_remedy
+from dynamo.ops.capacity.fit import DiskUsage
 from dynamo.runtime.paths import exists, lexists
 
 PROBE_TIMEOUT_S = 5.0

@@ -9,12 +9,12 @@ import attrs
 
 from dynamo.features.erasure_coding.rules.forecast import (
     CodedFilesForecast,
-    MemberSpace,
     storage_shares,
 )
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.status import CodingStatusCollector
 from dynamo.kernel.redundancy.service import RedundancyService
+from dynamo.ops.capacity.fit import DiskUsage
 from dynamo.ops.capacity.store import usable_bytes
 from dynamo.ops.erasure_coding_forecasts import ErasureCodingForecaster
 from dynamo.runtime.worker_threads import Executor
@@ -46,7 +46,7 @@ class CodeForecaster(ErasureCodingForecaster):
                 sizes[plan] = total.coded_bytes
             owned_bytes.update(total.owned_bytes)
         free_space = {
-            member.name: MemberSpace(member.disk.id or member.name, usable_bytes(member.disk))
+            member.name: DiskUsage(member.disk.id or member.name, usable_bytes(member.disk), 0)
             for member in self.status.plans.view.members()
             if member.disk is not None
         }

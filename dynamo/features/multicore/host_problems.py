@@ -41,6 +41,7 @@ PER_HOST_CODES = frozenset(
         "processors_starved",
         "disk_full",
         "disk_fills",
+        "transfer_paused",
         "task_paused",
         "task_stalled",
         "check_failed",

@@ -9,11 +9,10 @@ from itertools import filterfalse
 import attrs
 
 from dynamo.features.disks.rules import plan
-from dynamo.features.disks.rules.changes import DiskUsage
 from dynamo.features.erasure_coding.forecasts import CodeForecaster
 from dynamo.features.erasure_coding.rules.forecast import CodedFilesForecast
 from dynamo.features.rebuild.messages import EvictionPoll
-from dynamo.features.rebuild.rules.decision import EvictionPollResult, Outage, compute_headroom
+from dynamo.features.rebuild.rules.decision import EvictionPollResult, Outage
 from dynamo.features.rebuild.rules.fit import ReturnForecast, ReturningSpace
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.gossip.swim.member import Liveness
@@ -22,11 +21,13 @@ from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.replica.fan_out import query_members
+from dynamo.kernel.ring.capacity import compute_headroom
 from dynamo.kernel.ring.layout.host_disks import list_faulty_members
 from dynamo.kernel.ring.layout.layout import without_members
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.wire.protocol import EVICTIONS
 from dynamo.kernel.wire.speed import OVERLOADS
+from dynamo.ops.capacity.fit import DiskUsage
 from dynamo.ops.capacity.store import usable_bytes
 from dynamo.runtime.outcomes import gather_results
 

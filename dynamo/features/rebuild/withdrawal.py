@@ -69,7 +69,8 @@ class ReadmissionWatchdog:
         peer = self._view.peers.by_name.get(name)
         if peer is None or peer.info is None or peer.info.layout != self._view.layout.version:
             return False
-        return peer.blocker == DISK_BLOCKER or DISK_FULL_MESSAGE in peer.info.moved.why
+        report = peer.info.moved
+        return report.is_paused or report.blocker == DISK_BLOCKER or DISK_FULL_MESSAGE in report.why
 
     async def _withdraw(self, layout: Layout, causes: dict[str, str]) -> None:
         """Store the wait for the next attempt first, or the units would rejoin at once."""

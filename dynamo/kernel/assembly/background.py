@@ -116,6 +116,7 @@ class BackgroundTasks:
         view = cluster.view
         node_state = self._storage.node_state
         view.layouts.hold = self.snapshot_hold
+        self.headroom = replica.headroom
         recovery_puller = PartitionPuller(
             context, cluster.refilling, clock, self._make_state_sources()
         )
@@ -185,6 +186,9 @@ class BackgroundTasks:
             queue.is_overflowing and view.is_healthy(queue.peer) for queue in queues
         )
 
+    def counts_as_full(self) -> bool:
+        return self.transfer.counts_as_full()
+
     def transfer_report(self) -> TransferReport:
         """Return this node's progress in receiving or handing over data in a ring change."""
         transfer = self.transfer
@@ -209,6 +213,7 @@ class BackgroundTasks:
             message,
             drain=transfer.drain_progress(),
             work_done=transfer.work_done(),
+            is_paused=self.headroom.is_paused,
         )
 
     def _build_disk_repair(self, settings: Settings, env: Environment, defaults: Defaults) -> None:

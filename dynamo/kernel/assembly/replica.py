@@ -8,6 +8,7 @@ from dynamo.kernel.assembly.storage import StorageParts
 from dynamo.kernel.background.admission import AdmissionControl
 from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.replica.chunk_leases import ChunkLeaseHandler
+from dynamo.kernel.replica.headroom import HeadroomGuard
 from dynamo.kernel.replica.incoming_backlog import IncomingBacklog
 from dynamo.kernel.replica.local import LocalReplica
 from dynamo.kernel.replica.new_owners import RereplicationTracker
@@ -37,6 +38,9 @@ class ReplicaParts:
         self.read_dependencies = ReadDependencies(
             view, storage.merkle_index, storage.node_state, cluster.refilling, new_owners
         )
+        self.headroom = HeadroomGuard(
+            records, storage.disk.health, self.read_dependencies, env.reactor
+        )
         backlog = IncomingBacklog(view.peers, env.reactor)
         self.tree_responder = MerkleTreeResponder(
             records,
@@ -48,6 +52,7 @@ class ReplicaParts:
             exchanges=exchanges,
             earlier_writes=LayoutWriteBarrier(view, records, env.reactor),
             backlog=backlog,
+            headroom=self.headroom,
         )
         self.reserver = DotReserver(records, lambda: storage.node_state.actor)
         self.local = LocalReplica(
@@ -68,6 +73,10 @@ class ReplicaParts:
             StampClock(storage.hybrid, cluster.agreed_clock.wall_ms),
             backlog,
         )
+        self._register_handlers(cluster, leases)
+
+    def _register_handlers(self, cluster: ClusterParts, leases: ChunkLeaseHandler) -> None:
+        view = cluster.view
         for responder in (self.tombstone_responder, view.layouts, self.tree_responder, leases):
             self.local.handlers.update(responder.handlers())
         self.local.handlers.update(view.merger.handlers())

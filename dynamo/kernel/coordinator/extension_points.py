@@ -127,6 +127,9 @@ class SettingsReview(Protocol):
     def check(self, name: str, old: BucketProperties, documents: Mapping[str, str]) -> None:
         """Raise `CallersFault` if a request may not write these configuration entries."""
 
+    async def check_space(self, name: str, new: BucketProperties) -> list[ChangeWarning]:
+        """Warn if a higher replication factor would not fit. Call this before the change."""
+
     def list_changes(
         self, old: BucketProperties | None, new: BucketProperties
     ) -> list[SettingChange]: ...

@@ -51,7 +51,7 @@ class ReadRepair:
             return  # Fetching the content only for the repair would cost too much.
         preference_list = self.replication.preferences.preference_list
         owners = preference_list(bucket_id, key, quorum.permanent_n, quorum.strict).owners
-        merge = peer_messages.Merge(bucket_id, key, record, quorum.keeps_latest)
+        merge = peer_messages.Merge(bucket_id, key, record, quorum.keeps_latest, is_background=True)
         for name, copy in responses.records.items():
             if name not in owners or copy.has_same_versions(record):
                 continue

@@ -75,6 +75,9 @@ NOWHERE = "unknown.invalid:1"
 class DataMover(Protocol):
     """The tasks that copy data for a change of the ring. `BackgroundTasks` implements it."""
 
+    def counts_as_full(self) -> bool:
+        """Return True if a ring change should treat this node like one with a full disk."""
+
     def transfer_report(self) -> TransferReport:
         """Return this node's progress in receiving its partitions during a ring change."""
 
@@ -495,7 +498,7 @@ class Membership:
             return "" if peer is None else peer.blocker
         if self.local_health.is_outbound_blocked:
             return "its TCP connections to most other members fail"
-        if self.is_disk_failing:
+        if self.is_disk_failing or (self._mover is not None and self._mover.counts_as_full()):
             return DISK_BLOCKER
         if self.layouts.is_persist_stuck or self.gossip.mute_s > FOLLOW_S:
             return "it is overloaded" if self.identity.speed.stalls in OVERLOADS else DISK_BLOCKER

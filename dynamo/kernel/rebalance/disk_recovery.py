@@ -19,7 +19,7 @@ from dynamo.errors import DynamoError
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.rebalance.journal_inheritance import JournalInheritance
-from dynamo.kernel.rebalance.partition_pull import DISK_FULL_MESSAGE, PartitionPuller
+from dynamo.kernel.rebalance.partition_pull import PartitionPuller
 from dynamo.kernel.replica.read_dependencies import is_abandoned, may_be_up
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.storage.state.standing_store import PurgeStandingStore
@@ -159,7 +159,7 @@ class DiskRecovery(Task):
                 by_template[RETRYING].add(pair[1])
         self._has_only_removed_sources = not (by_template[DOWN] or by_template[RETRYING])
         if not self.puller.state.has_free_space:
-            return DISK_FULL_MESSAGE
+            return self.puller.describe_lack_of_space()
         clauses = [
             template.format(names=", ".join(hosts_of(sorted(names))))
             for template, names in by_template.items()

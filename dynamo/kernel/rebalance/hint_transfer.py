@@ -150,7 +150,7 @@ class HintTransfer:
                 )
                 continue
             latest = bucket.properties.conflicts == "latest"
-            merge = peer_messages.Merge(hint.bucket_id, hint.key, record, latest)
+            merge = peer_messages.Merge(hint.bucket_id, hint.key, record, latest, is_hint=True)
             calls.append(Deferred.fromCoroutine(self._send_record(pending_ring, merge)))
             hints.append(hint)
             size += sum(version.size for version in record.versions)

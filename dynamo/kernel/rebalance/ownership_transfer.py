@@ -26,7 +26,7 @@ from dynamo.kernel.model.receipts import TransferReceipt
 from dynamo.kernel.rebalance.drain import DrainScan
 from dynamo.kernel.rebalance.hint_transfer import HintTransfer
 from dynamo.kernel.rebalance.owner_restarts import OwnerRestarts
-from dynamo.kernel.rebalance.partition_pull import DISK_FULL_MESSAGE, PartitionPuller
+from dynamo.kernel.rebalance.partition_pull import PartitionPuller
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.ring.layout.data_requirements import (
@@ -183,6 +183,17 @@ class OwnershipTransfer(Task):
     def wait_reason(self) -> str:
         """Return why the transfer is blocked, or ""."""
         return self._wait_reason
+
+    def counts_as_full(self) -> bool:
+        """Return True if the transfer is paused, and the ring may change without waiting for it.
+
+        This node then recovers the rest. A member that is leaving stays until all is copied.
+        """
+        layout = self._layout
+        if self.puller.state.has_free_space or not self.is_restoring():
+            return False
+        is_paused = self.puller.context.trees.headroom.is_paused
+        return is_paused and not any(map(layout.is_decommissioning, layout.names()))
 
     def is_restoring(self) -> bool:
         """Return True while the change of the ring waits for this node."""
@@ -371,7 +382,7 @@ class OwnershipTransfer(Task):
                     "recover lost data, or re-replicate a bucket. The transfer then continues."
                 )
             if not self.puller.state.has_free_space:
-                return DISK_FULL_MESSAGE
+                return self.puller.describe_lack_of_space()
             if blocker := self.puller.blocked_reason():
                 return blocker
             peers = sorted({pair[1] for pairs in state.incomplete_pairs() for pair in pairs})

@@ -28,6 +28,7 @@ from dynamo.kernel.background.moved_state import StateCopyTracker
 from dynamo.kernel.rebalance.pull_pass import PartitionPull
 from dynamo.kernel.repair.partition_sync import RepairContext
 from dynamo.kernel.replica.chunk_verification import find_unreadable
+from dynamo.kernel.replica.headroom import PAUSED_MESSAGE
 from dynamo.kernel.replica.transfer import TransferThrottle, fetch_chunk, other_members
 from dynamo.kernel.ring.layout.data_requirements import TRANSFERS_MAX, Moving
 from dynamo.kernel.ring.recovery import Pair, PartitionPullTracker
@@ -229,6 +230,9 @@ class PartitionPuller:
         """Clear the retry delay of a member that has come up."""
         self._retry_at.pop(peer, None)
 
+    def describe_lack_of_space(self) -> str:
+        return PAUSED_MESSAGE if self.context.trees.headroom.is_paused else DISK_FULL_MESSAGE
+
     def members_not_ready(self) -> list[str]:
         """Return the sources that are still building their Merkle trees or recovering."""
         return sorted({pair[1] for pair in self._unready_pairs if not self.state.is_complete(pair)})
@@ -332,7 +336,8 @@ class PartitionPuller:
         with self.context.records.in_flight.track():
             try:
                 is_complete = await pull.step(self.clock.seconds())
-                self.state.has_free_space = self.state.has_free_space or pull.keys_copied > 0
+                has_copied = self.state.has_free_space or pull.keys_copied > 0
+                self.state.has_free_space = has_copied and not self.context.trees.headroom.is_paused
             except DynamoError as error:
                 self.state.has_free_space = not isinstance(error, StorageFull)
                 self._back_off(pull.peer, error)

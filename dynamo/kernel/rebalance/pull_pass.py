@@ -5,13 +5,14 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 from itertools import chain, filterfalse
 from typing import Protocol
 
 import attrs
 
-from dynamo.errors import Corrupt, DynamoError, MissingChunks, PeerProtocolError
+from dynamo.errors import Corrupt, DynamoError, MissingChunks, PeerProtocolError, StorageFull
 from dynamo.kernel.model.chunk_spans import order_chunks
 from dynamo.kernel.model.record import Record, RecordId
 from dynamo.kernel.rebalance.blocked_files import advise_unblocking, describe_file
@@ -80,6 +81,8 @@ class PartitionPull(PartitionSync):
         if not self._keys and self._leaves:
             self._keys.extend(await self._list_differing_keys())
             self.keys_listed = self.keys_copied + len(self._keys)
+        if self.full_members:  # The keys that this node has may be deleted, which frees space.
+            self._keys = deque(filterfalse(self._absent_keys.__contains__, self._keys))
         if self._keys:
             keys = [self._keys.popleft() for _ in range(min(KEYS_AT_ONCE, len(self._keys)))]
             pulled_count = await self._pull_records(keys)
@@ -126,11 +129,26 @@ class PartitionPull(PartitionSync):
                 self._record_failure((bucket_id, key), f"its record on {self.peer} is corrupt")
                 continue
             merges.append((bucket_id, key, record, bucket.properties.conflicts == "latest"))
-        await self._merge_all(merges)
+        try:
+            merges = list(filter(self._claim_space, merges))
+            await self._merge_all(merges)
+        finally:
+            for record_id in keys:
+                self.context.trees.headroom.release(record_id)
         self.puller.state.keys += len(merges)
         self.keys_copied += len(reply.records)
         self._count_bytes(sum(len(data) for data in reply.records))
         return len(reply.records)
+
+    def _claim_space(self, merging: MergeRequest, missing: MissingChunks | None = None) -> bool:
+        """Return False if the file must wait for space, which keeps the pass incomplete."""
+        try:
+            self.context.trees.headroom.claim(merging[:2], merging[2], missing)
+        except StorageFull:
+            self.failed += 1
+            self.full_members.add(self.context.view.name)
+            return False
+        return True
 
     def _count_bytes(self, size: int) -> None:
         self.size += size
@@ -159,6 +177,8 @@ class PartitionPull(PartitionSync):
         bucket_id, key, record, latest = merging
         records = self.context.records
         missing_chunks = outcome.digests if isinstance(outcome, MissingChunks) else ()
+        if isinstance(outcome, MissingChunks) and not self._claim_space(merging, outcome):
+            return
         try:
             if isinstance(outcome, Record):
                 await self._fetch_chunks(outcome)
@@ -168,6 +188,8 @@ class PartitionPull(PartitionSync):
                 await records.merge(bucket_id, key, record, latest=latest, is_pulled=True)
         except (ChunkUnavailable, MissingChunks, Corrupt) as error:
             self._record_failure((bucket_id, key), str(error))
+        finally:
+            self.context.trees.headroom.release((bucket_id, key))
 
     async def _store_damaged_record(self, merging: MergeRequest, lost_chunks: list[bytes]) -> None:
         """Store a record without the chunks that no member has, so that its file stays listed."""

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
+from math import inf
 from random import Random
 from typing import Any
 
@@ -42,6 +43,9 @@ REPAIRS_AT_ONCE = 8
 RETRY_S = 5.0
 """Seconds before a failed peer is retried."""
 
+FULL_RETRY_S = 30.0
+"""Seconds before a round is repeated in which a member lacked space."""
+
 JITTER = 0.2
 """The maximum fraction by which the interval is randomly shortened."""
 
@@ -59,6 +63,9 @@ class PeerSchedule:
 
     retry_at: float = 0.0
     """The end of the backoff after a failed request."""
+
+    retry_round_at: float = inf
+    """When to begin a round before it is due, because a member may have space again."""
 
     is_incomplete: bool = False
     """True if some partitions could not be compared, so the next round starts early."""
@@ -217,7 +224,8 @@ class AntiEntropy(Task):
             if schedule.batches:
                 return peer
             lead_s = self.interval / 2 if is_idle else 0.0
-            if now >= schedule.due_at - lead_s and not self._awaits_hints(peer, schedule, now):
+            due_at = min(schedule.due_at - lead_s, schedule.retry_round_at)
+            if now >= due_at and not self._awaits_hints(peer, schedule, now):
                 self._begin_round(peer, schedule, now)
                 if schedule.batches:
                     return peer
@@ -233,6 +241,7 @@ class AntiEntropy(Task):
     def _begin_round(self, peer: str, schedule: PeerSchedule, now: float) -> None:
         """Start a round by listing the partitions to compare with `peer`."""
         schedule.is_incomplete = False
+        schedule.retry_round_at = inf
         schedule.due_at = now + self.interval * (1 - JITTER * self.rng.random())
         if not self.context.check_trees_current():
             schedule.due_at = now
@@ -354,6 +363,10 @@ class AntiEntropy(Task):
 
     async def _verify_repair(self, sync: PartitionSync) -> None:
         """Compare a repaired partition again, and record the keys that could not be repaired."""
+        if sync.full_members and (schedule := self._schedules.get(sync.peer)):
+            schedule.retry_round_at = min(
+                schedule.retry_round_at, self.clock.seconds() + FULL_RETRY_S
+            )
         lost_count = 0 if sync.may_succeed else sync.failed
         matches = await self._compare_roots(sync.peer, sync.copies, [sync.partition], lost_count)
         if matches[sync.partition] is False and sync.failed:

@@ -361,4 +361,4 @@ class HintedHandoff(Task):
     def _make_merge(self, hint: Hint, record: Record) -> peer_messages.Merge:
         bucket = self.records.buckets.by_id.get(hint.bucket_id)
         latest = bucket is not None and bucket.properties.conflicts == "latest"
-        return peer_messages.Merge(hint.bucket_id, hint.key, record, latest)
+        return peer_messages.Merge(hint.bucket_id, hint.key, record, latest, is_hint=True)

@@ -12,7 +12,14 @@ from collections.abc import Iterable
 
 import attrs
 
-from dynamo.errors import DynamoError, MissingChunks, PeerFault, PeerProtocolError, PeerRefused
+from dynamo.errors import (
+    DynamoError,
+    MissingChunks,
+    PeerFault,
+    PeerProtocolError,
+    PeerRefused,
+    StorageFull,
+)
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.replica.transfer import TransferThrottle, deliver_record
@@ -117,6 +124,12 @@ class PartitionSync:
     may_succeed: bool = False
     """True if a failure was transient, such as a full disk."""
 
+    full_members: set[str] = attrs.field(factory=set)
+    """Those that have refused a file for lack of space. They are offered no further new files."""
+
+    _absent_keys: set[RecordId] = attrs.field(factory=set)
+    """The keys of the last listing that only the peer has."""
+
     _leaves: list[int] | None = None
     """The differing leaves whose keys are not listed yet. None before the first step."""
 
@@ -184,6 +197,7 @@ class PartitionSync:
             del self._leaves[: self.leaves_at_once]
         self._cursor = horizon
         differing_keys = []
+        self._absent_keys.clear()
         for row in sorted({*local_entries, *peer_entries}):
             if horizon and row > horizon:
                 break
@@ -192,7 +206,8 @@ class PartitionSync:
             # Only the peer has this key. If its bucket is deleted here, there is nothing to repair.
             if local_entry is None and peer_entry is not None:
                 if peer_entry[0] in records.buckets.by_id:
-                    differing_keys.append((peer_entry[0], peer_entry[1]))
+                    differing_keys.append(peer_entry[:2])
+                    self._absent_keys.add(peer_entry[:2])
             elif local_entry is not None and (
                 peer_entry is None or peer_entry[2] != local_entry.fingerprint
             ):
@@ -213,6 +228,8 @@ class PartitionSync:
             self.may_succeed |= not isinstance(error, MissingChunks | PeerRefused)
             if isinstance(error, PeerFault) and not isinstance(error, PeerRefused):
                 peer_fault = error
+            elif isinstance(error, StorageFull):
+                continue  # The member reports that as a problem.
             elif isinstance(error, DynamoError):
                 log.warn(
                     "{key} could not be repaired and is tried again in the next round: {why}",
@@ -246,6 +263,10 @@ class PartitionSync:
         peer_record = reply.owned
         if local_record.has_same_versions(peer_record):
             return
+        copies = ((view.name, local_record, peer_record), (self.peer, peer_record, local_record))
+        for name, own, other in copies:
+            if name in self.full_members and not (own.has_history() or other.is_tombstone()):
+                raise StorageFull
         # Metadata suffices to tell whether the peer has anything new.
         if not local_record.merge(peer_record, latest=latest).has_same_versions(local_record):
             full_reply = await self.context.send(
@@ -254,11 +275,19 @@ class PartitionSync:
             if any(version.stripped for version in full_reply.record.versions):
                 raise PeerProtocolError(self.peer, "did not answer with a whole record")
             pull = Merge(bucket_id, key, full_reply.record, latest)
-            await deliver_record(view, view.replica(view.name), pull, self.pace)
+            await self._deliver(view.name, pull)
             local_record = records.read_owned_and_fallback(bucket_id, key, with_body=False)[0]
         if not local_record.has_same_versions(peer_record):
             await records.preload([(bucket_id, key)])
             local_record = records.read_owned_and_fallback(bucket_id, key)[0]
             push = Merge(bucket_id, key, local_record, latest)
-            await deliver_record(view, view.replica(self.peer), push, self.pace)
+            await self._deliver(self.peer, push)
         self.context.counters.repaired += 1
+
+    async def _deliver(self, name: str, merge: Merge) -> None:
+        view = self.context.view
+        try:
+            await deliver_record(view, view.replica(name), merge, self.pace)
+        except StorageFull:
+            self.full_members.add(name)
+            raise

@@ -8,6 +8,7 @@
 - `incoming_backlog`: postpones both while hinted handoff delivers many writes
 - `chunk_leases`: pins chunks for downloads
 - `transfer`, `chunk_verification`: copy records and chunks to other replicas, and verify them
+- `headroom`: pauses incoming transfers before they take the space for uploads
 - `record_verification`: reads records back from the device for a leaving member
 - `fan_out`: sends a request to several members
 """

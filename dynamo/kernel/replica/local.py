@@ -14,7 +14,7 @@ from twisted.internet.defer import CancelledError, Deferred, gatherResults, mayb
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from dynamo.errors import Corrupt, DynamoError, NotReady, StorageFault, StorageFull
+from dynamo.errors import Corrupt, DynamoError, MissingChunks, NotReady, StorageFault, StorageFull
 from dynamo.kernel.model.chunk_spans import slice_chunk_list
 from dynamo.kernel.model.dates import latest_dating
 from dynamo.kernel.model.hybrid_clock import HybridClock
@@ -23,6 +23,7 @@ from dynamo.kernel.quorum.latency import PeerLatency
 from dynamo.kernel.replica.bucket_sync import handle_bucket_difference, handle_bucket_list
 from dynamo.kernel.replica.chunk_verification import handle_verify
 from dynamo.kernel.replica.dead_range_search import DeadRangeSearch
+from dynamo.kernel.replica.headroom import HeadroomGuard
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.replica.record_verification import verify_records
 from dynamo.kernel.replica.scanning import ScanResponder
@@ -81,6 +82,10 @@ class LocalReplica:
         }
 
     @property
+    def _headroom(self) -> HeadroomGuard:
+        return self._tree_responder.headroom
+
+    @property
     def is_batching(self) -> bool:
         return False
 
@@ -92,7 +97,13 @@ class LocalReplica:
 
         All merges share one job, which amortizes the overhead of small writes.
         """
-        merges = [op for op in ops if type(op) is peer_messages.Merge and not op.hint_for]
+        merges = [
+            op
+            for op in ops
+            if type(op) is peer_messages.Merge
+            and not op.hint_for
+            and not (op.is_background and self._headroom.is_transfer(op))
+        ]
         if len(merges) < 2:
             return self._handle_each_request(ops)
         # Cancellation only affects `outcome`; the merges continue.
@@ -250,9 +261,23 @@ class LocalReplica:
             commit = self._records.store_fallback(
                 op.hint_for, op.bucket_id, op.key, op.record, latest=keeps_latest
             )
+        elif op.is_background and self._headroom.is_transfer(op):
+            commit = Deferred.fromCoroutine(self._merge_transferred(op, keeps_latest))
         else:
             commit = self._records.merge(op.bucket_id, op.key, op.record, latest=keeps_latest)
         return commit.addCallback(self._finish_merge, op)
+
+    async def _merge_transferred(self, op: peer_messages.Merge, latest: bool) -> Record:
+        record_id = (op.bucket_id, op.key)
+        self._headroom.claim(record_id, op.record)
+        try:
+            try:
+                return await self._records.merge(*record_id, op.record, latest=latest)
+            finally:
+                self._headroom.release(record_id)
+        except MissingChunks as missing:  # The sender responds with the chunks, and then repeats.
+            self._headroom.claim(record_id, op.record, missing)
+            raise
 
     def _handle_merge_damaged(self, op: peer_messages.MergeDamaged) -> Deferred[PeerReply]:
         merge = peer_messages.Merge(op.bucket_id, op.key, op.record, op.latest)

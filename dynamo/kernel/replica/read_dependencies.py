@@ -49,10 +49,10 @@ class ReadDependencies:
     @property
     def has_missed_writes(self) -> bool:
         """True if other members have writes that this node should have and does not."""
-        return not self._has_all_data or bool(self.view.hint_holders())
+        return not self.has_all_data or bool(self.view.hint_holders())
 
     @property
-    def _has_all_data(self) -> bool:
+    def has_all_data(self) -> bool:
         """True unless disk recovery, re-replication or a missed ring change is pending."""
         return (
             self.node_state.has_all_data
@@ -65,7 +65,7 @@ class ReadDependencies:
     ) -> tuple[str, ...]:
         """Return the members that must also respond before this node's read of a key counts."""
         hint_holders = self.view.hint_holders()
-        if self._has_all_data:
+        if self.has_all_data:
             return hint_holders
         sources = self._key_sources(bucket_id, key)
         return _union(
@@ -75,7 +75,7 @@ class ReadDependencies:
 
     def is_missing_data(self, bucket_id: bytes, key: bytes) -> bool:
         """Return True if this node has yet to recover or receive its replica of a key."""
-        return not self._has_all_data and bool(
+        return not self.has_all_data and bool(
             self._without_abandoned(self._key_sources(bucket_id, key))
         )
 
@@ -84,7 +84,7 @@ class ReadDependencies:
     ) -> tuple[str, ...]:
         """Return the members that must also answer before this node's scan of a bucket counts."""
         hint_holders = self.view.hint_holders()
-        if self._has_all_data:
+        if self.has_all_data:
             return hint_holders
         sources = self._bucket_sources(bucket_id)
         return _union(
@@ -100,9 +100,7 @@ class ReadDependencies:
 
     def owners_with_missed_writes(self, bucket_id: bytes, key: bytes) -> tuple[str, ...]:
         """Return the key's other live owners that may have writes that this node lacks."""
-        sources = (
-            () if self._has_all_data else self._without_down(self._key_sources(bucket_id, key))
-        )
+        sources = () if self.has_all_data else self._without_down(self._key_sources(bucket_id, key))
         if not (self.view.check_missed_writes() or self.view.hint_holders()):
             return sources
         ring = self.view.ring
@@ -117,7 +115,7 @@ class ReadDependencies:
         and re-replication must finish before their source leaves.
         """
         pending_ring = self.view.second_ring
-        if self._has_all_data or pending_ring is None:
+        if self.has_all_data or pending_ring is None:
             return ()
         remaining_names = {member.name for member in pending_ring.members}
         leaving_names = {m.name for m in self.view.ring.members if m.name not in remaining_names}
@@ -170,13 +168,31 @@ class ReadDependencies:
             self._without_abandoned(self.state.owners_with_missed_writes(partition, copies, owners))
         )
 
-    def is_recovery_stalled(self, pair: Pair) -> bool:
+    def is_recovery_stalled(self, pair: Pair, *, is_paused: bool) -> bool:
         """Return True if a full disk blocks the recovery of data that other owners still have.
 
         A new owner must not wait for such a recovery, since its joining may free the needed space.
+        `is_paused` is True if transfers wait for space.
         """
-        is_owner = self.view.name in self.view.ring.owners(pair[0], pair[2])
-        return not self.state.has_free_space and is_owner and not self._is_rereplicating(pair)
+        partition, _, copies = pair
+        if self.view.name not in self.view.ring.owners(partition, copies):
+            return False
+        if not self._is_rereplicating(pair):
+            return not self.state.has_free_space
+        return is_paused and not self.is_promoted(partition, copies)
+
+    def is_promoted(self, partition: int, copies: int) -> bool:
+        """Return True if the pending ring needs this node to finish re-replicating a partition.
+
+        The leading owners of that ring will be taken for the previous owners, with all files.
+        """
+        if self.view.second_ring is None:
+            return False
+        next_owners = self.view.second_ring.owners(partition, copies)
+        return any(
+            unsynced_owners and self.view.name in next_owners[: len(old_owners)]
+            for old_owners, unsynced_owners in self.new_owners.sources(partition, copies)
+        )
 
     def _is_rereplicating(self, pair: Pair) -> bool:
         """Return True if a new owner pulls a partition that this node is still re-replicating.

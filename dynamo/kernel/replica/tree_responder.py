@@ -13,6 +13,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import BadRequest, NotReady
+from dynamo.kernel.replica.headroom import HeadroomGuard
 from dynamo.kernel.replica.incoming_backlog import IncomingBacklog
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.replica.write_barrier import LayoutWriteBarrier
@@ -58,6 +59,7 @@ class MerkleTreeResponder:
     exchanges: MerkleComparisonHistory
     earlier_writes: LayoutWriteBarrier
     backlog: IncomingBacklog
+    headroom: HeadroomGuard
 
     def handlers(self) -> dict[type[AnyRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
         return {
@@ -155,7 +157,9 @@ class MerkleTreeResponder:
             is_recovering = self.read_dependencies.is_pair_recovering(pair)
             is_comparable = op.refills or not is_recovering
             if not is_comparable and op.takes_incomplete:
-                is_comparable = self.read_dependencies.is_recovery_stalled(pair)
+                is_comparable = self.read_dependencies.is_recovery_stalled(
+                    pair, is_paused=self.headroom.is_paused
+                )
             incomplete_partitions += [partition] * (is_recovering and is_comparable)
             local_root = self.merkle_index.root(op.copies, partition) if is_comparable else b""
             roots.append(local_root)

@@ -14,6 +14,14 @@ from typing import NamedTuple
 _HALVINGS = 100
 """The maximum number of bisection steps."""
 
+HEADROOM_SHARE = 0.1
+HEADROOM_MAX = 1024**3
+
+
+def compute_headroom(capacity: float) -> int:
+    """Return the bytes of a store's capacity, used and free, that no transfer may fill."""
+    return min(round(HEADROOM_SHARE * capacity), HEADROOM_MAX)
+
 
 class ZoneReplicaBounds(NamedTuple):
     """Per-zone bounds on a partition's replicas. Zones are numbered in name order."""

@@ -140,6 +140,8 @@ class Merge(PeerRequest[MergeReply], frozen=True, tag=2):
     """If set, the peer stores the record as a hint for this owner."""
 
     is_background: bool = False
+    is_hint: bool = False
+    """True for a write that the peer has missed, which needs no headroom."""
 
     def select_lane(self) -> RequestLane:
         return CHUNKED_WRITES if self.record.chunk_lists() else WRITES

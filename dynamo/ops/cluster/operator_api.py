@@ -168,13 +168,14 @@ class OperatorApi:
         hosts = group_by_host(self.view.members())
         evicted_hosts = group_by_host(read_evicted_statuses(self.view))
         changes = self.kernel.cluster.ring_changes
+        progress = change_progress(self.kernel)
         cluster_json = ClusterJson(
             cluster=self.kernel.settings.cluster.name,
             node=host_of(self.view.name),
             process=self.view.name,
             ring_version=ring.version,
             members=[host_json(processes, ring) for processes in hosts.values()],
-            change=change_json(self.view, changes, change_progress(self.kernel)),
+            change=change_json(self.view, changes, progress),
             gossip=self._gossip_json(),
             oldest_protocol=self.view.protocol.oldest,
             access="keys" if self._requires_keys else "open",
@@ -186,6 +187,7 @@ class OperatorApi:
             isolation=describe_isolation(self.view) or UNSET,
             cluster_id=read_cluster_id(self.view),
             holds=[f"{hold.says} {hold.means}" for hold in self._holds.problems()],
+            paused_transfers=progress.paused,
             evicted_down_since={host: self._find_down_time(host) for host in evicted_hosts},
         )
         return json_response(cluster_json)

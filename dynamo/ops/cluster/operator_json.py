@@ -104,6 +104,9 @@ class ClusterJson(msgspec.Struct):
     holds: Sequence[str] = ()
     """Sentences about a hold for snapshots, which delays ring changes and hints."""
 
+    paused_transfers: Sequence[str] = ()
+    """The nodes that receive no further replicas, to keep their remaining space for uploads."""
+
     evicted_down_since: dict[str, Timestamp] = {}
     """For each of `evicted_members`, a time since which this node has not seen it up."""
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from math import inf
+from shlex import quote
 from typing import Any, Literal
 
 import attrs
@@ -47,6 +48,8 @@ from dynamo.kernel.ring.layout.change_plan import (
 from dynamo.kernel.ring.layout.data_requirements import Moving
 from dynamo.kernel.ring.layout.layout import Layout, Stage
 from dynamo.kernel.ring.ring import Ring, RingMember
+from dynamo.ops.capacity.fit import DiskForecast, warn_of_shortage
+from dynamo.ops.capacity.plans import SpacePlanner
 from dynamo.ops.cluster.addressee import NODE_HEADER, require_addressee
 from dynamo.ops.erasure_coding_forecasts import (
     ErasureCodingForecast,
@@ -212,6 +215,12 @@ class _PlanJson(msgspec.Struct):
     warnings: list[str]
     """Risks and obstacles, such as those for erasure-coded files."""
 
+    fits: bool | None = None
+    """False if a disk would keep too little space for uploads. Null if a disk is unknown."""
+
+    shortage: str | UnsetType = UNSET
+    """The entry of `warnings` that says why the data does not fit."""
+
     loss: str | None = None
     """Describes the files that a removal may lose. If set, the removal needs `accept_loss`."""
 
@@ -241,6 +250,8 @@ class RingApi:
 
     codes: ErasureCodingForecaster = attrs.field(factory=ErasureCodingForecaster)
 
+    space: SpacePlanner | None = None
+
     _is_planning: bool = False
 
     app = ApiRoutes()
@@ -264,6 +275,8 @@ class RingApi:
         limit = parse_bounded_int("limit", params.get("limit", str(MOVES_LISTED)), MOVES_LISTED_MAX)
         await self.view.refresh()
         forecast = await self.codes.forecast()
+        coded_files = forecast or ErasureCodingForecast()
+        data = await self.space.measure(coded_files) if self.space else None
         layout = layout_of(self.view)
         members = {m.name: m for m in self.view.members()}
         livenesses = {name: str(member.liveness) for name, member in members.items()}
@@ -277,7 +290,7 @@ class RingApi:
         alive = {member.name for member in next_members if member.name not in livenesses}
         alive |= {name for name, liveness in livenesses.items() if liveness in LIVE_STATES}
         restoring = {name for name, member in members.items() if member.refill is not None}
-        stored_data = _replicated_data(members.values(), forecast or ErasureCodingForecast())
+        stored_data = _replicated_data(members.values(), coded_files)
         ring = self.view.ring
         rates = _transfer_rates(self.change_progress())
         bytes_by_copies = self.bytes_by_copies()
@@ -295,18 +308,23 @@ class RingApi:
                 bytes_by_copies=bytes_by_copies,
             )
             fragments = FragmentMoveEstimate()
+            next_ring = Ring(next_members, ring.partitions, ring.copies)
             if forecast is not None:
-                next_ring = Ring(next_members, ring.partitions, ring.copies)
                 fragments = forecast.plan_change(ring, next_ring, alive - restoring)
-            return _plan_json(change, change_plan, refusal, fragments, rates)
+            plan_json = _plan_json(change, change_plan, refusal, fragments, rates)
+            if data is not None and (disks := data.forecast(next_ring)) is not None:
+                _add_fit(plan_json, change, disks)
+            return plan_json
 
-        plan_json = await self._compute_plan(compute)
+        return json_response(await self._add_obstacles(await self._compute_plan(compute), change))
+
+    async def _add_obstacles(self, plan_json: _PlanJson, change: RingChange) -> _PlanJson:
         if change.kind == "remove":
             plan_json.loss = await self._describe_loss(change.hosts) or None
         if change.kind == "remove" or change.kind == "leave":
             votes = await self.ring_changes.find_missing_votes(change.kind, change.hosts, True)
             plan_json.missing_votes = votes or UNSET
-        return json_response(plan_json)
+        return plan_json
 
     @app.route("/v1/cluster/leave", methods=["POST"])
     @describe(
@@ -641,6 +659,20 @@ def _plan_json(
         notes=list(fragments.notes),
         warnings=warnings,
     )
+
+
+def _add_fit(plan_json: _PlanJson, change: RingChange, disks: Sequence[DiskForecast]) -> None:
+    alternative = ""
+    if change.kind == "remove":
+        command = f"`dynamo ring replace {quote(change.name)}`"
+        alternative = f"Or replace {change.name} with an empty node: {command} prints the steps."
+    elif change.kind in ("join", "weight"):
+        alternative = "Or choose weights in proportion to the sizes of the disks."
+    shortage = warn_of_shortage(disks, alternative)
+    plan_json.fits = not shortage
+    if shortage:
+        plan_json.shortage = shortage
+        plan_json.warnings.append(shortage)
 
 
 def _bad_parameter(detail: str) -> BadRequest:

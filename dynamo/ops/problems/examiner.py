@@ -24,6 +24,8 @@ from dynamo.kernel.redundancy.rules.availability import ClusterAvailability
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.log import last_write_error
+from dynamo.ops.capacity.fit import describe_shortage
+from dynamo.ops.capacity.plans import preview_removal
 from dynamo.ops.capacity.rules import DAY_S, seconds_until_full
 from dynamo.ops.capacity.store import UsageHistoryStore, usable_bytes
 from dynamo.ops.change_progress import change_progress
@@ -162,6 +164,7 @@ class HealthSnapshotter:
     def _add_disk_state(self, snapshot: HealthSnapshot) -> HealthSnapshot:
         """Add the disk's state, and what the advice on a lack of space depends on."""
         disk = self.disk_state()
+        layout = self._view.layout
         return attrs.evolve(
             snapshot,
             disk=disk,
@@ -170,7 +173,17 @@ class HealthSnapshotter:
             zone=self._config.node.zone,
             zone_count=len({member.zone for member in self._view.ring.members}),
             requires_keys=self._requires_keys,
+            is_transfer_paused=self._background.headroom.is_paused,
+            leaving=tuple(filter(layout.is_decommissioning, layout.hosts)),
+            removal_shortage=self._check_removal(),
         )
+
+    def _check_removal(self) -> str:
+        view = self._view
+        peers = filter(None, map(view.peers.by_name.get, view.ring.hosts))
+        if down_hosts := [peer.member.name for peer in peers if not peer.is_running]:
+            return describe_shortage(preview_removal(view.ring, view.members(), down_hosts))
+        return ""
 
     def _add_credentials(self, snapshot: HealthSnapshot) -> HealthSnapshot:
         """Add the state of the certificates, and the nodes whose credentials do not match."""

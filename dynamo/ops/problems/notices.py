@@ -21,6 +21,7 @@ OWN_PROBLEMS = frozenset(
         "task_stalled",
         "check_failed",
         "gossip_flooded",
+        "transfer_paused",
         "log_fails",
         "certificate_ends",
         "member_certificate_ends",

@@ -97,6 +97,7 @@ class _MonitoredDisk(SimDisk):
         self, drive: MonitoredDrive, process: DiskThreadScheduler, engine: SimEngine
     ) -> None:
         health = DiskHealthTracker(drive.seconds)
+        health.measure_space = drive.measure_space
         health.space = drive.measure_space()
         super().__init__(process, engine, _MonitoredChunkStore(drive, process, health))
         self._drive = drive

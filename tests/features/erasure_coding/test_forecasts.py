@@ -8,15 +8,16 @@ from itertools import combinations
 
 import pytest
 
-from dynamo.features.disks.rules.changes import RESERVED_BYTES, DiskUsage
+from dynamo.features.disks.rules.changes import RESERVED_BYTES
 from dynamo.features.disks.rules.plan import compute_storage_shares, find_capacity
 from dynamo.features.erasure_coding.rules.descriptions import describe_code
-from dynamo.features.erasure_coding.rules.forecast import CodedFilesForecast, MemberSpace
+from dynamo.features.erasure_coding.rules.forecast import CodedFilesForecast
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.rules.scheme import CODE, parse_code_setting
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.redundancy.rules.shards import count_tolerable_failures, group_shards
 from dynamo.kernel.ring.ring import Ring, RingMember
+from dynamo.ops.capacity.fit import DiskUsage
 from tests.features.erasure_coding.cluster import BODY, CodedCluster
 
 GB = 10**9
@@ -91,7 +92,7 @@ def test_fragments_of_different_schemes_do_not_add_up() -> None:
 def test_decommission_that_narrows_scheme_moves_all_data_and_may_not_fit() -> None:
     plan, after = plan_of("aaaa"), ring_of("aaa")
     for free, fit in ((51 * GB, True), (49 * GB, False)):
-        disks = {name: MemberSpace(name, free) for name in names(plan.ring)}
+        disks = {name: DiskUsage(name, free, 0) for name in names(plan.ring)}
         forecast = CodedFilesForecast({plan: 100 * GB}, free_space=disks)
         moves = forecast.plan_change(plan.ring, after, names(plan.ring))
         assert (moves.bytes, moves.most_bytes, moves.fit) == (300 * GB, 100 * GB, fit)
@@ -103,7 +104,7 @@ def test_replicas_come_back_only_if_they_fit() -> None:
     plan = plan_of("aaaaaa")
     more = 100 * GB * (largest_share(plan.ring) - 1 / 4)
     for free, words in ((round(more) + GB, ""), (round(more) - GB, "more for the existing")):
-        disks = {name: MemberSpace(name, free) for name in names(plan.ring)}
+        disks = {name: DiskUsage(name, free, 0) for name in names(plan.ring)}
         told = CodedFilesForecast({plan: 100 * GB}, free_space=disks).describe_overflow(
             plan_of("aaaaaa", "off")
         )

@@ -17,7 +17,6 @@ from dynamo.features.rebuild.inquiry import (
 )
 from dynamo.features.rebuild.messages import EvictionPoll, EvictionPollReply
 from dynamo.features.rebuild.rules.decision import (
-    HEADROOM_MAX,
     EvictionPollResult,
     Outage,
     wait_reason,
@@ -25,6 +24,7 @@ from dynamo.features.rebuild.rules.decision import (
 from dynamo.features.rebuild.rules.fit import ReturningSpace
 from dynamo.kernel.gossip.swim.member import Liveness
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.ring.capacity import HEADROOM_MAX
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.ring.layout.layout import without_members
 from dynamo.kernel.ring.ring import Ring

@@ -7,6 +7,7 @@ import {withSigns} from "./file_names.js";
 const HEADINGS = {
   deletes_sooner: "Deletes sooner", opens_more: "Opens access", lowers_redundancy: "Lowers redundancy",
   weakens_protection: "Weakens protection", no_effect: "Has no effect", irreversible: "Permanent",
+  lacks_space: "Does not fit",
 };
 
 const warningList = warnings => html`<ul class="warnings">${warnings.map(({kind, message}) =>

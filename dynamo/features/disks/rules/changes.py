@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from dynamo.errors import OperationRefused
 from dynamo.features.disks.rules.disk_list import DiskList, DiskProbeResult, ListedDisk
 from dynamo.kernel.hosts import PROCESSES_MAX, member_name
+from dynamo.ops.capacity.fit import DiskUsage
 from dynamo.text.phrases import format_names, format_size
 from dynamo.text.systemd import suggest_unit_change
 
@@ -17,14 +17,6 @@ RESERVED_BYTES = 80 * 1024**2
 """The space reserved on each disk so that deletes always succeed."""
 
 SIZE_MIN = 16 * 1024**2
-
-
-class DiskUsage(NamedTuple):
-    """A member's file system, with its free and stored bytes."""
-
-    file_system: str
-    free: int
-    stored: int
 
 
 def find_disk(disk_list: DiskList, node: str, name: str) -> ListedDisk:

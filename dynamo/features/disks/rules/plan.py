@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Mapping
 
 import attrs
 
-from dynamo.features.disks.rules.changes import RESERVED_BYTES, DiskUsage
+from dynamo.features.disks.rules.changes import RESERVED_BYTES
 from dynamo.features.erasure_coding.rules.forecast import CodedFilesForecast
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.wire.node_info import DiskSpace
+from dynamo.ops.capacity.fit import DiskForecast, DiskUsage, forecast_disks
 
 
 @attrs.frozen
@@ -31,28 +31,24 @@ def estimate_usage(
     return DiskUsage(disk.id or name, disk.free, min(stored_bytes, disk.size - disk.free))
 
 
+def forecast_ring(
+    ring: Ring, usages: Mapping[str, DiskUsage], loads: Mapping[str, float]
+) -> list[DiskForecast]:
+    """Return the disks of a ring with these loads. One that is down has its nominal size."""
+    usable = {m.name: DiskUsage(m.name, m.size, 0) for m in ring.members if m.size}
+    for name, usage in usages.items():
+        usable[name] = usage._replace(free=usage.free - RESERVED_BYTES)
+    return forecast_disks(usable, loads)
+
+
 def find_capacity(
     ring: Ring, usages: Mapping[str, DiskUsage], shares: Mapping[str, float]
 ) -> RingCapacity | None:
-    """Return a ring's capacity, or None if no member's is known.
-
-    `usages` and `shares` are keyed by member. A disk that is down counts with its nominal size.
-    """
-    capacity: Counter[str] = Counter({usage.file_system: usage.free for usage in usages.values()})
-    for usage in usages.values():
-        capacity[usage.file_system] += usage.stored
-    total_shares: dict[str, float] = {}
-    hosts: dict[str, str] = {}
-    for member in ring.members:
-        if member.name in usages or member.size:
-            file_system = usages[member.name].file_system if member.name in usages else member.name
-            capacity.setdefault(file_system, member.size + RESERVED_BYTES)
-            total_shares[file_system] = total_shares.get(file_system, 0.0) + shares[member.name]
-            hosts[file_system] = host_of(member.name)
+    """Return a ring's capacity, or None if no member's is known. Mappings are keyed by member."""
     capacities = [
-        (int(max(capacity[file_system] - RESERVED_BYTES, 0) / share), hosts[file_system])
-        for file_system, share in total_shares.items()
-        if share
+        (int(disk.capacity / disk.load), host_of(disk.names[-1]))
+        for disk in forecast_ring(ring, usages, shares)
+        if disk.load
     ]
     return RingCapacity(*min(capacities)) if capacities else None
 

@@ -20,18 +20,12 @@ from dynamo.features.erasure_coding.rules.placement import CodePlan, arrange_hol
 from dynamo.features.erasure_coding.rules.scheme import OFF
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.ring.ring import Ring
+from dynamo.ops.capacity.fit import DiskUsage, forecast_disks
 from dynamo.ops.erasure_coding_forecasts import ErasureCodingForecast, FragmentMoveEstimate
 from dynamo.text.phrases import format_count, format_names, format_size
 
 SAMPLED_PARTITIONS = 1024
 """The number of partitions sampled to estimate fragment movement."""
-
-
-class MemberSpace(NamedTuple):
-    """A member's free space. Several members may share a file system."""
-
-    file_system: str
-    bytes: int
 
 
 class _BucketGroup(NamedTuple):
@@ -57,7 +51,7 @@ class CodedFilesForecast(ErasureCodingForecast):
     verified_spare: Mapping[bytes, int] = attrs.field(factory=dict)
     """By bucket id, the host failures that its coded files are verified to survive."""
 
-    free_space: Mapping[str, MemberSpace] = attrs.field(factory=dict)
+    free_space: Mapping[str, DiskUsage] = attrs.field(factory=dict)
 
     @property
     def size(self) -> int:
@@ -67,8 +61,10 @@ class CodedFilesForecast(ErasureCodingForecast):
     def coded_bytes(self, member: str) -> int:
         return self.owned_bytes.get(member, 0)
 
+    def coded_size(self, bucket_id: bytes) -> int:
+        return sum(size for plan, size in self.sizes.items() if plan.bucket_id == bucket_id)
+
     def load(self, ring: Ring) -> Mapping[str, float]:
-        """Return the bytes of the fragments that each member of a ring would have."""
         return _member_load(
             (group.old_plan, group.size) for group in self._group_buckets(ring, ring)
         )
@@ -127,15 +123,12 @@ class CodedFilesForecast(ErasureCodingForecast):
     def _describe_overflow(self, groups: list[_BucketGroup]) -> str:
         old_load = _member_load((group.old_plan, group.size) for group in groups)
         new_load = _member_load((group.new_plan, group.size) for group in groups)
-        growth: dict[str, float] = defaultdict(float)
-        for name, space in self.free_space.items():
-            growth[space.file_system] += new_load[name] - old_load[name]
-        for name, space in sorted(self.free_space.items()):
-            if growth[space.file_system] > max(space.bytes, 1):
+        growth = {name: new_load[name] - old_load[name] for name in self.free_space}
+        for disk in forecast_disks(self.free_space, growth):
+            if disk.growth > max(disk.free, 1):
                 return (
-                    f"{host_of(name)} would need {format_size(growth[space.file_system])} more for "
-                    "the existing erasure-coded files, and has only "
-                    f"{format_size(space.bytes)} free."
+                    f"{host_of(disk.names[0])} would need {format_size(disk.growth)} more for the "
+                    f"existing erasure-coded files, and has only {format_size(disk.free)} free."
                 )
         return ""
 

@@ -26,8 +26,6 @@ EVICTED_MAX = Fraction(1, 3)
 USAGE_MAX = 0.9
 """The share of the space available to the store that a rebuild may fill, on any disk."""
 
-HEADROOM_MAX = 1024**3
-
 
 @attrs.frozen(kw_only=True)
 class Outage:
@@ -108,11 +106,6 @@ def wait_reason(
     """
     reasons = _check_outage(outage, units)
     return next(reasons, "") or (next(_check_findings(outage, findings), "") if findings else "")
-
-
-def compute_headroom(disk_size: int) -> int:
-    """Return the bytes that a rebuild must leave free on a disk, whatever else fills it."""
-    return min(round((1 - USAGE_MAX) * disk_size), HEADROOM_MAX)
 
 
 def describe_single_replicas(outage: Outage) -> str:

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 import attrs
 
 from dynamo.features.erasure_coding.rules.forecast import CodedFilesForecast
-from dynamo.features.rebuild.rules.decision import compute_headroom
 from dynamo.features.rebuild.rules.reports import format_units, group_into_units
 from dynamo.kernel.ring.layout.layout import Layout, replace_host_members, without_members
 from dynamo.kernel.ring.ring import Ring, RingMember
+from dynamo.ops.capacity.fit import DiskForecast, DiskUsage, forecast_disks
 from dynamo.text.phrases import format_size
 
 
@@ -25,22 +24,6 @@ class ReturningSpace(NamedTuple):
 
     file_bytes: int
     """The size of the files whose records it has, which it keeps, replaces or hands over."""
-
-
-class SpaceShortage(NamedTuple):
-    """The members on a file system that is too full for their share of the data."""
-
-    names: tuple[str, ...]
-    needed_bytes: int
-    free_bytes: int
-
-    def describe(self) -> str:
-        return (
-            f"The share of {format_units(group_into_units(self.names))} does not fit: it needs "
-            f"{format_size(self.needed_bytes)} of free space, and has "
-            f"{format_size(self.free_bytes)}. Free up space there, enlarge the disk, or lower "
-            "node.weight."
-        )
 
 
 @attrs.frozen(kw_only=True)
@@ -62,11 +45,11 @@ class ReturnForecast:
         """
         reason = ""
         while members and (shortage := self._find_shortage(members)):
-            reason = reason or shortage.describe()
+            reason = reason or _describe_shortage(shortage)
             members = exclude_members(members, shortage.names)
         return members, reason
 
-    def _find_shortage(self, members: tuple[RingMember, ...]) -> SpaceShortage | None:
+    def _find_shortage(self, members: tuple[RingMember, ...]) -> DiskForecast | None:
         next_members = replace_host_members(self.layout.next_members, *members)
         ring = Ring(next_members, self.ring.partitions, self.ring.copies)
         fragment_bytes = self.coded_files.load(ring)
@@ -75,20 +58,23 @@ class ReturnForecast:
             for member in members
             if member.name in self.spaces and ring.partitions_owned(member.name)
         }
-        missing_bytes = Counter[str]()
+        usages = {}
+        loads = {}
         for name, space in spaces.items():
             share = ring.partitions_owned(name) / ring.partitions
             # The record of an erasure-coded file has no content that could be reused.
-            reused_bytes = max(space.file_bytes - share * self.coded_files.size, 0)
-            replica_bytes = max(share * self.replicated_bytes - reused_bytes, 0)
-            missing_bytes[space.file_system] += round(replica_bytes + fragment_bytes[name])
-        for space in spaces.values():
-            growth_bytes = missing_bytes[space.file_system]
-            needed_bytes = growth_bytes + compute_headroom(growth_bytes)
-            if needed_bytes > space.free_bytes:
-                names = (name for name in spaces if spaces[name].file_system == space.file_system)
-                return SpaceShortage(tuple(names), needed_bytes, space.free_bytes)
-        return None
+            reused_bytes = round(max(space.file_bytes - share * self.coded_files.size, 0))
+            usages[name] = DiskUsage(space.file_system, space.free_bytes, reused_bytes)
+            loads[name] = max(share * self.replicated_bytes, reused_bytes) + fragment_bytes[name]
+        return next((disk for disk in forecast_disks(usages, loads) if not disk.fits), None)
+
+
+def _describe_shortage(disk: DiskForecast) -> str:
+    return (
+        f"The share of {format_units(group_into_units(disk.names))} does not fit: it needs "
+        f"{format_size(disk.needed)} of free space, and has {format_size(disk.free)}. Free up "
+        "space there, enlarge the disk, or lower node.weight."
+    )
 
 
 def exclude_members(

@@ -17,6 +17,7 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.python.failure import Failure
 
 from dynamo.errors import StorageFault, StorageFull
+from dynamo.kernel.ring.capacity import HEADROOM_MAX
 from dynamo.kernel.storage.disk.chunks import Chunks, FileChunks
 from dynamo.kernel.storage.disk.devices import identify_devices
 from dynamo.kernel.storage.disk.engine import Engine, Transaction
@@ -121,6 +122,7 @@ class LocalDisk:
         self.health = DiskHealthTracker(reactor.seconds, detector.check_blocked)
         self.run: Executor = self.health.watch("store", self._writer.run)
         self.preloader = Preloader(self._readers.run)
+        self.health.measure_space = self._measure_space
         self.health.space = self._measure_space()
         self.health.quarantined = find_quarantined_data(self._data_dir)
         self._current_label: Callable[[], tuple[ChunkDirectoryLabel, bytes]] | None = None
@@ -160,8 +162,16 @@ class LocalDisk:
     def _check_store(self) -> None:
         self.engine.check()
         self.engine.maintain()
+        self.health.free_page_bytes = self._measure_free_pages()
         if self.health.has_fault("store") or self.engine.sync_times.is_suspected_slow:
             sole_outcome(self.engine.commit([_force_write]))
+
+    def _measure_free_pages(self) -> int:
+        """Return 0 while the disk has so much space that they make no difference."""
+        if self.health.space is None or self.health.space.free > 2 * HEADROOM_MAX:
+            return 0
+        usage = self.engine.measure_usage()
+        return usage.file_bytes - usage.used_bytes
 
     def _measure_space(self) -> DiskSpace:
         """Return the disk usage. If store and chunks are on separate disks, use the fuller."""

@@ -76,6 +76,11 @@ class DiskHealthTracker:
         """The size of the store and the chunks when `space` was measured, or None if unknown."""
         self.was_full = False
         """True if the disk was already full when `space` was measured."""
+        self.measure_space: Callable[[], DiskSpace | None] = lambda: self.space
+        """Returns the present usage, whereas `space` is that of the last check."""
+        self.free_page_bytes = 0
+        """The space inside the store's file that new rows can reuse. `HeadroomGuard` deducts its
+        rows until the next measurement."""
         self.backing_devices: frozenset[str] = frozenset()
         """The ids of the file systems and disks below the store and the chunks."""
         self.bytes_per_day: int | None = None

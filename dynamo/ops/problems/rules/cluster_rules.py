@@ -501,6 +501,13 @@ def _permanent_loss_remedy(snapshot: HealthSnapshot, name: str) -> Remedy:
                 f" Once {shortfall} of {format_names(hosts)} {verb} up, the rest can be removed."
             )
         return Remedy(advice, f"dynamo ring replace {quote(name)} --node {snapshot.node}")
+    if snapshot.removal_shortage:
+        return Remedy(
+            f"{condition}, replace it with an empty node. Its data would not fit on the others: "
+            f"{snapshot.removal_shortage} To remove it instead, first add a node or disks, or "
+            "delete files.",
+            f"dynamo ring replace {quote(name)} --node {snapshot.node}",
+        )
     advice = f"{condition}, remove it. Its data is then re-replicated."
     if len(hosts) > 1:
         advice = (
@@ -560,7 +567,32 @@ def _clock_skew_problem(about: str, message: str) -> Problem:
     return Problem("clock_off", "warn", about, message, impact, (remedy,))
 
 
+def _paused_transfer_problem(snapshot: HealthSnapshot) -> Problem:
+    name = snapshot.name
+    remedies = [
+        Remedy(
+            f"Delete files, add a disk to {name}, or add a node. The transfer then continues by "
+            "itself. If you have raised a replication factor or a weight, you can also lower it."
+        )
+    ]
+    remedies += (
+        Remedy(
+            f"Or let {host} stay. If a new node or disk does not end the pause, do this too, and "
+            f"let {host} leave after `dynamo wait`.",
+            f"dynamo ring cancel {quote(host)} --node {snapshot.node}",
+        )
+        for host in snapshot.leaving
+    )
+    impact = "Until it ends, some files have fewer replicas than they should."
+    if snapshot.leaving:
+        impact = f"Until it ends, {format_names(snapshot.leaving)} cannot leave."
+    message = f"The transfer of files to {name} is paused, to keep its remaining space for uploads."
+    return Problem("transfer_paused", "warn", name, message, impact, tuple(remedies))
+
+
 def _waiting_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
+    if snapshot.is_transfer_paused:
+        yield _paused_transfer_problem(snapshot)
     if snapshot.change_waits:
         message = f"The ring change is blocked. {' '.join(snapshot.change_waits)}"
         yield Problem("change_waits", "note", snapshot.name, message, "Files are served as before.")

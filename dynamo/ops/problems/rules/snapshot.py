@@ -406,6 +406,15 @@ class HealthSnapshot:
     change_needs: tuple[str, ...] = ()
     """The down or impaired members that block the ring change."""
 
+    is_transfer_paused: bool = False
+    """True if this node lacks the space for replicas that it has yet to receive."""
+
+    leaving: tuple[str, ...] = ()
+    """The running nodes that are being decommissioned."""
+
+    removal_shortage: str = ""
+    """Why the data would not fit without the nodes that are down, or ""."""
+
     next_hosts: tuple[str, ...] = ()
     """During a ring change, the nodes that remain after it."""
 

@@ -19,6 +19,7 @@ _CAUSES = frozenset(
         *("node_away", "process_away", "disk_away", "port_closed", "tcp_blocked"),
         *("not_joined", "configuration_differs", "neighbour_differs", "change_waits"),
         *("directory_outdated", "directory_replaced", "disk_fails", "disk_hangs", "disk_full"),
+        "transfer_paused",
     )
 )
 """The problems that can stop any task."""
