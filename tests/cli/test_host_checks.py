@@ -19,6 +19,9 @@ import pytest_twisted
 from dynamo.config.client_certificates import issue_server_certificate
 from dynamo.http.certificates import BadCertificate
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
+from dynamo.kernel.storage.facts import write_fact
+from dynamo.kernel.storage.state.layout_store import OUT_ROW
+from dynamo.kernel.storage.state.standing_store import SUCCESSOR_ROW
 from tests.kernel.peers.test_certificates import SECRET, operated
 from tests.support.processes import ROOT, Cluster, free_ports, until
 from tests.support.scripted_node import NOW, Reply, run_command
@@ -82,6 +85,17 @@ def test_a_read_only_data_directory_is_reported(store, monkeypatch) -> None:
 def test_a_directory_that_another_node_uses_is_reported(store) -> None:
     with closing(LmdbEngine("data/store")):
         assert "in use by another process (pid" in " ".join(doctor(store).stdout.split())
+
+
+@pytest.mark.parametrize(
+    ("row", "reason"), [(OUT_ROW, "left the ring"), (SUCCESSOR_ROW, "has replaced it")]
+)
+def test_the_directory_of_a_former_member_is_reported(store, row, reason) -> None:
+    with closing(LmdbEngine("data/store")) as engine:
+        engine.commit([lambda txn: write_fact(txn, row, b"n9:7001")])
+    tree = read_tree()
+    assert reason in " ".join(doctor(store).stdout.split())
+    assert read_tree() == tree
 
 
 def test_the_first_start_of_a_public_node_with_disks_is_checked_without_a_change(store) -> None:
