@@ -110,7 +110,7 @@ def test_a_higher_n_that_does_not_fit_warns_and_pauses(way_out, size):
     output = cluster.say("bucket set b --n 4", 0)
     assert size != FILE_BYTES or "The data does not fit" in output
     cluster.assert_paused()
-    cluster.take(way_out)
+    cluster.take(way_out, weight=1.5)
 
 
 def test_plans_say_whether_they_fit(tmp_path):
