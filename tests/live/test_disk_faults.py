@@ -6,11 +6,13 @@ Tests that need a file system of their own are skipped where it cannot be mounte
 from __future__ import annotations
 
 import os
+import resource
 import shutil
 import signal
 import subprocess
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, suppress
+from itertools import count
 from pathlib import Path
 from random import Random
 
@@ -238,4 +240,24 @@ async def test_node_runs_with_limited_virtual_address_space(tmp_path: Path) -> N
         cluster["n1"].command = ["sh", "-c", 'ulimit -v 2000000; exec "$@"', "sh", *TWISTD]
         await restart(cluster, "n1")
         assert (await cluster.ask("n1", "PUT", OBJECT + "new", FILES["2"])).status == 200
+        assert (await cluster.ask("n1", "GET", OBJECT + "1")).body == FILES["1"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("size", [50_000, 1 << 20], ids=["database", "chunk"])
+@pytest_twisted.ensureDeferred
+async def test_a_limit_on_the_size_of_files_is_named(size: int, tmp_path: Path) -> None:
+    async with filled(tmp_path, "n1") as cluster:
+        limit = 1_000_000
+        resource.prlimit(cluster["n1"].pid, resource.RLIMIT_FSIZE, (limit, limit))
+        numbers = count()
+
+        async def is_named() -> bool:
+            number = next(numbers)
+            await cluster.ask("n1", "PUT", f"{OBJECT}new{number}", Random(number).randbytes(size))
+            problems = (await cluster.ask("n1", "GET", "/v1/problems")).json()["problems"]
+            assert "disk_fails" not in {problem["code"] for problem in problems}
+            return any("file size limit" in problem["means"] for problem in problems)
+
+        await until(is_named, "the limit is reported")
         assert (await cluster.ask("n1", "GET", OBJECT + "1")).body == FILES["1"]

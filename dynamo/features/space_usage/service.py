@@ -39,8 +39,8 @@ class _Report(msgspec.Struct, frozen=True):
     """What one process has on its file system."""
 
     space: DiskSpace
-    own_bytes: int | None
-    """Its usage when `space` was measured, or None if unknown."""
+    own_bytes: int
+    """Its usage when `space` was measured, or an estimate until its chunks are counted."""
 
     chunk_count: int
     holders: list[SpaceHolder]
@@ -128,7 +128,9 @@ class SpaceUsageMeter:
         ]
         scale = min(own_bytes / max(counted_bytes, 1), 1)
         holders = [attrs.evolve(holder, size=round(holder.size * scale)) for holder in holders]
-        return _Report(space, self._health.own_bytes, disk.engine.count("refs"), holders)
+        if (measured_bytes := self._health.own_bytes) is None:
+            measured_bytes = counted_bytes + disk.engine.bytes_used()
+        return _Report(space, measured_bytes, disk.engine.count("refs"), holders)
 
     def _list_live_buckets(self, counters: dict[bytes, BucketSize]) -> Iterator[SpaceHolder]:
         table = self._records.buckets
@@ -165,12 +167,9 @@ class SpaceUsageMeter:
 
 
 def _measure_foreign_bytes(space: DiskSpace, reports: list[_Report]) -> int:
-    """Return the used bytes that no report explains, or 0 if they are few or unknown."""
-    foreign_bytes = space.size - space.free
-    for report in reports:
-        if report.own_bytes is None:
-            return 0
-        foreign_bytes -= report.own_bytes + PREALLOCATED_BYTES
+    """Return the used bytes that no report explains, or 0 if they are few."""
+    own_bytes = sum(report.own_bytes + PREALLOCATED_BYTES for report in reports)
+    foreign_bytes = space.size - space.free - own_bytes
     return foreign_bytes if foreign_bytes > FILE_SYSTEM_SHARE * space.size else 0
 
 

@@ -387,7 +387,7 @@ class ReplicaFanOut(ScatterGather[Target, MergeReply]):
         """Store a hint for `owner`: locally if the record is here, else on a node that has it."""
         replication = self._replication
         if self._is_stored:
-            is_delete = self._merge.record.is_tombstone()
+            is_delete = replication.records.may_use_reserve(self._merge.record.versions)
             local_store = replication.records.store_hint(
                 owner, *self._record_id, is_delete=is_delete
             )

@@ -49,6 +49,10 @@ class SimEngine(DriveReadHandle):
         self.pending_commit: dict[str, Rows] | None = None
         """The changes of the prepared commit, or None."""
 
+    @property
+    def is_reserve_low(self) -> bool:
+        return not self._has_reserve()
+
     def view(self) -> StoreView:
         if self.closed:
             raise StorageFault("The store is closed.")

@@ -13,6 +13,7 @@ from twisted.internet.defer import Deferred, succeed
 from dynamo.errors import StorageFull
 from dynamo.features.s3.error_responses import xml_error_response
 from dynamo.features.space_usage import bucket_scans
+from dynamo.features.versioning.rules.file_versions import make_delete_marker
 from dynamo.http.errors import error_response
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.storage.disk.disk import PREALLOCATED_BYTES, RESERVE_BYTES
@@ -40,6 +41,7 @@ class Store(S3Cluster):
         self.kernel = self.cluster.up[0].kernel
         self.health = self.kernel.storage.disk.health
         self.health.space = space
+        self.health.own_bytes = space.size - space.free
         self._random = Random(0)
         self.make_bucket("docs")
 
@@ -95,10 +97,24 @@ def test_locked_versions_are_not_offered_for_deletion() -> None:
     assert store.advised_commands() == []
 
 
+def test_a_full_disk_takes_delete_markers_until_half_of_its_reserve_is_used() -> None:
+    store = Store()
+    store.ask("PUT", "/docs?versioning", VERSIONING)
+    store.put("f", b"content", "docs")
+    engine = store.kernel.storage.engine
+    engine.bytes_max = 0
+    assert store.ask("PUT", "/docs/g", b"content").status == 507
+    assert store.ask("DELETE", "/docs/f").status == 204
+    engine._has_reserve = lambda: False
+    assert not store.kernel.storage.records.may_use_reserve([make_delete_marker(b"write")])
+
+
 def test_other_programs_are_named_if_they_hold_the_bytes_or_the_inodes() -> None:
     store = Store()
     store.health.own_bytes = 100 * MB - PREALLOCATED_BYTES
     assert "other files on the same file system (831 MB)" in store.list_problems()[0]["means"]
+    assert store.advised_commands()[0].startswith("du -hx -d 2 -a ")
+    store.health.own_bytes = None  # After a start, the chunks are not counted yet.
     assert store.advised_commands()[0].startswith("du -hx -d 2 -a ")
     store.health.space = DiskSpace(1000 * MB, 900 * MB, inodes=10_000, inodes_free=5)
     assert store.advised_commands()[0].startswith("du -hx -d 2 --inodes ")

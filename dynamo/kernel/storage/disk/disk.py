@@ -21,19 +21,25 @@ from dynamo.kernel.ring.capacity import HEADROOM_MAX
 from dynamo.kernel.storage.disk.chunks import Chunks, FileChunks
 from dynamo.kernel.storage.disk.devices import identify_devices
 from dynamo.kernel.storage.disk.engine import Engine, Transaction
-from dynamo.kernel.storage.disk.files import disk_space, make_private_directory
+from dynamo.kernel.storage.disk.files import (
+    disk_space,
+    make_private_directory,
+    read_file_size_limit,
+)
 from dynamo.kernel.storage.disk.health import DiskHealthTracker
 from dynamo.kernel.storage.disk.label import ChunkDirectoryLabel, write_label
-from dynamo.kernel.storage.disk.lmdb import AddressSpaceExhausted, LmdbEngine
+from dynamo.kernel.storage.disk.lmdb import LmdbEngine, ProcessLimitReached
 from dynamo.kernel.storage.disk.preloader import Preloader
 from dynamo.kernel.storage.disk.quarantine import find_quarantined_data
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.disk.warm_chunks import WarmChunkReader
+from dynamo.kernel.wire.chunk_batches import CHUNK_BYTES_MAX
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.runtime.blocked_threads import BlockedThreadDetector, IoWaits
 from dynamo.runtime.node_reactor import INodeReactor
 from dynamo.runtime.paths import is_dir
 from dynamo.runtime.worker_threads import Executor, WorkerThreads
+from dynamo.text.phrases import format_size
 
 PROBE_BYTES = 1024 * 1024
 """A disk counts as full if a chunk of this size does not fit."""
@@ -166,9 +172,19 @@ class LocalDisk:
         if self.health.has_fault("store") or self.engine.sync_times.is_suspected_slow:
             sole_outcome(self.engine.commit([_force_write]))
 
+    def _check_file_size_limit(self) -> None:
+        """Raise `ProcessLimitReached` if writes fail, and a chunk or the store is too large."""
+        limit = read_file_size_limit()
+        needed_bytes = self.engine.bytes_used() - self.health.free_page_bytes + PROBE_BYTES
+        if self.health.is_full and limit < max(needed_bytes, CHUNK_BYTES_MAX):
+            raise ProcessLimitReached(
+                f"The file size limit of its process is only {format_size(limit)}."
+            )
+
     def _measure_free_pages(self) -> int:
         """Return 0 while the disk has so much space that they make no difference."""
-        if self.health.space is None or self.health.space.free > 2 * HEADROOM_MAX:
+        is_ample = self.health.space is None or self.health.space.free > 2 * HEADROOM_MAX
+        if is_ample and not self.health.is_full:
             return 0
         usage = self.engine.measure_usage()
         return usage.file_bytes - usage.used_bytes
@@ -202,6 +218,7 @@ class LocalDisk:
         if self.chunks.next_count() is not None:
             self.health.own_bytes = self.engine.bytes_used() + self.chunks.bytes_used()
         self.chunks.maintain()
+        self._check_file_size_limit()
         # Under a quota, only a trial write shows whether a chunk fits.
         self.chunks.check(PROBE_BYTES if self.health.is_full else 1)
         if space.free < RESERVE_BYTES + PROBE_BYTES:
@@ -215,7 +232,7 @@ class LocalDisk:
 
     def _check_failed(self, failure: Failure) -> None:
         fault = failure.value
-        self.health.limit_reason = str(fault) if isinstance(fault, AddressSpaceExhausted) else ""
+        self.health.limit_reason = str(fault) if isinstance(fault, ProcessLimitReached) else ""
         if not isinstance(fault, StorageFault):
             fault = StorageFault(f"The data directory {self._data_dir} cannot be used: {fault}")
             fault.__cause__ = failure.value

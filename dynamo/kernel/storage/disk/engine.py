@@ -169,6 +169,10 @@ class Engine(Protocol):
     def spare_file(self) -> str:
         """The path of the store's file while it is in the spare directory, otherwise ""."""
 
+    @property
+    def is_reserve_low(self) -> bool:
+        """True if less than half of the reserve for deletes was free when it was last measured."""
+
     def view(self) -> View:
         """Return a snapshot of the last commit, valid until control returns to the reactor."""
 

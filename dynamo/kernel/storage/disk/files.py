@@ -12,6 +12,7 @@ import fcntl
 import mmap
 import os
 import re
+import resource
 import stat
 import sys
 import tempfile
@@ -103,6 +104,12 @@ def bytes_free(path: str) -> int:
     """Return how many bytes an unprivileged process can still write to this file system."""
     stats = os.statvfs(path)
     return stats.f_bavail * stats.f_frsize
+
+
+def read_file_size_limit() -> int:
+    """Return the size of the largest file that this process may write (`ulimit -f`)."""
+    limit, _ = resource.getrlimit(resource.RLIMIT_FSIZE)
+    return sys.maxsize if limit == resource.RLIM_INFINITY else limit
 
 
 def disk_space(path: str) -> DiskSpace:

@@ -37,6 +37,7 @@ from dynamo.kernel.storage.disk.files import (
     WriteFault,
     bytes_free,
     is_disk_full,
+    read_file_size_limit,
     suggest_remedy,
 )
 from dynamo.kernel.storage.disk.lmdb_copy import FileLocations, LmdbCopy
@@ -70,7 +71,11 @@ TRACKED_VIEWS_MAX = 1024
 """The number of tracked views that triggers a search for leaked ones."""
 
 
-class AddressSpaceExhausted(StorageFull):
+class ProcessLimitReached(StorageFull):
+    """A limit of the process, rather than the disk, keeps the store from growing."""
+
+
+class AddressSpaceExhausted(ProcessLimitReached):
     """The store cannot grow because the process has run out of virtual address space."""
 
 
@@ -124,6 +129,7 @@ class LmdbEngine:
         self._rename_lock = threading.Lock()
         self._estimator = PackedSizeEstimator()
         self._closed = self._needs_reopen = self._needs_rename_sync = False
+        self.is_reserve_low = False
         self._used_bytes = self._file_bytes()
         self._reserve.replenish(self._used_bytes)
 
@@ -302,7 +308,9 @@ class LmdbEngine:
             self._reopen()
             self._reserve.replenish(self._used_bytes)
             with self._data.env.begin() as txn:
-                if self._is_map_full() and self._available_bytes(txn) < 1 << 20:
+                available_bytes = self._available_bytes(txn)
+                self.is_reserve_low = available_bytes < -self._reserve_bytes // 2
+                if self._is_map_full() and available_bytes < 1 << 20:
                     raise self._full_error()
         except (lmdb.Error, OSError) as error:
             raise self._translate_write_error(error) from error
@@ -449,7 +457,10 @@ class LmdbEngine:
             return self._report_damage(str(error))
         with suppress(OSError):
             is_eio = isinstance(error, lmdb.Error) and code == errno.EIO
-            is_cut_short = is_eio and bytes_free(self._path) < max(self._reserve_bytes, 1 << 20)
+            is_cut_short = is_eio and (
+                bytes_free(self._path) < max(self._reserve_bytes, 1 << 20)
+                or self._data.pages.stat().st_size >= read_file_size_limit()
+            )
             if isinstance(error, lmdb.MapFullError) or is_disk_full(code) or is_cut_short:
                 return self._full_error()
         return WriteFault(f"The store cannot be written: {error}.")

@@ -20,6 +20,7 @@ from twisted.python.failure import Failure
 from dynamo.errors import Corrupt, DynamoError, StorageFull
 from dynamo.kernel.model.chunk_spans import HUGE_FILE_CHUNKS
 from dynamo.kernel.model.dates import DateBasis
+from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.receipts import (
     Receipt,
 )
@@ -467,11 +468,17 @@ class RecordStore(RecordReader):
         if has_chunks and has_many_chunks(versions):
             submit = partial(self.reference_jobs.store, record_id, versions, tables, work, latest)
         else:
-            submit = partial(self.submit, work, frees_space=all(map(_IS_DELETED, versions)))
+            submit = partial(self.submit, work, frees_space=self.may_use_reserve(versions))
         staged_chunks = self._find_staged_chunks(versions) if has_chunks else ()
         if staged_chunks or record_id in self.flush_queue.last_turns:
             return self.flush_queue.delay(record_id, staged_chunks, submit)
         return submit()
+
+    def may_use_reserve(self, versions: Sequence[Version]) -> bool:
+        """Return True for a delete. Markers free nothing yet, so they leave half of the reserve."""
+        return all(map(_IS_DELETED, versions)) or (
+            all(map(is_delete_marker, versions)) and not self.engine.is_reserve_low
+        )
 
     def _find_staged_chunks(self, versions: Sequence[Version]) -> set[bytes]:
         return self.chunks.find_unsynced(chain.from_iterable(map(_CHUNKS, versions)))

@@ -88,9 +88,9 @@ def _space_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     if disk.limit:
         impact = f"{disk.limit} {node} cannot store new files. It still serves reads and deletes."
         limit_remedy = Remedy(
-            "Raise the virtual address space limit (`ulimit -v`, `LimitAS`) if there is one, and "
-            "restart. Otherwise add a disk, which gets a process of its own, or use a kernel with "
-            "a larger address space."
+            "Raise that limit, and restart: `ulimit -f` or `LimitFSIZE` for the file size, and "
+            "`ulimit -v` or `LimitAS` for the address space. If neither is set, add a disk, which "
+            "gets a process of its own, or use a kernel with a larger address space."
         )
         yield Problem(
             "disk_full",

@@ -82,8 +82,7 @@ def advise_on_space(snapshot: HealthSnapshot) -> Iterator[Remedy]:
     if disk.is_over_quota:
         yield Remedy(
             f"The file system refuses writes although it has {format_size(disk.free)} free. Raise "
-            "the disk quota of the node's user or directory, or its limit on the size of files "
-            "(`ulimit -f`, `LimitFSIZE`)."
+            "the disk quota of the node's user or directory."
         )
     if _has_foreign_inodes(snapshot):
         yield advise_on_others(disk)
@@ -169,9 +168,8 @@ def _advise_on_cleanup(snapshot: HealthSnapshot) -> Iterator[Remedy]:
         yield Remedy("Resume the paused background tasks, because some of them free space.")
     elif not down_nodes:
         yield Remedy(
-            "Deleted and moved data is freed in the background. If it stays, see the other "
-            "problems, such as a hold for snapshots.",
-            "dynamo doctor",
+            "Deleted and moved data is freed in the background. If it stays, `dynamo doctor` names "
+            "the reason, such as a blocked compaction or a hold for snapshots."
         )
 
 
