@@ -67,13 +67,16 @@ def test_a_disk_that_systemd_protects_is_not_to_be_replaced() -> None:
     assert remedy.command == "systemctl restart store.service"
 
 
-def test_files_of_another_user_are_not_a_disk_to_be_replaced() -> None:
-    fault = StorageFault("The chunk 173c cannot be read: Permission denied")
-    fault.__cause__ = OSError(errno.EACCES, "Permission denied")
+@pytest.mark.parametrize(
+    ("number", "advice"), [(errno.EACCES, "chown -R"), (errno.EMFILE, "ulimit -n")]
+)
+def test_permissions_and_limits_are_not_a_disk_to_be_replaced(number: int, advice: str) -> None:
+    fault = StorageFault("The chunk 173c cannot be read: the reason")
+    fault.__cause__ = OSError(number, "the reason")
     health = DiskHealthTracker(float)
     health.record_fault("chunks", fault)
-    disk = DiskState(faults=health.recent_errors, is_access_denied=health.is_access_denied)
+    disk = DiskState(faults=health.recent_errors, error_numbers=health.error_numbers)
     problems = find_problems(look(disk=disk))
     (problem,) = (each for each in problems if each.code == "disk_fails")
-    assert problem.says.endswith("Permission denied.")
-    assert ["chown -R" in remedy.text for remedy in problem.do] == [True]
+    assert problem.says.endswith("the reason.")
+    assert [advice in remedy.text for remedy in problem.do] == [True]

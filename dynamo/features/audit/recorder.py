@@ -6,6 +6,7 @@ buffered entries.
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Iterable
 from functools import partial
@@ -27,6 +28,7 @@ from dynamo.http.request import Request
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.formats.authors import LIFECYCLE_RULE
+from dynamo.kernel.storage.disk.files import suggest_remedy
 from dynamo.log import LogFile
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.rest.permissions import permissions_of
@@ -66,6 +68,7 @@ class AuditLog:
 
     _dropped_count: int = 0
     _fault: str = ""
+    _error_number: int | None = None
     """The last write error, or ""."""
 
     _has_unmarked_loss: bool = False
@@ -145,13 +148,14 @@ class AuditLog:
         """Report a problem while audit entries are being dropped."""
         if self._fault:
             node = host_of(self.config.node.name)
+            remedy = suggest_remedy(self._error_number or errno.EIO)
             yield Problem(
                 "log_fails",
                 "warn",
                 node,
                 f"The audit log of {node} cannot be written: {self._fault}.",
                 "No file is affected, but `dynamo audit` lacks entries.",
-                (Remedy("Free up space on the disk of its data directory, or repair the disk."),),
+                (Remedy(f"{remedy.capitalize()}."),),
             )
 
     def _add(self, entry: AuditEntry) -> None:
@@ -191,10 +195,11 @@ class AuditLog:
             return
         try:
             await self.env.in_thread(lambda: self._store(entries))
-            self._fault = ""
+            self._fault, self._error_number = "", None
         except OSError as error:
             self._dropped_count += sum(1 + entry.left_out for entry in entries)
             self._fault = error.strerror or type(error).__name__
+            self._error_number = error.errno
             self._has_unmarked_loss = True
         if self._has_unmarked_loss and self._segments.limit:
             self._has_unmarked_loss = False

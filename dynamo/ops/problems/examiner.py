@@ -233,7 +233,7 @@ class HealthSnapshotter:
             stores_files=not is_listed or process_index_of(self._view.name) in listed_indexes,
             faults=health.recent_errors,
             is_read_only=health.is_read_only,
-            is_access_denied=health.is_access_denied,
+            error_numbers=health.error_numbers,
             silent_s=self.speed.disk_check.silence_s(),
             full=health.is_full,
             reserve=RESERVE_BYTES,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from pathlib import Path
 from typing import Any
@@ -181,3 +182,17 @@ def test_a_fault_of_the_store_ends_with_a_check_that_began_after_it() -> None:
     assert health.recent_errors
     health.clear_faults_before("store", started_at=11.0)
     assert not health.recent_errors
+
+
+def test_a_directory_that_cannot_be_listed_has_not_disappeared(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(path: str) -> None:
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    chunks = FileChunks(tmp_path / "chunks", run_inline)
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "scandir", refuse)
+        with pytest.raises(StorageFault, match="Too many open files"):
+            chunks.check()
+    assert chunks.folders.restore_count == 0

@@ -71,6 +71,8 @@ def suggest_remedy(code: int | None) -> str:
         return "check the system log for why its disk is read-only, and remount it read-write"
     if code in (errno.EEXIST, errno.EISDIR, errno.ENOTDIR, errno.ENOENT, errno.ELOOP):
         return "check that its disk is mounted, and that no other file or link has that path"
+    if code in (errno.EMFILE, errno.ENFILE):
+        return "raise the node's limit on open files (`ulimit -n`)"
     if code in (errno.EACCES, errno.EPERM, None):
         return "make it writable for the user that runs this node"
     return "check the system log for disk errors"

@@ -5,7 +5,6 @@ Operators see them in `GET /v1/problems`, `/readyz`, the log and `dynamo_disk_fa
 
 from __future__ import annotations
 
-import errno
 from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any, Literal, NamedTuple, TypeVar
@@ -50,7 +49,7 @@ class _RecordedFault(NamedTuple):
     at: float
     message: str
     is_write: bool
-    is_denied: bool
+    error_number: int | None
 
 
 class DiskHealthTracker:
@@ -144,7 +143,7 @@ class DiskHealthTracker:
                 self._seconds(),
                 str(fault),
                 is_write=isinstance(fault, WriteFault),
-                is_denied=getattr(fault.__cause__, "errno", None) == errno.EACCES,
+                error_number=getattr(fault.__cause__, "errno", None),
             )
 
     def has_fault(self, component: str) -> bool:
@@ -186,9 +185,9 @@ class DiskHealthTracker:
         return {fault.is_write for fault in self._list_recent_faults()} == {True}
 
     @property
-    def is_access_denied(self) -> bool:
-        """True if the permissions of a file have caused a recent error."""
-        return any(fault.is_denied for fault in self._list_recent_faults())
+    def error_numbers(self) -> frozenset[int]:
+        """The `errno` values that have caused recent errors."""
+        return frozenset(filter(None, (fault.error_number for fault in self._list_recent_faults())))
 
     def _list_recent_faults(self) -> list[_RecordedFault]:
         cutoff = self._seconds() - FAULT_REPORTED_S

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dynamo.errors import StorageFault
 from dynamo.kernel.storage.disk.files import is_disk_full
 from dynamo.runtime.atomic_file import sync_directory
-from dynamo.runtime.paths import is_dir
+from dynamo.runtime.paths import ABSENT_ERRORS, is_dir
 
 
 class PathReplacementDetector:
@@ -92,7 +92,7 @@ class DirectoryRestorer:
         try:
             with os.scandir(self._root) as entries:  # Cheaper than a stat per name.
                 return {entry.name for entry in entries if entry.is_dir()}.issuperset(self._names)
-        except OSError:
+        except ABSENT_ERRORS:
             return False
 
     def _create_folders(self) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Iterator
 
 from dynamo.ops.capacity.rules import DAY_S, WEEK_S
@@ -27,6 +28,10 @@ data."""
 _OWNER_REMEDY = Remedy(
     "If another user, such as root, has written to the node's directories, give them back to the "
     "node's user with `chown -R`, and restart the node. Until then, those files count as damaged."
+)
+
+_OPEN_FILES_REMEDY = Remedy(
+    "Raise its limit on open files (`ulimit -n`, `LimitNOFILE`) to 65536, and restart it."
 )
 
 
@@ -67,11 +72,15 @@ def _disk_failure_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
             "node at a time."
         )
         remedies = (log_remedy, remount_remedy, *remedies[1:])
+    if errno.EACCES in disk.error_numbers:
+        remedies = (_OWNER_REMEDY,)
+    elif disk.error_numbers & {errno.EMFILE, errno.ENFILE}:
+        impact = f"The disk is not at fault: {node} has run out of file descriptors."
+        remedies = (_OPEN_FILES_REMEDY,)
     severity: Severity = "warn" if disk.is_listed else "bad"
     for fault in disk.faults:
         message = f"{_describe_disk(disk, node)} is failing: {fault.rstrip('.')}."
-        advice = (_OWNER_REMEDY,) if disk.is_access_denied else remedies
-        yield Problem("disk_fails", severity, node, message, impact, advice, stops=True)
+        yield Problem("disk_fails", severity, node, message, impact, remedies, stops=True)
     if disk.silent_s:
         message = f"{_describe_disk(disk, node)} is unresponsive."
         yield Problem("disk_hangs", severity, node, message, impact, (log_remedy,), stops=True)

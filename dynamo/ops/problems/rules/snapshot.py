@@ -242,8 +242,8 @@ class DiskState:
     is_read_only: bool = False
     """True if all `faults` come from writes."""
 
-    is_access_denied: bool = False
-    """True if the permissions of a file have caused one of the `faults`."""
+    error_numbers: frozenset[int] = frozenset()
+    """The `errno` values that have caused `faults`."""
 
     silent_s: float = 0.0
     """Age of the oldest unanswered request to the disk, in seconds."""
