@@ -73,11 +73,9 @@ def command(session: Session, place: str | None, versions: bool) -> None:
                 notes += _count_uploads(client, path, uploads)
             if path.key and not (total or uploads["uploads"]):
                 raise not_found_error(path)
-    if versions:
-        fields = {name: None if uploads["unknown"] else uploads[name] for name in _UPLOAD_FIELDS}
-        _print_usage(session, folders, total, _COLUMNS | _VERSION_COLUMNS, fields)
-    else:
-        _print_usage(session, folders, total, _COLUMNS, {})
+    columns = _COLUMNS | _VERSION_COLUMNS if versions else _COLUMNS
+    fields = {name: None if uploads["unknown"] else uploads[name] for name in _UPLOAD_FIELDS}
+    _print_usage(session, folders, total, columns, fields if versions else {})
     for note in () if session.as_json else notes:
         click.echo(escape_control_chars(note), err=True)
     if count := total["unreadable"]:
