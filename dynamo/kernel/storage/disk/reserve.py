@@ -39,17 +39,20 @@ class SpaceReserve:
         ]
         self._allocated_end = 0
         """The file offset up to which space is allocated."""
+        self._step_bytes = size // 2
+        """How much of the preallocation the file may use before it is extended."""
 
     def extend_allocation(self, file_bytes: int) -> None:
-        """Extend the preallocation once the file has grown into half of it."""
+        """Extend the preallocation once the file has grown into a part of it."""
         if (
             not self._in_place
             or not self._size
-            or self._allocated_end - file_bytes > self._size // 2
+            or self._allocated_end - file_bytes > self._size - self._step_bytes
         ):
             return
         usable_bytes = bytes_free(self._folder) - self._spare_bytes
-        # On a disk that fills up, the last free bytes go here too, so the file cannot use it up.
+        # A disk that fills up must end with a whole preallocation, so it gets the last free bytes.
+        self._step_bytes = self._size // (2 if usable_bytes > 2 * self._size else 16)
         if usable_bytes >= (1 if self._allocated_end else self._size):
             end = min(max(self._allocated_end, file_bytes) + usable_bytes, file_bytes + self._size)
             self._in_place = preallocate_range(self._path, file_bytes, end - file_bytes)
