@@ -254,7 +254,10 @@ class OwnershipTransfer(Task):
 
     def _restart_if_too_early(self) -> str:
         """Restart the transfer if a live member has used an older layout, whose writes may have
-        missed the pending owners. Return the reason to wait, or ""."""
+        missed the pending owners, or if a replication factor has changed. Return the reason to
+        wait, or ""."""
+        if self.puller.restart_if_copies_changed():
+            self._plan_inputs = None
         # One lagging member suffices, so check the previous one first.
         if not (self._lagging_member and self._is_lagging(self._lagging_member)):
             names = self._layout.names()

@@ -115,6 +115,9 @@ class PartitionPuller:
     _chunk_bytes: int = 0
     """Chunk bytes fetched in the current step."""
 
+    _bucket_copies: dict[bytes, int] = attrs.field(factory=dict, init=False)
+    """The replication factor of each bucket at the last check."""
+
     _blockers: dict[Pair, str] = attrs.field(factory=dict)
     """The error that blocks each (partition, source) pair."""
 
@@ -172,10 +175,24 @@ class PartitionPuller:
 
         Otherwise they are rebuilt, and the transfer starts over.
         """
+        is_unchanged = not self.restart_if_copies_changed()
         if self.context.check_trees_current():
-            return True
+            return is_unchanged
         self.restart_from_scratch()
         return False
+
+    def restart_if_copies_changed(self) -> bool:
+        """Start over, and return True, if a bucket's replication factor has changed.
+
+        Its keys are then in other trees, whose pulls may have completed without them.
+        """
+        records = self.context.records
+        old_copies = self._bucket_copies
+        self._bucket_copies = {i: records.merkle_index.copies_of(i) for i in records.buckets.by_id}
+        if all(old_copies.get(i, copies) == copies for i, copies in self._bucket_copies.items()):
+            return False
+        self.restart_from_scratch()
+        return True
 
     def restart_from_scratch(self) -> None:
         """Discard all progress, so that every partition is compared again."""

@@ -138,3 +138,13 @@ def test_a_node_within_its_headroom_gets_the_writes_that_it_missed():
     cluster.revive("n2")
     cluster.run(10)
     cluster.say("wait --timeout 60", 0)
+
+
+def test_a_leaving_node_stays_although_n_is_raised_and_lowered_during_the_pause():
+    cluster = TightFleet()
+    cluster.say("ring leave n4 --yes", EXIT_WARNING)
+    cluster.say("bucket set b --n 4", 0)
+    cluster.run(8)
+    cluster.say("bucket set b --n 3 --yes", 0)
+    cluster.assert_paused()
+    assert cluster.layout.has_member("n4")
