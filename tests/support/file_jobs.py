@@ -11,7 +11,7 @@ from threading import Thread
 import attrs
 from blake3 import blake3
 
-from dynamo.cli.root import root
+from dynamo.cli.root import CommandFailed, root
 from dynamo.cli_support.session import Session
 from dynamo.client import Client, Failure
 from dynamo.client.node_list import NodeList
@@ -62,7 +62,10 @@ class Place:
         session.nodes = NodeList(self.url, None)  # It must not bypass the balancer.
         words = line.replace("@", self.folder.name).split()
         words = [word.replace("~", str(self.folder)) for word in words]
-        assert not root.main(words, "dynamo", obj=session, standalone_mode=False)
+        try:
+            assert not root.main(words, "dynamo", obj=session, standalone_mode=False)
+        except CommandFailed as error:
+            raise error.failure from None
 
     def pipe(self, blocks, options=""):
         def write():

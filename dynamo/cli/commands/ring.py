@@ -36,7 +36,7 @@ leaves time for a restart."""
 _force_option = click.option(
     "--force",
     is_flag=True,
-    help="Proceed even with fewer nodes than replicas, or too little free space.",
+    help="Proceed even with fewer nodes than replicas, or no space for fragments.",
 )
 _member_argument = click.argument("name", shell_complete=complete_member)
 
