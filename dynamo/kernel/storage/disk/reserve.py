@@ -41,6 +41,8 @@ class SpaceReserve:
         """The file offset up to which space is allocated."""
         self._step_bytes = size // 2
         """How much of the preallocation the file may use before it is extended."""
+        self._was_extended = False
+        """True if the last attempt has extended the preallocation to its whole size."""
 
     def extend_allocation(self, file_bytes: int) -> None:
         """Extend the preallocation once the file has grown into a part of it."""
@@ -53,14 +55,17 @@ class SpaceReserve:
         usable_bytes = bytes_free(self._folder) - self._spare_bytes
         # A disk that fills up must end with a whole preallocation, so it gets the last free bytes.
         self._step_bytes = self._size // (2 if usable_bytes > 2 * self._size else 16)
-        if usable_bytes >= (1 if self._allocated_end else self._size):
+        # Once it is full, the first bytes that deletes free are left to uploads.
+        if usable_bytes >= (1 if self._was_extended else self._size):
             end = min(max(self._allocated_end, file_bytes) + usable_bytes, file_bytes + self._size)
             self._in_place = preallocate_range(self._path, file_bytes, end - file_bytes)
             self._allocated_end = end
+        self._was_extended = self._allocated_end == file_bytes + self._size
 
     def forget_allocation(self) -> None:
         """Note that the path has a new file, which has no preallocation yet."""
         self._allocated_end = 0
+        self._was_extended = False
 
     def replenish(self, file_bytes: int) -> None:
         """Replenish the reserve as far as free space allows."""
