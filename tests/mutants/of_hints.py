@@ -112,12 +112,12 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.coordinator.read_repair:ReadRepair.repair",
-                "merge = peer_messages.Merge(bucket_id, key, record, quorum.keeps_latest)",
+                "merge = peer_messages.Merge(bucket_id, key, record, quorum.keeps_latest,",
                 "stale = next(k for k in responses.records.values() "
                 "if not k.has_same_versions(record))\n"
                 "    stale = tuple(v for v in stale.versions if not v.stripped)\n"
                 "    stale = type(record)(record.context, stale)\n"
-                "    merge = peer_messages.Merge(bucket_id, key, stale, quorum.keeps_latest)",
+                "    merge = peer_messages.Merge(bucket_id, key, stale, quorum.keeps_latest,",
             ),
         ),
     ),
