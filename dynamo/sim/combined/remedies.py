@@ -16,6 +16,7 @@ import attrs
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.layout.host_processes import MISSED_ROTATION
 from dynamo.kernel.model.merge_conflicts import read_conflict
+from dynamo.kernel.ring.capacity import compute_headroom
 from dynamo.kernel.storage.directory.decisions import KEEP_RECORDS, RECLAIM_NAME
 from dynamo.sim.combined.access_check import AccessCheck
 from dynamo.sim.combined.client import CHUNKS_MAX, FileClient
@@ -379,13 +380,14 @@ class SimulatedOperator:
         return True
 
     def _list_full_members(self) -> list[str]:
-        """Return the running members on which the largest file may not fit."""
+        """Return the running members on which the largest file may not fit beside the headroom."""
         required_bytes = (CHUNKS_MAX + 1) * CHUNK_BYTES
         drives = self.cluster.drives
         return [
             name
             for name in self.cluster.world.running()
-            if drives[name].bytes_free < required_bytes
+            if drives[name].bytes_free
+            < required_bytes + compute_headroom(drives[name].bytes_max or 0)
         ]
 
     def _describe_unfreed(self) -> str:
