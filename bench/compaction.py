@@ -1,7 +1,7 @@
 """Measures the compaction of a node's database, and the longest request meanwhile.
 
 The files' records and index rows are written directly into a stopped node's store, and a fifth is
-deleted. One client then alternates PUTs and GETs, during the compaction and for as long after it.
+deleted. One client then alternates PUTs and GETs, during the compaction and for up to 20 s after.
 """
 
 from __future__ import annotations
@@ -82,7 +82,8 @@ def measure(files: int, tls: bool) -> list[str]:
         during = measure_longest_ms(node, lambda: "Compacted the database" in node.log_text())
         seconds = time.monotonic() - began
         sizes = f"{old_bytes / 1e6:,.0f} to {data_file.stat().st_size / 1e6:,.0f}"
-        after = measure_longest_ms(node, lambda: time.monotonic() > began + 2 * seconds)
+        deadline = time.monotonic() + min(seconds, 20)
+        after = measure_longest_ms(node, lambda: time.monotonic() > deadline)
     pairs = (f"{first:.0f} / {second:.0f}" for first, second in zip(during, after, strict=True))
     return [f"{files:,}", sizes, f"{seconds:.1f}", *pairs]
 
