@@ -66,7 +66,7 @@ class CompactionProblems:
         impact = (
             "Only files up to 64 KiB can use that space until the database is compacted. That "
             f"needs {format_size(usage.needed_bytes)} for a copy, and the disk has "
-            f"{format_size(usage.free_bytes)} free."
+            f"{format_size(usage.available_bytes)} for it."
         )
         if usage.spare_free_bytes is not None:
             impact += (
@@ -111,7 +111,7 @@ class CompactionProblems:
             "The node copies it back by itself. Until then, keep that disk mounted, and include it "
             "in any snapshot."
         )
-        is_stuck = not (usage.fits_home or self._task.is_copying)
+        is_stuck = self._task.choose_destination(usage) == "nowhere" and not self._task.is_copying
         if self._task.error is not None:
             impact += f" The last attempt has failed. {self._task.error.message}"
         return Problem(
@@ -135,7 +135,7 @@ class CompactionProblems:
 
 
 def _suggest_freeing(usage: Usage) -> Remedy:
-    missing_bytes = usage.needed_bytes - usage.free_bytes
+    missing_bytes = usage.needed_bytes - usage.available_bytes
     return Remedy(
         f"Free {format_size(missing_bytes)} on the database's disk, delete as many bytes of small "
         "files, or enlarge that disk."

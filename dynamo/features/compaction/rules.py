@@ -63,8 +63,15 @@ class Usage:
         return self.copy_bytes + MARGIN_BYTES
 
     @property
+    def available_bytes(self) -> int:
+        """The space for the copy. Uploads fail while it uses the reserve, so it only does that if
+        it frees more than they have left."""
+        is_urgent = self.file_bytes - self.packed_bytes > self.capacity_bytes
+        return self.free_bytes if is_urgent else self.capacity_bytes
+
+    @property
     def fits_home(self) -> bool:
-        return self.needed_bytes <= self.free_bytes
+        return self.needed_bytes <= self.available_bytes
 
     @property
     def can_return(self) -> bool:

@@ -98,7 +98,8 @@ class StoreCompactor(Task):
         is_barred = self._engine.spare_file or self._kernel.background.snapshot_hold.is_active()
         if needs_spare and usage.fits_spare and not is_barred:
             return "spare"
-        return "home" if usage.fits_home else "nowhere"
+        is_returning = self._engine.spare_file and usage.needed_bytes <= usage.free_bytes
+        return "home" if usage.fits_home or is_returning else "nowhere"
 
     def progress(self) -> tuple[int, int]:
         if (copier := self._copier) is None:

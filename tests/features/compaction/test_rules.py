@@ -85,11 +85,13 @@ def test_a_disk_with_ample_space_is_compacted_once_a_day_unless_hurried():
     ("usage", "fits"),
     [
         (usage_of(500, 50, 0), (True, False)),
+        (usage_of(50, 40, 20), (False, False)),
+        (usage_of(50, 20, 20), (True, False)),
         (usage_of(500, 250, 0), (False, False)),
         (usage_of(500, 250, 0, spare=200), (False, False)),
         (usage_of(500, 250, 0, spare=300), (False, True)),
         (usage_of(10, 5, -RESERVE, spare=300), (False, False)),
     ],
 )
-def test_a_copy_may_use_the_reserve_and_must_be_able_to_return(usage, fits):
+def test_a_copy_uses_the_reserve_only_if_urgent_and_must_be_able_to_return(usage, fits):
     assert (usage.fits_home, usage.fits_spare) == fits
