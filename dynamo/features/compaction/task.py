@@ -9,6 +9,7 @@ from random import Random
 from typing import Literal, NamedTuple, TypeVar
 
 from twisted.internet.defer import CancelledError
+from twisted.internet.task import deferLater
 
 from dynamo.bounds import backoff
 from dynamo.errors import DynamoError, StorageFault, StorageFull
@@ -90,7 +91,10 @@ class StoreCompactor(Task):
                     await self._compact(usage)
         finally:
             self._turns.release(is_waiting=is_waiting)
-        return is_waiting and self.is_hurried()
+        if not (is_waiting and self.is_hurried()):
+            return False
+        await deferLater(self._clock, self.idle_s)  # The runner would not pause a hurried task.
+        return True
 
     def choose_destination(self, usage: Usage) -> Destination:
         needs_spare = not usage.fits_home or bool(self.error and self.error.kind is StorageFull)

@@ -251,10 +251,6 @@ class SimulatedDrive:
         """Make the store's file much larger than its rows, as a mass delete does."""
         self._store.unused_bytes = AMPLE_BYTES
 
-    @property
-    def compactions(self) -> int:
-        return self._store.compactions
-
     def wipe(self) -> None:
         """Delete the data directory. The drive must be closed."""
         self._restore(DriveSnapshot(MemoryStore().tables, {}, 0))

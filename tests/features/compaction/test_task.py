@@ -83,6 +83,17 @@ def test_no_member_delays_the_others_for_long(obstacle, store, monkeypatch):
     store.cluster.until(lambda: store.count_compactions()[0], "n1 compacts", 30)
 
 
+def test_a_hurried_node_asks_for_its_turn_at_the_usual_interval(store, monkeypatch):
+    claims = []
+    claim = turns.CompactionTurns.claim
+    monkeypatch.setattr(turns.CompactionTurns, "claim", lambda t: claims.append(t) or claim(t))
+    store.nodes["n2"].kernel.storage.disk.health.compaction = "active"
+    store.leave_free_pages("n1")
+    store.control("hurry")
+    store.cluster.pass_time(10)
+    assert 2 <= len(claims) <= 6
+
+
 def test_a_pause_gives_up_the_copy_and_the_turn(store):
     store.leave_free_pages("n1")
     store.cluster.until(store.list_copying, "n1 begins")
