@@ -25,6 +25,8 @@ _SMALL_SIZES = {b"%x" % size: size for size in range(1, 0x1000)}
 SIZE, DATA, END, TRAILERS = range(4)
 """Decoder states: expecting a chunk size, chunk data, the closing CRLF, or trailers."""
 
+Pieces = list[bytes | memoryview]
+
 
 class ChunkedDecoder:
     """A decoder for chunked transfer encoding. Ignores chunk extensions and trailers."""
@@ -36,7 +38,7 @@ class ChunkedDecoder:
         self._buffered = b""
         self._trailer_bytes = 0
 
-    def receive(self, data: bytes) -> tuple[list[bytes], bytes | None]:
+    def receive(self, data: bytes) -> tuple[Pieces, bytes | None]:
         """Decode the next bytes from the connection.
 
         Return the decoded pieces, and the bytes that follow the body, or None if it has not ended.
@@ -45,10 +47,10 @@ class ChunkedDecoder:
         if self._buffered:
             data = self._buffered + data
             self._buffered = b""
-        pieces: list[bytes] = []
+        pieces: Pieces = []
         offset = 0
         if self._state != SIZE:
-            offset = self._resume_chunk(data, pieces)
+            offset = self._resume_chunk(data, 0, pieces)
         while self._state == SIZE:
             offset = _decode_small_chunks(data, offset, pieces)
             line = _SIZE_LINE.match(data, offset, offset + LINE_MAX)
@@ -59,24 +61,23 @@ class ChunkedDecoder:
             start = line.end()
             stop = start + size
             if size and data[stop : stop + 2] == b"\r\n":
-                pieces.append(data[start:stop])
+                pieces.append(memoryview(data)[start:stop])
                 offset = stop + 2
                 continue
             self._state, self.pending_bytes = (DATA, size) if size else (TRAILERS, 0)
-            offset = start + self._resume_chunk(data[start:], pieces)
+            offset = self._resume_chunk(data, start, pieces)
         if self._state == TRAILERS:
             return pieces, self._skip_trailers(data, offset)
         return pieces, None
 
-    def _resume_chunk(self, data: bytes, pieces: list[bytes]) -> int:
+    def _resume_chunk(self, data: bytes, offset: int, pieces: Pieces) -> int:
         """Decode the rest of a partially received chunk. Return the offset of the next line."""
-        offset = 0
         if self._state == DATA:
-            piece = data[: self.pending_bytes]
-            offset = len(piece)
-            self.pending_bytes -= offset
+            piece = memoryview(data)[offset : offset + self.pending_bytes]
+            offset += len(piece)
+            self.pending_bytes -= len(piece)
             if piece:
-                pieces.append(piece)
+                pieces.append(data if len(piece) == len(data) else piece)
             if self.pending_bytes:
                 return offset
             self._state = END
@@ -112,7 +113,7 @@ class ChunkedDecoder:
         return data[offset + 2 :]
 
 
-def _decode_small_chunks(data: bytes, offset: int, pieces: list[bytes]) -> int:
+def _decode_small_chunks(data: bytes, offset: int, pieces: Pieces) -> int:
     """Fast path: decode small chunks from `offset` into `pieces`. Return the new offset."""
     find = data.find
     lookup_size = _SMALL_SIZES.get
@@ -166,7 +167,7 @@ class BodyDecoder:
     def _receive_chunks(self, decoder: ChunkedDecoder, data: bytes) -> tuple[bytes, bytes | None]:
         pieces, excess = decoder.receive(data)
         self.has_tiny_chunks = self.has_tiny_chunks or len(pieces) > TINY_CHUNKS_MIN
-        body = pieces[0] if len(pieces) == 1 else b"".join(pieces)
+        body = b"".join(pieces)  # This copies nothing if the only piece is `bytes`.
         self._decoded_bytes += len(body)
         if self._decoded_bytes + decoder.pending_bytes > self._limit:
             raise TooLarge("body", self._limit)

@@ -139,7 +139,8 @@ class TlsTransport(Protocol):
             else:
                 view = memoryview(data)
                 for offset in range(0, len(data), STEP_BYTES):
-                    self._decrypt(view[offset : offset + STEP_BYTES], records)
+                    stop = offset + STEP_BYTES
+                    self._decrypt(view[offset:stop], records, is_last=stop >= len(data))
         except SSL.ZeroReturnError:
             has_close_notify = True
         except SSL.Error:
@@ -184,17 +185,24 @@ class TlsTransport(Protocol):
             return False
         return True
 
-    def _decrypt(self, data: bytes | memoryview, records: list[bytes]) -> None:
-        """Advance the handshake, and append the plaintext of complete records to `records`."""
+    def _decrypt(
+        self, data: bytes | memoryview, records: list[bytes], *, is_last: bool = True
+    ) -> None:
+        """Advance the handshake, and append the plaintext of complete records to `records`.
+
+        If more data follows, stop once OpenSSL holds less than before, to save a `WantReadError`.
+        """
         tls = self._tls
+        added_bytes = len(data)
         if data:
             tls.bio_write(data)
         try:
             if not self._is_established:
                 self.advance_handshake(tls)
                 self._is_established = True
-            while True:
-                records.append(tls.recv(RECORD_BYTES))
+            while is_last or added_bytes > 0:
+                records.append(record := tls.recv(RECORD_BYTES))
+                added_bytes -= len(record)
         except SSL.WantReadError:
             pass
 

@@ -26,8 +26,9 @@ from dynamo.runtime.stalls import timed
 
 T = TypeVar("T")
 
-LARGE_BYTES = 128 * 1024
-"""Minimum buffer size for which hashing is offloaded to a thread."""
+LARGE_BYTES = 256 * 1024
+"""Minimum buffer size for which hashing is offloaded to a thread. The handoff costs about as much
+CPU as hashing a smaller buffer."""
 
 
 class Executor(Protocol):

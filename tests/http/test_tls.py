@@ -156,16 +156,17 @@ def test_all_records_of_one_read_reach_the_protocol_in_one_call(pair: Pair) -> N
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_each_record_arrives_as_soon_as_it_is_complete(pair: Pair, seed: int) -> None:
+@pytest.mark.parametrize("reads", [2, 22])
+def test_each_record_arrives_as_soon_as_it_is_complete(pair: Pair, reads: int, seed: int) -> None:
     """A read may bring one whole record, a part of one, or the ends of several."""
     rng, sent, wire = Random(seed), b"", b""
     ends = {0: 0}
-    for _ in range(30):
-        content = rng.randbytes(rng.choice([1, 300, RECORD_BYTES]))
+    for _ in range(60):
+        content = rng.randbytes(rng.choice([1, 300, *[RECORD_BYTES] * (1 + 4 * seed)]))
         pair.client.write(content)
         sent, wire = sent + content, wire + pair.outgoing.read()
         ends[len(wire)] = len(sent)
-    cuts = {end + rng.choice([0, 0, 0, -1, 3, 5]) for end in rng.sample(sorted(ends)[1:-1], 22)}
+    cuts = {end + rng.choice([0, 0, 0, -1, 3, 5]) for end in rng.sample(sorted(ends)[1:-1], reads)}
     for start, stop in pairwise([0, *sorted(cuts), len(wire)]):
         pair.server.dataReceived(wire[start:stop])
         assert b"".join(pair.inside.got) == sent[: ends[max(e for e in ends if e <= stop)]]

@@ -55,7 +55,7 @@ class AwsChunkedDecoder:
 
         Raise `S3Error` if the frames are malformed, end too early or have a wrong signature.
         """
-        pieces = []
+        pieces: list[bytes | memoryview] = []
         while size and not self._has_ended:
             if not self._remaining_bytes:
                 await self._start_frame()
@@ -65,7 +65,9 @@ class AwsChunkedDecoder:
                 self._buffer = await self._source.read(read_size)
                 if not self._buffer:
                     raise _incomplete_body()
-            piece = self._buffer[: min(size, self._remaining_bytes)]
+            piece_bytes = min(size, self._remaining_bytes)
+            is_whole = len(self._buffer) <= piece_bytes
+            piece = self._buffer if is_whole else memoryview(self._buffer)[:piece_bytes]
             self._buffer = self._buffer[len(piece) :]
             self._remaining_bytes -= len(piece)
             size -= len(piece)
@@ -73,7 +75,7 @@ class AwsChunkedDecoder:
             if self._signer is not None:
                 self._digest.update(piece)
             pieces.append(piece)
-        return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+        return b"".join(pieces)
 
     async def _start_frame(self) -> None:
         if self._has_started:

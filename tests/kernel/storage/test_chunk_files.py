@@ -8,6 +8,7 @@ import random
 from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
+from unittest.mock import Mock
 
 import pytest
 from twisted.internet.defer import Deferred, fail, succeed
@@ -102,7 +103,8 @@ def test_no_damage_gives_wrong_bytes(tmp_path: Path, data: bytes) -> None:
     for at in [*range(100), *rng.sample(range(len(sound)), 20)]:
         shelf.file.write_bytes(sound)
         if data is NOISE:
-            chunk_files.store_block_checksums(str(shelf.file), shelf.digest, data)
+            checksums = chunk_files.compute_block_checksums(shelf.digest, data)
+            chunk_files.store_block_checksums(str(shelf.file), checksums)
         if at % 7:
             shelf.flip(at)
         else:
@@ -164,6 +166,29 @@ def test_a_chunk_is_compressed_if_that_saves_an_eighth(
     assert shelf.chunks.bytes_used() == len(stored)
     if is_compressed:
         assert chunk_files.zstd.decompress(stored) == data, "the program zstd can unpack it"
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_the_sample_finds_compressible_data_anywhere_in_a_chunk(seed: int) -> None:
+    rng = random.Random(seed)
+    noise = rng.randbytes(12 * BLOCK_BYTES)
+    start = rng.randrange(len(noise))
+    in_one_place = noise[:start] + bytes(4 * BLOCK_BYTES) + noise[start:]
+    start = rng.randrange(BLOCK_BYTES * 3 // 4)
+    in_each_block = b"".join(
+        rng.randbytes(start) + bytes(BLOCK_BYTES // 4) + rng.randbytes(BLOCK_BYTES * 3 // 4 - start)
+        for _ in range(16)
+    )
+    for data in (in_one_place, in_each_block):
+        assert chunk_files.compress(digest_of(data), data) is not None
+
+
+def test_only_a_sample_of_random_data_is_compressed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(chunk_files.zstd, "compress", Mock(wraps=chunk_files.zstd.compress))
+    monkeypatch.setattr(chunk_files, "_split_blocks", Mock())
+    assert chunk_files.compress(digest_of(NOISE), NOISE) is None
+    assert len(chunk_files.zstd.compress.call_args.args[0]) < SIZE // 10
+    chunk_files._split_blocks.assert_not_called()
 
 
 @pytest.mark.usefixtures("has_attributes")

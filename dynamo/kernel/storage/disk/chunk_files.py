@@ -52,6 +52,8 @@ ZSTD_LEVEL = 1
 SAVING_MIN = 1 / 8
 """The minimum fraction that compression must save for a chunk to be stored compressed."""
 
+SAMPLE_BYTES = 4096
+
 _CHUNK_NAME = re.compile("[0-9a-f]{64}")
 
 _SKIPPABLE_MAGIC = b"\x50\x2a\x4d\x18"
@@ -73,6 +75,8 @@ def parse_digest(name: str) -> bytes | None:
 
 def compress(digest: bytes, data: bytes) -> bytes | None:
     """Return the compressed file of a chunk, or None if that would save too little."""
+    if not _is_sample_compressible(data):
+        return None
     compressor = zstd.ZstdCompressor(ZSTD_LEVEL)
     blocks = _split_blocks(data, BLOCK_BYTES)
     frames = [compressor.compress(block, compressor.FLUSH_FRAME) for block in blocks]
@@ -82,6 +86,16 @@ def compress(digest: bytes, data: bytes) -> bytes | None:
         return None
     entries = map(_ENTRY.pack, frame_ends[1:], _compute_checksums(digest, blocks))
     return b"".join([_HEADER.pack(_SKIPPABLE_MAGIC, header_bytes - 8, digest), *entries, *frames])
+
+
+def _is_sample_compressible(data: bytes) -> bool:
+    """Compress a piece of each block, from a different offset in each.
+
+    Short pieces compress less than whole blocks, so half of `SAVING_MIN` suffices.
+    """
+    starts = range(0, len(data), BLOCK_BYTES - SAMPLE_BYTES)
+    sample = b"".join(data[start : start + SAMPLE_BYTES] for start in starts)
+    return len(zstd.compress(sample, ZSTD_LEVEL)) <= len(sample) * (1 - SAVING_MIN / 2)
 
 
 def decode_content(digest: bytes, file_content: bytes) -> bytes:
@@ -101,11 +115,17 @@ def uncompressed_size(fd: int, digest: bytes) -> int:
     )
 
 
-def store_block_checksums(file: int | str, digest: bytes, data: bytes) -> None:
-    """Store the block checksums of verified data in an extended attribute, if supported."""
-    if len(data) > BLOCK_BYTES and sys.platform == "linux":
-        block_bytes = _plain_block_bytes(-(-len(data) // BLOCK_BYTES))
-        checksums = _compute_checksums(digest, _split_blocks(data, block_bytes))
+def compute_block_checksums(digest: bytes, data: bytes) -> list[int]:
+    """Return the checksums for a plain file of verified data. A single block needs none."""
+    if len(data) <= BLOCK_BYTES:
+        return []
+    block_bytes = _plain_block_bytes(-(-len(data) // BLOCK_BYTES))
+    return _compute_checksums(digest, _split_blocks(data, block_bytes))
+
+
+def store_block_checksums(file: int | str, checksums: list[int]) -> None:
+    """Store a plain file's checksums in an extended attribute, if supported."""
+    if checksums and sys.platform == "linux":
         with suppress(OSError):
             os.setxattr(file, CHECKSUMS_ATTRIBUTE, struct.pack(f"<{len(checksums)}I", *checksums))
 

@@ -163,6 +163,13 @@ class Chunks(Protocol):
         """Return the total size of the chunk files. It is too low while `next_count` is None."""
 
 
+class _NewChunk(NamedTuple):
+    digest: bytes
+    data: bytes
+    checksums: list[int]
+    """The block checksums for an uncompressed file."""
+
+
 @attrs.frozen
 class _LocalStagingOps:
     """The system calls with which `StagingArea` syncs and renames chunk files."""
@@ -269,7 +276,9 @@ class FileChunks:
         async def store() -> None:
             if not self._is_compressing:
                 await self._begin_compressing(digest, data)
-            stage = partial(self._write, digest, data, is_verified, uses_reserve, defers_sync)
+            # The data is still in the CPU cache here. A thread would need the GIL for each block.
+            new_chunk = _NewChunk(digest, data, chunk_files.compute_block_checksums(digest, data))
+            stage = partial(self._write, new_chunk, is_verified, uses_reserve, defers_sync)
             if chunk := await self._run(stage):
                 # The flush queues behind the waiting writes, so that it covers them too.
                 await self._run(partial(self._flush, chunk))
@@ -377,9 +386,10 @@ class FileChunks:
         return ChunkSize()
 
     def _write(
-        self, digest: bytes, data: bytes, is_verified: bool, uses_reserve: bool, defers_sync: bool
+        self, new_chunk: _NewChunk, is_verified: bool, uses_reserve: bool, defers_sync: bool
     ) -> StagedChunk | None:
         """Stage a chunk unless it is stored. Return it if the writer must wait for its flush."""
+        digest, data, _ = new_chunk
         if not is_verified:
             verify_digest(digest, data)
         staging = self._staging
@@ -393,17 +403,16 @@ class FileChunks:
             elif _is_intact(path, digest):
                 self.sync([digest])
                 return None
-            chunk = chunk or self._stage(digest, data, uses_reserve, replaced_bytes or 0)
+            chunk = chunk or self._stage(new_chunk, uses_reserve, replaced_bytes or 0)
         if not defers_sync or replaced_bytes is not None or chunk.is_synced or staging.is_failing:
             return chunk
         if staging.is_full:
             self._flush(chunk)
         return None
 
-    def _stage(
-        self, digest: bytes, data: bytes, uses_reserve: bool, replaced_bytes: int
-    ) -> StagedChunk:
+    def _stage(self, new_chunk: _NewChunk, uses_reserve: bool, replaced_bytes: int) -> StagedChunk:
         """Write a temporary file. The `replaced_bytes` of a bad copy count as free space."""
+        digest, data, checksums = new_chunk
         compressed_data = chunk_files.compress(digest, data) if self._is_compressing else None
         file_content = compressed_data or data
         previous_fault = self._staging.last_fault
@@ -425,7 +434,7 @@ class FileChunks:
             self._files.unlink(chunk)
             raise
         if compressed_data is None:
-            chunk_files.store_block_checksums(path, digest, data)
+            chunk_files.store_block_checksums(path, checksums)
         return self._staging.add(chunk, previous_fault)
 
     def _read(self, digest: bytes, start: int, stop: int | None) -> bytes:
@@ -513,7 +522,7 @@ def _read_file(path: str, digest: bytes, start: int = 0, stop: int | None = None
         data = verify_digest(digest, chunk_files.decode_content(digest, file_content))
         is_suspect = stop not in (None, CACHED_END)
         if data is file_content and chunk_files.needs_checksums(fd, is_suspect=is_suspect):
-            chunk_files.store_block_checksums(fd, digest, data)
+            chunk_files.store_block_checksums(fd, chunk_files.compute_block_checksums(digest, data))
         return data[start:stop]
     finally:
         os.close(fd)

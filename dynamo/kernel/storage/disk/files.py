@@ -16,18 +16,20 @@ import resource
 import stat
 import sys
 import tempfile
-import threading
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from dynamo.errors import StorageFault
 from dynamo.kernel.storage.disk.devices import identify_file_system
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.runtime.paths import is_dir, is_file, lexists
+from dynamo.runtime.process_limits import HUGE_PAGE_BYTES
 
 BLOCK_BYTES = 4096
-SCRATCH_BYTES = 1 << 20
-"""The size of a thread's buffer for direct I/O."""
+SCRATCH_BYTES = HUGE_PAGE_BYTES
+"""The size of a buffer for direct I/O. The kernel pins a huge page at once, and passes it to the
+disk as one segment."""
 
 DIRECT_BYTES_MIN = 128 << 10
 """Below this size a write through the page cache is cheaper than a direct one."""
@@ -50,7 +52,7 @@ BAD_SECTOR_ERRNOS = tuple(
 OWNER_FILE = "owner.lock"
 
 _KEEP_SIZE = 1
-_thread_state = threading.local()
+_idle_scratch_buffers: list[memoryview] = []
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -184,12 +186,12 @@ def _write_all(fd: int, data: bytes | memoryview) -> None:
 
 def _write_all_direct(fd: int, data: bytes) -> None:
     """Write whole blocks from an aligned buffer, then truncate the padding."""
-    scratch = _scratch_buffer()
-    for start in range(0, len(data), SCRATCH_BYTES):
-        size = min(SCRATCH_BYTES, len(data) - start)
-        scratch[:size] = data[start : start + size]
-        # A full disk causes a short write at a block boundary; the next write raises.
-        _write_all(fd, scratch[: -(-size // BLOCK_BYTES) * BLOCK_BYTES])
+    with _borrow_scratch_buffer() as scratch:
+        for start in range(0, len(data), SCRATCH_BYTES):
+            size = min(SCRATCH_BYTES, len(data) - start)
+            scratch[:size] = memoryview(data)[start : start + size]
+            # A full disk causes a short write at a block boundary; the next write raises.
+            _write_all(fd, scratch[: -(-size // BLOCK_BYTES) * BLOCK_BYTES])
     if len(data) % BLOCK_BYTES:
         os.ftruncate(fd, len(data))
 
@@ -206,12 +208,15 @@ def read_device(path: str, start: int = 0, stop: int = sys.maxsize) -> bytes:
 
 def _read_with_flags(path: str, offset: int, stop: int, flags: int) -> bytes:
     parts = []
-    with open(path, "rb", 0, opener=lambda name, mode: os.open(name, mode | flags)) as file:
+    with (
+        open(path, "rb", 0, opener=lambda name, mode: os.open(name, mode | flags)) as file,
+        _borrow_scratch_buffer() as scratch,
+    ):
         end = min(stop, os.fstat(file.fileno()).st_size)
         while offset < end and (
-            count := os.preadv(file.fileno(), [_scratch_buffer()[: stop - offset]], offset)
+            count := os.preadv(file.fileno(), [scratch[: stop - offset]], offset)
         ):
-            parts.append(bytes(_scratch_buffer()[:count]))
+            parts.append(bytes(scratch[:count]))
             offset += count
     return b"".join(parts)
 
@@ -223,12 +228,27 @@ def drop_cache(path: str, start: int = 0, size: int = 0) -> None:
             os.posix_fadvise(file.fileno(), start, size, os.POSIX_FADV_DONTNEED)
 
 
-def _scratch_buffer() -> memoryview:
-    """Return this thread's page-aligned buffer for direct I/O."""
-    scratch: memoryview | None = getattr(_thread_state, "scratch", None)
-    if scratch is None:
-        scratch = _thread_state.scratch = memoryview(mmap.mmap(-1, SCRATCH_BYTES))
-    return scratch
+@contextmanager
+def _borrow_scratch_buffer() -> Iterator[memoryview]:
+    """Lend an aligned buffer for direct I/O. There are as many as have been in use at one time."""
+    try:
+        scratch = _idle_scratch_buffers.pop()
+    except IndexError:
+        scratch = _allocate_huge_page()
+    try:
+        yield scratch
+    finally:
+        _idle_scratch_buffers.append(scratch)
+
+
+def _allocate_huge_page() -> memoryview:
+    """Return aligned memory, which consists of ordinary pages if no huge one is available."""
+    pages = mmap.mmap(-1, 2 * HUGE_PAGE_BYTES, mmap.MAP_PRIVATE)
+    start = -ctypes.addressof(ctypes.c_char.from_buffer(pages)) % HUGE_PAGE_BYTES
+    if sys.platform == "linux":
+        with suppress(OSError):
+            pages.madvise(mmap.MADV_HUGEPAGE, start, HUGE_PAGE_BYTES)
+    return memoryview(pages)[start : start + HUGE_PAGE_BYTES]
 
 
 def check_unlocked(path: str) -> None:
