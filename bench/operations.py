@@ -3,6 +3,7 @@
     plain       PUT, GET, HEAD, copies, conditional PUTs, listings and bulk deletes of small files
     versioned   the same in a bucket with versioning
     large       256 MiB in one PUT and in parts of 8 MiB, ranges of that file, and its copy
+    uploads     PUTs of 200 KiB, 1 MiB and 256 MiB, a multipart upload by boto3, and peak memory
 
 Each operation does a fixed amount of work, through one of three servers. Each group gets new
 servers, which take turns. `make bench NAME=peers ARGS=--help` explains how to install MinIO.
@@ -12,21 +13,26 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import io
 import random
 import time
+import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
 from functools import partial
 
+import boto3
+
 from bench.harness.clusters import exported
+from bench.harness.costs import format_mean_ratio
 from bench.harness.nodes import KIB, MIB, ROOT
 from bench.harness.report import add_quick, format_range, format_table, make_parser, publish, say
 from bench.harness.s3_jobs import LARGE, make_large_body, measure_price, put_in_parts
 from bench.harness.stores import LABELS, VERSIONING, Store, enter_namespace, running_store
 
-GROUPS = ("plain", "versioned", "large")
+GROUPS = ("plain", "versioned", "large", "uploads")
 STORES = ("ours", "ours-tls", "minio", "minio-tls")
 CLIENTS = 16
 LISTINGS = 10
@@ -34,6 +40,9 @@ RANGES = 160
 
 Step = tuple[str, int, Callable[[], object]]
 """The name of an operation, its number of requests, and the function that sends them."""
+
+Row = tuple[str, list[list[float]]]
+"""The name of an operation, and the figures of each store."""
 
 
 @dataclass
@@ -119,7 +128,24 @@ def plan_large(store: Store, prefix: str) -> Iterator[Step]:
     yield "CopyObject 256 MiB", 1, partial(store.ask, "PUT", f"{prefix}copy", headers=source)
 
 
-def measure(stores: Sequence[Store], group: str, rounds: int, files: int) -> Iterator[list[str]]:
+def plan_uploads(store: Store, prefix: str) -> Iterator[Step]:
+    def upload_with_boto3() -> None:
+        session = boto3.Session(*store.key, region_name="us-east-1")
+        with warnings.catch_warnings(action="ignore"):  # The certificate is self-signed.
+            client = session.client("s3", endpoint_url=store.url, verify=False)
+            client.upload_fileobj(io.BytesIO(make_large_body()), "bench", f"{prefix}boto3")
+
+    for name, size, count in (("200 KiB", 200 * KIB, 320), ("1 MiB", MIB, 128)):
+        keys = [f"{prefix}{size}/{number}" for number in range(count)]
+        yield Requests(store, "PUT", keys, size=size).as_step(f"PUT {name}")
+    yield "PUT 256 MiB", 1, lambda: store.ask("PUT", f"{prefix}whole", make_large_body())
+    yield "256 MiB by boto3", 1, upload_with_boto3
+
+
+PLANS = {"large": plan_large, "uploads": plan_uploads}
+
+
+def measure(stores: Sequence[Store], group: str, rounds: int, files: int) -> Iterator[Row]:
     """Yield the table's rows. The deletes of all rounds come last, because purges follow them."""
     if group == "versioned":
         for store in stores:
@@ -127,7 +153,7 @@ def measure(stores: Sequence[Store], group: str, rounds: int, files: int) -> Ite
         time.sleep(3)  # Until all servers know the setting.
     indexes = range(len(stores))
     turns = [index for number in range(rounds) for index in indexes[:: -1 if number % 2 else 1]]
-    plan = plan_large if group == "large" else partial(plan_small, files=files)
+    plan = PLANS.get(group) or partial(plan_small, files=files)
     plans = [plan(stores[index], f"{turn}-") for turn, index in enumerate(turns)]
     for steps in zip(*plans, strict=True):
         name = f"{group}: {steps[0][0]}"
@@ -135,7 +161,10 @@ def measure(stores: Sequence[Store], group: str, rounds: int, files: int) -> Ite
         cpu_ms: list[list[float]] = [[] for _ in stores]
         for index, (_, requests, send) in zip(turns, steps, strict=True):
             cpu_ms[index].append(measure_price(stores[index], requests, send).cpu)
-        yield [name, *map(format_range, cpu_ms)]
+        yield name, cpu_ms
+    if group == "uploads":
+        peaks = [[server.memory()["VmHWM"] / MIB for server in store.servers] for store in stores]
+        yield f"{group}: peak memory of a server, MiB", peaks
 
 
 def main() -> None:
@@ -160,8 +189,11 @@ def main() -> None:
             stores = [
                 stack.enter_context(running_store(name, 3, tree)) for name, tree in setups.values()
             ]
-            rows += measure(stores, group, options.rounds, options.files)
-    publish(format_table(["CPU ms", *setups], rows), options.page, "operations")
+            for name, figures in measure(stores, group, options.rounds, options.files):
+                ratio = [format_mean_ratio(figures[0], figures[-1])] if options.commit else []
+                rows.append([name, *map(format_range, figures), *ratio])
+    head = ["CPU ms", *setups, *(["ratio"] if options.commit else [])]
+    publish(format_table(head, rows), options.page, "operations")
 
 
 if __name__ == "__main__":

@@ -87,18 +87,17 @@ def mean_us(costs: Sequence[Cost]) -> float:
     return statistics.fmean(cost.cpu_us for cost in costs)
 
 
-def cpu_ratio(costs: Sequence[Cost], base: Sequence[Cost]) -> tuple[float, float]:
-    """Return the mean ratio of the CPU times of all pairs of turns, and its standard error.
+def format_mean_ratio(figures: Sequence[float], base: Sequence[float]) -> str:
+    """Return the mean ratio of all pairs of turns, and its standard error.
 
     The true ratio is most likely within twice that error.
     """
-    logs = [math.log(cost.cpu_us / other.cpu_us) for cost, other in zip(costs, base, strict=True)]
+    logs = [math.log(figure / other) for figure, other in zip(figures, base, strict=True)]
     mean = math.exp(statistics.fmean(logs))
-    if len(logs) < 2:
-        return mean, math.nan
-    return mean, mean * statistics.stdev(logs) / math.sqrt(len(logs))
+    error = mean * statistics.stdev(logs) / math.sqrt(len(logs)) if len(logs) > 1 else math.nan
+    return f"{mean:.2f} ± {error:.2f}"
 
 
 def format_ratio(costs: Sequence[Cost], base: Sequence[Cost]) -> str:
-    """Return `cpu_ratio` for a table."""
-    return "{:.2f} ± {:.2f}".format(*cpu_ratio(costs, base))
+    """Return the mean ratio of the CPU times, for a table."""
+    return format_mean_ratio([cost.cpu_us for cost in costs], [cost.cpu_us for cost in base])
