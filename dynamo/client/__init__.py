@@ -16,7 +16,7 @@ download, paths, paging, versions    streaming, names and listings
 upload, multipart                    the choice between one PUT and parts, and the parts
 upload_source, upload_limits         what an upload reads, and how large it may be
 pipe_body                            keeps the PUT of a pipe alive while that pauses
-stored_copy, stored_move             copies and moves
+stored_copy, stored_move, deletion   copies, moves and bulk deletes
 newer_routes                         requests that older nodes lack
 login, failure                       credentials and errors
 """

@@ -113,25 +113,26 @@ def error_message(error: BaseException) -> str:
     return f"{error} {error.advice}" if error.advice else str(error)
 
 
-def error_response(error: BaseException, path: bytes, node: str = "") -> HttpResponse:
-    """Return the response for an error, in the format of the API that `path` belongs to."""
+def describe_problem(error: BaseException) -> ProblemDocument:
     status = error_status(error)
     if status is None or not isinstance(error, DynamoError):
-        status = 500
-        code = DynamoError.code
-        detail = UNEXPECTED_DETAIL
+        status, code, detail = 500, DynamoError.code, UNEXPECTED_DETAIL
     else:
-        code = error.code
-        detail = error_message(error) or HTTPStatus(status).description
-    headers = error_headers(error, status)
-    if not is_under_v1(path):
-        return json_response(
-            FailureJson("Failure", code, detail, node or msgspec.UNSET), status, headers
-        )
+        code, detail = error.code, error_message(error) or HTTPStatus(status).description
     problem = ProblemDocument(PROBLEM_TYPE + code, HTTPStatus(status).phrase, status, detail, code)
     problem.subject = error.subject if isinstance(error, DynamoError) else ""
+    return problem
+
+
+def error_response(error: BaseException, path: bytes, node: str = "") -> HttpResponse:
+    """Return the response for an error, in the format of the API that `path` belongs to."""
+    problem = describe_problem(error)
+    headers = error_headers(error, problem.status)
+    if not is_under_v1(path):
+        failure = FailureJson("Failure", problem.code, problem.detail, node or msgspec.UNSET)
+        return json_response(failure, problem.status, headers)
     return HttpResponse(
-        status, [(b"Content-Type", PROBLEM_JSON), *headers], msgspec.json.encode(problem)
+        problem.status, [(b"Content-Type", PROBLEM_JSON), *headers], msgspec.json.encode(problem)
     )
 
 

@@ -15,6 +15,7 @@ These modules are shared with S3 and other features:
     warning_header          the warnings of a change, for responses without a field for them
     parameters, json_body   query parameters, idempotency keys and JSON bodies
     write_headers           which headers a write stores, verifies or rejects
+    deletion                deletes one file or a list of files
     digests                 verifies request bodies
     conditional_requests    `If-Match` and other preconditions
     contexts                causal context tokens

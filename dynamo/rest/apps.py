@@ -9,6 +9,7 @@ from dynamo.rest.forms.download import FileDownloadRoutes
 from dynamo.rest.forms.files import FileFormRoutes
 from dynamo.rest.forms.status import StatusFormRoutes
 from dynamo.rest.v1.buckets import BucketsApi
+from dynamo.rest.v1.bulk_delete import BulkDeleteApi
 from dynamo.rest.v1.deleted_buckets import DeletedBucketsApi
 from dynamo.rest.v1.files import FilesApi, StreamWriter
 from dynamo.rest.v1.listing import ListingApi
@@ -26,5 +27,6 @@ def rest_apps(
         BucketsApi(coordinator).app,
         DeletedBucketsApi(coordinator).app,
         ListingApi(coordinator).app,
+        BulkDeleteApi(coordinator).app,
         FilesApi(coordinator, streams).app,
     )

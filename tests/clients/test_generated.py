@@ -95,6 +95,7 @@ def use_files(client: GeneratedClient) -> None:
     archive = client.call("zip_files", BUCKET, body={"names": f'["{NAME}"]'})
     assert ZipFile(archive.payload).read(f"{BUCKET}/{NAME}") == b"one"
     client.call("create_link", body={"bucket": BUCKET, "key": NAME})
+    assert client.call("delete_objects", BUCKET, body={"keys": ["none"]}).deleted == ["none"]
 
 
 def transfer_files(client: GeneratedClient) -> None:

@@ -109,6 +109,7 @@ async def test_a_write_is_sent_again_with_the_same_key(scene):
         (REST, "PUT /v1/buckets/b"),
         (REST, "PUT /v1/buckets/b/objects/../../../keys"),
         (REST, "DELETE /v1/buckets/b/objects/k"),
+        (REST, "DELETE /v1/buckets/b/objects"),
         (REST, "PUT /v1/buckets/b/uploads/k"),
         (REST, "PUT /v1/buckets/b/parts/k"),
         (REST, "POST /v1/buckets/b/parts/k"),

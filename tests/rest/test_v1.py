@@ -424,7 +424,7 @@ def test_an_idempotency_key_that_is_empty_or_too_long_is_rejected(client: Client
     [
         ("POST", "/v1/buckets", "GET, HEAD"),
         ("POST", B, "DELETE, GET, HEAD, PUT"),
-        ("DELETE", B + "/objects", "GET, HEAD"),
+        ("POST", B + "/objects", "DELETE, GET, HEAD"),
         ("POST", K, "DELETE, GET, HEAD, PUT"),
         ("PATCH", K, "DELETE, GET, HEAD, PUT"),
     ],

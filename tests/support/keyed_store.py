@@ -140,6 +140,7 @@ UNPROTECTED = re.compile(
 BODIES = {
     "POST /v1/links": {"bucket": "box", "key": "open"},
     "POST /v1/buckets/box/restore": {"key": "open"},
+    "DELETE /v1/buckets/box/objects": {"keys": ["open"]},
     "POST /create/bucket/": form(name="new"),
     "POST /delete/bucket/": form(name="box"),
     "POST /create/file/": form(bucket="box", name="open", file="x"),

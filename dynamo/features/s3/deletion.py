@@ -11,7 +11,7 @@ from xml.etree import ElementTree
 
 import attrs
 
-from dynamo.errors import NoSuchFile, ResultReplaced
+from dynamo.errors import DynamoError, NoSuchFile, ResultReplaced
 from dynamo.features.access.request_values import normalize_etags
 from dynamo.features.access.rules.operation import Arguments
 from dynamo.features.s3.call import S3Call, check_object_key
@@ -34,13 +34,7 @@ from dynamo.kernel.model.formats.versions import (
     is_delete_marker,
     is_version_id,
 )
-from dynamo.rest.parameters import read_idempotent_attempt
-from dynamo.runtime.outcomes import gather_in_batches
-
-DELETE_MAX = 1000
-"""Maximum objects per DeleteObjects request."""
-
-_DELETE_BYTES_MAX = 4 * 1024 * 1024
+from dynamo.rest.deletion import LIST_BYTES_MAX, LISTED_FILES_MAX, delete_file, delete_listed_files
 
 operations = Operations()
 
@@ -92,15 +86,10 @@ class _DeleteOperation:
         precondition = self.precondition
         guard = self.call.access.write_guard(self.call.bucket, self.key)
         condition = with_guard(None if precondition is None else precondition.check_version, guard)
+        request, coordinator = self.call.request, self.store.coordinator
         try:
-            write_result = await self.store.coordinator.delete(
-                self.call.bucket,
-                self.key,
-                options=STRICT,
-                condition=condition,
-                attempt=read_idempotent_attempt(self.call.request),
-                client_left=self.call.request.check_client_left,
-                author=self.call.access.author(),
+            write_result = await delete_file(
+                request, coordinator, self.call.bucket, self.key, STRICT, condition
             )
         except ResultReplaced:  # An earlier attempt succeeded, and the object was rewritten since.
             return DeletionResult()
@@ -108,8 +97,7 @@ class _DeleteOperation:
             if precondition is None or precondition.etags is not None:
                 raise
             # As on AWS, size and time preconditions pass if the object is missing.
-            get = self.store.coordinator.get
-            read_result = await get(self.call.bucket, self.key, options=STRICT)
+            read_result = await coordinator.get(self.call.bucket, self.key, options=STRICT)
             if any(map(is_delete_marker, read_result.record.versions)):
                 raise delete_precondition_failed() from None
             return DeletionResult()
@@ -136,71 +124,71 @@ async def delete_objects(store: S3Store, call: S3Call) -> HttpResponse:
     If any delete misses its quorum, the whole request fails after the others finish. Clients then
     retry, whereas many ignore errors inside a 200 response.
     """
-    body = await read_verified_body(store, call, _DELETE_BYTES_MAX, needs_digest=True)
+    body = await read_verified_body(store, call, LIST_BYTES_MAX, needs_digest=True)
     root = parse_xml(body, "Delete", call)
     object_elements = root.findall("Object")
-    if not 0 < len(object_elements) <= DELETE_MAX:
-        raise malformed_xml(f"Name 1 to {DELETE_MAX} objects to delete.")
+    if not 0 < len(object_elements) <= LISTED_FILES_MAX:
+        raise malformed_xml(f"Name 1 to {LISTED_FILES_MAX} objects to delete.")
     for object_element in object_elements:
         if not child_text(object_element, "Key"):
             raise malformed_xml("Each Object needs a Key.")
     await store.coordinator.find_bucket(call.bucket)
     is_quiet = (child_text(root, "Quiet") or "").lower() == "true"
     bypass = store.locks.authorize_bypass(call)
-    retryable_errors: list[Exception] = []
-    elements = await gather_in_batches(
-        _delete_listed_object(store, call, object_element, is_quiet, bypass, retryable_errors)
-        for object_element in object_elements
-    )
-    if retryable_errors:
-        raise retryable_errors[0]
+    objects = [_ListedObject(store, call, source, bypass) for source in object_elements]
+    outcomes = await delete_listed_files(call.request, call.bucket, objects)
+    for outcome in outcomes:
+        if isinstance(outcome, DynamoError) and status_and_code_of(outcome)[0] in (503, 507):
+            raise outcome
+    elements = [
+        listed_object.render(outcome)
+        for listed_object, outcome in zip(objects, outcomes, strict=True)
+        if not is_quiet or isinstance(outcome, DynamoError)
+    ]
     return xml_response("DeleteResult", elements)
 
 
-async def _delete_listed_object(
-    store: S3Store,
-    call: S3Call,
-    object_element: ElementTree.Element,
-    is_quiet: bool,
-    bypass: bool,
-    retryable_errors: list[Exception],
-) -> str:
-    """Delete one object and return its result element. Append to `retryable_errors`."""
-    key = child_text(object_element, "Key") or ""
-    requested_version = child_text(object_element, "VersionId")
-    version_id = requested_version or ""
-    elements = [element("Key", key)]
-    if requested_version is not None:
-        elements.append(element("VersionId", version_id))
-    try:
-        with call.request.record_deletion(call.bucket, key, version_id):
-            action = "DeleteObjectVersion" if version_id else "DeleteObject"
-            await call.access.load_file_owner(call.bucket, check_object_key(key))
-            etags = normalize_etags((child_text(object_element, "ETag") or "").encode())
-            arguments = Arguments(version_id=version_id or None, if_match=etags)
-            call.access.require(action, call.bucket, key, None, arguments)
-            if bypass:
-                call.access.require("BypassGovernanceRetention", call.bucket, key, None, arguments)
-            # An empty id does not mean "no id".
-            if requested_version is not None and not is_version_id(version_id):
-                raise S3Error(404, "NoSuchVersion", "The specified version does not exist.")
-            deletion = await _DeleteOperation(
-                store, call, key, version_id, parse_condition_element(object_element), bypass
-            ).run()
-    except Exception as error:
-        status, code = status_and_code_of(error)
-        if code == "NoSuchBucket" or status == 500:
-            raise
-        if status in (503, 507):
-            retryable_errors.append(error)
-        return element(
-            "Error", None, *elements, element("Code", code), element("Message", str(error))
-        )
-    if is_quiet:
-        return ""
-    if deletion.marker_id:
-        elements += [
-            element("DeleteMarker", True),
-            element("DeleteMarkerVersionId", deletion.marker_id),
-        ]
-    return element("Deleted", None, *elements)
+class _ListedObject:
+    """An Object element of DeleteObjects. Implements `dynamo.rest.deletion.ListedFile`."""
+
+    def __init__(
+        self, store: S3Store, call: S3Call, source: ElementTree.Element, bypass: bool
+    ) -> None:
+        self._store = store
+        self._call = call
+        self._source = source
+        self._bypass = bypass
+        version_id = child_text(source, "VersionId")
+        self._has_version = version_id is not None  # An empty id does not mean "no id".
+        self.version_id = version_id or ""
+        self.key = child_text(source, "Key") or ""
+
+    async def delete(self) -> DeletionResult:
+        call, key, version_id = self._call, self.key, self.version_id
+        action = "DeleteObjectVersion" if version_id else "DeleteObject"
+        await call.access.load_file_owner(call.bucket, check_object_key(key))
+        etags = normalize_etags((child_text(self._source, "ETag") or "").encode())
+        arguments = Arguments(version_id=version_id or None, if_match=etags)
+        call.access.require(action, call.bucket, key, None, arguments)
+        if self._bypass:
+            call.access.require("BypassGovernanceRetention", call.bucket, key, None, arguments)
+        if self._has_version and not is_version_id(version_id):
+            raise S3Error(404, "NoSuchVersion", "The specified version does not exist.")
+        precondition = parse_condition_element(self._source)
+        deletion = _DeleteOperation(self._store, call, key, version_id, precondition, self._bypass)
+        return await deletion.run()
+
+    def render(self, outcome: DeletionResult | DynamoError) -> str:
+        elements = [element("Key", self.key)]
+        if self._has_version:
+            elements.append(element("VersionId", self.version_id))
+        if isinstance(outcome, DynamoError):
+            _, code = status_and_code_of(outcome)
+            elements += [element("Code", code), element("Message", str(outcome))]
+            return element("Error", None, *elements)
+        if outcome.marker_id:
+            elements += [
+                element("DeleteMarker", True),
+                element("DeleteMarkerVersionId", outcome.marker_id),
+            ]
+        return element("Deleted", None, *elements)

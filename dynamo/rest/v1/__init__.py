@@ -1,4 +1,4 @@
-"""The resource API under `/v1`: `buckets`, `files` and their `listing`.
+"""The resource API under `/v1`: `buckets`, `files`, their `listing` and `bulk_delete`.
 
 - The path names the bucket and the key. It is percent-decoded once, so a key may have slashes.
 - Query parameters choose the quorum of this one request: `n`, `r`, `w`, `timeout`, `quorum`.

@@ -30,6 +30,7 @@ from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.model.record import EMPTY
 from dynamo.rest.conditional_requests import parse_write_precondition
 from dynamo.rest.contexts import context_token, read_context
+from dynamo.rest.deletion import delete_file
 from dynamo.rest.object_response import (
     NODE_HEADERS,
     OCTET_STREAM,
@@ -48,7 +49,6 @@ from dynamo.rest.parameters import (
     IDEMPOTENCY_HEADER,
     READ_OPTIONS,
     WRITE_OPTIONS,
-    read_idempotent_attempt,
     read_query,
     read_request_options,
 )
@@ -159,15 +159,9 @@ class FilesApi:
         request.foreground = True
         context = await read_context(request, self.coordinator, bucket_name, object_key)
         with request.record_deletion(bucket_name, object_key):
-            write_result = await self.coordinator.delete(
-                bucket_name,
-                object_key,
-                context=context,
-                options=options,
-                condition=await parse_write_precondition(request, bucket_name, object_key),
-                attempt=read_idempotent_attempt(request),
-                client_left=request.check_client_left,
-                author=permissions_of(request).author(),
+            condition = await parse_write_precondition(request, bucket_name, object_key)
+            write_result = await delete_file(
+                request, self.coordinator, bucket_name, object_key, options, condition, context
             )
         return HttpResponse(
             204, list(node_headers(write_result.coordinator, write_result.replicas))

@@ -169,6 +169,7 @@ ROUTES: dict[str, list[Route]] = {
         presigned("DELETE /box/gone", MATCH),
         Route("POST /box?delete", MATCH, deletion("gone")),
         Route(f"DELETE {V1}/objects/gone", MATCH),
+        Route(f"DELETE {V1}/objects", body={"keys": ["gone"]}),
         move(set()),
         Route("POST /delete/file/", body=form(bucket="box", name="gone")),
     ],

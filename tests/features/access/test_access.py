@@ -217,6 +217,7 @@ IN_HANDLERS = {
     )
 } | {
     "GET /v1/buckets/<bucket>/settings",
+    "DELETE /v1/buckets/<bucket>/objects",
     "PUT /v1/buckets/<bucket>/parts/<rest:key>",
     *(
         f"POST /v1/buckets/<bucket>/{what}/<rest:key>"

@@ -21,7 +21,7 @@ def read_clock(store):
     return store.cluster.nodes["n1"].coordinator.wall_ms() / 1000
 
 
-@pytest.mark.parametrize("route", ["copy/b", "move/b", "restore", "links"])
+@pytest.mark.parametrize("route", ["copy/b", "move/b", "restore", "links", "objects"])
 @pytest.mark.parametrize("signature", ["link", "header", "header without hash"])
 def test_only_the_signer_chooses_the_body(store, route, signature):
     bucket = store.add_bucket("versioned")
@@ -29,28 +29,29 @@ def test_only_the_signer_chooses_the_body(store, route, signature):
     bucket.put("x", b"secret")
     path = "/v1/links" if route == "links" else f"/v1/buckets/{bucket.name}/{route}"
     fields = {"key": "a"} if route == "restore" else {"bucket": bucket.name, "key": "a"}
-    body = json.dumps(fields).encode()
+    method = "DELETE" if route == "objects" else "POST"
+    body = json.dumps({"keys": ["a"]} if route == "objects" else fields).encode()
     now = read_clock(store)
 
-    def post(url, data, headers):
-        return store.ask("POST", url, data, headers, port=API_PORT)
+    def send(url, data, headers):
+        return store.ask(method, url, data, headers, port=API_PORT)
 
     if signature == "link":
         headers = {"x-amz-content-sha256": hashlib.sha256(body).hexdigest()}
-        open_link = SIGNER.link("POST", path, now)
-        assert problem(post(open_link, body, {})) == (403, "bad_link")
-        assert problem(post(open_link, body, headers)) == (403, "wrong_signature")
-        path = SIGNER.link("POST", path, now, headers)
+        open_link = SIGNER.link(method, path, now)
+        assert problem(send(open_link, body, {})) == (403, "bad_link")
+        assert problem(send(open_link, body, headers)) == (403, "wrong_signature")
+        path = SIGNER.link(method, path, now, headers)
     elif signature == "header":
-        headers = SIGNER.headers("POST", path, body, now=now)
+        headers = SIGNER.headers(method, path, body, now=now)
     else:
         unsigned = {"x-amz-content-sha256": "UNSIGNED-PAYLOAD"}
-        headers = SIGNER.headers("POST", path, body, unsigned, now=now)
+        headers = SIGNER.headers(method, path, body, unsigned, now=now)
     if signature != "header without hash":
         other_body = body.replace(b'"a"', b'"x"')
-        assert problem(post(path, other_body, headers)) == (400, "digest_mismatch")
+        assert problem(send(path, other_body, headers)) == (400, "digest_mismatch")
     assert bucket.get("b").status == 404
-    assert post(path, body, headers).status == 200
+    assert send(path, body, headers).status == 200
 
 
 @pytest.mark.parametrize("version", [2, 4])

@@ -1,0 +1,76 @@
+"""Deletes many files with one request."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+
+from dynamo.client.failure import Failure
+from dynamo.client.newer_routes import with_idempotency_key
+from dynamo.client.node_client import NodeClient
+from dynamo.client.paths import StoredPath
+
+BATCH_FILES = 250
+"""A batch that even a slow cluster deletes before a load balancer resends it. Nodes take 1,000."""
+
+Outcomes = dict[str, Failure | None]
+"""The failure of each key, or None if the file is deleted."""
+
+Runner = Callable[[Sequence[str], Callable[[str], bool]], None]
+"""Calls a function for each key, possibly in threads, until one call raises."""
+
+
+def _run_in_turn(keys: Sequence[str], delete: Callable[[str], bool]) -> None:
+    for key in keys:
+        delete(key)
+
+
+def delete_files(
+    client: NodeClient, bucket: str, keys: Sequence[str], run: Runner = _run_in_turn
+) -> Outcomes:
+    """Delete a batch of files, and return their outcomes.
+
+    Each file that the bulk request does not delete gets a request of its own, with the usual
+    retries. That covers nodes before release 0.12.0, and proxies that refuse the request. These
+    single deletes stop at their first failure, so a file that was never tried has no outcome.
+
+    All requests share an idempotency key, so none deletes a write that followed another.
+    """
+    headers = with_idempotency_key({})
+    try:
+        outcomes = _delete_together(client, bucket, keys, headers)
+    except Failure as failure:
+        if failure.ends_all:
+            return dict.fromkeys(keys, failure)
+        outcomes = dict.fromkeys(keys if failure.is_outcome_unknown else (), failure)
+
+    def delete_alone(key: str) -> bool:
+        try:
+            client.request("DELETE", StoredPath(bucket, key).url, headers=headers)
+        except Failure as failure:
+            if earlier_failure := outcomes.get(key):
+                failure.is_outcome_unknown |= earlier_failure.is_outcome_unknown
+            outcomes[key] = failure
+            raise
+        outcomes[key] = None
+        return True
+
+    if remaining_keys := [key for key in keys if key not in outcomes or outcomes[key]]:
+        with suppress(Failure):
+            run(remaining_keys, delete_alone)
+    return outcomes
+
+
+def _delete_together(
+    client: NodeClient, bucket: str, keys: Sequence[str], headers: Mapping[str, str]
+) -> Outcomes:
+    url = f"{StoredPath(bucket, '').bucket_url}/objects"
+    response = client.request("DELETE", url, body={"keys": keys}, headers=headers)
+    result = response.json()
+    outcomes: Outcomes = dict.fromkeys(result["deleted"])
+    for file in result["failed"]:
+        error = file["error"]
+        answer = response._replace(status=error["status"], body=json.dumps(error).encode())
+        outcomes[file["key"]] = client.make_failure(answer)
+    return outcomes
