@@ -16,7 +16,7 @@ ORDERED_IN_THE_PAST = Mutant(
     "move-is-ordered-in-the-past",
     "A moved file is ordered directly after its target's visible version, so older data beats it.",
     ("I1", "I26"),
-    (Edit(f"{MOVE}._store_copy", "TargetChanged, order_stamp)", "TargetChanged, 0)"),),
+    (Edit(f"{MOVE}._store_copy", "refusal, order_stamp)", "refusal, 0)"),),
 )
 
 DELETE_PLAINLY = """\
@@ -31,9 +31,23 @@ DELETES_A_LATER_WRITE = Mutant(
     (Edit(f"{MOVE}._delete_source", "    coordinator = self.coordinator\n", DELETE_PLAINLY),),
 )
 
-MUTANTS = (ORDERED_IN_THE_PAST, DELETES_A_LATER_WRITE)
+UNGUARDED_IF_SLOPPY = Mutant(
+    "sloppy-move-is-unguarded",
+    "With a sloppy quorum a move is a plain write, so two moves to one name overwrite each other.",
+    ("I1", "I26"),
+    (
+        Edit(
+            "dynamo.features.conditional_writes.writer:ConditionalWriter._write_quorum",
+            "quorum.keeps_latest and order_stamp_of(condition)",
+            "False",
+        ),
+    ),
+)
+
+MUTANTS = (ORDERED_IN_THE_PAST, DELETES_A_LATER_WRITE, UNGUARDED_IF_SLOPPY)
 
 LATEST = PlannedBucket("plain", 3, "", is_strict=True)
+SLOPPY = attrs.evolve(LATEST, is_strict=False)
 VERSIONED = PlannedBucket("versions", 3, "", is_strict=True, is_versioned=True)
 
 
@@ -50,6 +64,7 @@ def make_moves_script(
 SCRIPTS = {
     ORDERED_IN_THE_PAST: make_moves_script(3, LATEST, "partition", count=4, seconds=15),
     DELETES_A_LATER_WRITE: make_moves_script(1, LATEST, "pause", count=20, seconds=0.3),
+    UNGUARDED_IF_SLOPPY: make_moves_script(3, SLOPPY, "pause", count=2, seconds=0.3),
 }
 SITUATIONS_OF = {
     mutant.name: partial(is_passing, mutant, script) for mutant, script in SCRIPTS.items()

@@ -15,6 +15,7 @@ from tests.mutants.of_moves import (
     DELETES_A_LATER_WRITE,
     LATEST,
     ORDERED_IN_THE_PAST,
+    SLOPPY,
     VERSIONED,
     make_moves_script,
 )
@@ -35,7 +36,8 @@ def describe_violations(bucket, seed=1, count=2):
 @pytest.mark.parametrize("seed", limit_seeds(range(1, 11), in_ci=1))
 def test_no_acknowledged_write_is_lost(seed):
     plan = make_moves_script(3, LATEST, "kill", count=5, seconds=2)
-    buckets = (LATEST, SIBLINGS, attrs.evolve(VERSIONED, is_encrypted=True))
+    sloppy = attrs.evolve(SLOPPY, name="sloppy")
+    buckets = (LATEST, sloppy, SIBLINGS, attrs.evolve(VERSIONED, is_encrypted=True))
     outcome = run(attrs.evolve(plan, seed=seed, operator_buckets=buckets))
     assert outcome.tally.violations == []
     assert outcome.operations["move 200"]

@@ -40,11 +40,11 @@ from dynamo.kernel.coordinator.default_lock import extend_default_lock
 from dynamo.kernel.coordinator.extension_points import ConditionalRequest
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
-from dynamo.kernel.coordinator.requests import STRICT, WriteResult
+from dynamo.kernel.coordinator.requests import STRICT, RequestOptions, WriteResult
 from dynamo.kernel.model import isolated_writes
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.chunk_spans import allow_for_counting_s
-from dynamo.kernel.model.conditions import PermissionGuard, Refusal
+from dynamo.kernel.model.conditions import Condition, PermissionGuard, Refusal, order_stamp_of
 from dynamo.kernel.model.dates import latest_dating, with_date
 from dynamo.kernel.model.formats.authors import with_author
 from dynamo.kernel.model.formats.proposals import ACTOR, Proposal
@@ -89,8 +89,7 @@ class _PendingWrite:
     @property
     def order_stamp(self) -> int:
         """The timestamp after which the version is ordered even if its base is older, or 0."""
-        condition = self.request.condition
-        return condition.order_stamp if isinstance(condition, PermissionGuard) else 0
+        return order_stamp_of(self.request.condition)
 
     @property
     def may_have_proposal(self) -> bool:
@@ -106,9 +105,9 @@ class ConditionalWriter:
     _last_round_s: float = 0.0
     """The duration of this node's last successful round."""
 
-    def is_supported(self, bucket: Bucket) -> bool:
-        """Return True if writes to this bucket can have a condition."""
-        quorum = self.replicas.quorum_for(bucket, STRICT, "write")
+    def is_supported(self, bucket: Bucket, condition: Condition | None = None) -> bool:
+        """Return True if writes to this bucket can have any condition, or at least this one."""
+        quorum = self._write_quorum(bucket, STRICT, condition)
         return quorum.is_exact and self.replicas.view.protocol.all_support(CONDITIONAL_WRITES)
 
     async def check(self, request: ConditionalRequest, *, is_large: bool) -> None:
@@ -227,7 +226,16 @@ class ConditionalWriter:
     def _current_settings(self, request: ConditionalRequest) -> tuple[Bucket, QuorumOptions]:
         """Return the bucket's current configuration and the write's quorum options."""
         bucket = self.replicas.refresh_bucket(request.bucket)
-        return bucket, self.replicas.quorum_for(bucket, request.options, "write")
+        return bucket, self._write_quorum(bucket, request.options, request.condition)
+
+    def _write_quorum(
+        self, bucket: Bucket, options: RequestOptions, condition: Condition | None
+    ) -> QuorumOptions:
+        """Resolve the options. A write with an `order_stamp` uses majorities in any bucket."""
+        quorum = self.replicas.quorum_for(bucket, options, "write")
+        if quorum.keeps_latest and order_stamp_of(condition):
+            return attrs.evolve(quorum, w=max(quorum.w, majority(quorum.n)), is_exact=True)
+        return quorum
 
     def _write_id_limit(self) -> int:
         """Return how many overwritten write ids per file all members retain for deduplication."""
@@ -281,7 +289,9 @@ class ConditionalWriter:
         replicas = self.replicas
         record = round_.merged_record
         versioning = versioning_of(bucket.properties)
-        if versioning != "Enabled" and not proposals.can_order_after(record):
+        if not (
+            versioning == "Enabled" or pending.order_stamp or proposals.can_order_after(record)
+        ):
             raise NotReady(
                 "The file was deleted while its bucket kept siblings. Conditional writes work "
                 "once its tombstone is purged, which requires all members to be up. Try again "

@@ -59,7 +59,7 @@ class _MoveSource(msgspec.Struct, forbid_unknown_fields=True):
     bucket: str
     key: str
     overwrite: bool = True
-    """False refuses a target that exists. This check is not atomic."""
+    """False refuses a target that exists. For a copy, this check is not atomic."""
 
 
 class _CopySource(_MoveSource):

@@ -11,13 +11,14 @@ A retry may find a newer source than its first attempt has copied. It must not t
 one of the new source, so the copy's write id depends on the source version too.
 
 A slow move must not replace the newer file that a second move has brought to the same target, and
-deleted at the source. So the copy replaces only what the target was before the source was read. A
-context or a condition ensures that. Last-write-wins with a sloppy quorum has only a late check.
+deleted at the source. So the copy replaces only what the target was before the source was read.
+With siblings a context ensures that. Otherwise Paxos does, even if the bucket's quorum is sloppy.
 
 A conditional write is ordered directly after the version that it replaces, so anything written
 since would beat the copy: a failed upload, or an erased version that a backup or mirror has kept.
 The copy is therefore ordered at the start of the move, like a PUT. The exception is a move that is
-not allowed to replace such a write, because it cannot tell a failed one from one in progress.
+not allowed to replace such a write, because it cannot tell a failed one from one in progress. That
+needs a strict bucket: elsewhere an acknowledged delete that the move missed would erase the copy.
 """
 
 from __future__ import annotations
@@ -56,7 +57,9 @@ from dynamo.kernel.coordinator.requests import (
     ReadResult,
     ReceivedContent,
     RequestOptions,
+    Upload,
 )
+from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.conditions import PermissionGuard
 from dynamo.kernel.model.formats.versions import NULL, has_versions, record_key
 from dynamo.kernel.model.record import IDEMPOTENT_ID_BYTES, Version
@@ -66,7 +69,10 @@ from dynamo.rest.parameters import read_idempotent_attempt
 _OPTIONS = RequestOptions(quorum="strict", r="quorum")
 _BRIEF_READ = replace(_OPTIONS, brief=True)
 _REQUEST_BYTES = IDEMPOTENT_ID_BYTES // 2
-"""The length of the prefix that identifies the request in the write id of its copy."""
+"""The length of the prefix that identifies the request in the write id of its copy. The rest
+identifies the source version."""
+
+_MERGES_MAX = 4
 
 
 class TargetChanged(CallersFault):
@@ -158,43 +164,78 @@ class Move:
         copier = self.copier
         access = access_of(self.request)
         _require_own_file(access, target)
-        replaceable_writes = {version.write for version in target.record.siblings()}
-        own_writes = set()
-        copy_attempt = None
-        if attempt is not None:
-            digest = blake3(_identify(source.version)).digest(IDEMPOTENT_ID_BYTES - _REQUEST_BYTES)
-            copy_attempt = Attempt(attempt.write[:_REQUEST_BYTES] + digest)
-            own_writes.add(copy_attempt.write)
-        if not self.overwrites and replaceable_writes - own_writes:
-            raise FileExists(copier.bucket, copier.key)
+        request_id = self.coordinator.replicas.write_id(attempt)[:_REQUEST_BYTES]
+        write_id = request_id + _digest(_identify(source.version))
+        old_writes = {version.write for version in target.record.siblings()} - {write_id}
+        if old_writes and not self.overwrites:
+            raise self._make_refusal()
 
         def is_replaceable(version: Version) -> bool:
-            return version.write in replaceable_writes | own_writes
+            return version.write == write_id or version.write in old_writes
 
         async def require_unchanged_target(received: ReceivedContent) -> None:
             if not all(map(is_replaceable, (await self._read_target()).record.siblings())):
-                raise TargetChanged
+                raise self._make_refusal()
 
-        if not self.overwrites or access.write_guard(copier.bucket, copier.key) is not None:
+        may_replace = self.overwrites and access.write_guard(copier.bucket, copier.key) is None
+        if not may_replace and self._has_conditional_writes(target.bucket):
             order_stamp = 0
-        keeps_siblings = target.bucket.properties.conflicts == "siblings"
+        upload = await copier.describe_moved_file(source)
         result = await self.coordinator.put(
-            PutRequest(
-                copier.bucket,
-                copier.key,
-                await copier.describe_moved_file(source),
-                options=_OPTIONS,
-                context=target.record.context if keeps_siblings else None,
-                condition=PermissionGuard(is_replaceable, TargetChanged, order_stamp),
+            replace(
+                self._make_put(upload, target, Attempt(write_id, first=attempt is None)),
+                condition=PermissionGuard(is_replaceable, self._make_refusal, order_stamp),
                 before_write=require_unchanged_target,
-                attempt=copy_attempt,
-                client_left=self.request.check_client_left,
-                author=access.author(),
             )
         )
         if result.version is None or not result.version.counter:
             raise ResultReplaced
+        if target.bucket.properties.conflicts == "siblings":
+            return await self._merge_duplicates(source, result.version), result.version_id
         return result.version, result.version_id
+
+    def _make_refusal(self) -> CallersFault:
+        copier = self.copier
+        return TargetChanged() if self.overwrites else FileExists(copier.bucket, copier.key)
+
+    def _has_conditional_writes(self, bucket: Bucket) -> bool:
+        writer = self.coordinator.extensions.conditional
+        return writer is not None and writer.is_supported(bucket)
+
+    def _make_put(self, upload: Upload, target: ReadResult, attempt: Attempt) -> PutRequest:
+        keeps_siblings = target.bucket.properties.conflicts == "siblings"
+        return PutRequest(
+            self.copier.bucket,
+            self.copier.key,
+            upload,
+            options=_OPTIONS,
+            context=target.record.context if keeps_siblings else None,
+            attempt=attempt,
+            client_left=self.request.check_client_left,
+            author=access_of(self.request).author(),
+        )
+
+    async def _merge_duplicates(self, source: CopySource, copy: Version) -> Version:
+        """Replace the target's siblings with one, if all are copies of the same source version.
+
+        Moves that read the same siblings choose the same write id, and count as one write.
+        Deleting all but one sibling instead could lose all, if two moves choose differently.
+        """
+        copier = self.copier
+        source_id = copy.write[_REQUEST_BYTES:]
+        for _ in range(_MERGES_MAX):
+            target = await self.coordinator.get(copier.bucket, copier.key, options=_OPTIONS)
+            siblings = target.record.siblings()
+            if len(siblings) < 2 or not all(v.write.endswith(source_id) for v in siblings):
+                break
+            sibling = attrs.evolve(source, read_result=target, version=siblings[0])
+            upload = replace(await copier.describe_moved_file(sibling), is_counted=True)
+            write_id = _digest(msgspec.msgpack.encode(target.record.context)) + source_id
+            attempt = Attempt(write_id, accepts_replaced=True)
+            result = await self.coordinator.put(self._make_put(upload, target, attempt))
+            if result.version is not None and result.version.counter:
+                copy = result.version
+        return copy
 
     async def _delete_source(self, copied: Version, attempt: Attempt | None) -> bool:
         """Delete the copied version. Return False if the file has changed, and therefore stays."""
@@ -262,3 +303,8 @@ def _require_own_file(access: RequestAccess, file: ReadResult) -> None:
 def _identify(version: Version) -> bytes:
     """Return a value that changes with each write of a file or of its tags."""
     return msgspec.msgpack.encode([version.write, version.stamp, version.etag, version.notes])
+
+
+def _digest(data: bytes) -> bytes:
+    """Return one half of a write id."""
+    return blake3(data).digest(_REQUEST_BYTES)

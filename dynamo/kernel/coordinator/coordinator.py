@@ -336,12 +336,12 @@ class Coordinator(BucketOperations):
     ) -> ConditionalRequest | None:
         """Build the parameters of a conditional write, or return None if a plain write will do.
 
-        An implicit condition (`PermissionGuard`) is dropped if the bucket does not support
-        conditional writes.
+        An implicit condition (`PermissionGuard`) is dropped if the bucket does not support it.
         """
         writer = self.extensions.conditional
         if condition is None or (
-            isinstance(condition, PermissionGuard) and not (writer and writer.is_supported(bucket))
+            isinstance(condition, PermissionGuard)
+            and not (writer and writer.is_supported(bucket, condition))
         ):
             return None
         # Records remember write ids of this length even after their version is superseded.

@@ -78,8 +78,8 @@ class ConditionalWrites(Protocol):
     `dynamo.features.conditional_writes.writer.ConditionalWriter` decides them by Paxos.
     """
 
-    def is_supported(self, bucket: Bucket) -> bool:
-        """Return True if this bucket supports conditional writes."""
+    def is_supported(self, bucket: Bucket, condition: Condition | None = None) -> bool:
+        """Return True if this bucket supports conditional writes, or at least this one."""
 
     async def check(self, request: ConditionalRequest, *, is_large: bool) -> None:
         """Reject a conditional write before its body is read, where an early check is

@@ -31,10 +31,16 @@ class PermissionGuard:
 
     order_stamp: int = 0
     """If set, the write also supersedes all writes before this timestamp, like a plain one. The
-    guard may not have seen them, so it is then exact only against other conditional writes."""
+    guard may not have seen them, so it is then exact only against other conditional writes. That
+    needs no strict quorum of plain writes, so every last-write-wins bucket supports it."""
 
     def __call__(self, version: Version | None) -> Refusal | None:
         return None if version is None or self.allows(version) else "differs"
+
+
+def order_stamp_of(condition: Condition | None) -> int:
+    """Return the `order_stamp` of a guard, or 0 for any other condition."""
+    return condition.order_stamp if isinstance(condition, PermissionGuard) else 0
 
 
 def with_guard(condition: Condition | None, guard: PermissionGuard | None) -> Condition | None:

@@ -205,7 +205,7 @@ class DurabilityChecker:
                 self._world.trace.add("sim", f"a move has deleted {write}, so {copy} must exist")
                 copy.state = "stored"
                 copy.stored_at = self._world.elapsed()
-                copy.version_id = self.inspector.find_version_id(copy.number)
+                copy.record_version_id(self.inspector.find_version_id(copy.number))
 
     def _note_repeated_purges(
         self, late_drive: DriveContents, drives: Sequence[DriveContents]

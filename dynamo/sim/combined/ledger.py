@@ -88,6 +88,12 @@ class Write:
     informed_hosts: set[str] = attrs.field(factory=set)
     """The hosts that must know of its removal, because they have recovered from nodes that did."""
 
+    def record_version_id(self, version_id: str) -> None:
+        """No other write replaces a version that has an id, so it then has no successor."""
+        self.version_id = version_id
+        if version_id:
+            self.successor = None
+
     def __str__(self) -> str:
         return f"write {self.number} of {self.file}"
 

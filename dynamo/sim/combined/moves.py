@@ -29,6 +29,7 @@ from dynamo.sim.combined.ledger import ClientFile, Ledger, Write
 from dynamo.sim.world.plan import Plan, PlannedFault
 
 SCENARIOS_PER_S = 0.4
+COLLISIONS_PER_S = 0.1
 COPY_SHARE = 0.25
 STRICT_WEIGHT = 6
 ATTEMPTS = 3
@@ -47,6 +48,7 @@ class _Request:
     source: ClientFile
     target: ClientFile
     is_move: bool
+    overwrites: bool = True
 
     copies: dict[Write, Write] = attrs.field(factory=dict)
     """The copy of each write that the request may find at the source."""
@@ -68,6 +70,8 @@ class MoveClient:
         self._checks = checks
         self._client = FileClient(cluster, ledger, plan, stream="moved files")
         self._rng = Random(f"{plan.seed}:moves")
+        self._collision_client = FileClient(cluster, ledger, plan, stream="colliding files")
+        self._collision_rng = Random(f"{plan.seed}:colliding moves")
         self._requests: list[_Request] = []
         self.is_active = "moves" in plan.features
         self.pending_count = 0
@@ -75,10 +79,21 @@ class MoveClient:
 
     def start(self) -> None:
         """Play random scenarios as long as `is_active`."""
+        self._play_scenarios()
+        self._play_collisions()
+
+    def _play_scenarios(self) -> None:
         if self.is_active:
-            self._world.schedule.callLater(self._rng.expovariate(SCENARIOS_PER_S), self.start)
+            delay_s = self._rng.expovariate(SCENARIOS_PER_S)
+            self._world.schedule.callLater(delay_s, self._play_scenarios)
             scenarios = (self._rename, self._race, self._replace, self._replace_backed_up)
             self._spawn(self._rng.choice(scenarios)())
+
+    def _play_collisions(self) -> None:
+        if self.is_active:
+            delay_s = self._collision_rng.expovariate(COLLISIONS_PER_S)
+            self._world.schedule.callLater(delay_s, self._play_collisions)
+            self._spawn(self._collide())
 
     def prepare_for(self, step: PlannedFault) -> None:
         """Begin moves and uploads, so that a fault meets them in different phases."""
@@ -135,6 +150,23 @@ class MoveClient:
             await self._upload(pick_host(), second, context)
 
         await gatherResults(map(Deferred.fromCoroutine, (self._send(request), write())))
+
+    async def _collide(self) -> None:
+        """Move two files to one new name at the same time. Neither move may overwrite."""
+        client = self._collision_client
+        bucket = self._collision_rng.choice(self._ledger.list_open_buckets())
+        host = self._cluster.pick_host()
+        writes = [client.add_write(self._ledger.add_file(bucket)) for _ in range(2)]
+        for write in writes:
+            await self._upload(host, write)
+        if any(write.state != "stored" for write in writes):
+            return
+        target = self._ledger.add_file(bucket)
+        requests = [_Request(write.file, target, True, overwrites=False) for write in writes]
+        self._requests += requests
+        for request, write in zip(requests, writes, strict=True):
+            self._expect_copy(request, write)
+        await gatherResults([Deferred.fromCoroutine(self._send(each, 1)) for each in requests])
 
     async def _replace(self) -> None:
         await self._replace_upload(self._cluster.pick_host(), self._add_small_write())
@@ -214,8 +246,8 @@ class MoveClient:
             write.file.has_marker |= write.file.bucket.is_versioned
         return copy
 
-    async def _send(self, request: _Request) -> None:
-        for attempt in range(ATTEMPTS):
+    async def _send(self, request: _Request, attempts: int = ATTEMPTS) -> None:
+        for attempt in range(attempts):
             response = await self._send_attempt(request)
             if response.status == 200 and not response.failed:
                 self._record_result(request, msgspec.json.decode(response.body), attempt > 0)
@@ -228,7 +260,8 @@ class MoveClient:
         copy = request.copies[write]
         copy.state = "stored"
         copy.stored_at = self._world.elapsed()
-        copy.version_id = result["id"].removeprefix("null") if is_version_id(result["id"]) else ""
+        public_id = result["id"]
+        copy.record_version_id(public_id.removeprefix("null") if is_version_id(public_id) else "")
         if is_retry or len(request.copies) > 1:
             return  # Another attempt or write may still take effect.
         if request.target.writes == [copy]:
@@ -243,7 +276,8 @@ class MoveClient:
     async def _send_attempt(self, request: _Request) -> Response:
         route = "move" if request.is_move else "copy"
         source, target = request.source, request.target
-        body = msgspec.json.encode({"bucket": source.bucket.name, "key": source.key})
+        fields = {} if request.overwrites else {"overwrite": False}
+        body = msgspec.json.encode({"bucket": source.bucket.name, "key": source.key, **fields})
         self._world.trace.add("mover", f"begins to {route} {source} to {target}")
         path = f"/v1/buckets/{target.bucket.name}/{route}/{target.key}"
         return await self._post(route, path, body, idempotency_key=f"{source.key}-{target.key}")

@@ -12,6 +12,7 @@ from tests.support.s3 import WITH_KEYS, S3Cluster
 REQUEST_BYTES = 200_000
 PART_BYTES = 4
 KINDS = ("siblings", "latest", "versioned", "sloppy versioned", "suspended")
+SLOPPY_KINDS = ("sloppy", "sloppy versioned", "sloppy suspended")
 UNTIL = "2100-01-01T00:00:00Z"
 
 
@@ -42,15 +43,15 @@ class Store(S3Cluster):
 
     def add_bucket(self, kind="latest", **settings):
         name = f"box{next(self.numbers)}"
-        if kind in ("siblings", "sloppy versioned"):
+        if kind in ("siblings", *SLOPPY_KINDS):
             conflicts = "siblings" if kind == "siblings" else "latest"
             self.call(f"PUT /v1/buckets/{name}", {"conflicts": conflicts})
         else:
             is_locked = str(kind == "locked").lower()
             self.call(f"PUT /{name}", x_amz_bucket_object_lock_enabled=is_locked)
         bucket = Rest(self, name)
-        if kind not in ("siblings", "latest", "locked"):
-            bucket.set_versioning("Suspended" if kind == "suspended" else "Enabled")
+        if kind not in ("siblings", "latest", "sloppy", "locked"):
+            bucket.set_versioning("Suspended" if "suspended" in kind else "Enabled")
         if settings:
             decode(bucket.call("PUT settings", settings))
         return bucket

@@ -198,7 +198,7 @@ def test_a_slow_move_does_not_erase_what_a_second_one_has_moved(
     moved_id = decode(bucket.move("a", "b"))["id"]
     pauses[0].callback(None)
     store.cluster.until(lambda: answers, "the move ends")
-    keeps_both = is_after_check and kind in ("siblings", "sloppy versioned")
+    keeps_both = is_after_check and kind == "siblings"
     assert problem(answers[0]) == ((200, None) if keeps_both else (409, "target_changed"))
     assert bucket.get("b", moved_id).body == b"new"
 

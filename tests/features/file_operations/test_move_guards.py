@@ -206,10 +206,7 @@ def test_a_copy_under_last_write_wins_has_no_context_and_a_valid_write_id(store,
         decode(bucket.move("a", "b", **headers))
     copy = put.call_args.args[1]
     assert copy.context is None
-    if headers:
-        assert len(copy.attempt.write) == IDEMPOTENT_ID_BYTES
-    else:
-        assert copy.attempt is None
+    assert (len(copy.attempt.write), copy.attempt.first) == (IDEMPOTENT_ID_BYTES, not headers)
 
 
 def test_a_move_needs_permission_for_the_tags_that_it_carries(store):

@@ -37,6 +37,17 @@ def test_a_move_supersedes_an_unseen_write_only_if_it_may(store, is_guest, overw
     assert (owner.get("a").body, owner.get("b").body) == (b"delayed", winner)
 
 
+def test_with_a_sloppy_quorum_a_move_supersedes_every_earlier_write(store):
+    bucket = store.add_bucket("sloppy")
+    bucket.put("a", b"moved")
+    coordinator = store.cluster.nodes["n1"].coordinator
+    stamp = coordinator.replicas.stamp()
+    store.cluster.pass_time(0.1)
+    decode(bucket.call("POST move/b", {"bucket": bucket.name, "key": "a", "overwrite": False}))
+    store.cluster.run(deliver_delayed_write(coordinator, bucket.name, "b", stamp))
+    assert bucket.get("b").body == b"moved"
+
+
 @pytest.mark.parametrize("kind", ["versioned", "suspended"])
 def test_the_delete_marker_has_the_date_of_the_move(store, kind):
     bucket = store.add_bucket(kind)
