@@ -25,7 +25,12 @@ from dynamo.http.route_description import (
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import PutRequest
-from dynamo.kernel.model.formats.versions import is_delete_marker, is_version_id, public_version_id
+from dynamo.kernel.model.formats.versions import (
+    has_versions,
+    is_delete_marker,
+    is_version_id,
+    public_version_id,
+)
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.model.record import EMPTY
 from dynamo.rest.conditional_requests import parse_write_precondition
@@ -257,8 +262,13 @@ class FilesApi:
             )
         permissions_of(request).require_version_readable(bucket, key, version)
         # Each version has a record of its own, whose context must not reach another one.
-        contextless_read = msgspec.structs.replace(read_result, record=EMPTY)
-        headers = read_result_headers(self.coordinator, contextless_read)
+        # Without versioning, `null` is the file itself.
+        record = read_result.record
+        if has_versions(read_result.bucket.properties) or len(record.siblings()) > 1:
+            record = EMPTY
+        headers = read_result_headers(
+            self.coordinator, msgspec.structs.replace(read_result, record=record)
+        )
         headers.append((b"X-Dynamo-Version", encode_header_value(version_id)))
         content_type = version.content_type or OCTET_STREAM
         overrides = download_overrides(version, params)

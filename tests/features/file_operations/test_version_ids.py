@@ -93,3 +93,12 @@ def test_a_delete_marker_takes_no_tags(store):
     bucket.put("a", b"x")
     bucket.delete("a")
     assert problem(bucket.set_tag("a", "x")) == (404, "no_such_file")
+
+
+def test_the_context_of_the_version_null_replaces_a_plain_file(store):
+    bucket = store.add_bucket("siblings")
+    bucket.put("a", b"x")
+    context = bucket.get("a", "null").headers["x-dynamo-context"]
+    body = {"bucket": bucket.name, "key": "a", "version": "null"}
+    decode(bucket.call("POST copy/a", body, x_dynamo_context=context))
+    assert bucket.get("a").body == b"x"
