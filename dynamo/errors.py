@@ -358,6 +358,16 @@ class MissingChunks(StorageFault):
         self.digests = digests
 
 
+class UnreadableContent(MissingChunks):
+    """No node could supply a chunk of the file that a client reads or copies."""
+
+    def __str__(self) -> str:
+        return (
+            "No reachable node has an intact replica of a part of this file. `dynamo status` "
+            "lists nodes that are down, and corruption that cannot be repaired."
+        )
+
+
 class Corrupt(StorageFault):
     """Stored bytes that do not match their digest or their format."""
 

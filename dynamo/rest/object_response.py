@@ -15,7 +15,7 @@ from wsgiref.handlers import format_date_time
 
 import msgspec
 
-from dynamo.errors import MissingChunks, PreconditionFailed, QuorumNotMet
+from dynamo.errors import MissingChunks, PreconditionFailed, QuorumNotMet, UnreadableContent
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, ResponseSpec, documented
@@ -106,17 +106,11 @@ def download_response_specs(extra_headers: ParameterTypes) -> dict[int, Response
     }
 
 
-class ObjectReplaced(MissingChunks):
+class ObjectReplaced(UnreadableContent):
     """A version's chunks were missing before the response started.
 
     The usual cause is a concurrent overwrite, so the read is retried before this reaches a client.
     """
-
-    def __str__(self) -> str:
-        return (
-            "No reachable node has an intact replica of a part of this file. `dynamo status` "
-            "lists nodes that are down, and corruption that cannot be repaired."
-        )
 
 
 async def serve_retrying_overwrites(

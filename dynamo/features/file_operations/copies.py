@@ -180,7 +180,8 @@ class FileCopier:
             digest.update(piece)
         chunks = version.chunks[:-1] if PARTS_META in version.meta else version.chunks
         body = self.coordinator.contents.stored_body(source.read_result, version)
-        return Upload(body=attrs.evolve(body, etag=digest.hexdigest(), chunks=chunks))
+        body = attrs.evolve(body, etag=digest.hexdigest(), chunks=chunks, is_checked=True)
+        return Upload(body=body)
 
 
 def _select_version(read_result: ReadResult, public_id: str) -> Version:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
 
+import attrs
 from msgspec.structs import replace
 
 from dynamo.features.encryption.service import default_key
@@ -85,6 +86,7 @@ def make_restore_upload(
 
     The stored bytes are reused, so SSE-C files need no key. They count only once towards the
     bucket's size (`dynamo.features.versioning.restored_bytes`).
+    Call `verify_chunks_readable` first.
     """
     reuses_bytes = not needs_encryption(lookup.bucket, version)
 
@@ -97,7 +99,7 @@ def make_restore_upload(
 
     body: StoredBody | StreamedBody
     if reuses_bytes and version.chunks:
-        body = coordinator.contents.stored_body(lookup, version)
+        body = attrs.evolve(coordinator.contents.stored_body(lookup, version), is_checked=True)
     else:
         bare_version = replace(version, meta={})
         body = StreamedBody(coordinator.stream(lookup, bare_version, 0, version.size), version.size)

@@ -8,16 +8,17 @@ only through `extension_points`.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Literal
 
+import attrs
 from msgspec.structs import replace
 
-from dynamo.errors import FileExists, NoSuchFile
+from dynamo.errors import FileExists, NoSuchFile, QuorumNotMet, StorageFault
 from dynamo.kernel.coordinator.bodies.chunk_fan_out import ChunkFanOut
 from dynamo.kernel.coordinator.bodies.contents import FileContentService
-from dynamo.kernel.coordinator.bodies.uploads import INLINE_MAX, BodyReplicator
+from dynamo.kernel.coordinator.bodies.uploads import INLINE_MAX, BodyReplicator, StoredBody
 from dynamo.kernel.coordinator.buckets.operations import BucketOperations
 from dynamo.kernel.coordinator.client_disconnects import run_shielded
 from dynamo.kernel.coordinator.default_lock import DefaultLock
@@ -110,7 +111,10 @@ class Coordinator(BucketOperations):
         # Replicate the chunks first, then the record that references them.
         attempt = request.attempt if conditional is None else conditional.attempt
         write_id = self.replicas.write_id(attempt)
-        body = await self.contents.receive(request.upload, bucket, encoded_key, quorum, write_id)
+        upload = request.upload
+        if type(upload.body) is StoredBody:
+            upload = replace(upload, body=await self._protect_target(bucket, request, upload.body))
+        body = await self.contents.receive(upload, bucket, encoded_key, quorum, write_id)
         draft = with_author(body.draft, request.author)
         try:
             late_context = (
@@ -252,6 +256,21 @@ class Coordinator(BucketOperations):
         """Fail unless the bucket's quota allows a file of `size` bytes."""
         quotas = require_extension(self.extensions.quotas, "quotas")
         return quotas.require_capacity(self, bucket, request.key, size, request.attempt)
+
+    async def _protect_target(
+        self, bucket: Bucket, request: PutRequest, body: StoredBody
+    ) -> StoredBody:
+        """Have the only replica of shared chunks verified, if they would replace other content."""
+        key = request.key
+        quorum = self.replicas.quorum_for(bucket, request.options, "write")
+        targets = self.contents.select_targets(bucket, key.encode(), quorum)
+        if not body.depends_on_unread_replica(len(targets.names)):
+            return body
+        with suppress(QuorumNotMet, StorageFault):  # A target that cannot be read may exist.
+            target = await self.files_of(bucket, key).read(bucket, key, request.options)
+            if all(v.chunks == body.chunks and not v.coded for v in target.record.siblings()):
+                return body
+        return attrs.evolve(body, held_as="other")
 
     async def _check_condition(self, conditional: ConditionalRequest, length: int | None) -> None:
         """Check the condition of an upload before its body of `length` bytes is received."""

@@ -9,8 +9,15 @@ from unittest.mock import patch
 import pytest
 from blake3 import blake3
 
+from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.replica import local
-from tests.features.file_operations.store import Rest, decode
+from tests.features.file_operations.paused_moves import begin_move, pause_once
+from tests.features.file_operations.store import Rest, Store, decode, problem
+
+
+@pytest.fixture(scope="module")
+def single_node():
+    return Store(1)
 
 
 def add_bucket(store, n):
@@ -65,3 +72,82 @@ def test_a_completion_and_a_move_on_the_same_nodes_verify_no_chunk(store):
         decode(bucket.move("a", "b"))
     assert not handle_verify.called
     assert bucket.get("b").body == 2 * part
+
+
+def put_corrupt_file(bucket, key):
+    content = Random(bucket.name).randbytes(70_000)
+    version_id = decode(bucket.put(key, content))["id"]
+    bucket.store.cluster.nodes["n1"].rot(blake3(content).digest())
+    return version_id
+
+
+def assert_reports_damage(answer):
+    assert answer.status == 500
+    assert b"No reachable node has an intact replica" in answer.body
+
+
+@pytest.mark.parametrize("kind", ["siblings", "latest", "versioned"])
+@pytest.mark.parametrize("api", [lambda rest: rest, Rest.s3.fget], ids=["rest", "s3"])
+@pytest.mark.parametrize("method", ["copy", "move"])
+def test_a_corrupt_sole_replica_does_not_replace_a_file(single_node, kind, api, method):
+    bucket = single_node.add_bucket(kind)
+    put_corrupt_file(bucket, "a")
+    bucket.put("b", b"intact")
+    for target in "bc":  # The second time, the corruption is known.
+        assert_reports_damage(getattr(api(bucket), method)("a", target))
+    assert (bucket.get("b").body, bucket.get("c").status) == (b"intact", 404)
+
+
+def test_a_corrupt_version_does_not_become_current(single_node):
+    bucket = single_node.add_bucket("versioned")
+    version_id = put_corrupt_file(bucket, "a")
+    bucket.put("a", b"intact")
+    assert_reports_damage(bucket.s3.copy("a", "a", version_id))
+    assert bucket.get("a").body == b"intact"
+
+
+def test_a_corrupt_part_does_not_replace_a_file(single_node):
+    bucket = single_node.add_bucket()
+    bucket.put("a", b"intact")
+    part = Random(bucket.name).randbytes(70_000)
+    upload, etags = bucket.send_parts("a", part)
+    single_node.cluster.nodes["n1"].rot(blake3(part).digest())
+    assert_reports_damage(bucket.complete("a", upload, etags))
+    assert bucket.get("a").body == b"intact"
+    decode(bucket.put_part("a", upload, 1, part))
+    decode(bucket.complete("a", upload, etags))
+    assert bucket.get("a").body == part
+
+
+def test_a_copy_that_reads_a_corrupt_file_reports_the_damage(single_node):
+    source, target = single_node.add_bucket(), single_node.add_bucket(encryption=True)
+    put_corrupt_file(source, "a")
+    assert_reports_damage(target.call("POST copy/b", {"bucket": source.name, "key": "a"}))
+
+
+def test_a_sole_replica_is_not_read_if_no_other_content_is_replaced(single_node):
+    bucket = single_node.add_bucket()
+    content = put_new_content(bucket, "a")
+    with patch.object(local, "handle_verify", wraps=local.handle_verify) as handle_verify:
+        decode(bucket.move("a", "b"))
+        decode(bucket.copy("b", "b", content_type="text/plain"))
+        assert not handle_verify.called
+        bucket.put("c", b"replaced")
+        decode(bucket.move("b", "c"))
+        assert handle_verify.called
+    assert bucket.get("c").body == content
+
+
+def test_a_source_that_is_overwritten_meanwhile_is_not_reported_as_damaged(
+    single_node, monkeypatch
+):
+    bucket = single_node.add_bucket()
+    digest = blake3(put_new_content(bucket, "a")).digest()
+    pauses = pause_once(monkeypatch, Coordinator, "put")
+    answers = begin_move(bucket, pauses)
+    bucket.put("a", b"new")
+    chunks = single_node.cluster.nodes["n1"].chunks
+    single_node.cluster.until(lambda: digest not in chunks.stored, "the chunk is freed")
+    pauses[0].callback(None)
+    single_node.cluster.until(lambda: answers, "the move ends")
+    assert problem(answers[0]) == (503, "quorum_not_met")

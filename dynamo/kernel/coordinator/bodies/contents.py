@@ -13,6 +13,7 @@ from functools import partial
 import attrs
 from msgspec.structs import replace
 
+from dynamo.errors import MissingChunks, QuorumNotMet, UnreadableContent
 from dynamo.kernel.coordinator.bodies.chunk_fan_out import ChunkTargets
 from dynamo.kernel.coordinator.bodies.chunk_lists import ChunkListCache, fetch_chunk_list
 from dynamo.kernel.coordinator.bodies.downloads import (
@@ -34,7 +35,7 @@ from dynamo.kernel.coordinator.bodies.version_leases import LISTED_CHUNKS_MAX, V
 from dynamo.kernel.coordinator.extension_points import Cipher, ErasureCodedReader, require_extension
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
-from dynamo.kernel.coordinator.requests import ReadResult, Upload, WriteResult
+from dynamo.kernel.coordinator.requests import ReadResult, RequestOptions, Upload, WriteResult
 from dynamo.kernel.coordinator.write_request import require_reachable
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.model.bucket import Bucket
@@ -78,12 +79,29 @@ class FileContentService:
         body = upload.body
         targets = partial(self.select_targets, bucket, key, quorum)
         if type(body) is StoredBody:
-            return await self.bodies.share(body, upload, targets(), write_id)
+            try:
+                return await self.bodies.share(body, upload, targets(), write_id)
+            except QuorumNotMet as error:
+                if isinstance(error.__cause__, MissingChunks) and await self._is_damaged(body):
+                    raise UnreadableContent(error.__cause__.digests) from None
+                raise
         if type(body) is StagedBody:
             return await self._receive_staged(upload, body, bucket, targets, write_id)
         if upload.key is not None or encrypts_by_default(bucket.properties):
             upload = await require_extension(self.cipher, "encryption").protect(upload, bucket)
         return await self.bodies.receive(upload, targets, write_id)
+
+    async def _is_damaged(self, body: StoredBody) -> bool:
+        """Return True unless an outage or a write to the source explains a missing chunk."""
+        view = self.replicas.view
+        if not all(view.is_healthy(member.name) for member in view.ring.members):
+            return False
+        if (source := body.source) is None:
+            return True
+        options = RequestOptions(brief=True)
+        current = await self.replicas.read(source.bucket, source.key, options, source.version_id)
+        current_writes = {version.write for version in current.record.siblings()}
+        return all(version.write in current_writes for version in source.record.siblings())
 
     def select_targets(self, bucket: Bucket, key: bytes, quorum: QuorumOptions) -> ChunkTargets:
         """Return the nodes for the chunks of a file. Raises `QuorumNotMet` if too few are up."""
@@ -166,6 +184,7 @@ class FileContentService:
             ),
             held_as="replicas" if read_result.record.versions and not version.coded else "other",
             origin=origin,
+            source=read_result if read_result.record.versions else None,
         )
 
     def stream(

@@ -8,7 +8,7 @@ against one `MemoryBudget`.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from functools import partial
 from random import Random
 from typing import Any, Literal
@@ -18,7 +18,15 @@ import msgspec
 from blake3 import blake3
 from twisted.internet.interfaces import IReactorTime
 
-from dynamo.errors import NotReady, StorageFault, StorageFull, TooLarge
+from dynamo.errors import (
+    MissingChunks,
+    NotReady,
+    QuorumNotMet,
+    StorageFault,
+    StorageFull,
+    TooLarge,
+    UnreadableContent,
+)
 from dynamo.http.spool import Spool
 from dynamo.kernel.coordinator.bodies.chunk_buffer import read_chunk
 from dynamo.kernel.coordinator.bodies.chunk_fan_out import (
@@ -34,7 +42,7 @@ from dynamo.kernel.coordinator.bodies.downloads import (
     ReplicaChunkFetcher,
 )
 from dynamo.kernel.coordinator.bodies.send_window import GROUP_CHUNKS
-from dynamo.kernel.coordinator.requests import Upload
+from dynamo.kernel.coordinator.requests import ReadResult, Upload
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.documents import make_documents
 from dynamo.kernel.model.record import WRITE_BYTES, Version
@@ -116,6 +124,10 @@ class StoredBody:
     """The bytes of the final chunk if it is new, such as a multipart upload's part list."""
     origin: ChunkOrigin | None = None
     """Where to read the chunks if not from `holders`, such as from erasure-coded fragments."""
+    source: ReadResult | None = None
+    """The read that found the content, if it belongs to a file."""
+    is_checked: bool = False
+    """True if the request has already read the content to find corruption."""
 
     @property
     def length(self) -> int | None:
@@ -134,6 +146,11 @@ class StoredBody:
         keeps_replica_count = self.held_as == "replicas" and len(self.holders) <= target_count
         return self.holders if self.held_as == "parts" or keeps_replica_count else ()
 
+    def depends_on_unread_replica(self, target_count: int) -> bool:
+        """Return True if a copy would be unreadable if one replica is silently corrupt."""
+        trusted_count = min(len(self.list_trusted_holders(target_count)), target_count)
+        return trusted_count == 1 and not self.is_checked
+
 
 @attrs.define(eq=False, repr=False)
 class StreamedBody:
@@ -149,11 +166,15 @@ class StreamedBody:
         remaining_bytes = size - len(self._buffer[:size])
         self._buffer = self._buffer[size:]
         # With a default, `anext` of Python 3.11 fails if an awaited Deferred fires with a tuple.
-        with suppress(StopAsyncIteration):
+        try:
             while remaining_bytes and (piece := await anext(self.pieces)):
                 pieces.append(piece[:remaining_bytes])
                 self._buffer = piece[remaining_bytes:]
                 remaining_bytes -= len(piece[:remaining_bytes])
+        except StopAsyncIteration:
+            pass
+        except MissingChunks as error:
+            raise UnreadableContent(error.digests) from error
         return b"".join(pieces)
 
 
@@ -334,8 +355,8 @@ class BodyReplicator:
     ) -> ReceivedBody:
         """Copy existing chunks to the `targets` that lack them, and pin them for this write.
 
-        The pins hold even if the source file is deleted. Raises `TooLarge`, `QuorumNotMet`,
-        `StorageFull`, and `MissingChunks` if no node has a chunk.
+        The pins hold even if the source file is deleted. Raises `TooLarge`, `StorageFull` and
+        `QuorumNotMet`, whose cause is `MissingChunks` if no node has supplied a chunk.
         """
         if len(body.chunks) > CHUNKS_MAX:
             raise TooManyChunks
@@ -345,21 +366,28 @@ class BodyReplicator:
         existing_chunks = body.chunks[:-1] if body.last_chunk else body.chunks
         lease = ChunkLease(fan_out.upload_id.hex(), existing_chunks, source, holders, self.clock)
         is_leased = False
+        missing_chunks = None
 
         async def fetch(digest: bytes) -> bytes:
-            nonlocal is_leased
+            nonlocal is_leased, missing_chunks
             if not is_leased:  # The source file may be deleted during the copy.
                 is_leased = True
                 await lease.acquire()
-            return await source.fetch_chunk(digest)
+            try:
+                return await source.fetch_chunk(digest)
+            except MissingChunks:
+                missing_chunks = MissingChunks((digest,))
+                raise
 
         try:
             if last_chunk := body.last_chunk:
                 fan_out.send(body.chunks[-1], last_chunk, self.budget.hold(len(last_chunk)))
             trusted_names = body.list_trusted_holders(len(targets.names))
             await fan_out.share(existing_chunks, fetch, trusted_names)
-        except BaseException:
+        except BaseException as error:
             fan_out.discard(body.chunks)
+            if isinstance(error, QuorumNotMet):
+                raise error from missing_chunks
             raise
         finally:
             is_leased = True  # Lagging targets must not acquire the lease after its release.
