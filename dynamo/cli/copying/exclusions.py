@@ -1,15 +1,54 @@
-"""The patterns of `--exclude`."""
+"""The patterns of `--exclude`. docs/reference/cli.md has their grammar."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+import re
+import shlex
+from collections.abc import Iterator, Sequence
 from fnmatch import fnmatchcase
-from functools import cache, partial
+from functools import cache
+from typing import NamedTuple
 
 from dynamo.cli_support.path_arguments import SCHEME
+from dynamo.cli_support.session import warn
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.paths import StoredPath
+from dynamo.text.phrases import escape_control_chars
+
+ALTERNATIVES_MAX = 1000
+
+_BRACES = re.compile(r"\{([^{}]*,[^{}]*)\}")
+_NAME = re.compile(r"(/(?!.*\*\*))?[^/]+/?")
+_SUBFOLDER = re.compile(r"(\*\*/)?\*/[*?]")
+_FOREIGN = re.compile(r"[\\|{]|\[:\w+:\]|[@+!]\(|^[!^]|^[-+] ")
+"""Escapes, regular expressions, ranges, POSIX classes, extended globs, and rules of filters."""
+
+
+class _Rule(NamedTuple):
+    """A glob for the path `prefix` + NAME, where NAME lies below a source."""
+
+    glob: str
+    prefix: str = ""
+    is_name: bool = False
+    """If True, no wildcard matches a slash."""
+
+    def matches(self, name: str) -> bool:
+        path = self.prefix + name
+        glob = self.glob.removesuffix("/")
+        matches_files = glob == self.glob
+        if self.is_name:
+            names = path.split("/")[: None if matches_files else -1]
+            if glob.startswith("/"):
+                return bool(names) and fnmatchcase(names[0], glob[1:])
+            return any(fnmatchcase(each, glob) for each in names)
+        if not self.glob.startswith("/"):
+            glob = f"*/{glob if _SUBFOLDER.match(glob) else glob.removeprefix('*/')}"
+        # A final star that matches a folder also matches all that lies in it.
+        may_end_here = matches_files and (glob.endswith("*") or not path.endswith("/"))
+        return fnmatchcase(f"/{path}", f"{glob}/*") or (
+            may_end_here and fnmatchcase(f"/{path}", glob)
+        )
 
 
 class Exclusions:
@@ -18,33 +57,112 @@ class Exclusions:
     def __init__(self, patterns: Sequence[str], source_count: int) -> None:
         if not all(pattern.strip("./") for pattern in patterns):
             raise Failure("A pattern has no name in it. Is a shell variable not set?", EXIT_USAGE)
-        self._patterns = patterns
+        self._alternatives = {pattern: _expand_braces(pattern) for pattern in patterns}
         self._has_several_sources = source_count > 1
-        self._list_readings = cache(partial(_list_readings, has_several_sources=source_count > 1))
+        self._list_rules = cache(self._make_rules)
         self.unused_patterns = set(patterns)
+        self.foreign_patterns = {
+            pattern
+            for pattern in patterns
+            if any(map(_FOREIGN.search, self._alternatives[pattern]))
+        }
+        """These are taken literally. Unless a file has such a name, they mean something else."""
+
+    @property
+    def has_matched(self) -> bool:
+        return len(self.unused_patterns) < len(self._alternatives)
 
     def covers_source(self, source: StoredPath | str, *, is_folder: bool) -> bool:
         """Return True if an argument is excluded. A folder is only if it is one of several."""
         parent, _, name = _spell(source).rpartition("/")
+        is_local = isinstance(source, str)
         if is_folder and (name in (".", "..") or not self._has_several_sources):
             return False
-        path = f"{name}/" if is_folder else name
-        return self._covers(parent, path, is_local=isinstance(source, str))
+        rules = self._list_rules(parent, is_local, True, not (is_local and is_folder))
+        return self._apply(rules, f"{name}/" if is_folder else name)
 
-    def covers(self, folder: StoredPath | str, path: str) -> bool:
+    def covers(self, folder: StoredPath | str, name: str) -> bool:
         """Return True if a path below a source is excluded. That of a folder ends in a slash."""
+        if not self._alternatives:
+            return False
         is_local = isinstance(folder, str)
-        return bool(self._patterns) and self._covers(_spell(folder), path, is_local=is_local)
+        rules = self._list_rules(_spell(folder), is_local, self._has_several_sources, False)
+        return self._apply(rules, name)
 
-    def _covers(self, folder: str, path: str, *, is_local: bool) -> bool:
-        matching_patterns = {
-            pattern
-            for pattern in self._patterns
-            for reading in self._list_readings(pattern, folder, is_local=is_local)
-            if _matches(reading, path)
-        }
+    def report_unused(self, *, warns: bool) -> None:
+        """Refuse foreign syntax, and warn of other patterns that have matched nothing."""
+        for pattern in sorted(self.unused_patterns & self.foreign_patterns):
+            raise Failure(
+                f"{_describe_unused(pattern)} Patterns have only *, ?, [a-z], [^a] and {{a,b}}. "
+                "For a special character, use brackets, as in [*]. Nothing was changed.",
+                EXIT_USAGE,
+            )
+        for pattern in sorted(self.unused_patterns) if warns else ():
+            warn(_describe_unused(pattern))
+
+    def _apply(self, rules: set[tuple[str, _Rule]], name: str) -> bool:
+        matching_patterns = {pattern for pattern, rule in rules if rule.matches(name)}
         self.unused_patterns -= matching_patterns
         return bool(matching_patterns)
+
+    def _make_rules(
+        self, folder: str, is_local: bool, is_whole: bool, has_names_above: bool
+    ) -> set[tuple[str, _Rule]]:
+        """With `is_whole`, paths also match within `folder`, and with `has_names_above` names."""
+        above = "".join(f"{name}/" for name in folder.split("/") if name not in ("", ".", ".."))
+        rules = set()
+        for pattern, alternatives in self._alternatives.items():
+            for text in {pattern, *alternatives}:  # Braces may be part of a name.
+                for glob in _list_globs(text[1:] if text.startswith("./") else text):
+                    is_name = bool(_NAME.fullmatch(glob))
+                    rules.add((pattern, _Rule(glob, "", is_name)))
+                    if glob[0] != "/" and (has_names_above if is_name else is_whole):
+                        rules.add((pattern, _Rule(glob, above, is_name)))
+                for prefix, rest in _split_off_folder(text, folder, is_local, is_whole):
+                    rules |= {(pattern, _Rule(glob, prefix)) for glob in _list_globs(rest)}
+        return rules
+
+
+def _split_off_folder(
+    pattern: str, folder: str, is_local: bool, is_whole: bool
+) -> Iterator[tuple[str, str]]:
+    """For each beginning that names `folder`, its end or a parent, yield what remains of both."""
+    if "/" not in (pattern if is_whole else pattern[:-1]):
+        return
+    names = pattern.removeprefix(SCHEME).removeprefix("./").split("/")
+    locate = os.path.realpath if is_local else str
+    location = f"{locate(folder)}/"
+    for count in range(1 if names[0] else 2, len(names) + is_whole):
+        head, rest = names[:count], "/" + "/".join(names[count:])
+        start = f"{locate('/'.join(head))}/"
+        if location == start or (is_whole and location.startswith(start)):
+            yield location.removeprefix(start), rest
+        # `app/*` means a folder inside the only source /srv/app, rather than all of that source.
+        if is_whole or (rest.strip("/*") and not _SUBFOLDER.match(pattern)):
+            end = folder.split("/")[-count:]
+            if end == head or (len(end) == count and all(map(fnmatchcase, end, head))):
+                yield "", rest
+
+
+def _list_globs(pattern: str) -> set[str]:
+    """Brackets may be part of a name, and `**/` may stand for no folder at all."""
+    shortened = pattern.replace("/**/", "/").removeprefix("**/") or pattern
+    return {
+        glob
+        for text in (pattern, shortened)
+        for glob in (re.sub(r"\[\^(?=.+\])", "[!", text), text.replace("[", "[[]"))
+    }
+
+
+def _expand_braces(pattern: str) -> set[str]:
+    texts = [pattern]
+    for text in texts:
+        if group := _BRACES.search(text):
+            start, end = text[: group.start()], text[group.end() :]
+            texts += (start + choice + end for choice in group[1].split(","))
+        if len(texts) > ALTERNATIVES_MAX:
+            raise Failure("A pattern has too many alternatives in braces. Split it.", EXIT_USAGE)
+    return {text for text in texts if text.strip("./") and not _BRACES.search(text)}
 
 
 def _spell(path: StoredPath | str) -> str:
@@ -53,48 +171,5 @@ def _spell(path: StoredPath | str) -> str:
     return f"{path.bucket}/{path.key}".removesuffix("/")
 
 
-def _list_readings(
-    pattern: str, folder: str, *, is_local: bool, has_several_sources: bool
-) -> set[str]:
-    """Return all that a pattern may mean, because `rm` deletes what it fails to match."""
-    readings = {pattern.removeprefix(".") if pattern.startswith("./") else pattern}
-    full_path = pattern.removeprefix(SCHEME).removeprefix("./")
-    if full_path.startswith(f"{folder}/"):
-        readings.add(full_path.removeprefix(folder))
-    names = full_path.split("/")
-    for count in range(1, len(names)):
-        head = "/".join(names[:count])
-        rest = full_path.removeprefix(head)
-        is_same_folder = is_local and os.path.realpath(head) == os.path.realpath(folder)
-        # `app/*` means a folder inside the source /srv/app, rather than all of that source.
-        may_begin_above = has_several_sources or bool(rest.strip("/*"))
-        if is_same_folder or (may_begin_above and _ends_with(folder, names[:count])):
-            readings.add(rest)
-    # Brackets may be part of a name, and `**/` may stand for no folder at all.
-    return {
-        variant
-        for reading in readings
-        for variant in (
-            reading,
-            reading.replace("[", "[[]"),
-            reading.replace("/**/", "/").removeprefix("**/"),
-        )
-    }
-
-
-def _ends_with(folder: str, globs: list[str]) -> bool:
-    names = folder.split("/")[-len(globs) :]
-    return len(names) == len(globs) and all(map(fnmatchcase, names, globs))
-
-
-def _matches(pattern: str, path: str) -> bool:
-    glob = pattern.removesuffix("/")
-    may_match_file = glob == pattern and not path.endswith("/")
-    if glob and "/" not in glob:
-        names = path.split("/")
-        return any(fnmatchcase(name, glob) for name in (names if may_match_file else names[:-1]))
-    if not pattern.startswith("/"):
-        glob = f"*/{glob.removeprefix('*/')}"
-    return fnmatchcase(f"/{path}", f"{glob}/*") or (
-        may_match_file and fnmatchcase(f"/{path}", glob)
-    )
+def _describe_unused(pattern: str) -> str:
+    return f"--exclude {shlex.quote(escape_control_chars(pattern))} matches no file."

@@ -1,0 +1,145 @@
+"""The grammar of `--exclude`, and its comparison with that of release 0.11.0."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections import Counter
+from fnmatch import fnmatchcase
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from dynamo.cli.copying.exclusions import Exclusions
+from dynamo.client.failure import Failure
+from dynamo.client.paths import StoredPath
+from tests.support.releases import BY_NAME, run_python
+
+
+def is_excluded(exclusions, source, name):
+    """`name` lies in the folder `source`, or is None for a named file."""
+    if isinstance(source, list):
+        source = StoredPath(*source)
+    if exclusions.covers_source(source, is_folder=name is not None):
+        return True
+    return name is not None and exclusions.covers(source, name)
+
+
+@pytest.mark.parametrize("source", ["./shop", ["box", "shop/"]])
+@pytest.mark.parametrize(
+    ("patterns", "excluded"),
+    [
+        ("*/* */** */ */?*", "a/b.log a/shop/c"),
+        ("*/*.log a/*.log a/**/*.log", "a/b.log"),
+        ("shop/ shop sh*/ */shop/ */shop/* **/shop/*", "a/shop/c"),
+        ("/*.log ./*.log", "top.log"),
+        ("*.log /**.log shop/*.log", "a/b.log top.log"),
+        ("*.{jpg,png} {*.jpg,*.{png,gif}}", "m.jpg n.png"),
+        ("/[^at{]* /[!at{]*", "[^x] m.jpg n.png"),
+        ("[[]^x]", "[^x]"),
+        ("{x,y}", "{x,y}"),
+    ],
+)
+def test_patterns_in_the_only_source(source, patterns, excluded):
+    names = ["[^x]", "a/b.log", "a/shop/c", "m.jpg", "n.png", "top.log", "{x,y}"]
+    for pattern in patterns.split():
+        assert [
+            n for n in names if is_excluded(Exclusions([pattern], 1), source, n)
+        ] == excluded.split()
+
+
+@pytest.mark.parametrize("source_count", [1, 2])
+@pytest.mark.parametrize("file", ["./docs/legal/2026/will", ["docs", "legal/2026/will"]])
+def test_a_named_file_is_matched_by_its_whole_path(file, source_count):
+    for pattern in ("docs/legal/*", "legal/*", "docs/legal", "legal/", "leg*", "d*/will", "/will"):
+        assert is_excluded(Exclusions([pattern], source_count), file, None), pattern
+    for pattern in (".*", "will/", "/legal", "docs/2026"):
+        assert not is_excluded(Exclusions([pattern], source_count), file, None), pattern
+
+
+def test_a_name_does_not_match_the_directories_above_local_folders():
+    assert not is_excluded(Exclusions(["tmp"], 2), "/var/tmp/a", "f")
+    assert is_excluded(Exclusions(["/var/tmp"], 2), "/var/tmp/a", "f")
+    assert is_excluded(Exclusions(["tmp"], 2), ["box", "tmp/a/"], "f")
+    assert not is_excluded(Exclusions([".*"], 2), "../../f", None)
+
+
+@pytest.mark.parametrize(
+    "pattern", [r"\*.tmp", "[[:digit:]]*", "{{.*}}", "{1..3}", "@(a|b)", "!keep", "- *.o", "^a"]
+)
+def test_foreign_syntax_is_refused_unless_a_file_has_that_name(pattern):
+    exclusions = Exclusions([pattern], 1)
+    with pytest.raises(Failure, match="Patterns have only"):
+        exclusions.report_unused(warns=False)
+    assert exclusions.covers("./in", pattern)
+    exclusions.report_unused(warns=False)
+
+
+def test_the_alternatives_of_a_pattern_are_limited():
+    with pytest.raises(Failure, match="too many"):
+        Exclusions(["{a,b}" * 40], 1)
+
+
+_OLD_MATCHER = """
+import json, os, sys
+from dynamo.cli.copying.exclusions import Exclusions
+from dynamo.client.paths import StoredPath
+os.chdir(sys.argv[1])
+results = []
+for pattern, count, source, name in json.load(open("cases.json")):
+    source = StoredPath(*source) if isinstance(source, list) else source
+    exclusions = Exclusions([pattern], count)
+    is_covered = exclusions.covers_source(source, is_folder=name is not None)
+    results.append(is_covered or (name is not None and exclusions.covers(source, name)))
+print(json.dumps(results))
+"""
+_NAMES = ["a", "b", "ab", "a.log", "[a]", "[^a]", "{a,b}", "a\\b", "^"]
+_GLOBS = [*_NAMES, "a", "b", "*", "*", "**", "?", "a*", "*.log", "[ab]", "[!a]*"]
+
+
+def make_case(random):
+    def make_path(names):
+        return "/".join(random.choices(names, k=random.randint(1, 3)))
+
+    source = make_path(["a", "b", "[a]"])
+    name = random.choice([None, make_path(_NAMES), make_path(_NAMES)])
+    here = f"{Path.cwd()}/"
+    if random.random() < 0.5:
+        spelled = f"a/{source}"
+        source = ["a", source + "/" * (name is not None)]
+    else:
+        spelled, source = source, random.choice(["./", here]) + source
+    start = random.choice(["", "", "", "/", "./", f"{spelled}/", f"s3://{spelled}/", here])
+    pattern = start + make_path(_GLOBS) + random.choice(["", "", "/"])
+    return pattern, random.randint(1, 2), source, name
+
+
+def name_correction(pattern, source_count, source, name):
+    """Return the wrong result of release 0.11.0 that excuses less protection, or None."""
+    if re.search(r"\[\^.+\]", pattern):
+        return "[^a] matched a and ^, instead of all other characters"
+    if re.match(r"(\*\*/)?\*/[*?]", pattern):
+        return "*/* matched files that lie in no subfolder"
+    if re.fullmatch(r"\.?/(\*\*/)?[^/]+/?", pattern) and name and "/" in name:
+        return "/*.log matched files in subfolders"
+    is_only_folder = source_count == 1 and isinstance(source, str) and name is not None
+    if is_only_folder and fnmatchcase(f"{Path(source).name}/", pattern.replace("[", "[[]")):
+        return "shop/ matched the only source ./shop"
+    return None
+
+
+@pytest.mark.long
+def test_no_pattern_protects_less_than_in_release_0_11_0():
+    random = Random(0)
+    cases = [make_case(random) for _ in range(20_000)]
+    Path("cases.json").write_text(json.dumps(cases))
+    results = json.loads(run_python(BY_NAME["0.11.0"].code, "-c", _OLD_MATCHER, str(Path.cwd())))
+    corrections = Counter()
+    for case, was_excluded in zip(cases, results, strict=True):
+        pattern, source_count, source, name = case
+        if was_excluded and not is_excluded(Exclusions([pattern], source_count), source, name):
+            assert name_correction(*case), case
+            corrections[name_correction(*case)] += 1
+    assert len(corrections) == 4, corrections
+    assert sum(results) > 2000
