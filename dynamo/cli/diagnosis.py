@@ -99,21 +99,40 @@ def _merge_remedies(
             yield {**remedy, "text": text}
 
 
-def describe_tolerance(tolerance: Json) -> str:
-    """Return a line with the durability and the availability of `GET /v1/problems`."""
-    durability = tolerance["durability"]
-    availability = tolerance["availability"]
-    data_clause = f"{durability} without losing data"
-    if durability < 0:
-        data_clause = "some data is missing or not verified"
-    request_clause = f"{availability} without failing requests"
-    if availability < 0:
-        request_clause = "requests already fail"
-    elif (s3_availability := tolerance.get("s3_availability", availability)) < 0:
-        request_clause += ", but S3 requests would already fail"
-    elif s3_availability < availability:
-        request_clause += f", or {s3_availability} with S3 clients"
-    line = f"Further node failures tolerated: {data_clause}; {request_clause}."
-    for nodes in tolerance.get("shared_disks", ()):
-        line += f" {format_names(nodes)} share a disk, and fail together."
-    return line
+def describe_tolerance(tolerance: Json, *, has_down_nodes: bool = False) -> str:
+    """Return a line that says how many nodes may fail, and what a shared disk puts at risk.
+
+    Releases up to 0.11.0 lack `separately`. Their figures are never higher.
+    """
+    figures = tolerance.get("separately", tolerance)
+    noun, one_node = ("more node", "another node") if has_down_nodes else ("node", "a node")
+    availability = figures["availability"]
+    s3_availability = figures.get("s3_availability", availability)
+    if availability > 0:
+        line = f"{format_count(availability, noun)} may stop without failing requests"
+        if 0 <= s3_availability < availability:
+            line += f", or {s3_availability or 'none'} with S3 clients"
+    elif availability == 0:
+        line = f"Requests may fail if {one_node} stops"
+    else:
+        line = "Some requests already fail"
+    line += ". S3 requests would already fail. " if s3_availability < 0 <= availability else ". "
+    if figures["durability"] > 0:
+        line += f"Data survives the loss of {format_count(figures['durability'], noun)}."
+    elif figures["durability"] == 0:
+        line += f"Data may not survive the loss of {one_node}."
+    else:
+        line += "Some data is missing or not verified."
+    return " ".join((line, *_describe_shared_disks(tolerance)))
+
+
+def _describe_shared_disks(tolerance: Json) -> Iterator[str]:
+    if not (groups := tolerance.get("shared_disks")):
+        return
+    yield from (f"{format_names(nodes)} share a disk." for nodes in groups)
+    effect = "the other nodes serve all files"
+    if tolerance["durability"] < 1:
+        effect = "data may be lost"
+    elif min(tolerance["availability"], tolerance.get("s3_availability", 1)) < 1:
+        effect = "requests may fail"
+    yield f"If {'it' if len(groups) == 1 else 'one of these disks'} fails, {effect}."

@@ -70,8 +70,10 @@ def diagnose(session: Session, client: NodeClient, cluster: Json) -> Diagnosis:
     problems = sorted(
         verdict.problems, key=lambda p: (rank_severity(p), _CAUSE_RANKS.get(p["code"], 2))
     )
-    tolerance = None if cluster.get("isolation") else verdict.tolerance
-    return Diagnosis(problems, describe_tolerance(tolerance) if tolerance else "")
+    if cluster.get("isolation") or not verdict.tolerance:
+        return Diagnosis(problems)
+    has_down_nodes = any(m["liveness"] != "alive" for m in cluster["members"] if is_in_ring(m))
+    return Diagnosis(problems, describe_tolerance(verdict.tolerance, has_down_nodes=has_down_nodes))
 
 
 def format_remedy_command(session: Session, command: str) -> str:

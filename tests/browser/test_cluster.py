@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 import pytest
@@ -10,6 +11,7 @@ from tests.browser.conftest import Open
 from tests.support.browser import Page
 from tests.support.fake_cluster import MadeUpCluster
 from tests.support.served_cluster import PARTITIONS, ServedCluster
+from tests.support.tolerances import TOLERANCE_TEXTS
 
 NOTICED_S = 15.0
 """Virtual seconds in which the members find out that one of them is dead."""
@@ -253,3 +255,16 @@ def test_with_two_nodes_down_the_page_promises_no_files_and_keeps_units_with_num
     page.wait(measure)
     page.js(f"{measure}.parentNode.style.maxWidth = '1px'")
     assert page.js(f"{measure}.getClientRects().length") == 1
+
+
+def test_the_headline_says_how_many_nodes_may_stop_as_the_status_does(show: Open) -> None:
+    page = show(MadeUpCluster(["n1", "n2", "n3", "n4"]))
+    page.wait_for_text("Healthy")
+    for tolerance, text in TOLERANCE_TEXTS:
+        page.js(f"""import("./console/app.js").then(({{$need}}) => {{
+          Object.defineProperty($need("cluster_state.js").cluster, "tolerance",
+            {{get: () => ({json.dumps(tolerance)}), set() {{}}}});
+          $need("drawing.js").redraw();
+        }})""")
+        shown = "[...document.querySelectorAll('.tolerance, .shared-disks')].map(p => p.innerText)"
+        page.wait(f"{shown}.join(' ') === {text!r}")

@@ -235,7 +235,7 @@ def check_own_diagnosis(cluster, cause):
         status, output = run(cluster, line, "n4")
         assert status, output
         assert cause in output
-        assert cause == CAUSES["outdated"] or "failures tolerated" not in output
+        assert cause == CAUSES["outdated"] or "the loss of" not in output
         assert not [text for text in ("Start n", "ring re", "switch", "z1 down") if text in output]
     status, output = run(cluster, "ring replace n1", "n4")
     assert status, output

@@ -12,6 +12,7 @@ from dynamo.client.login import Login, store_login
 from dynamo.client.node_client import Timing
 from dynamo.config.client_certificates import derive_client_ca_pems
 from tests.support.scripted_node import FakeTime, Reply, ScriptedNode, member, problem, run_command
+from tests.support.tolerances import TOLERANCE_TEXTS
 
 AWAY = {
     "code": "node_away",
@@ -64,6 +65,12 @@ def test_status_shows_who_is_down_and_what_to_do(store: ScriptedNode) -> None:
     )
 
 
+@pytest.mark.parametrize(("tolerance", "text"), TOLERANCE_TEXTS)
+def test_status_says_how_many_nodes_may_stop(store: ScriptedNode, tolerance, text: str) -> None:
+    store.prepare("GET /v1/problems", Reply(200, {"problems": [], "tolerance": tolerance}))
+    assert run_command("status", url=store.url).stdout.splitlines()[1] == text
+
+
 def test_status_shows_the_tolerated_failures_and_the_automatic_rebuild(store: ScriptedNode) -> None:
     """Each node counts down by itself, but the countdown is shown once."""
     store.members.append(member("n2", api=store.members[0]["api"]))
@@ -75,7 +82,7 @@ def test_status_shows_the_tolerated_failures_and_the_automatic_rebuild(store: Sc
         Reply(200, {"problems": [{**due, "says": "It begins in 8 s."}]}),
     )
     lines = run_command("status", url=store.url).stdout.splitlines()
-    assert lines[1].endswith("tolerated: 1 without losing data; 0 without failing requests.")
+    assert lines[1] == "Requests may fail if a node stops. Data survives the loss of 1 node."
     assert [line for line in lines if "begins" in line] == ["It begins in 9 s."]
     assert lines[-1] == "`dynamo doctor` shows 1 more."
 

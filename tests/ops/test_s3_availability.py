@@ -77,14 +77,14 @@ def test_a_rest_cluster_gets_no_critical_alert_until_an_s3_request_fails() -> No
         assert store.s3.ask("GET", path).status == 200
     assert store.s3.ask("OPTIONS", "/photos/k0").status < 500
     line = describe_tolerance(store.ask("/v1/problems")["tolerance"])
-    assert line.endswith("; 2 without failing requests, or 1 with S3 clients.")
+    assert line.startswith("2 nodes may stop without failing requests, or 1 with S3 clients.")
 
     store.kill("n3", "n4")
     report = store.ask("/v1/redundancy")
     assert (store.critical_problems(), report["unavailable_buckets"]) == ([], NONE)
     assert report["apis"]["s3"]["unavailable_buckets"]["list"] == ["other", "photos"]
     line = describe_tolerance(report["tolerance"])
-    assert line.endswith("; 0 without failing requests, but S3 requests would already fail.")
+    assert line.startswith("Requests may fail if a node stops. S3 requests would already fail.")
     metrics = store.rest("GET", "/metrics").body
     assert b"dynamo_redundancy_availability_spare 0" in metrics
     assert b"dynamo_redundancy_s3_availability_spare -1" in metrics

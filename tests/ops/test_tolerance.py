@@ -83,13 +83,53 @@ def test_the_handshake_stands_in_for_an_older_report(cluster: CommandedCluster) 
     assert redundancy.availability.assess(reports).spare == 0
 
 
-def test_a_shared_disk_is_named_and_changes_no_exit_status(cluster: CommandedCluster) -> None:
-    for name in cluster.world.running():
+def share_a_disk(cluster: CommandedCluster, *names: str) -> None:
+    for name in names:
         cluster.world.node(name).kernel.storage.disk.health.space = replace(SPACE, id="system")
-    line = "0 without losing data; 0 without failing requests. n1, n2 and n3 share a disk"
+
+
+def test_a_shared_disk_is_named_and_changes_no_exit_status(cluster: CommandedCluster) -> None:
+    share_a_disk(cluster, "n1", "n2", "n3")
+    line = (
+        "1 node may stop without failing requests. Data survives the loss of 2 nodes. "
+        "n1, n2 and n3 share a disk. If it fails, data may be lost."
+    )
     for command in ("status", "doctor"):
         result = cluster.dynamo(command)
         assert (result.exit_code, line in result.stdout) == (0, True)
     assert cluster.dynamo("wait").exit_code == 0
     assert cluster.ask("/v1/problems")["problems"] == []
     assert cluster.ask("/v1/redundancy")["spare"] == 2
+    assert read_figures(cluster) == (0, 0)
+
+    cluster.lose("n3")
+    assert (
+        "Requests may fail if another node stops. Data survives the loss of 1 more node. "
+        "n1 and n2 share a disk. If it fails, data may be lost."
+    ) in cluster.dynamo("status").stdout
+
+
+@pytest.mark.parametrize(
+    ("size", "options", "figures"),
+    [
+        (1, "", (0, 0)),
+        (3, "--n 1", (0, 0)),
+        (3, "--quorum strict --w 3", (2, 0)),
+        (4, "--quorum strict", (2, 1)),
+        (4, "--code 3+1 --force", (1, 1)),
+    ],
+)
+def test_a_shared_disk_does_not_change_how_many_nodes_may_stop(
+    size: int, options: str, figures: tuple[int, int]
+) -> None:
+    cluster = CommandedCluster(size)
+    for command in ("bucket make docs", f"bucket set docs {options or '--n 3'} --yes", "wait"):
+        result = cluster.dynamo(command)
+        assert result.exit_code == 0, result.output
+    assert read_figures(cluster) == figures
+    line = cluster.dynamo("status").stdout.splitlines()[1]
+    share_a_disk(cluster, *cluster.world.running())
+    cluster.run(6)
+    shared_line = cluster.dynamo("status").stdout.splitlines()[1]
+    assert shared_line.startswith(line)
+    assert shared_line.endswith("If it fails, data may be lost.") == (size > 1)

@@ -57,11 +57,12 @@ def test_two_of_six_nodes_down_are_one_message_whose_relief_works() -> None:
             < 300
         )
     assert cluster.dynamo("wait").exit_code == 0
-    assert "2 without losing data; 1 without failing requests." in cluster.dynamo("status").stdout
+    line = "1 node may stop without failing requests. Data survives the loss of 2 nodes."
+    assert line in cluster.dynamo("status").stdout
     cluster.lose("n6")
     status = cluster.dynamo("status").stdout
     assert "n6 is down. All data is still available." in status
-    assert "1 without losing data; 0 without failing requests." in status
+    assert "may fail if another node stops. Data survives the loss of 1 more node." in status
 
     cluster.lose("n5")
     cluster.run(5)

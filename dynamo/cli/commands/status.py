@@ -83,7 +83,7 @@ LATENCY_COLUMNS = {"PING": "round_trip", "SYNC": "sync", "P99": "p99"}
 def command(session: Session, everybody: bool, processes: bool) -> None:
     """Show cluster health, members and capacity.
 
-    The second line says how many more nodes may fail before data is lost, and before requests fail.
+    The second line says how many more nodes may fail before requests fail, and before data is lost.
 
     REPLICAS is the number of files stored on a node. HINTS is the number of writes that it holds
     for nodes that are down. PING is its round-trip time from the queried node, SYNC its disk sync

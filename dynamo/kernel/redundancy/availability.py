@@ -81,13 +81,7 @@ class AvailabilityCache:
             outage = RingOutage(
                 view.ring, view.second_ring, down_members, stalled, impairments, domains
             )
-            buckets = self.group_buckets() or {BucketSettings(BucketProperties()): []}
-            groups = (
-                self._assess_group(outage, settings, names) for settings, names in buckets.items()
-            )
-            self._availability = ClusterAvailability(
-                tuple(groups), outage.can_change_buckets, outage.unwritable_members, domains
-            )
+            self._availability = self._assess_outage(outage)
             self._inputs = inputs
         return self._availability
 
@@ -155,6 +149,18 @@ class AvailabilityCache:
                 for partition in partitions:
                     if awaited_members.intersection(self.view.ring.owners(partition, copies)):
                         yield name, copies, partition
+
+    def _assess_outage(self, outage: RingOutage) -> ClusterAvailability:
+        buckets = self.group_buckets() or {BucketSettings(BucketProperties()): []}
+        return ClusterAvailability(
+            tuple(self._assess_group(outage, *bucket) for bucket in buckets.items()),
+            outage.can_change_buckets,
+            outage.unwritable_members,
+            outage.domains,
+            self._assess_outage(attrs.evolve(outage, domains=FailureDomains()))
+            if outage.domains.shared
+            else None,
+        )
 
     def _assess_group(
         self, outage: RingOutage, settings: BucketSettings, names: list[str]

@@ -5,14 +5,20 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Iterator
 from shlex import quote
 
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 
 from dynamo.kernel.hosts import format_member
 from dynamo.kernel.model.formats.upload_names import parse_upload_key
 from dynamo.kernel.redundancy.rules.availability import ClusterAvailability
 from dynamo.kernel.redundancy.rules.survey import RedundancyGrade, Survey
 from dynamo.kernel.wire.redundancy_messages import LostFiles
-from dynamo.ops.problems.rules.snapshot import FailureTolerance, Problem, Remedy, Severity
+from dynamo.ops.problems.rules.snapshot import (
+    FailureTolerance,
+    Problem,
+    Remedy,
+    Severity,
+    ToleratedFailures,
+)
 from dynamo.text.commands import format_abort_command
 from dynamo.text.phrases import format_count, format_names
 
@@ -48,14 +54,21 @@ def list_unhealthy_reasons(survey: Survey) -> list[str]:
 
 def count_tolerated_failures(survey: Survey, *, serves_s3: bool = False) -> FailureTolerance:
     """Return the durability and the availability that a survey shows."""
-    availability = survey.availability
+
+    def count(
+        durability: int, availability: ClusterAvailability
+    ) -> tuple[int, int, int | UnsetType]:
+        return (
+            max(durability, -1),
+            count_spare_nodes(survey, availability),
+            count_spare_nodes(survey, availability.assume_api("s3")) if serves_s3 else UNSET,
+        )
+
+    separate = survey.availability.with_separate_disks
     return FailureTolerance(
-        durability=max(survey.durability, -1),
-        availability=count_spare_nodes(survey, availability),
-        s3_availability=(
-            count_spare_nodes(survey, availability.assume_api("s3")) if serves_s3 else UNSET
-        ),
-        shared_disks=availability.domains.shared or UNSET,
+        *count(survey.durability, survey.availability),
+        shared_disks=survey.availability.domains.shared or UNSET,
+        separately=ToleratedFailures(*count(survey.spare_hosts, separate)) if separate else UNSET,
     )
 
 
@@ -65,7 +78,8 @@ def count_spare_nodes(survey: Survey, availability: ClusterAvailability) -> int:
         return -1
     if not survey.reports:  # Nothing is known of the members' disks.
         return min(availability.spare, 0)
-    return min([availability.spare, *(max(spare, 0) for spare in survey.list_finding_spares())])
+    finding_spares = survey.list_finding_spares(availability.domains)
+    return min([availability.spare, *(max(spare, 0) for spare in finding_spares)])
 
 
 def is_settled(survey: Survey) -> bool:

@@ -19,9 +19,6 @@ let coded = [];
 let error = null;
 let isDue = true;
 
-/** Return true if the last response reported erasure-coded files. */
-export const hasCodedFiles = () => coded.some(bucket => bucket.coded_bytes);
-
 /** Render the card, which polls the node while it is shown. */
 export function capacityCard() {
   if (isDue) refresh();

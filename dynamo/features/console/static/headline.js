@@ -6,7 +6,6 @@ import {withSigns} from "./file_names.js";
 import {count, duration, names, percent, size} from "./format.js";
 import {askMember} from "./node_requests.js";
 import {planChange} from "./ring_change.js";
-import {hasCodedFiles} from "./capacity.js";
 
 const RANKS = ["bad", "warn", "note"];
 /** The SVG path of each severity's icon. */
@@ -36,15 +35,25 @@ export function headline() {
   </section>`;
 }
 
-/** Render how many more nodes may fail before data is lost, and before requests fail. */
+/** Render how many nodes may fail, in the words of `dynamo status`. Releases up to 0.11.0 lack `separately`. */
 function tolerance() {
   if (!cluster.tolerance) return nothing;
-  const {durability, availability, s3_availability: s3 = availability} = cluster.tolerance;
-  const data = durability < 0 ? "some data is missing or not verified" : `${durability} without losing data`;
-  const caveat = s3 < 0 ? ", but S3 requests would already fail" : s3 < availability ? `, or ${s3} with S3 clients` : "";
-  const requests = availability < 0 ? "requests already fail" : `${availability} without failing requests${caveat}`;
-  const sharing = (cluster.tolerance.shared_disks ?? []).map(nodes => ` ${names(nodes, 5)} share a disk, and fail together.`);
-  return html`<p class="tolerance">Further node failures tolerated: ${data}; ${requests}.${sharing}</p>`;
+  const {durability, availability, s3_availability: s3 = availability} = cluster.tolerance.separately ?? cluster.tolerance;
+  const hasDownNodes = cluster.members.some(member => member.liveness !== "alive");
+  const nodes = number => `${count(number)} ${hasDownNodes ? "more " : ""}node${number === 1 ? "" : "s"}`;
+  const oneNode = hasDownNodes ? "another node" : "a node";
+  const caveat = s3 < 0 ? ". S3 requests would already fail" : s3 < availability ? `, or ${s3 || "none"} with S3 clients` : "";
+  const requests = availability < 0 ? "Some requests already fail"
+    : availability ? `${nodes(availability)} may stop without failing requests${caveat}` : `Requests may fail if ${oneNode} stops${caveat}`;
+  const data = durability < 0 ? "Some data is missing or not verified"
+    : durability ? `Data survives the loss of ${nodes(durability)}` : `Data may not survive the loss of ${oneNode}`;
+  return html`<p class="tolerance">${requests}. ${data}.</p>${sharedDisks(cluster.tolerance)}`;
+}
+
+function sharedDisks({shared_disks: groups, durability, availability, s3_availability: s3 = availability}) {
+  if (!groups) return nothing;
+  const effect = durability < 1 ? "data may be lost" : Math.min(availability, s3) < 1 ? "requests may fail" : "the other nodes serve all files";
+  return html`<p class="shared-disks">${groups.map(nodes => `${names(nodes, 5)} share a disk. `)}If ${groups.length === 1 ? "it" : "one of these disks"} fails, ${effect}.</p>`;
 }
 
 /** Return the problems, the worst first. Within a severity, failing requests and outages come first, and their effects last. */
@@ -122,6 +131,6 @@ function well() {
   const nodes = cluster.members.length;
   const copies = Math.min(cluster.ring?.copies ?? 0, nodes);
   const means = nodes === 1 ? "One node has the only replica of each file. Replicas are added when more nodes join."
-    : copies > 1 ? `${count(nodes)} nodes have ${count(copies)} replicas of each file${hasCodedFiles() ? ", or its fragments" : ""}.` : `${count(nodes)} nodes are up.`;
+    : copies > 1 ? `${count(nodes)} nodes are up. By default, each file has ${count(copies)} replicas.` : `${count(nodes)} nodes are up.`;
   return {severity: "well", says: "Healthy", means};
 }

@@ -237,6 +237,9 @@ class ClusterAvailability:
 
     domains: FailureDomains = attrs.field(factory=FailureDomains)
 
+    with_separate_disks: ClusterAvailability | None = None
+    """The same if each host failed alone. None if no hosts share a device."""
+
     def assume_api(self, api: ClientApi) -> ClusterAvailability:
         """Return the availability if all buckets were used through only this API."""
         groups = (attrs.evolve(group, is_used_through_s3=api == "s3") for group in self.groups)

@@ -9,7 +9,7 @@ from itertools import accumulate
 
 import attrs
 
-from dynamo.kernel.hosts import host_of
+from dynamo.kernel.hosts import host_of, hosts_of
 
 INDEPENDENT = -1
 """The domain of a host that shares no device."""
@@ -36,6 +36,10 @@ class FailureDomains:
     def domain_of(self, name: str) -> int:
         """Return the index of a member's group in `shared`, or `INDEPENDENT`."""
         return self._indexes.get(host_of(name), INDEPENDENT)
+
+    def count_spare(self, spare_hosts: int, members: Iterable[str]) -> int:
+        """Return how many failures take down at most `spare_hosts` of these members' hosts."""
+        return count_spare_domains(spare_hosts, map(self.domain_of, hosts_of(members)))
 
     @cached_property
     def _indexes(self) -> dict[str, int]:

@@ -14,9 +14,9 @@ from typing import Literal, NamedTuple
 
 import attrs
 
-from dynamo.kernel.hosts import format_member, hosts_of
+from dynamo.kernel.hosts import format_member
 from dynamo.kernel.redundancy.rules.availability import ClusterAvailability, RequestKind
-from dynamo.kernel.redundancy.rules.failure_domains import count_spare_domains
+from dynamo.kernel.redundancy.rules.failure_domains import FailureDomains
 from dynamo.kernel.redundancy.rules.shards import FragmentPlacement, count_tolerable_failures
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.wire.redundancy_messages import MemberReport, PlacementFinding
@@ -126,19 +126,20 @@ class Survey:
     def durability(self) -> int:
         """Like `spare_hosts`, but the hosts that share a device fail together."""
         spare = self.spare_hosts
-        if spare > 0 and self.availability.domains.shared:
-            spare = min([spare, *self.list_finding_spares()])
+        domains = self.availability.domains
+        if spare > 0 and domains.shared:
+            spare = min([spare, *self.list_finding_spares(domains)])
             for grade, holders in self._without_unused_default.list_placements():
-                spare = min(spare, self._count_spare_domains(grade, holders))
+                spare = min(spare, domains.count_spare(grade.spare, holders))
                 if spare <= 0:
                     break
         return spare
 
-    def list_finding_spares(self) -> Iterator[int]:
+    def list_finding_spares(self, domains: FailureDomains) -> Iterator[int]:
         """Yield the failures that the data of each finding survives, as in `durability`."""
         for finding, grade in self.findings:
             holders = (name for shards in finding.sets for _, name in shards.holders)
-            yield self._count_spare_domains(grade, holders)
+            yield domains.count_spare(grade.spare, holders)
 
     @cached_property
     def findings(self) -> list[tuple[PlacementFinding, RedundancyGrade]]:
@@ -313,10 +314,6 @@ class Survey:
                 yield self._grade_replicas(copies, partition), self.ring.owners(partition, copies)
             for scheme in self._schemes:
                 yield self._grade_fragments(scheme, partition), scheme.holders(partition)
-
-    def _count_spare_domains(self, grade: RedundancyGrade, holders: Iterable[str]) -> int:
-        domains = map(self.availability.domains.domain_of, hosts_of(holders))
-        return count_spare_domains(grade.spare, domains)
 
     def _grade_planned(self, partition: int) -> Iterator[RedundancyGrade]:
         yield from (self._grade_replicas(copies, partition) for copies in self.copy_counts)

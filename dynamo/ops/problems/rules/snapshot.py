@@ -98,8 +98,8 @@ class Partitions:
     """Partitions whose replicas or fragments have not been verified."""
 
 
-class FailureTolerance(msgspec.Struct, frozen=True):
-    """How many more nodes may fail. Nodes that share a disk fail together."""
+class ToleratedFailures(msgspec.Struct, frozen=True):
+    """How many more nodes may fail."""
 
     durability: int
     """Further node failures that lose no data. -1 if some data is missing or not verified."""
@@ -113,8 +113,15 @@ class FailureTolerance(msgspec.Struct, frozen=True):
     s3_availability: int | msgspec.UnsetType = msgspec.UNSET
     """The same if all buckets were used through S3. Omitted if no node has an S3 port."""
 
+
+class FailureTolerance(ToleratedFailures, frozen=True):
+    """How many more nodes may fail. Nodes that share a disk fail together."""
+
     shared_disks: tuple[tuple[str, ...], ...] | msgspec.UnsetType = msgspec.UNSET
     """The groups of running nodes that share a disk. Omitted if there are none."""
+
+    separately: ToleratedFailures | msgspec.UnsetType = msgspec.UNSET
+    """The figures if the shared disks keep working. Omitted if there are none."""
 
 
 @attrs.frozen(kw_only=True)
