@@ -47,6 +47,9 @@ RECORD_TIMEOUTS = """window.timeouts = [], (real => window.setTimeout = (call, m
 OLDER_NODE = """(real => window.fetch = (path, options) =>
   real(path.replace("v1/limits", "v1/unknown"), options))(fetch)"""
 
+WITHOUT_DOWNLOAD_NAMES = """(real => window.fetch = (path, options) =>
+  real(path, {...options, body: options.body?.replace("download_name", "unknown")}))(fetch)"""
+
 
 class Bucket:
     """A bucket, and a tab that can show it."""
@@ -254,7 +257,7 @@ async def test_a_successful_status_does_not_hide_an_unfinished_rename(bucket):
     ):
         getter = f"{{get: () => ({json.dumps(result)})}}"
         page.js(f"void Object.defineProperty(XMLHttpRequest.prototype, 'response', {getter})")
-        page.wait("document.querySelector('.tools .menu')")  # Nothing is selected.
+        page.wait("!document.querySelector('.selection')")
         press(page, f"[data-name={key}] input")
         submit_name(page, "Rename", ".tools", name=f"new-{key}")
         expect(page, text)
@@ -330,6 +333,59 @@ async def test_several_files_are_copied_and_moved_without_replacing_others(bucke
     assert "a/a/x Its new name would be among the selected" in page.text(".tasks .bad")
     kept = {key: key for key in ("a/a/x", "a/z", "z")}
     assert await bucket.read_files() == {**copies, **kept, "a/y": "a/a/y", "x": "a/x"}
+
+
+@pytest_twisted.ensureDeferred
+async def test_the_target_of_a_move_is_picked_without_typing(bucket):
+    odd_folder = "to/line\nbreak/"
+    await bucket.store("in/a", "in/b", "in/c", f"{odd_folder}x")
+    page = bucket.open("in/", has_small_pages=False)
+    first_row = "document.querySelector('.list tbody').getBoundingClientRect().top + scrollY"
+    top = page.js(first_row)
+    press(page, "[data-name='in/a'] input")
+    press(page, "[data-name='in/b'] input")
+    page.wait_for_text("2 selected")
+    assert page.js(first_row) == top
+    page.click_button("Move", ".selection")
+    expect(page, "Choose a folder")
+    assert not re.search("present folder|erasure", page.text("dialog"))
+    for choice in ("↑ Up", "to/", "line"):
+        page.click_button(choice, ".folder-picker")
+    answer(page, "Move")
+    expect(page, "Moved 2 files")
+
+    press(page, "[data-name='in/c'] input")
+    page.click_button("Rename", ".selection")
+    page.click_button("↑ Up", ".folder-picker")
+    answer(page, "Rename")
+    expect(page, "Renamed 1 file")
+    moved_keys = [odd_folder + name for name in "abx"]
+    assert await bucket.list_field("key", "objects") == ["c", *moved_keys]
+
+
+@pytest.mark.parametrize("user", ["owner", "owner of an older node", "anonymous"])
+@pytest_twisted.ensureDeferred
+async def test_a_download_has_the_name_of_the_file(bucket, tmp_path, user):
+    bucket.name = user.replace(" ", "-")
+    settings = {"public": "list"} if user == "anonymous" else {"conflicts": "latest"}
+    await put(bucket.node, f"buckets/{bucket.name}", settings)
+    headers = {**AS_OWNER, "Content-Disposition": 'attachment; filename="invoice.bat"'}
+    path = f"buckets/{bucket.name}/objects/in/avatar.png"
+    assert (await ask(bucket.node, "PUT", path, b"picture", **headers)).status == 200
+    page = bucket.page
+    if user == "anonymous":
+        page.go(f"{bucket.node.url_for('n1')}/#/files/{bucket.name}/in/")
+    else:
+        bucket.open("in/")
+    if "older" in user:
+        page.js(WITHOUT_DOWNLOAD_NAMES)
+    press(page, "[data-name='in/avatar.png'] a")
+    page.call("Page.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
+    press(page, ".details a[download]")
+    page.wait_for_download()
+    assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {"avatar.png": "picture"}
+    link = page.js("document.querySelector('.details a[download]').href")
+    assert ("download_name" in link) == (user == "owner")
 
 
 def limit_upload(page: Page, bytes_per_s: int) -> None:

@@ -148,7 +148,7 @@ async def test_a_key_opens_its_files_and_nothing_else(
     assert (tmp_path / "a.svg").read_bytes() == PICTURE
     page.click(".list [type=checkbox]")
     page.wait_for_text("1 selected")
-    assert "Delete" not in page.text(".tools")
+    assert "Delete" not in page.text(".selection")
     page.click_button("Share", seconds=SOON_S)
     page.wait("document.querySelector('dialog code').innerText.startsWith('http')", SOON_S)
     link = page.text("dialog code")
@@ -240,7 +240,7 @@ async def test_a_public_bucket_can_be_seen_without_a_key(node: Cluster, browser:
     assert not page.js("document.querySelector('.login')")
     page.click(".list [type=checkbox]")
     page.wait_for_text("Download as zip")
-    assert "Delete" not in page.text(".tools")
+    assert "Delete" not in page.text(".selection")
     page.js("location.hash = '#/files/closed/'")
     page.wait("document.querySelector('.login')", SOON_S)
     page.close()

@@ -4,8 +4,9 @@ import {ApiError, pathOf} from "./api.js";
 import {buckets} from "./bucket_list.js";
 import {openDialog} from "./dialog.js";
 import {isVersioned, refreshSoon} from "./file_listing.js";
-import {folderOf, readable, withoutSigns, withSigns} from "./file_names.js";
+import {folderOf, parentOf, readable, withoutSigns, withSigns} from "./file_names.js";
 import {copies, folderTask, moves, renames} from "./file_tasks.js";
+import {folderPicker} from "./folder_picker.js";
 import {count} from "./format.js";
 import {newIdempotencyKey, postAndWait} from "./long_requests.js";
 import {may} from "./session.js";
@@ -48,27 +49,57 @@ const notes = (action, isMany) => html`
   ${action === COPY ? nothing : html`<p><b>${action === MOVE ? "Moving" : "Renaming"} is not atomic.</b> ${isMany ? "Each" : "The"} file is copied and then deleted,
     so others may see both names for a while. If it is interrupted, ${action.verb.toLowerCase()} again to finish.</p>`}
   <p class="dim">You are asked before an existing file is replaced. An ACL is not kept.
-    ${isMany ? "With erasure coding, large files take the space of full replicas until they are converted again." : ""}
     ${isVersioned() ? "Old versions stay under the present name." : ""}</p>`;
 
-function askForFolder(action, origin, rows, targetBuckets, started = () => {}) {
-  const targetOf = fields => {
-    const key = completeName(withoutSigns(fields.name ?? origin.key, origin.key), origin.key, true);
-    return {bucket: targetBuckets[fields.bucket ?? 0], key: key === "/" && origin.key !== "/" ? "" : key};
+/**
+ * Ask for a target in a dialog. `start` is the name in its field. `complete(name)` returns the key
+ * that a name stands for, `findObstacle(target)` why a target is not possible, and `act(target)` begins the work.
+ * `ownName` follows the folder that the user picks, unless several rows keep their names.
+ */
+function openTargetDialog(action, {title, label, prompt, outcome, start, targetBuckets, isMany, complete, findObstacle, ownName = "", act}) {
+  let picked = start; // A name as it is stored. The field shows hidden characters as signs.
+  const typedName = fields => withoutSigns(fields.name ?? withSigns(start), picked);
+  const targetOf = fields => ({bucket: targetBuckets[fields.bucket ?? 0], key: complete(typedName(fields))});
+  const outlook = fields => {
+    const target = targetOf(fields);
+    if (target.bucket === targetBuckets[0] && typedName(fields) === start) return prompt;
+    return findObstacle(target) || html`${outcome} <b><bdi>${readable(`${target.bucket}/${target.key}`)}</bdi></b>`;
   };
-  const outlook = target => findFolderObstacle(origin, rows, target)
-    || html`${action === COPY ? "The copies" : "They"} will be in <b><bdi>${readable(`${target.bucket}/${target.key}`)}</bdi></b>`;
-  openDialog({
-    title: `${action.verb} ${count(rows.length)} selected items`,
+  const choose = (folder, form) => {
+    picked = folder + ownName;
+    form.elements.name.value = withSigns(picked);
+    form.dispatchEvent(new Event("input"));
+    form.querySelector(".folder-picker").focus(); // The pressed button is gone.
+  };
+  const folders = folderPicker(() => dialog.draw());
+  const dialog = openDialog({
+    title,
     button: action.verb,
-    isReady: fields => !findFolderObstacle(origin, rows, targetOf(fields)),
-    content: ({fields}) => html`${bucketField(targetBuckets)}
-      <label>To the folder <input name="name" autofocus autocomplete="off" spellcheck="false" placeholder="The top of the bucket"
-        value=${withSigns(origin.key)} @focus=${SELECT_OWN_NAME}></label>
-      <p class="effect" role="status">${outlook(targetOf(fields))}</p>
-      ${notes(action, true)}`,
-    act: fields => {
-      action.queue.add(listTasks(action, origin, rows, targetOf(fields)));
+    isReady: fields => !findObstacle(targetOf(fields)),
+    content: ({fields}) => html`${action !== RENAME ? bucketField(targetBuckets) : nothing}
+      <label>${label} <input name="name" ?autofocus=${Boolean(ownName)} autocomplete="off" spellcheck="false" placeholder=${ownName ? nothing : "The top of the bucket"}
+        value=${withSigns(start)} @focus=${SELECT_OWN_NAME}></label>
+      ${folders(targetOf(fields).bucket, (ownName.endsWith("/") ? parentOf : folderOf)(typedName(fields)), choose)}
+      <p class="effect" role="status">${outlook(fields)}</p>
+      ${notes(action, isMany)}`,
+    act: fields => act(targetOf(fields)),
+  });
+}
+
+function askForFolder(action, origin, rows, targetBuckets, started = () => {}) {
+  openTargetDialog(action, {
+    title: `${action.verb} ${count(rows.length)} selected items`,
+    label: "To the folder",
+    prompt: "Choose a folder, or type the name of a new one.",
+    outcome: `${action === COPY ? "The copies" : "They"} will be in`,
+    start: origin.key, targetBuckets, isMany: true,
+    complete: name => {
+      const key = completeName(name, origin.key, true);
+      return key === "/" && origin.key !== "/" ? "" : key;
+    },
+    findObstacle: target => findFolderObstacle(origin, rows, target),
+    act: target => {
+      action.queue.add(listTasks(action, origin, rows, target));
       started();
     },
   });
@@ -76,24 +107,17 @@ function askForFolder(action, origin, rows, targetBuckets, started = () => {}) {
 
 function askForTarget(action, bucket, {name, isFolder}, targetBuckets, started = () => {}) {
   const source = {bucket, key: name};
-  const targetOf = fields => ({
-    bucket: targetBuckets[fields.bucket ?? 0],
-    key: completeName(withoutSigns(fields.name ?? name, name), name, isFolder),
-  });
-  const outlook = target => findObstacle(source, target, isFolder)
-    || html`${action === COPY ? "The copy" : "It"} will be <b><bdi>${readable(`${target.bucket}/${target.key}`)}</bdi></b>`;
-  openDialog({
+  openTargetDialog(action, {
     title: html`${action.verb} <bdi>${readable(name)}</bdi>`,
-    button: action.verb,
-    isReady: fields => !findObstacle(source, targetOf(fields), isFolder),
-    content: ({fields}) => html`
-      ${action === COPY ? bucketField(targetBuckets) : nothing}
-      <label>New name, with its folder <input name="name" autofocus autocomplete="off" spellcheck="false" value=${withSigns(name)}
-        @focus=${SELECT_OWN_NAME}></label>
-      <p class="effect" role="status">${outlook(targetOf(fields))}</p>
-      ${notes(action, isFolder)}`,
-    act: fields => {
-      action.queue.add(listTasks(action, source, [{name, isFolder}], targetOf(fields)));
+    label: "New name, with its folder",
+    prompt: "Type a new name, or choose another folder.",
+    outcome: `${action === COPY ? "The copy" : "It"} will be`,
+    start: name, targetBuckets, isMany: isFolder,
+    complete: typed => completeName(typed, name, isFolder),
+    findObstacle: target => findObstacle(source, target, isFolder),
+    ownName: name.slice(parentOf(name).length),
+    act: target => {
+      action.queue.add(listTasks(action, source, [{name, isFolder}], target));
       started();
     },
   });

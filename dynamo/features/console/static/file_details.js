@@ -6,10 +6,11 @@ import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";
 import {isReadableByAll} from "./bucket_list.js";
 import {copyAndRenameButtons} from "./file_copies.js";
+import {downloadLink, namedLinkFor} from "./file_download.js";
 import {copies, followReplicas} from "./file_replicas.js";
 import {currentAuthor, currentLock, fileHistory, readHistory, wasDeleted} from "./file_history.js";
 import {listing, load} from "./file_listing.js";
-import {linkTo, nameOnDisk, readable, shortName} from "./file_names.js";
+import {linkTo, readable, shortName} from "./file_names.js";
 import {kindOf, preview, readText} from "./file_preview.js";
 import {fileTags, readTags} from "./file_tags.js";
 import {askToDelete} from "./file_table.js";
@@ -60,7 +61,7 @@ export async function readFile() {
       versions = await Promise.all(versions.map(version => readVersion(bucket, key, version, signal)));
     } else if (response.ok) {
       readTags(bucket, key);
-      file = describe(key, path, await linkFor(bucket, key, path), response);
+      file = await describe(bucket, key, path, response);
     } else if (response.status === 404) {
       throw errorOf(404, {detail: "This file does not exist. Somebody may have deleted it."});
     } else {
@@ -82,14 +83,15 @@ export async function readFile() {
 
 async function readVersion(bucket, key, version, signal) {
   const path = `${pathOf(bucket, key)}?version=${encodeURIComponent(version.id)}`;
-  const link = await linkFor(bucket, key, path, version.id);
   const response = await ask("HEAD", path, {signal});
   if (!response.ok) await get(path, {signal}); // Only a GET response has the error message.
-  return {...version, ...describe(key, path, link, response)};
+  return {...version, ...await describe(bucket, key, path, response, version.id)};
 }
 
-/** Extract a file's metadata from response headers. `link` is a URL that needs no credential. */
-function describe(key, path, link, {headers}) {
+/** Extract a file's metadata from response headers. `link` and `download` are URLs that need no credential. */
+async function describe(bucket, key, path, {headers}, version) {
+  const link = await linkFor(bucket, key, path, version);
+  const download = headers.has("Content-Disposition") ? await namedLinkFor(bucket, key, path, version) : link;
   const type = headers.get("Content-Type") ?? "";
   const more = [];
   for (const [name, value] of headers) {
@@ -97,7 +99,7 @@ function describe(key, path, link, {headers}) {
     if (label) more.push([label, fromUtf8(value)]);
   }
   return {
-    name: key, path, link, type, more, kind: kindOf(key, type), size: Number(headers.get("Content-Length")),
+    name: key, path, link, download, type, more, kind: kindOf(key, type), size: Number(headers.get("Content-Length")),
     etag: headers.get("ETag")?.replaceAll('"', "") ?? "", modified: headers.get("Last-Modified"), headers,
   };
 }
@@ -134,7 +136,7 @@ function one(file) {
   const remove = () => askToDelete(bucket, [{name: key}], close);
   // The preview takes a while to load, and must not move the buttons then.
   return html`<div class="links">
-      <a class="button main" href=${file.link} download=${nameOnDisk(key)}>Download</a>
+      ${downloadLink(file, "Download", "button main")}
       <button @click=${share}>Share…</button>
       ${copyAndRenameButtons(bucket, {name: key}, close)}
       ${may("write", bucket, key) ? html`<button @click=${remove}>Delete…</button>` : nothing}

@@ -4,9 +4,10 @@ import {get, pathOf, send} from "./api.js";
 import {byAuthor} from "./authors.js";
 import {keepFocus, openDialog} from "./dialog.js";
 import {redraw} from "./drawing.js";
+import {downloadLink} from "./file_download.js";
 import {load} from "./file_listing.js";
 import {describeLocks, fileLock, lockMark, readLock} from "./file_lock.js";
-import {nameOnDisk, readable} from "./file_names.js";
+import {readable} from "./file_names.js";
 import {preview, readText} from "./file_preview.js";
 import {size, time} from "./format.js";
 import {restoreFile} from "./restore.js";
@@ -92,14 +93,14 @@ function historyRow(version, read, changed) {
       ${may("write", bucket, key) ? html`<button class="quiet" aria-label="Delete the version of ${when}" ?disabled=${isBusy}
         @click=${() => askToDeleteVersion(version, changed)}>Delete…</button>` : nothing}
     </div>
-    ${isShown ? opened(shown, key) : nothing}
+    ${isShown ? opened(shown) : nothing}
   </li>`;
 }
 
-function opened({file, lock, error}, key) {
+function opened({file, lock, error}) {
   if (error) return html`<p class="notice bad" role="alert">${error}</p>`;
   if (!file) return html`<p class="dim">Reading…</p>`;
-  return html`${preview(file)}<p><a href=${file.link} download=${nameOnDisk(key)}>Download this version</a></p>${lockPanel(lock)}`;
+  return html`${preview(file)}<p>${downloadLink(file, "Download this version")}</p>${lockPanel(lock)}`;
 }
 
 async function toggle(version, read) {

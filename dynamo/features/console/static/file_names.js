@@ -43,6 +43,9 @@ export function folderOf(key) {
   return key.slice(0, key.lastIndexOf("/") + 1);
 }
 
+/** Return the folder that lists a file or a folder. */
+export const parentOf = name => folderOf(name.replace(/\/$/, ""));
+
 /** Return a file's or folder's name as the list of `folder` shows it. */
 export function shortName(name, folder) {
   const rest = name.slice(folder.length).replace(/\/$/, "");

@@ -1,7 +1,8 @@
 // Shows the siblings of a file side by side, so that the user can choose one.
 import {html, nothing} from "./vendor/lit-html.js";
 import {copyButton} from "./copy_button.js";
-import {nameOnDisk, quoted} from "./file_names.js";
+import {downloadLink} from "./file_download.js";
+import {quoted} from "./file_names.js";
 import {preview} from "./file_preview.js";
 import {keepSibling, KEPT_BYTES_MAX, storedHeaders} from "./file_tasks.js";
 import {size, time} from "./format.js";
@@ -18,7 +19,7 @@ export function siblingChoice({bucket, key, versions, context}, done) {
         ${isMine && canKeep(version)
           ? html`<button class="main" @click=${() => keepSibling(bucket, key, version, context, done)}>Keep this one</button>`
           : nothing}
-        <a class="button" href=${version.link} download=${nameOnDisk(key)}>Download</a>
+        ${downloadLink(version, "Download", "button")}
       </div>
       ${preview(version)}
       ${!isMine || canKeep(version) ? nothing : byHand(version, context)}

@@ -38,7 +38,8 @@ const isMine = row => may("write", listing.bucket, row.name);
 export function fileTable(open) {
   const {rows, error, selected} = listing;
   return html`
-    <div class="row tools">${selected.size ? selectionTools() : [finder(), restoreButton(), zipButton(), folderMenu()]}</div>
+    <div class="row tools">${[finder(), restoreButton(), zipButton(), folderMenu()]}</div>
+    ${selected.size ? html`<div class="row tools selection">${selectionTools()}</div>` : nothing}
     ${deletedFiles()}
     ${error ? html`<p class="notice bad" role="alert">${error.message}
       <button @click=${load}>Try again</button></p>` : nothing}

@@ -81,8 +81,8 @@ function lastUse({last_use: {status, hour, unused_since: since} = {}}) {
   const span = hour && `${moment(hour)}–${clock(new Date(Date.parse(hour) + 3600000))}`;
   if (status === "used") return span;
   if (status === "never") return "never";
-  const text = status === "not_since" ? `not since ${moment(since)}` : "unknown";
-  return span ? html`${text} <span class="dim">(used ${span})</span>` : text;
+  if (status !== "not_since") return span ? `${span}, or later` : "unknown";
+  return html`unused since ${moment(since)} <span class="dim">(${span ? `last known use: ${span}` : "earlier use is unknown"})</span>`;
 }
 
 /** Return what a key may do, in a few words. */

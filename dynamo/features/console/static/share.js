@@ -17,9 +17,9 @@ const plainLink = (bucket, key) => new URL(pathOf(bucket, key), document.baseURI
  * Return a URL for media elements and downloads. They send no credential, so it is presigned if
  * necessary.
  */
-export async function linkFor(bucket, key, path, version) {
-  if (session.client !== "key") return path;
-  return (await post("v1/links", {bucket, key, version, seconds: PAGE_S})).url;
+export async function linkFor(bucket, key, path, version, downloadName) {
+  if (session.client === "key") return (await post("v1/links", {bucket, key, version, seconds: PAGE_S, download_name: downloadName})).url;
+  return downloadName ? `${path}${version ? "&" : "?"}download_name=${encodeURIComponent(downloadName)}` : path;
 }
 
 /** Show a link to a file. `isPublic` says that everybody may read it anyhow. */
@@ -41,7 +41,7 @@ export function shareFile(bucket, key, name, isPublic) {
       ${isOpen ? nothing : html`<label>The presigned URL is valid for <select autofocus @change=${event => make(Number(event.target.value))}>
         ${TIMES.map(([seconds, text]) => html`<option value=${seconds}>${text}</option>`)}</select></label>`}
       ${link.error ? html`<p class="notice bad" role="alert">${link.error}</p>` : nothing}
-      <p class="command"><code>${link.url || "…"}</code> ${link.url ? copyButton(link.url, "Copy link") : nothing}</p>
+      <p class="row share-link"><code class="cut">${link.url || "…"}</code> ${link.url ? copyButton(link.url, "Copy link") : nothing}</p>
       <p class="dim">${link.until ? `Whoever has the link can read the file until ${time(link.until)}. ${link.until === session.expires ? "Your login ends then, and no link outlasts it." : "It expires earlier if your key is revoked."}`
         : isOpen ? "Whoever reaches this node can read the file, for as long as it exists." : nothing}</p>`,
   });

@@ -25,11 +25,13 @@ export function visitor() {
   const {client, key} = session;
   if (client === "everybody") return nothing;
   if (client === "nobody") return location.hash.length > 2 ? html`<a class="button" href="#/">Log in</a>` : nothing;
-  const role = [session.hasToken && "admin", key && (key.name || key.id)].filter(Boolean).join(" with key ");
-  const name = session.person ? `${session.person}${session.hasToken ? " (admin)" : ""}` : role;
+  const keyName = key?.name || key?.id;
+  const name = session.person || (session.hasToken ? "admin" : keyName);
+  // A phone has no room for this part.
+  const detail = !session.hasToken ? "" : session.person ? " (admin)" : key ? ` with key ${keyName}` : "";
   // Most users never add a credential, so its dialog is loaded when somebody does.
   const add = kind => import("./login_fields.js").then(({askFor}) => askFor(kind));
-  return menu(html`<b class="cut"><bdi>${name}</bdi></b>`, html`
+  return menu(html`<b class="cut"><bdi>${name}</bdi><span class="detail">${detail}</span></b>`, html`
     ${session.user ? html`<p>You are logged in as <b>${session.user}</b>.</p>` : nothing}
     <p>${session.hasToken ? `You see the cluster and its keys${key ? "." : ", but no files."}` : nothing}
       ${key ? html`You see what the access key <b>${key.id}</b> may read.` : nothing}</p>
