@@ -5,8 +5,10 @@ Subcommands are listed in `root` and imported lazily, which keeps startup fast.
 
 from __future__ import annotations
 
+import atexit
 import codecs
 import errno
+import gc
 import io
 import os
 import signal
@@ -18,6 +20,9 @@ CLEANUP_S = 5.0
 """Further signals are ignored for this long after the first, so that temporary files can be
 removed. Closing a terminal sends SIGHUP twice: from the kernel and from the shell."""
 
+IMPORTED_OBJECTS = 50_000
+"""More objects than the imports of a command for files create."""
+
 _ASCII_FALLBACKS = str.maketrans("–—…“”‘’→✓✗", "--~\"\"''>+x")
 """One-character ASCII replacements, which keep table columns aligned."""
 
@@ -25,10 +30,19 @@ _ASCII_FALLBACKS = str.maketrans("–—…“”‘’→✓✗", "--~\"\"''>+x
 def main() -> None:
     """Run the command line and exit with its status. docs/reference/cli.md lists them."""
     _install_signal_handlers()
+    _avoid_needless_collections()
     try:
         _run_command()
     except KeyboardInterrupt:
         _exit_by_sigint()
+
+
+def _avoid_needless_collections() -> None:
+    """Do not search the modules for garbage, neither while they are imported nor at exit."""
+    thresholds = gc.get_threshold()
+    gc.set_threshold(IMPORTED_OBJECTS)
+    gc.callbacks.append(lambda *_: gc.set_threshold(*thresholds))  # After the first collection.
+    atexit.register(gc.freeze)
 
 
 def _install_signal_handlers() -> None:

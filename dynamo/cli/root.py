@@ -11,7 +11,6 @@ import click
 from dynamo import __version__
 from dynamo.cli.summaries import SUMMARIES
 from dynamo.cli_support.command_aliases import resolve_synonym, unknown_command_message
-from dynamo.cli_support.session import Session
 from dynamo.client.failure import Failure
 
 SECTIONS = {
@@ -150,6 +149,8 @@ def root(ctx: click.Context, node: str | None) -> None:
     by --node, DYNAMO_NODE or `dynamo login`, or else to the local node. If that node is down, it
     fails over to another member.
     """
+    from dynamo.cli_support.session import Session  # Help and --version start without it.
+
     if os.environ.get("NO_COLOR"):
         ctx.color = False
     session = ctx.ensure_object(Session)

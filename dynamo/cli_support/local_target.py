@@ -151,13 +151,16 @@ class _PartialFile:
     def publish(self, *, replaces: bool) -> None:
         """Rename the temporary file into place."""
         folder_fd = self._folder_fd
+        is_renamed = False
         try:
             if replaces or not self._link():
                 os.replace(self._temp_name, self._name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
+                is_renamed = True
         except OSError as error:
             raise _disk_failure(error) from None
         finally:
-            self.remove()
+            if not is_renamed:
+                self.remove()
 
     def _link(self) -> bool:
         """Take the name only if it is free. Return False if the file system has no hard links."""
@@ -229,9 +232,13 @@ def _split_name(name: str) -> list[str]:
 
 def _open_subfolder(folder_fd: int, name: str) -> int:
     """Open the subdirectory `name`, creating it if needed, and return its descriptor."""
-    with suppress(FileExistsError):
-        os.mkdir(name, dir_fd=folder_fd)
-    return os.open(name, _FOLDER_FLAGS | os.O_NOFOLLOW, dir_fd=folder_fd)
+    flags = _FOLDER_FLAGS | os.O_NOFOLLOW
+    try:
+        return os.open(name, flags, dir_fd=folder_fd)
+    except FileNotFoundError:
+        with suppress(FileExistsError):
+            os.mkdir(name, dir_fd=folder_fd)
+        return os.open(name, flags, dir_fd=folder_fd)
 
 
 @contextmanager

@@ -9,7 +9,7 @@ node_client, attempts, node_list     retries and failover
 known_members                        the members to which requests may fail over
 balanced_client, balanced_nodes      the address of each file
 partition_aware                      the optional routing of requests to the owners of a file
-transport, metadata_response         single requests through urllib3
+transport, response_headers          single requests through urllib3
 network_errors                       why they fail
 queue_wait                           the longer timeout for a busy node
 download, paths, paging, versions    streaming, names and listings

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 
 from blake3 import blake3
 
-from dynamo.client.results import META_PREFIX
+from dynamo.client.request_headers import META_PREFIX
 
 _TOOL_NAMES = (
     *("mtime", "md5chksum"),  # rclone, s3fs

@@ -105,7 +105,7 @@ NO_LOGIN = Login()
 def _is_admin_path(path: str) -> bool:
     segments = path.partition("?")[0].split("/")[2:]
     return (
-        segments[:1] in ([segment] for segment in _ADMIN_SEGMENTS)
+        any(segment in _ADMIN_SEGMENTS for segment in segments[:1])
         or segments in (["ring"], ["ring", "plan"])
         or (segments[:1] == ["buckets"] and segments[2:3] in (["keys"], ["access"]))
     )

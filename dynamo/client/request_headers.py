@@ -6,7 +6,8 @@ import re
 from collections.abc import Mapping
 
 from dynamo.client.failure import EXIT_USAGE, Failure
-from dynamo.client.results import META_PREFIX
+
+META_PREFIX = "x-dynamo-meta-"
 
 METADATA_MAX = 64
 """The metadata entries that `put` accepts. boto3 cannot read a response with over 100 headers."""

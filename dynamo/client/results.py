@@ -14,8 +14,8 @@ from typing import Any
 
 from dynamo.client.failure import EXIT_TEMPFAIL, Failure
 from dynamo.client.paths import StoredPath
+from dynamo.client.request_headers import META_PREFIX
 
-META_PREFIX = "x-dynamo-meta-"
 _STORED_HEADER = re.compile(
     rf"content-(type|encoding|language|disposition)|cache-control|expires|{META_PREFIX}.*", re.I
 )

@@ -6,9 +6,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
-from http.client import HTTPException, HTTPMessage
+from http.client import HTTPMessage
 from ssl import SSLCertVerificationError, SSLError
-from typing import Any
+from typing import Any, cast
 from urllib.parse import urlsplit
 
 from urllib3 import BaseHTTPResponse, HTTPConnectionPool, HTTPSConnectionPool
@@ -16,11 +16,10 @@ from urllib3.connection import HTTPConnection, HTTPSConnection
 from urllib3.exceptions import HTTPError
 from urllib3.util import wait_for_read
 
-from dynamo.client.failure import Failure
 from dynamo.client.login import Login
-from dynamo.client.metadata_response import MetadataResponse
 from dynamo.client.network_errors import HOST_NAME_ERRORS, NetworkError
 from dynamo.client.queue_wait import RequestTimeoutExtender
+from dynamo.client.response_headers import FilteredResponse
 
 CONNECT_TIMEOUT_S = 2.0
 IDLE_CONNECTIONS_MAX = 128
@@ -43,9 +42,9 @@ class StreamedResponse:
     def __init__(self, node: str, raw_response: BaseHTTPResponse) -> None:
         self.node = node
         self.status = raw_response.status
-        self.headers = HTTPMessage()
+        self.headers = cast(_Connection, raw_response.connection).other_headers
         for name, value in raw_response.headers.items():
-            self.headers[name] = value
+            self.headers.set_raw(name, value)
         self._raw_response = raw_response
 
     def read(self, size: int | None = None) -> bytes:
@@ -136,6 +135,9 @@ class _Connection(HTTPConnection):
 
     response_class: Any
     timeout: Any
+    other_headers: HTTPMessage
+    """The headers of the last response that urllib3 has not seen."""
+
     _sent_bytes = 0
     _is_interrupted = False
     _expects_tickets = False
@@ -186,7 +188,8 @@ class _Connection(HTTPConnection):
             if queue_wait
             else b""
         )
-        self.response_class = partial(MetadataResponse, first_byte)
+        self.other_headers = HTTPMessage()
+        self.response_class = partial(FilteredResponse, first_byte, self.other_headers)
         return super().getresponse()
 
 
@@ -239,12 +242,6 @@ def _translate_network_errors() -> Iterator[None]:
             inner_error := cause.__cause__ or next(filter(_is_error, cause.args), None)
         ):
             cause = inner_error
-        if type(cause) is HTTPException:  # http.client raises the base class only for this limit.
-            raise Failure(
-                "The response has more than the 100 headers that Python accepts. Check that this "
-                "is the address of a node, and which headers your proxy adds.",
-                code="response_too_large",
-            ) from None
         raise NetworkError(cause, is_sent=not isinstance(error, _ConnectFailed)) from None
 
 

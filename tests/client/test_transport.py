@@ -5,7 +5,9 @@ from __future__ import annotations
 import socket
 import ssl
 from contextlib import contextmanager
+from http.client import parse_headers
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from io import BytesIO
 from pathlib import Path
 from threading import Thread
 
@@ -165,3 +167,22 @@ def test_retiring_a_ca_keeps_the_trust_in_the_balancer(store, monkeypatch) -> No
     store.prepare("DELETE /v1/secret/ca", Reply(200, {}))
     assert run_command("secret", "drop-ca", "--yes", url=store.url).exit_code == 0
     assert read_login().ca == balancer + next_ca
+
+
+def test_headers_are_read_as_the_standard_library_does() -> None:
+    head = (
+        b"X-A: 1\r\nx-a:2 \r\nX-Empty:\r\nX-Folded: a\r\n\tb\r\nContent-Length: 3\r\n"
+        b"X-Dynamo-Meta-b: \xc3\x85: c\nContent-Encoding: gzip\r\n\r\n"
+    )
+    interim = b"HTTP/1.1 100 Continue\r\nX-Interim: 1\r\n\r\n"
+    with client_that_gets(interim + b"HTTP/1.0 200 OK\r\n" + head + b"abc") as client:
+        response = client.request("GET", FILE)
+    expected = parse_headers(BytesIO(head)).items()
+    unfolded = [(name, value.replace("\r\n\t", " ")) for name, value in expected]
+    assert (sorted(response.headers.items()), response.body) == (sorted(unfolded), b"abc")
+
+
+def test_a_header_line_is_bounded() -> None:
+    response = b"HTTP/1.1 200 OK\r\nX-Long: " + b"a" * 70_000 + b"\r\n\r\n"
+    with client_that_gets(response) as client, pytest.raises(Failure):
+        client.request("GET", FILE)
