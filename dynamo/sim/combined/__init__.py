@@ -15,6 +15,7 @@ commands     sends the operator's commands
 mistakes     deletes too much, renews disks, and relies on a restore
 overwrites   checks the order and the date of new versions (I34)
 moves        moves and copies files beside writers, failed uploads and restored backups
+bulk_deletes deletes lists of files, and resends them after a later write
 truth        reads from the drives which files can be recovered
 journal_gaps notes which deletes a purge journal has given up
 durability   notices each loss when it happens, and decides if a fault has caused it (I26, I27)

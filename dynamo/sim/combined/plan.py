@@ -52,10 +52,11 @@ OPTIONS = {
     "random_preference": 0.5,
     "chunk_sizes": 0.5,
     "moves": 0.4,
+    "bulk_delete": 0.25,
 }
 """The features that last for a whole run. With `single_writes`, a bucket has `w: 1`."""
 
-INDEPENDENT_OPTIONS = ("random_preference", "chunk_sizes", "moves")
+INDEPENDENT_OPTIONS = ("random_preference", "chunk_sizes", "moves", "bulk_delete")
 """The options that are drawn from a stream of their own, and change nothing else in a plan."""
 
 PRESETS = {

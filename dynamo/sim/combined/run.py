@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
+from functools import partial
 from hashlib import sha256
 from random import Random
 from typing import Any
 
 from dynamo.sim.combined import commands, diagnosis, directories, faults, mistakes, overwrites
 from dynamo.sim.combined.access_check import AccessCheck
+from dynamo.sim.combined.bulk_deletes import BulkDeleteClient
 from dynamo.sim.combined.client import FileClient, list_served
 from dynamo.sim.combined.cluster import (
     ADMIN_TOKEN,
@@ -75,6 +77,10 @@ def make_settings(plan: Plan) -> dict[str, Any]:
     }
 
 
+def _is_idle(client: FileClient | MoveClient) -> bool:
+    return not client.pending_count
+
+
 class CombinedRun:
     def __init__(self, plan: Plan, world: World, tally: InvariantTally) -> None:
         self._plan = plan
@@ -87,6 +93,8 @@ class CombinedRun:
         self._checks = DurabilityChecker(cluster, ledger, tally, plan)
         self._collisions = CollisionWatch(cluster, ledger, self._checks)
         self._mover = MoveClient(cluster, ledger, self._checks, plan)
+        self._deleter = BulkDeleteClient(cluster, ledger, self._checks, plan)
+        self._clients = self._client, self._mover, self._deleter
         self._commands = commands.CommandRunner(cluster, ledger)
         self._faults = faults.FaultRunner(cluster)
         runners = {
@@ -128,7 +136,7 @@ class CombinedRun:
             seed=self._plan.seed,
             size=len(self._world.present_nodes()),
             seconds=self._world.elapsed(),
-            operations=self._client.response_counts + self._mover.response_counts,
+            operations=sum((client.response_counts for client in self._clients), Counter()),
             faults=self._step_counts,
             tally=self._tally,
             excused=self._checks.excused,
@@ -188,6 +196,7 @@ class CombinedRun:
         world = self._world
         self._send_operations()
         self._mover.start()
+        self._deleter.start()
         previous_time = 0.0
         for step in self._plan.faults:
             self._wait(step.at - previous_time)
@@ -204,9 +213,9 @@ class CombinedRun:
             previous_time = step.at
         self._wait(self._plan.seconds - previous_time)
         self._faults.heal_links()
-        self._has_workload = self._mover.is_active = False
-        world.run_until(lambda: not self._client.pending_count, 0.5, 10 * REQUEST_TIMEOUT_S)
-        world.run_until(lambda: not self._mover.pending_count, 0.5, 10 * REQUEST_TIMEOUT_S)
+        self._has_workload = self._mover.is_active = self._deleter.is_active = False
+        for client in self._clients:
+            world.run_until(partial(_is_idle, client), 0.5, 10 * REQUEST_TIMEOUT_S)
         world.trace.add("sim", "all steps are over")
 
     def _send_operations(self) -> None:

@@ -1,0 +1,84 @@
+"""Deletes lists of files, and resends each list after a later write, as a load balancer may.
+
+A list carries no contexts. So its effect is only certain with a strict quorum whose replicas have
+neither changed nor been damaged. In all other cases its files become uncertain.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Literal
+
+import msgspec
+from twisted.internet.defer import Deferred, gatherResults
+
+from dynamo.kernel.ring.layout.layout import Layout
+from dynamo.sim.clients.http_client import request_bytes
+from dynamo.sim.combined.client import FileClient
+from dynamo.sim.combined.cluster import OperatedCluster
+from dynamo.sim.combined.durability import DurabilityChecker
+from dynamo.sim.combined.ledger import ClientFile, Ledger, Write
+from dynamo.sim.world.plan import Plan
+
+LISTS_PER_S = 0.15
+LISTED_FILES = 3
+
+
+class BulkDeleteClient(FileClient):
+    def __init__(
+        self, cluster: OperatedCluster, ledger: Ledger, checks: DurabilityChecker, plan: Plan
+    ) -> None:
+        super().__init__(cluster, ledger, plan, stream="listed files")
+        self._checks = checks
+        self.is_active = "bulk_delete" in plan.features
+
+    def start(self) -> None:
+        """Delete lists as long as `is_active`."""
+        if self.is_active:
+            schedule = self._cluster.world.schedule
+            schedule.callLater(self._rng.expovariate(LISTS_PER_S), self.start)
+            schedule.spawn(self._delete_and_resend())
+
+    async def _delete_and_resend(self) -> None:
+        self.pending_count += 1
+        layout = self._cluster.layout
+        host = self._cluster.pick_host()
+        is_member = host in self._cluster.active_hosts()
+        bucket = self._rng.choice(self._ledger.list_open_buckets())
+        files = [self._ledger.add_file(bucket) for _ in range(LISTED_FILES)]
+        writes = await gatherResults([Deferred.fromCoroutine(self._write(host, f)) for f in files])
+        is_stored = is_member and all(write.state == "stored" for write in writes)
+        if is_stored and await self._delete_list(host, layout, writes, "removed"):
+            later_write = await self._write(host, files[0])
+            await self._delete_list(host, layout, [later_write, *writes[1:]], "stored")
+        self.pending_count -= 1
+
+    async def _write(self, host: str, file: ClientFile) -> Write:
+        await self.upload(host, file)
+        file.is_changeable = False
+        file.has_marker = file.bucket.is_versioned
+        return file.writes[-1]
+
+    async def _delete_list(
+        self, host: str, layout: Layout, writes: list[Write], outcome: Literal["stored", "removed"]
+    ) -> bool:
+        """Return True if all files are deleted. `outcome` is what becomes of a stored write."""
+        bucket = writes[0].file.bucket
+        keys = [write.file.key for write in writes]
+        affected = [write for write in writes if write.state == "stored" and not write.version_id]
+        for write in affected:
+            write.state = "uncertain"
+        path = f"/v1/buckets/{bucket.name}/objects"
+        headers = [(b"Idempotency-Key", f"balancer-{keys[0]}".encode())]
+        body = msgspec.json.encode({"keys": keys})
+        request = request_bytes(b"DELETE", path.encode(), headers, body)
+        response = await self._cluster.send(host, request)
+        status = response.failed or response.status
+        self.response_counts[f"bulk delete {status}"] += 1
+        self._cluster.world.trace.add("client", f"{host} DELETE {path} {keys}: {status}")
+        deleted_keys = msgspec.json.decode(response.body)["deleted"] if status == 200 else []
+        is_unchanged = self._cluster.layout == layout and self._checks.last_damage_at == -inf
+        if bucket.is_strict and is_unchanged and not bucket.is_versioned:
+            for write in affected:
+                write.state = outcome if write.file.key in deleted_keys else "uncertain"
+        return deleted_keys == keys
