@@ -1,4 +1,4 @@
-"""Times `cp -r`, `mv -r` and `rm -r` of small files beside mc, rclone and another commit.
+"""Times `cp -r`, `cat`, `mv -r` and `rm -r` of small files beside mc, rclone and another commit.
 
 The tools take turns with their default settings, each against three new nodes. Those of another
 commit run its code too. mc and rclone must be on the PATH.
@@ -6,6 +6,7 @@ commit run its code too. mc and rclone must be on the PATH.
 
 from __future__ import annotations
 
+import compileall
 import os
 import random
 import subprocess
@@ -14,7 +15,9 @@ import time
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import nullcontext
+from operator import truediv
 from pathlib import Path
+from statistics import median
 
 from bench.harness.clusters import exported, scratch_folder
 from bench.harness.nodes import ROOT, require_programs
@@ -23,6 +26,7 @@ from bench.harness.stores import Store, running_store
 
 FILE_BYTES = 4096
 FOLDERS = 4
+CAT_REPEATS = 15
 PROGRAMS = {
     "dynamo": [sys.executable, "-m", "dynamo.cli"],
     "mc": ["mc", "--quiet"],
@@ -33,8 +37,9 @@ COMMANDS = {
     "list": ("ls -r bench/a/", "ls -r s/bench/a/", "ls s:bench/a"),
     "du": ("du bench/a/", "du s/bench/a/", "size s:bench/a"),
     "download": ("cp -r bench/a {out}", "cp -r s/bench/a/ {out}/", "copy s:bench/a {out}"),
+    "cat": ("cat bench/a/0/0.bin", "cat s/bench/a/0/0.bin", "cat s:bench/a/0/0.bin"),
     "move": ("mv -r bench/a bench/b", "mv -r s/bench/a/ s/bench/b/", "move s:bench/a s:bench/b"),
-    "delete": ("rm -r -y bench/b", "rm -r --force s/bench/b/", "delete s:bench/b"),
+    "delete": ("rm -r -y bench/{last}", "rm -r --force s/bench/{last}/", "delete s:bench/{last}"),
 }
 """The arguments for each of `PROGRAMS`."""
 
@@ -71,19 +76,24 @@ def time_jobs(
     names = sorted(str(path.relative_to(folder / "in")) for path in folder.glob("in/*/*"))
     out = store.folder / "out"
 
+    last = "b" if "move" in jobs else "a"
+
     def run(name: str, arguments: str) -> str:
-        command = [*PROGRAMS[name], *arguments.format(out=out).split()]
+        command = [*PROGRAMS[name], *arguments.format(out=out, last=last).split()]
         result = subprocess.run(
-            command, cwd=folder, env=environment, input="", capture_output=True, text=True
+            command, cwd=folder, env=environment, input=b"", capture_output=True
         )
         if result.returncode:
-            raise SystemExit(f"{name} {arguments} failed: {result.stderr[-1000:]}")
-        return result.stdout
+            raise SystemExit(f"{name} {arguments} failed: {result.stderr[-1000:]!r}")
+        return result.stdout.decode(errors="replace")
 
-    for job in jobs:
+    def time_job(job: str) -> float:
         started_at = time.monotonic()
         run(program, COMMANDS[job][list(PROGRAMS).index(program)])
-        yield job, time.monotonic() - started_at
+        return time.monotonic() - started_at
+
+    for job in jobs:
+        yield job, median(time_job(job) for _ in range(CAT_REPEATS if job == "cat" else 1))
         if job in FOLDER_AFTER:
             keys = [word for word in run("dynamo", "ls -r bench/").split() if ".bin" in word]
             prefix = FOLDER_AFTER[job]
@@ -92,18 +102,33 @@ def time_jobs(
             assert len(list(out.rglob("*.bin"))) == len(names), program
 
 
+def format_results(
+    seconds: dict[tuple[str, str], list[float]], jobs: list[str], tools: list[str], files: int
+) -> str:
+    """Return a table of the times, and of the first tool's ratios to the others in each round."""
+    first, *others = tools
+    rows = []
+    for job in jobs:
+        ratios = [list(map(truediv, seconds[job, first], seconds[job, tool])) for tool in others]
+        rows.append([job, *map(format_range, [*(seconds[job, tool] for tool in tools), *ratios])])
+    head = [f"Seconds for {files:,} files", *tools, *(f"ratio to {tool}" for tool in others)]
+    return format_table(head, rows)
+
+
 def main() -> None:
     parser = make_parser(__doc__)
     parser.add_argument("--files", type=int, default=2000)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--tools", nargs="+", choices=PROGRAMS, default=list(PROGRAMS))
     parser.add_argument("--against", metavar="COMMIT", help="also run `dynamo` of this commit")
-    parser.add_argument("--reads", action="store_true", help="also list and download the files")
+    parser.add_argument(
+        "--jobs", nargs="+", choices=COMMANDS, default=list(FOLDER_AFTER), help="after the upload"
+    )
     parser.add_argument("--tls", action="store_true")
     add_quick(parser, files=40, rounds=1, tools=["dynamo"])
     options = parser.parse_args()
     require_programs([tool for tool in options.tools if tool != "dynamo"])
-    jobs = list(COMMANDS if options.reads else FOLDER_AFTER)
+    jobs = [job for job in COMMANDS if job in ("upload", *options.jobs)]
     seconds = defaultdict[tuple[str, str], list[float]](list)
     other_commit = exported(options.against) if options.against else nullcontext()
     with scratch_folder() as folder, other_commit as other_tree:
@@ -114,6 +139,8 @@ def main() -> None:
         tools = {tool: (tool, ROOT) for tool in options.tools}
         if other_tree is not None:
             tools[options.against] = ("dynamo", other_tree)
+        for _, tree in tools.values():
+            compileall.compile_dir(tree / "dynamo", quiet=1)  # As an installation does.
         for number in range(options.rounds):
             for label in reversed(tools) if number % 2 else tools:
                 program, tree = tools[label]
@@ -121,9 +148,7 @@ def main() -> None:
                     for job, duration_s in time_jobs(store, program, tree, folder, jobs):
                         say(f"{label}, {job}: {duration_s:.2f} s")
                         seconds[job, label].append(duration_s)
-    rows = [[job, *(format_range(seconds[job, label]) for label in tools)] for job in jobs]
-    head = [f"Seconds for {options.files:,} files", *tools]
-    publish(format_table(head, rows), options.page, "folder_jobs")
+    publish(format_results(seconds, jobs, list(tools), options.files), options.page, "folder_jobs")
 
 
 if __name__ == "__main__":
