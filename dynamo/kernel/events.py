@@ -101,3 +101,13 @@ def bucket_purged(bucket: str, node: str, reason: str, *, is_forced: bool = Fals
     )
     level: Literal["warn", "info"] = "warn" if is_forced else "info"
     return Notice("bucket_purged", host_of(node), message, level=level, own=True)
+
+
+def purged_bucket_set_aside(bucket: str, node: str) -> Notice:
+    node = host_of(node)
+    message = (
+        f"The bucket {bucket} was purged before snapshots were restored, and a node that was not "
+        f"restored has spread that purge. {node} has set its files of the bucket aside. To get "
+        f"them back, create the bucket again, and run `dynamo aside restore {node}`."
+    )
+    return Notice("bucket_set_aside", node, message, level="warn", own=True, summary=message)

@@ -164,6 +164,12 @@ class NoGossip:
     def has_foreign_files(self, name: str) -> bool:
         return False
 
+    def all_running(self, predicate: Any) -> bool:
+        return True
+
+    def hello_responses(self) -> list[Any]:
+        return []
+
     def count_incoming_hints(self) -> dict[str, int]:
         return {}
 

@@ -113,11 +113,11 @@ class AsideRestorer:
         file = (await view.replica(member).call(AsideRead(file_id))).file
         if file is None:
             return AsideOutcome("gone")
-        bucket = self._coordinator.buckets.table.live.get(file.bucket_id)
-        if bucket is None:
-            return AsideOutcome(
-                "failed", "Its bucket was deleted. Undelete it, or export the file."
-            )
+        table = self._coordinator.buckets.table
+        bucket_id = table.get(file.purged_name).bucket_id if file.purged_name else file.bucket_id
+        if (bucket := table.live.get(bucket_id)) is None:
+            remedy = "Create it again" if file.purged_name else "Undelete it"
+            return AsideOutcome("failed", f"Its bucket was deleted. {remedy}, or export the file.")
         if reason := _unrestorable_reason(file, bucket):
             return AsideOutcome("failed", reason)
         file_restore = _FileRestore(self._coordinator, bucket, member, file)
@@ -131,7 +131,9 @@ class AsideRestorer:
         if not file_restore.reads_all_owners:
             return AsideOutcome("restored", KEPT_FOR_OWNERS)
         try:
-            receipt = await self._gate.release_restored(file_id, file, live)
+            receipt = await self._gate.release_restored(
+                file_id, replace(file, bucket_id=bucket_id), live
+            )
         except HeldForSnapshots:
             return AsideOutcome("restored", KEPT_FOR_SNAPSHOTS)
         await view.replica(member).call(AsideResolve(receipt.file_id, True))

@@ -39,6 +39,7 @@ from dynamo.kernel.repair.partition_sync import RepairContext
 from dynamo.kernel.repair.purge_rounds import PurgeRounds
 from dynamo.kernel.repair.scrub import Scrubber
 from dynamo.kernel.repair.scrub_schedule import ScrubSchedule
+from dynamo.kernel.repair.stale_purges import StalePurgeGuard
 from dynamo.kernel.repair.tombstone_collector import TombstoneCollector, TombstoneKeeper
 from dynamo.kernel.ring.layout.data_requirements import TransferReport
 from dynamo.kernel.ring.recovery import PartitionPullTracker
@@ -93,7 +94,8 @@ class BackgroundTasks:
         )
         self.index_maintenance = IndexMaintenance(records, poll_s)
         expiry = RetainedBucketPurger(buckets, records, storage.disk.health)
-        self.bucket_cleanup = PurgedBucketCleaner(records, isolated, expiry)
+        guard = StalePurgeGuard(view, records, cluster.agreed_clock)
+        self.bucket_cleanup = PurgedBucketCleaner(records, isolated, expiry, guard)
         self.purge_rounds = PurgeRounds(view, clock, Random(rng.randbytes(16)), hold, view.peers)
         self.tombstone_collector = TombstoneCollector(
             view, records, self.purge_rounds, cluster.agreed_clock, self._tombstone_keepers

@@ -3,7 +3,8 @@
 hinted_handoff       handoff      delivers the writes that a member missed
 anti_entropy         antientropy  compares Merkle trees; `partition_sync` repairs differences
 tombstone_collector  tombstones   purges tombstones when all members agree (`purge_rounds`)
-bucket_cleanup       reaper       frees deleted buckets (`bucket_expiry`, `isolated_files`)
+bucket_cleanup       reaper       frees deleted buckets (`bucket_expiry`, `isolated_files`,
+                                  `stale_purges`)
 scrub                scrub        detects corruption (`scrub_schedule`, `table_checks`,
                                   `tree_checks`)
 corruption_repair    mending      replaces corrupt data from other replicas

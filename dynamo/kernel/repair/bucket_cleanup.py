@@ -9,12 +9,15 @@ import attrs
 
 from dynamo.errors import DynamoError
 from dynamo.kernel.background.task import Task
+from dynamo.kernel.events import purged_bucket_set_aside
 from dynamo.kernel.handover.gate import HeldForSnapshots
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.isolated_writes import CLOCK_SKEW_MS
 from dynamo.kernel.repair.bucket_expiry import RetainedBucketPurger
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
+from dynamo.kernel.repair.stale_purges import StalePurgeGuard
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
+from dynamo.kernel.storage.records import set_aside
 from dynamo.kernel.storage.records.purge import purge_bucket_records
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.log import make_logger
@@ -50,6 +53,7 @@ class PurgedBucketCleaner(Task):
 
     A recreated bucket is a new generation with its own id. Files that belong to it are first moved
     there (`IsolatedFiles`). If that fails, the old generation goes to the back of the queue.
+    If the purge predates a restore, the files are set aside (`StalePurgeGuard`).
     """
 
     name = "reaper"
@@ -58,6 +62,7 @@ class PurgedBucketCleaner(Task):
     records: RecordStore
     isolated: IsolatedFiles
     expiry: RetainedBucketPurger
+    guard: StalePurgeGuard
     freed: int = 0
     _queued_generations: dict[bytes, int] = attrs.field(factory=dict)
     """For each bucket id that was queued, its retained generation, or 0 if it is purged."""
@@ -83,6 +88,8 @@ class PurgedBucketCleaner(Task):
         return await self._clean_next() or await self.expiry.step()
 
     async def _clean_next(self) -> bool:
+        if not self._queue or self.guard.is_undecided:
+            await self.guard.update()
         if not self._queue:
             self._find_deleted()
         if not self._queue or not self.records.in_flight.has_passed(self._queue[0].barrier):
@@ -93,6 +100,10 @@ class PurgedBucketCleaner(Task):
         if not bucket.is_purged or bucket.bucket_id not in self.records.buckets.purged:
             self._advance_queue()
             return True
+        return not self.guard.is_undecided and await self._free_batch(bucket)
+
+    async def _free_batch(self, bucket: DeletedBucket) -> bool:
+        """Free or set aside some records of a purged bucket. Return True if work remains."""
         try:
             receipt = self.isolated.gate.release_bucket(bucket.bucket_id)
         except HeldForSnapshots as error:
@@ -104,14 +115,17 @@ class PurgedBucketCleaner(Task):
         emptied_ms = self.records.buckets.get(bucket.name).last_emptied_at_ms
         peers = [member.name for member in view.ring.members if member.name != view.name]
         since_stamp = (emptied_ms + CLOCK_SKEW_MS) << LOGICAL_BITS
+        aside_name = bucket.name if self.guard.is_stale(bucket.bucket_id) else ""
         if await purge_bucket_records(
-            self.records, receipt, since_stamp=since_stamp, other_nodes=peers
+            self.records, receipt, since_stamp=since_stamp, other_nodes=peers, aside_name=aside_name
         ):
             self.expiry.shortage.reset()
         else:
             row = SCANNED + bucket.bucket_id
             if self.records.engine.view().get("meta", row) is not None:
                 await self.records.submit(lambda txn, _: txn.delete("meta", row), frees_space=True)
+            if aside_name and set_aside.has_files(self.records.engine.view(), bucket.bucket_id):
+                self.expiry.buckets.notify(purged_bucket_set_aside(bucket.name, view.name))
             await self.records.buckets.mark_cleanup_done(bucket.bucket_id)
             self._advance_queue()
             self.freed += 1

@@ -20,6 +20,7 @@ from dynamo.kernel.storage.records import (
     purge_journal,
     record_rows,
     row_keys,
+    set_aside,
 )
 from dynamo.kernel.storage.records.record_rows import HELD, RECORDS
 from tests.support.disk import BUCKET_ID, Disk, draft, now, record
@@ -150,6 +151,17 @@ def test_a_purged_bucket_leaves_tombstones_for_the_nodes_that_may_have_missed_th
     assert (disk.rows(RECORDS), disk.rows(HELD), disk.epoch) == (0, 2, 2)
     assert {key: disk.read(key) for key in kept} == kept
     assert disk.records.hints.counts == {"n2": 1, "n3": 1}
+
+
+@pytest.mark.parametrize("options", [{}, {"aside_name": "b"}])
+def test_the_files_of_a_purged_bucket_are_set_aside_on_request(options):
+    disk = FullDisk()
+    disk.put(b"live", draft("file"))
+    disk.delete(b"deleted")
+    assert disk.run(purge.purge_bucket_records, BucketReceipt(BUCKET_ID), **options) == 2
+    files = [file for _, file in set_aside.walk_files(disk.engine.view())]
+    expected = [(BUCKET_ID, b"live", "b", False)] if options else []
+    assert [(f.bucket_id, f.key, f.purged_name, f.is_corrupt) for f in files] == expected
 
 
 def test_a_bucket_is_purged_in_bounded_steps(monkeypatch):

@@ -28,6 +28,7 @@ from dynamo.kernel.storage.records import (
     purge_journal,
     record_rows,
     row_keys,
+    set_aside,
     tombstone_index,
 )
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
@@ -183,12 +184,14 @@ def purge_bucket_records(
     *,
     since_stamp: int = 0,
     other_nodes: Sequence[str] = (),
+    aside_name: str = "",
     limit: int = 256,
 ) -> Deferred[int]:
     """Delete up to `limit` keys of a purged bucket. Fires with the number deleted.
 
     No new actor epoch is needed, because the bucket id is never reused. Tombstones are kept as
     hints for existing hint targets, and for `other_nodes` if newer than `since_stamp`.
+    With an `aside_name`, the files are set aside for a new bucket of that name.
     """
     bucket_id = receipt.bucket_id
 
@@ -210,6 +213,9 @@ def purge_bucket_records(
                 _keep_tombstone_hints(
                     txn, effects, bucket_id, key, stored.record, targets, late_targets
                 )
+            if aside_name:
+                versions = stored.record.versions
+                set_aside.keep_versions(txn, RECORDS, bucket_id, key, versions, aside_name)
             delete_record(txn, effects, RECORDS, bucket_id, key, stored)
         return len(rows)
 

@@ -67,6 +67,9 @@ class SetAsideFile(msgspec.Struct, frozen=True, array_like=True):
     is_corrupt: bool = False
     """True if the body was corrupt, or the record. Then `version.body` has the record's bytes."""
 
+    purged_name: str = ""
+    """If a stale purge has taken its bucket, the name under which that can be created again."""
+
 
 class SetAsideTotals(msgspec.Struct, frozen=True, array_like=True):
     """What a store has set aside."""
@@ -109,7 +112,12 @@ def set_aside(
 
 
 def keep_versions(
-    txn: Transaction, table: str, bucket_id: bytes, key: bytes, versions: Iterable[Version]
+    txn: Transaction,
+    table: str,
+    bucket_id: bytes,
+    key: bytes,
+    versions: Iterable[Version],
+    purged_name: str = "",
 ) -> None:
     """Copy these versions of a row into the table, unless they are deletes or delete markers."""
     row = row_keys.row_key(bucket_id, key)
@@ -119,9 +127,9 @@ def keep_versions(
         try:
             (full_version,) = bodies.load_bodies(txn, table, row, Record({}, (version,))).versions
         except Corrupt:
-            _add_file(txn, SetAsideFile(bucket_id, key, version, is_corrupt=True))
+            _add_file(txn, SetAsideFile(bucket_id, key, version, True, purged_name))
         else:
-            _add_file(txn, SetAsideFile(bucket_id, key, full_version))
+            _add_file(txn, SetAsideFile(bucket_id, key, full_version, purged_name=purged_name))
 
 
 def _add_file(txn: Transaction, file: SetAsideFile) -> None:
@@ -137,7 +145,8 @@ def _put_derived_rows(txn: Transaction, row: bytes, file: SetAsideFile, is_new: 
     for digest in sorted(Record({}, (file.version,)).chunk_digests()):
         _put_text(txn, _CHUNK + digest, "")
     if txn.get(ASIDE, _NAME + file.bucket_id) is None:
-        _put_text(txn, _NAME + file.bucket_id, _find_bucket_name(txn, file.bucket_id))
+        name = file.purged_name or _find_bucket_name(txn, file.bucket_id)
+        _put_text(txn, _NAME + file.bucket_id, name)
     if is_new:
         old_totals = read_totals(txn)
         new_totals = SetAsideTotals(
@@ -251,8 +260,9 @@ def has_rows(view: View) -> bool:
     return next(view.keys(ASIDE, b""), None) is not None
 
 
-def has_files(view: View) -> bool:
-    return next(view.keys(ASIDE, _FILE), b"").startswith(_FILE)
+def has_files(view: View, bucket_id: bytes = b"") -> bool:
+    """Return True if a file is set aside, of this bucket or of any."""
+    return next(view.keys(ASIDE, _FILE + bucket_id), b"").startswith(_FILE + bucket_id)
 
 
 def needs_fragments(view: View, bucket_id: bytes, key: bytes, content: bytes) -> bool:
