@@ -47,6 +47,7 @@ FOUND_BUGS = (
     1798970130,  # A move reused a corrupt chunk.
     1798970471,  # A member went on refusing a node that the others had admitted.
     1798990128,  # `aside restore` freed a file that one owner's tombstone then deleted.
+    1798990193,  # `disk replace` gave up fragments whose records were on a missing volume.
 )
 
 LONG = {

@@ -11,6 +11,7 @@ from functools import partial, reduce
 from itertools import compress
 
 import attrs
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import PeerProtocolError
@@ -66,7 +67,7 @@ class ContentSurvey:
             if len(reply.states) != len(batch):
                 raise PeerProtocolError(name, "did not answer about fragments")
             for content, state in zip(batch, reply.states, strict=True):
-                states[content].append(state)
+                states[content].append(replace(state, holders=(name,) * len(state.fragments)))
         return {content: combine_states(states[content]) for content in batch}
 
     async def adopt(self, contents: Sequence[Content]) -> None:

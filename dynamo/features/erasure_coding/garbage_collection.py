@@ -196,6 +196,8 @@ class FragmentCollector(Task):
         try:
             has_reported |= await self._review_orphans()
             has_freed = await self._purge_deleted_buckets() or await self._run_purge_round()
+            if not self.candidates:
+                await self.orphans.store_shards()
         except DynamoError as error:
             self._failure = str(error)
             return False

@@ -1,6 +1,7 @@
 """Lists orphans: contents with fragments, but with no record and no evidence of a delete.
 
 Each purge leader keeps those of its keys in memory, and finds them again after a restart.
+That needs all members, so it also stores which of them have the fragments, for the data-loss check.
 """
 
 from __future__ import annotations
@@ -18,9 +19,16 @@ from dynamo.features.erasure_coding.plans import CodePlanRegistry
 from dynamo.features.erasure_coding.rules.evidence import ContentState
 from dynamo.features.erasure_coding.scanner import QUEUE_MAX
 from dynamo.kernel.model.formats.versions import NULL, version_id_of
+from dynamo.kernel.redundancy.rules.shards import group_shards
+from dynamo.kernel.redundancy.service import OrphanProvider
+from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.wire.protocol import FRAGMENT_EVIDENCE
+from dynamo.kernel.wire.redundancy_messages import OrphanedShards, ShardSet
 
 PAGE_FILES = 200
+
+SHARDS_ROW = b"orphaned shards"
+"""The `meta` key for the last result of `list_shards` for which all members were up."""
 
 
 @attrs.define
@@ -32,11 +40,12 @@ class _Orphan:
     is_certain: bool
     """False if a member of an earlier release could not say whether it has a record."""
 
+    shards: tuple[ShardSet, ...]
     has_consent: bool = False
 
 
 @attrs.define(eq=False, repr=False)
-class OrphanList:
+class OrphanList(OrphanProvider):
     """The orphans that this member has found, and the operator's consent to free them."""
 
     plans: CodePlanRegistry
@@ -55,7 +64,10 @@ class OrphanList:
         if state.is_needed or state.is_deleted or (is_certain and not state.fragments):
             return
         identity = msgspec.msgpack.encode((content, sorted(state.dots.items())))
-        orphan = _Orphan(blake2b(identity, digest_size=16).hexdigest(), state.size, is_certain)
+        orphan_id = blake2b(identity, digest_size=16).hexdigest()
+        holdings = zip(state.holders, state.fragments, strict=False)
+        shards = group_shards((name, k, index) for name, (k, index) in holdings)
+        orphan = _Orphan(orphan_id, state.size, is_certain, tuple(shards))
         if previous is not None and previous.id == orphan.id:
             orphan.has_consent = previous.has_consent
         if len(self._orphans) < QUEUE_MAX:  # The holders' next scan reports the others again.
@@ -81,6 +93,27 @@ class OrphanList:
     def list_sizes(self) -> list[int]:
         """Return the bytes of each orphan that awaits the operator's decision."""
         return [orphan.size for _, orphan in self._list_undecided()]
+
+    def list_shards(self) -> OrphanedShards:
+        """See `OrphanProvider`. Those that the operator has given up do not count."""
+        is_complete = not self.plans.down_members(self.plans.all_members())
+        stored_shards = {} if is_complete else self._read_shards()
+        placements = {bucket_id: dict.fromkeys(sets) for bucket_id, sets in stored_shards.items()}
+        for content, orphan in self._list_undecided():
+            placements.setdefault(content[0], {})[orphan.shards] = None
+        return {bucket_id: tuple(sorted(sets, key=repr)) for bucket_id, sets in placements.items()}
+
+    async def store_shards(self) -> None:
+        """Store the result of `list_shards`, if it has changed. Raises `StorageFault`."""
+        if (shards := self.list_shards()) != self._read_shards():
+            data = msgspec.msgpack.encode(shards)
+            await self.plans.records.submit(
+                lambda txn, _: write_fact(txn, SHARDS_ROW, data), frees_space=True
+            )
+
+    def _read_shards(self) -> OrphanedShards:
+        data = read_optional_fact(self.plans.records.engine.view(), SHARDS_ROW)
+        return msgspec.msgpack.decode(data, type=OrphanedShards) if data else {}
 
     def handle_list(self, op: ListOrphans) -> OrphansReply:
         remaining = ((o.id, c, o.size) for c, o in self._list_undecided() if o.id > op.after)

@@ -86,6 +86,7 @@ class ErasureCodingService:
         downloads.recent = RecentChunkCache(clock, kernel.coordinator.bodies.budget)
         downloads.is_in_place = self.rebalance.is_finished
         kernel.redundancy.locator.coded = plans
+        kernel.redundancy.orphans = self.freeing.orphans
         self._extend_background(background, readers)
         kernel.env.metrics.add_gauges(self.status.readings)
         epochs.watchers += self.rebuilding.store_changed, self.rebalance.store_changed

@@ -71,7 +71,8 @@ class OutdatedNodeRecovery:
     def __attrs_post_init__(self) -> None:
         self._timer = Repeater(self._view.identity.clock, self._step)
         members = self._view.identity.node_state.saved_members
-        self._witnesses = WitnessPanel(self._view, {m.name: m.identity for m in members})
+        directories = {member.name: member.identity for member in members}
+        self._witnesses = WitnessPanel(self._view, directories, self._view.ring)
 
     def start(self) -> None:
         self._view.admission.watchers.append(self._timer.wake)

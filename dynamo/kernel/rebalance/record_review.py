@@ -134,7 +134,8 @@ class RecordReviewer:
         view = self.view
         panel = self.witnesses
         copies = self.records.merkle_index.copies_of(bucket_id)
-        owners = view.ring.owners(view.ring.partition(bucket_id, key), copies)
+        partition = view.ring.partition(bucket_id, key)
+        owners = view.ring.owners(partition, copies)
         names = [name for name in owners if name != view.name and may_be_up(view, name)]
         read = Read(bucket_id, key, full=False, strict=True, is_background=True)
         replies, _ = await query_members(view, self.clock, names, read, REPLY_TIMEOUT_S)
@@ -158,7 +159,11 @@ class RecordReviewer:
         if panel.history.is_merge_unverified:
             return RecordVerdict.UNVERIFIED  # It may come from another cluster, whatever its date.
         witnesses = [n for n in replies if n not in lagging_names and panel.is_witness(n)]
-        if not witnesses or panel.is_joint_recovery(owners):
+        if (
+            not witnesses
+            or panel.is_joint_recovery(owners)
+            or panel.has_lost_owners(partition, copies)
+        ):
             return RecordVerdict.WAIT if panel.is_member_down() else RecordVerdict.UNVERIFIED
         is_certain = any(set(replies[name].awaiting) <= replies.keys() for name in witnesses)
         return RecordVerdict.SET_ASIDE if is_certain else RecordVerdict.RETRY

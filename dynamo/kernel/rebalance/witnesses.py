@@ -10,6 +10,7 @@ from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.directory_history import DirectoryHistory
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.replica.read_dependencies import may_be_up
+from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.wire.node_info import NodeInfo
 
 
@@ -21,6 +22,8 @@ class WitnessPanel:
 
     _former_directories: Mapping[str, int]
     """The id of each member's data directory when this one was last in use."""
+
+    _former_ring: Ring
 
     @property
     def history(self) -> DirectoryHistory:
@@ -59,6 +62,17 @@ class WitnessPanel:
             if view.layout.has_member(name)
             and (name in owners or host_of(name) != host_of(view.name))
         )
+
+    def has_lost_owners(self, partition: int, copies: int) -> bool:
+        """Return True if all other owners have left while this directory was missing.
+
+        They may have been removed with their data. Their successors then had no source.
+        """
+        view = self._view
+        if not (self.history.was_missing and self._former_ring.members):
+            return False
+        owners = set(self._former_ring.owners(partition, copies)) - {view.name}
+        return not any(map(view.layout.has_member, owners))
 
     def is_member_down(self) -> bool:
         """Return True if a member is down, which may have a longer journal or be a witness."""

@@ -27,7 +27,12 @@ from dynamo.kernel.storage.disk.health import DiskHealthTracker
 from dynamo.kernel.storage.state.standing_store import PurgeStandingStore
 from dynamo.kernel.wire.message import AnyRequest
 from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
-from dynamo.kernel.wire.redundancy_messages import InspectFiles, MemberReport, ReadRedundancy
+from dynamo.kernel.wire.redundancy_messages import (
+    InspectFiles,
+    MemberReport,
+    OrphanedShards,
+    ReadRedundancy,
+)
 from dynamo.kernel.wire.speed import SpeedReport
 from dynamo.runtime.outcomes import gather_results
 
@@ -41,6 +46,14 @@ HINTS_READ = 64
 class UnownedRecords(Protocol):
     def list_possible_last_copies(self) -> dict[int, tuple[int, ...]]:
         """Return, by replication factor, the partitions whose owners may lack this node's files."""
+
+
+class OrphanProvider:
+    """The extension point for fragments without a record. The default knows of none."""
+
+    def list_shards(self) -> OrphanedShards:
+        """Return where the orphaned fragments are, of the keys that this member answers for."""
+        return {}
 
 
 class MemberHealthProvider:
@@ -69,6 +82,7 @@ class RedundancyService:
     unowned: UnownedRecords
     standing: PurgeStandingStore
     health: MemberHealthProvider = attrs.field(factory=MemberHealthProvider, init=False)
+    orphans: OrphanProvider = attrs.field(factory=OrphanProvider, init=False)
 
     def __attrs_post_init__(self) -> None:
         self.locator = self.inventory.locator
@@ -238,6 +252,7 @@ class RedundancyService:
             speed=self.health.speed_report(),
             is_catching_up=comparison.check_postponed(),
             merging=tuple(filter(self._has_stranded_files, list_members(view))),
+            orphans=self.orphans.list_shards(),
         )
 
     def _read_hints(self, targets: Iterable[str]) -> dict[str, tuple[int, ...]]:

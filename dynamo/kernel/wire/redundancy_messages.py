@@ -55,6 +55,10 @@ class ShardSet(msgspec.Struct, frozen=True, array_like=True):
     """(shard index, member) pairs."""
 
 
+OrphanedShards = dict[bytes, tuple[tuple[ShardSet, ...], ...]]
+"""By bucket id, the distinct placements of fragments whose record no member can read."""
+
+
 class PlacementFinding(msgspec.Struct, frozen=True, array_like=True):
     """Degraded or misplaced data in a partition. Each of `sets` can recover it independently."""
 
@@ -164,6 +168,8 @@ class MemberReport(PeerReply, frozen=True, tag=141):
 
     merging: tuple[str, ...] = ()
     """Members that are down, and last reported files from another cluster."""
+
+    orphans: OrphanedShards = msgspec.field(default_factory=dict)
 
 
 class ReadRedundancy(PeerRequest[MemberReport], frozen=True, tag=141):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import ANY, AsyncMock, Mock
 
 import msgspec
 import pytest
@@ -24,6 +24,7 @@ from dynamo.kernel.wire.protocol import RELEASE_0_7, RELEASE_0_8, UNKNOWN
 from tests.features.erasure_coding.cluster import CodedCluster, content
 from tests.features.erasure_coding.test_full_cluster import begin_removal
 from tests.support.set_aside import remove_all
+from tests.support.surveys import survey
 
 BODY = content(500)
 CONTEXTS = st.dictionaries(st.sampled_from("ab"), st.integers(1, 2))
@@ -102,6 +103,30 @@ def test_a_content_is_deleted_if_some_member_has_evidence_for_each_dot(members):
     )
     states = [ContentState(dots=dots, evidence=context) for dots, context in members]
     assert combine_states(states).is_deleted == (bool(contexts) and is_covered)
+
+
+def test_the_holders_of_an_orphan_stay_known_if_its_leader_restarts_without_one_of_them():
+    cluster = with_an_orphan()
+    shards = cluster.freeing.orphans.list_shards()
+    ((shard_set,),) = shards[cluster.bucket_id]
+    placed = sorted((index, name) for name, ((_, index),) in cluster.placed().items())
+    assert (shard_set.needed, sorted(shard_set.holders)) == (2, placed)
+    cluster.cut(cluster.third)
+    cluster.restart(cluster.leader)
+    assert survey(cluster, cluster.second).reports[cluster.leader].orphans == shards
+
+
+@pytest.mark.parametrize("has_record", [False, True])
+def test_an_orphan_protects_no_holder_once_it_is_resolved(has_record):
+    cluster = with_an_orphan()
+    if has_record:
+        cluster.return_record(cluster.leader)
+    else:
+        cluster.discard(cluster.list_orphans())
+    cluster.pass_time(garbage_collection.REVIEW_INTERVAL_S)
+    cluster.collect()
+    cluster.cut(cluster.third)
+    assert cluster.freeing.orphans.list_shards() == {}
 
 
 def test_the_evidence_of_one_member_frees_an_overwritten_file_after_crashes():
@@ -246,7 +271,7 @@ def test_another_content_of_the_key_has_its_own_state():
     empty_fragment = Fragment(b"k", (b"a", b"b"), 4, 3)
     cluster.commit("n1", partial(fragment_rows.put_fragment, row=row, fragment=empty_fragment))
     assert cluster.run(cluster.freeing.survey.collect([other])) == {
-        other: ContentState(fragments=((4, 3),))
+        other: ContentState(fragments=((4, 3),), holders=(ANY,))
     }
 
 

@@ -16,6 +16,7 @@ from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.rebalance import record_review
 from dynamo.kernel.rebalance.record_review import RecordReviewer, RecordVerdict
 from dynamo.kernel.rebalance.witnesses import WitnessPanel
+from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.storage.records import proposal_rows, set_aside
 from dynamo.kernel.wire.peer_messages import Read, ReadReply
 from tests.support.disk import BUCKET_ID, Disk, draft, now
@@ -47,7 +48,7 @@ class OutdatedNode:
         self.records.merkle_index.copies_of = partial(buckets.copies_of, default=2)
         for owner in self.view.peers.by_name:
             self.set_reply(owner, EMPTY)
-        panel = WitnessPanel(self.view, {})
+        panel = WitnessPanel(self.view, {}, self.view.ring)
         self.reviewer = RecordReviewer(
             self.view, self.records, self.view.clock, panel, math.inf, False, {}
         )
@@ -96,6 +97,13 @@ def test_the_records_of_every_batch_are_reviewed_once(node, monkeypatch, batch):
     assert sorted(node.list_aside()) == deleted_keys
     assert node.disk.keys() == kept_keys
     assert not node.reviewer.unverified_buckets
+
+
+def test_the_successors_of_removed_owners_cannot_hide_the_files_of_a_missing_volume(node):
+    node.view.identity.lost = None
+    former_ring = Ring([RingMember("n1"), RingMember("removed")], 8, 3)
+    node.reviewer.witnesses = WitnessPanel(node.view, {}, former_ring)
+    assert node.judge() is UNVERIFIED
 
 
 def test_only_one_batch_of_reads_is_in_flight(node, monkeypatch):

@@ -4,6 +4,7 @@ import pytest
 
 from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.rebalance.witnesses import WitnessPanel
+from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.wire.standing import Standing
 from tests.support.stub_members import DIRECTORY, PREPARED, REFILL, StubView
 
@@ -21,7 +22,7 @@ def view():
 
 @pytest.fixture
 def panel(view):
-    return WitnessPanel(view, {})
+    return WitnessPanel(view, {}, view.ring)
 
 
 @pytest.mark.parametrize(
@@ -67,8 +68,25 @@ def test_a_member_without_a_handshake_is_neither_a_witness_nor_recovering(view, 
 
 
 def test_a_member_with_another_directory_is_no_witness(view):
-    panel = WitnessPanel(view, {"n2": DIRECTORY, "n3": DIRECTORY + 1})
+    panel = WitnessPanel(view, {"n2": DIRECTORY, "n3": DIRECTORY + 1}, view.ring)
     assert list(filter(panel.is_witness, ("n2", "n3", "n4"))) == ["n2", "n4"]
+
+
+@pytest.mark.parametrize(
+    ("former_names", "lost", "has_lost_owners"),
+    [
+        (("n1", "gone"), None, True),
+        (("n1", "gone"), LOST, False),
+        (("n1", "gone", "n2"), None, False),
+        ((), None, False),
+    ],
+)
+def test_a_missing_directory_notices_that_all_other_owners_have_left(
+    view, former_names, lost, has_lost_owners
+):
+    view.identity.lost = lost
+    panel = WitnessPanel(view, {}, Ring(map(RingMember, former_names), 8, 3))
+    assert panel.has_lost_owners(0, 3) == has_lost_owners
 
 
 def test_two_owners_that_recover_together_may_have_had_the_only_copies(view, panel):

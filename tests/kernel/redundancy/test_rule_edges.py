@@ -174,6 +174,18 @@ def test_a_finding_protects_its_last_holders_from_removal():
     assert survey.coded_buckets == {b"id": ("healthy", 1)}
 
 
+@pytest.mark.parametrize(
+    ("holders", "bucket_id", "needed_members"),
+    [("abc", b"id", ""), ("ab", b"id", "ab"), ("c", b"id", "c"), ("ab", b"purged", "")],
+)
+def test_fragments_without_a_record_protect_their_last_holders(holders, bucket_id, needed_members):
+    orphans = {bucket_id: ((ShardSet(2, tuple(enumerate(holders))),),)}
+    survey = survey_of(RING, reported={"b": {"orphans": orphans}}, **CODED)
+    assert "".join(filter(survey.describe_loss, "abc")) == needed_members
+    for name in needed_members:
+        assert f"files in {CODED['bucket_names'][b'id']!r} whose" in survey.describe_loss(name)
+
+
 def test_owners_that_are_still_filling_do_not_permit_a_removal():
     filling = {name: {"incomplete": LAST} for name in "bc"}
     expected = f"It may have the last copy of some files: b {IS_RECOVERING}; c {IS_RECOVERING}."

@@ -30,6 +30,9 @@ class ContentState(msgspec.Struct, frozen=True, array_like=True):
     evidence: dict[str, int] | None = None
     """A context that covers the deleted versions with this content. None if no delete is known."""
 
+    holders: tuple[str, ...] = ()
+    """The member that has each of `fragments`. The member that asks fills this in."""
+
     @property
     def is_readable(self) -> bool:
         """Return True if there are enough different fragments of some scheme."""
@@ -52,6 +55,7 @@ def combine_states(states: Sequence[ContentState]) -> ContentState:
         is_set_aside=any(state.is_set_aside for state in states),
         is_needed=any(state.is_needed for state in states),
         fragments=tuple([fragment for state in states for fragment in state.fragments]),
+        holders=tuple([name for state in states for name in state.holders]),
         size=sum(state.size for state in states),
         dots=reduce(join_contexts, [state.dots for state in states], {}),
         evidence=reduce(join_contexts, contexts) if contexts else None,

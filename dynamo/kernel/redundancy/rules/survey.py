@@ -215,8 +215,13 @@ class Survey:
         one counts if it has hints for all the others, as after a write with w=1.
         """
         removed_members = frozenset(members)
-        losses = self._replica_loss(removed_members, is_strict), self._shard_loss(removed_members)
-        return " ".join(filter(None, (*losses, self.describe_merge_loss(removed_members))))
+        losses = (
+            self._replica_loss(removed_members, is_strict),
+            self._shard_loss(removed_members),
+            self._orphan_loss(removed_members),
+            self.describe_merge_loss(removed_members),
+        )
+        return " ".join(filter(None, losses))
 
     def describe_merge_loss(self, members: Collection[str]) -> str:
         """Like `describe_loss`, for the only files that a member can lose before it owns any."""
@@ -455,4 +460,22 @@ class Survey:
             f"Files in {format_names(repr(self.bucket_names[bucket_id]) for bucket_id in ids)} "
             "may be lost with it, because too many of their other fragments or replicas are down, "
             "missing or not verified."
+        )
+
+    def _orphan_loss(self, removed_members: frozenset[str]) -> str:
+        """Check the files that no inventory has seen, because no member has their records."""
+        remaining_members = self._verified_members - removed_members
+        names = {
+            repr(self.bucket_names[bucket_id])
+            for report in self.reports.values()
+            for bucket_id in report.orphans.keys() & self.bucket_names.keys()
+            for sets in report.orphans[bucket_id]
+            if any(name in removed_members for shards in sets for _, name in shards.holders)
+            and count_tolerable_failures(sets, remaining_members) < 0
+        }
+        if not names:
+            return ""
+        return (
+            f"It has fragments of files in {format_names(names)} whose records no running node "
+            "has. If a missing volume or node returns with them, these files may need it."
         )
