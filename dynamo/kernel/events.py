@@ -6,7 +6,7 @@ This module builds data and bucket events. Membership events come from
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Literal
 
 import msgspec
@@ -16,6 +16,9 @@ from dynamo.text.phrases import format_count, format_seconds
 
 DEDUPLICATION_S = 60.0
 """Window in which identical events from one host's processes are deduplicated."""
+
+BUCKETS_MAX = 100
+"""The number of buckets that one event names."""
 
 
 class Notice(msgspec.Struct, frozen=True):
@@ -78,6 +81,21 @@ def copies_repaired(node: str, count: int, seconds: float) -> Notice:
     node = host_of(node)
     message = f"{node} has repaired {copies} on its disk in {format_seconds(seconds)}."
     return Notice("copies_repaired", node, message, own=True)
+
+
+def sole_replicas_lost(node: str, buckets: Sequence[str], *, is_removed: bool) -> Notice:
+    """Build the warning that a member's disk is gone. `buckets` have one replica."""
+    node = host_of(node)
+    event = "A disk of {} was removed while down" if is_removed else "{} has a new, empty disk"
+    others = f" and {len(buckets) - BUCKETS_MAX} others" * (len(buckets) > BUCKETS_MAX)
+    message = (
+        f"{event.format(node)}. Any files that the old disk had in these buckets had no other "
+        f"replica, and are no longer listed: {', '.join(buckets[:BUCKETS_MAX])}{others}. Keep "
+        "that disk if it still works, or restore the files from a backup."
+    )
+    return Notice(
+        "sole_replicas_lost", node, message, level="warn", own=not is_removed, summary=message
+    )
 
 
 def bucket_made(bucket: str, node: str) -> Notice:

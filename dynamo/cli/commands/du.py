@@ -129,7 +129,7 @@ def _list_entries(
 def _measure_entry(entry: Mapping[str, Any]) -> dict[str, int]:
     if entry.get("deleted"):
         return {"delete_markers": 1}
-    if entry.get("unreadable"):
+    if entry.get("unreadable") and not entry.get("etag"):  # Otherwise the size is known.
         return {"files": 1, "unreadable": 1}
     if not entry.get("latest", True):
         return {"old_versions": 1, "old_bytes": entry["size"]}

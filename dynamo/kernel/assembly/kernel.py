@@ -72,6 +72,7 @@ class Kernel:
             storage.standing,
         )
         replica.local.handlers.update(self.redundancy.handlers())
+        self.coordinator.locator = self.redundancy.locator
         self.shutdown_hooks: list[Callable[[], Awaitable[None]]] = []
         """Run after tasks and networking have stopped, while the store still accepts commits."""
 

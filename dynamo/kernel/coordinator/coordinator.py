@@ -25,6 +25,7 @@ from dynamo.kernel.coordinator.default_lock import DefaultLock
 from dynamo.kernel.coordinator.extension_points import (
     ConditionalRequest,
     ConditionalWrites,
+    ContentLocator,
     CoordinatorExtensions,
     Files,
     require_extension,
@@ -80,6 +81,7 @@ class Coordinator(BucketOperations):
         self.extensions = extensions
         self.contents = FileContentService(replicas, bodies, extensions.cipher, extensions.coded)
         self._unversioned_files = UnversionedFiles(replicas)
+        self.locator: ContentLocator | None = None
 
     async def put(self, request: PutRequest) -> WriteResult:
         """Store a body as a new version of a file.

@@ -28,6 +28,7 @@ from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.conditions import Condition
 from dynamo.kernel.model.formats.parts import Part
 from dynamo.kernel.model.record import Record, RecordId, Version
+from dynamo.kernel.wire.redundancy_messages import FileRef
 from dynamo.text.setting_changes import ChangeWarning, SettingChange
 
 T = TypeVar("T")
@@ -183,6 +184,13 @@ class ErasureCodedReader(Protocol):
 
         The result is negative if the version would be unreadable.
         """
+
+
+class ContentLocator(Protocol):
+    """Asks all members what they store of some contents. `ShardLocator` implements it."""
+
+    async def select_lost(self, files: Sequence[FileRef]) -> list[FileRef]:
+        """Return the contents of which all members together have too little."""
 
 
 @attrs.frozen(kw_only=True, repr=False)

@@ -108,7 +108,7 @@ async def collect_page(
             continue
         common_prefix = delimiter and common_prefix_of(key, prefix, delimiter)
         if len(objects) + len(prefixes) >= limit:
-            return Page(objects=tuple(objects), prefixes=tuple(prefixes), next=last_key)
+            return _make_page(scan, objects, prefixes, last_key)
         skipping_scan.note_listed()
         if common_prefix:
             prefixes.append(common_prefix)
@@ -128,7 +128,17 @@ async def collect_page(
             else:
                 next_run_at = len(objects) + RUN_PAUSE_FILES
         last_key = objects[-1].key
-    return Page(objects=tuple(objects), prefixes=tuple(prefixes), next=None)
+    return _make_page(scan, objects, prefixes, None)
+
+
+def _make_page(
+    scan: MergedScan, objects: list[ListEntry], prefixes: list[str], next_key: str | None
+) -> Page:
+    lost_keys = {key for node_scan in scan.scans for key in node_scan.lost_keys}
+    suspects = [e.key for e in objects if e.key.encode() in lost_keys] if lost_keys else ()
+    return Page(
+        objects=tuple(objects), prefixes=tuple(prefixes), next=next_key, suspects=tuple(suspects)
+    )
 
 
 def _list_run(rows: Rows, query: PageQuery) -> list[ListEntry]:

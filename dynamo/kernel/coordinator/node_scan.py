@@ -87,6 +87,8 @@ class NodeScan:
     entries: Entries = attrs.field(factory=list)
     corrupt_keys: set[bytes] = attrs.field(factory=set)
     """The fetched keys whose records are corrupt on the node."""
+    lost_keys: set[bytes] = attrs.field(factory=set)
+    """The files of which the node has found a version to be lost."""
 
     @property
     def is_local(self) -> bool:
@@ -108,6 +110,7 @@ class NodeScan:
         op, following_entries = self.unfetched.popleft()
         reply = await self.send(op, is_long=op.page > 0)
         self.corrupt_keys.update(reply.corrupt)
+        self.lost_keys.update(reply.lost)
         self._buffer_reply(op, reply, following_entries)
         return reply.corrupt
 

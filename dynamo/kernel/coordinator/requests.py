@@ -133,6 +133,8 @@ class Page:
     """The common prefixes, each of which stands for all keys that begin with it."""
     next: str | None
     """The `start_after` for the next page, None if this is the last one."""
+    suspects: tuple[str, ...] = ()
+    """The files of which a node has found a version to be lost. `find_lost` checks them."""
 
 
 class Attempt(msgspec.Struct, frozen=True):

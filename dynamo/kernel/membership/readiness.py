@@ -18,6 +18,7 @@ from typing import Protocol
 
 from twisted.internet.defer import Deferred
 
+from dynamo.kernel.events import sole_replicas_lost
 from dynamo.kernel.gossip.udp import GossipProtocol
 from dynamo.kernel.hosts import host_of, is_first
 from dynamo.kernel.membership.actor_allocation import ActorAllocator
@@ -264,7 +265,15 @@ class ReadinessTracker:
                 allocation = Deferred.fromCoroutine(
                     self._actors.allocate(self._peers.hello_responses(), refill=has_lost_disk)
                 )
+                if has_lost_disk and self._layouts.layout.in_ring(self._name):
+                    allocation.addCallback(lambda _: self._report_lost_files())
                 allocation.addCallback(lambda _: self._update_unless_stopped())
+
+    def _report_lost_files(self) -> None:
+        """Warn of the files that only this member's previous disk had. No check can find them."""
+        names = self._identity.buckets.list_unreplicated(len(self._layouts.layout.hosts))
+        if names and self._node_state.actor:
+            self._identity.journal.publish(sole_replicas_lost(self._name, names, is_removed=False))
 
     def _can_allocate_actor(self) -> bool:
         if not self._peers.can_allocate_actor():

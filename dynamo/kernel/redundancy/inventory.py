@@ -25,6 +25,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.errors import MissingChunks, StorageFault
 from dynamo.kernel.background.task import Task
+from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.redundancy.holdings import FILE_TABLES, LocalShardInspector, read_page
 from dynamo.kernel.redundancy.locator import ShardLocator, list_members
 from dynamo.kernel.redundancy.rules.shards import Location
@@ -83,6 +84,7 @@ class InventoryPass:
     inspected: dict[str, str] = attrs.field(factory=dict)
     findings: dict[PlacementFinding, None] = attrs.field(factory=dict)
     lost: dict[bytes, LostFiles] = attrs.field(factory=dict)
+    lost_files: set[RecordId] = attrs.field(factory=set)
 
 
 @attrs.define(eq=False, repr=False, slots=False)
@@ -185,6 +187,7 @@ class Inventory(Task):
         else:
             scan.duration_s = self._clock.seconds() - scan.started_at
             self.last_scan = scan
+            self._records.lost_files = scan.lost_files
             self._current_scan = None
             self.sweep.suspects |= scan.orphan_folders
             if scan.unsampled < 256:
@@ -315,6 +318,7 @@ class Inventory(Task):
         ):
             silent_members |= scan.inspected.keys() - location.holdings.keys()
             self._add_findings(scan, location, table)
+            self.locator.note_if_lost(location, scan.lost_files)
         scan.inspected = {
             name: store_epoch
             for name, store_epoch in scan.inspected.items()

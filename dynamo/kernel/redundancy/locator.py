@@ -8,15 +8,20 @@ import attrs
 
 from dynamo.errors import MissingChunks
 from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.redundancy.holdings import LocalShardInspector
 from dynamo.kernel.redundancy.rules.shards import FragmentPlacement, Location
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
 from dynamo.kernel.replica.fan_out import gather_replies
 from dynamo.kernel.replica.read_dependencies import is_abandoned
 from dynamo.kernel.storage.state.node_state import NodeState
-from dynamo.kernel.wire.redundancy_messages import FileRef, HoldingsReply, InspectFiles
+from dynamo.kernel.wire.redundancy_messages import FileRef, Holding, HoldingsReply, InspectFiles
 
 REPLY_TIMEOUT_S = 10.0
+LISTING_TIMEOUT_S = 2.0
+
+LOST_MAX = 10_000
+"""The number of lost files that a member remembers for listings."""
 
 
 class ErasureSchemeProvider:
@@ -106,7 +111,22 @@ class ShardLocator:
         # Recheck apparent losses: a file may have moved or been deleted between replies.
         lost_files = [file for file, location in locations.items() if location.state == "lost"]
         locations |= await self._locate(lost_files, timeout_s)
+        for location in locations.values():
+            self.note_if_lost(location, self.repair.records.lost_files)
         return [locations[file] for file in files]
+
+    def note_if_lost(self, location: Location, lost_files: set[RecordId]) -> None:
+        """Add the file of a lost content to a set, if this member has its record or a shard."""
+        file = location.file
+        holding = location.holdings.get(self.view.name, Holding())
+        is_holder = holding.is_live or holding.shards
+        if is_holder and file.content and len(lost_files) < LOST_MAX and location.state == "lost":
+            lost_files.add((file.bucket_id, file.key.partition(b"\0")[0]))
+
+    async def select_lost(self, files: Sequence[FileRef]) -> list[FileRef]:
+        """See `ContentLocator`."""
+        locations = await self.locate(files, LISTING_TIMEOUT_S)
+        return [location.file for location in locations if location.state == "lost"]
 
     async def locate_key(self, bucket_id: bytes, key: bytes, timeout_s: float) -> list[Location]:
         """Locate a key's record, and each chunked body that the record references."""

@@ -73,8 +73,20 @@ class ScanResponder:
             if op.page:
                 preloader.record_read(started_at)
             if not needs_more or preloader.seconds() > deadline:
-                return self._finish_reply(op, reader.make_reply(awaited_members))
+                reply = self._finish_reply(op, reader.make_reply(awaited_members))
+                return self._with_lost_files(op, reply) if self.records.lost_files else reply
             await yield_to_reactor(self.clock)
+
+    def _with_lost_files(self, op: Scan, reply: ScanReply) -> ScanReply:
+        rows = reply.rows or reply.entries
+        first_key = op.after.partition(b"\0")[0]
+        keys = sorted(
+            key
+            for bucket_id, key in self.records.lost_files
+            if bucket_id == op.bucket_id and key.startswith(op.prefix) and key >= first_key
+            if reply.done or (rows and key <= rows[-1][0])
+        )
+        return replace(reply, lost=tuple(keys[:SCAN_LIMIT]))
 
     def _serve_file(self, op: Scan) -> ScanReply:
         awaited_members = self.read_dependencies.members_awaited(op.bucket_id, op.prefix, op.strict)

@@ -296,6 +296,11 @@ class BucketTable:
         bucket = self.by_id.get(bucket_id)
         return (bucket.properties.n if bucket is not None else None) or default
 
+    def list_unreplicated(self, host_count: int) -> list[str]:
+        """Return the names of the stored buckets that have one replica on this many hosts."""
+        copies = {i: min(self.copies_of(i, self.default_copies), host_count) for i in self.by_id}
+        return sorted({self.by_id[i].name for i, count in copies.items() if count == 1})
+
     def may_be_last_write_wins(self, bucket_id: bytes) -> bool:
         """Return False if a bucket is known to keep siblings."""
         bucket = self.by_id.get(bucket_id)

@@ -285,6 +285,9 @@ class ScanReply(PeerReply, frozen=True, tag=4):
     long_down: tuple[str, ...] = ()
     """As in `ReadReply`."""
 
+    lost: tuple[bytes, ...] = ()
+    """The files in this range of which the peer has found a version to be lost."""
+
 
 class Scan(PeerRequest[ScanReply], frozen=True, tag=4):
     """Ask for the keys of a bucket in byte order."""

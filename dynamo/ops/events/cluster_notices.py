@@ -11,8 +11,10 @@ from functools import partial
 import msgspec
 from twisted.internet.interfaces import IReactorTime
 
-from dynamo.kernel.events import NoticeReport
+from dynamo.kernel.events import NoticeReport, sole_replicas_lost
+from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.membership.membership import Membership
+from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.ops.cluster.host_status import host_statuses
 from dynamo.ops.events.deduplication import NoticeDeduplicator
@@ -72,6 +74,20 @@ class ClusterNoticeCollector:
             m.name for m in host_statuses(view.members()) if m.liveness in ("dead", "left")
         ]
         rings = ring, view.second_ring
+        old_layout = self._ring_notices.layout
         self._ring_notices.follow(
             view.layout, self._clock.seconds(), rings, replica_bytes, dead_hosts
         )
+        self._report_lost_files(old_layout)
+
+    def _report_lost_files(self, old_layout: Layout) -> None:
+        """Warn of the files that only a member had which has left the ring while down."""
+        view = self._view
+        lost_members = [
+            name
+            for name in {*old_layout.removed, *view.layout.removed}
+            if old_layout.in_ring(name) and not (view.layout.in_ring(name) or view.is_healthy(name))
+        ]
+        for host in sorted(hosts_of(lost_members)):
+            if names := view.identity.buckets.list_unreplicated(len(old_layout.hosts)):
+                view.identity.journal.publish(sole_replicas_lost(host, names, is_removed=True))

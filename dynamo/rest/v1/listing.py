@@ -12,6 +12,7 @@ from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.lost_files import find_lost
 from dynamo.kernel.model.names import decode_bucket
 from dynamo.rest.listed_locks import ListedLocks, LockViewer
 from dynamo.rest.parameters import (
@@ -45,7 +46,8 @@ class _ListedFileJson(msgspec.Struct, omit_defaults=True, gc=False):
     etag: str
     modified: Timestamp
     unreadable: bool = False
-    """True if none of the replicas that responded has the content."""
+    """True if none of the replicas that responded has the record, or the content is known to be
+    lost. Only in the latter case are the other fields valid."""
 
     versions: int = 1
     """The number of siblings."""
@@ -84,15 +86,17 @@ class ListingApi:
         bucket_name = decode_bucket(bucket)
         params = read_query(request, _LIST_PARAMETERS)
         limit = read_page_limit(params)
+        options = read_request_options(params)
         page = await self.coordinator.list(
             bucket_name,
             prefix=params.get("prefix", ""),
             delimiter=params.get("delimiter", ""),
             start_after=params.get("start_after", ""),
             limit=limit,
-            options=read_request_options(params),
+            options=options,
             bounded=limit > 1,  # Clients use limit=1 to test whether any file exists.
         )
+        lost_keys = await find_lost(self.coordinator, bucket_name, page.suspects, options)
         viewer = LockViewer(permissions_of(request), bucket_name, self.coordinator.wall_ms())
         objects = [
             _ListedFileJson(
@@ -100,7 +104,7 @@ class ListingApi:
                 entry.size,
                 entry.etag,
                 timestamp(entry.modified_ms),
-                not entry.is_readable,
+                not entry.is_readable or entry.key in lost_keys,
                 entry.versions,
                 viewer.describe_active(entry.key, entry.notes) if entry.notes else None,
             )

@@ -102,6 +102,9 @@ class RecordStore(RecordReader):
 
     dead_ranges: DeadRangeCache = attrs.field(factory=DeadRangeCache, init=False)
 
+    lost_files: set[RecordId] = attrs.field(factory=set, init=False)
+    """The files of which a version was lost when it was last located (`ShardLocator`)."""
+
     hooks: list[CommitHook] = attrs.field(factory=list, init=False)
     """Commit hooks, which features register before the node starts."""
 
