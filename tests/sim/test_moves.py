@@ -8,6 +8,7 @@ import pytest
 from dynamo.errors import NotReady
 from dynamo.features.file_operations.moves import Move
 from dynamo.kernel.coordinator.requests import STRICT
+from dynamo.sim.combined.ledger import Ledger
 from dynamo.sim.combined.plan import draw
 from dynamo.sim.run import run
 from tests.mutants.hunt import Hunt, hunt
@@ -42,6 +43,16 @@ def test_no_acknowledged_write_is_lost(seed):
     assert outcome.tally.violations == []
     assert outcome.operations["move 200"]
     assert outcome.operations["copy 200"]
+
+
+@pytest.mark.parametrize("version_id", ["", "fe5c"])
+def test_a_failed_upload_stands_in_only_for_a_copy_without_a_version_id(version_id):
+    ledger = Ledger((VERSIONED,))
+    file = ledger.add_file(VERSIONED)
+    upload, copy = (ledger.add_write(file, body) for body in (b"failed", b"moved"))
+    copy.successor = upload
+    copy.record_version_id(version_id)
+    assert copy.successor is (None if version_id else upload)
 
 
 @self_test
