@@ -1,25 +1,145 @@
-"""Finds out what a path without a final slash stands for, and reports what a key cannot check."""
+"""Finds out what a path in the store stands for: a file, a folder, both, or nothing.
+
+A key may be refused one of the two, and a file may be damaged. Neither makes a path missing.
+"""
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import Mapping
+from typing import Any, NamedTuple
 
-from dynamo.cli_support.path_arguments import Probe, find_file, has_files, is_file, not_found_error
+from dynamo.cli_support.path_arguments import Probe, find_file, not_found_error
 from dynamo.cli_support.session import warn
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
+from dynamo.text.phrases import escape_control_chars
+
+_EMPTY_ETAG = "af1349b9f5f9a1a6a0404dea36dcc9499bcb25c9adc112b7cc9a93cae41f3262"
+"""The BLAKE3 digest of no bytes."""
+
+
+class StoredFile(NamedTuple):
+    size: int | None = None
+    etag: str = ""
+    """Empty unless the file has exactly one readable content."""
+
+    has_siblings: bool = False
+    failure: Failure | None = None
+    """Why a named file cannot be read."""
+
+    is_confirmed: bool = True
+    """False if the key may neither read nor list the file, so that there may be none."""
+
+    @classmethod
+    def from_entry(cls, entry: Mapping[str, Any]) -> StoredFile:
+        has_siblings = entry.get("versions", 1) > 1
+        if entry.get("unreadable"):
+            return cls(has_siblings=has_siblings)
+        etag = "" if has_siblings else entry["etag"]
+        return cls(entry["size"], etag, has_siblings)
 
 
 class FolderContents(StoredPath):
     """A folder that was written as `FOLDER/.`, whose files are copied without its name."""
 
 
+def resolve_path(
+    client: NodeClient, path: StoredPath, verb: str, *, recursive: bool, assumes_file: bool = False
+) -> dict[StoredPath, StoredFile | None]:
+    """Return the folder and the file that an argument means. Raise `Failure` if there is neither.
+
+    With `assumes_file`, whatever is no folder counts as a file, which saves a request.
+    """
+    if path.is_folder:
+        if not recursive:
+            raise needs_recursive_error(path, verb)
+        if path.key and not _has_files(client, path):
+            raise not_found_error(path)
+        return {path: None}
+    folder = Probe(_has_files, client, path) if recursive else None
+    if assumes_file and (folder is None or folder.result is False):
+        return {path: None}
+    file = Probe(_list_file, client, path) if folder and folder.result else None
+    if file is None or file.refusal:
+        file = Probe(inspect_file, client, path)
+    files: dict[StoredPath, StoredFile | None] = {path: file.result} if file.result else {}
+    if files and not recursive:
+        return files
+    folder = folder or Probe(_has_files, client, path)
+    if folder.result:
+        if not recursive:
+            raise needs_recursive_error(path, verb)
+        if file.refusal:
+            warn_of_unchecked_file(path)
+        return {path.as_folder(): None} | files
+    if files:
+        if folder.refusal:
+            warn_of_unchecked_folder(path)
+        return files
+    if recursive:
+        raise folder.refusal or not_found_error(path, file.refusal)
+    if file.refusal is None:
+        raise not_found_error(path)
+    return {path: StoredFile(failure=file.refusal, is_confirmed=False)}
+
+
+def inspect_file(client: NodeClient, path: StoredPath) -> StoredFile | None:
+    """Describe a file, even a damaged one, by reading it or else by listing it."""
+    try:
+        return read_file_state(client, path)
+    except Failure as failure:
+        if failure.code == "missing_chunks":
+            return StoredFile(failure=failure)
+        if not (failure.is_refusal or failure.code == "quorum_not_met"):
+            raise
+        read_failure = failure
+    try:
+        file = _list_file(client, path)
+    except Failure:
+        if read_failure.is_refusal:
+            raise
+        file = None  # The error of the read says more.
+    if not read_failure.is_refusal and (not file or file.size is not None):
+        raise read_failure
+    return file._replace(failure=read_failure) if file else None
+
+
+def read_file_state(
+    client: NodeClient, path: StoredPath, *, has_content: bool = True, **query: str | None
+) -> StoredFile | None:
+    """Read one byte, because a HEAD error has no message. Without content, the size is unknown."""
+    condition = {"Range": "bytes=0-0"} if has_content else {"If-None-Match": "*"}
+    response = client.request("GET", path.url_with(**query), headers=condition, accept=(404, 416))
+    headers = response.headers
+    if response.status in (200, 206):
+        size = int(headers.get("Content-Range", f"/{len(response.body)}").rpartition("/")[2])
+        return StoredFile(size, headers.get("ETag", "").strip('"'))
+    if response.status == 416:
+        return StoredFile(0, _EMPTY_ETAG)
+    return None if response.status == 404 else StoredFile(has_siblings=response.status == 300)
+
+
+def _list_file(client: NodeClient, path: StoredPath) -> StoredFile | None:
+    listing = find_file(client, path)
+    return None if listing is None else StoredFile.from_entry(listing.json()["objects"][0])
+
+
+def _has_files(client: NodeClient, path: StoredPath) -> bool:
+    query: dict[str, str | int] = {"prefix": path.as_folder().key, "limit": 1}
+    return bool(client.request("GET", f"{path.bucket_url}/objects", query).json()["objects"])
+
+
+def has_folder(client: NodeClient, path: StoredPath) -> bool:
+    """Return True if the client can see a folder of this name."""
+    return bool(Probe(_has_files, client, path).result)
+
+
 def resolve_final_dot(client: NodeClient, path: StoredPath) -> StoredPath:
     """Take `FOLDER/.` for the folder, unless something in it is really called `.`."""
     if path.last_segment != ".":
         return path
-    if probe_file(client, path).result or Probe(has_files, client, path.as_folder()).result:
+    if Probe(inspect_file, client, path).result or has_folder(client, path):
         warn(f"{path} is taken literally, since it exists. For its folder, leave out the dot.")
         return path
     return FolderContents(path.bucket, path.key.removesuffix("."))
@@ -54,46 +174,8 @@ def warn_of_unchecked_file(path: StoredPath) -> None:
     )
 
 
-def find_folder_and_file(client: NodeClient, path: StoredPath) -> list[StoredPath]:
-    """Return the folder and the file that have this name, in that order."""
-    if path.is_folder:
-        return [path]
-    file = probe_file(client, path)
-    folder = Probe(has_files, client, path.as_folder())
-    if folder.result:
-        if file.refusal:
-            warn_of_unchecked_file(path)
-        return [path.as_folder(), path] if file.result else [path.as_folder()]
-    if not file.result:
-        raise folder.refusal or not_found_error(path, file.refusal)
-    if folder.refusal:
-        warn_of_unchecked_folder(path)
-    return [path]
-
-
-def probe_file(client: NodeClient, path: StoredPath) -> Probe[bool]:
-    """Find out whether a file exists, by reading it or else by listing it."""
-    reading = Probe(_is_existing_file, client, path)
-    return Probe(_is_listed_file, client, path) if reading.refusal else reading
-
-
-def _is_listed_file(client: NodeClient, file: StoredPath) -> bool:
-    return find_file(client, file) is not None
-
-
-def _is_existing_file(client: NodeClient, file: StoredPath) -> bool:
-    """Return True if there is such a file, even if its content or its record is lost."""
-    try:
-        return is_file(client, file)
-    except Failure as failure:
-        has_lost_record = failure.code == "quorum_not_met" and _is_listed_unreadable(client, file)
-        if failure.code != "missing_chunks" and not has_lost_record:
-            raise
-        return True
-
-
-def _is_listed_unreadable(client: NodeClient, file: StoredPath) -> bool:
-    with suppress(Failure):  # The error of the read says more.
-        if listing := find_file(client, file):
-            return bool(listing.json()["objects"][0].get("unreadable"))
-    return False
+def needs_recursive_error(path: StoredPath | str, verb: str) -> Failure:
+    advice = f"Add -r to {verb} it recursively."
+    if verb == "delete" and isinstance(path, StoredPath) and not path.key:
+        advice += " `dynamo bucket rm` deletes the bucket itself."
+    return Failure(f"{escape_control_chars(str(path))} is a folder. {advice}", EXIT_USAGE)

@@ -2,16 +2,20 @@
 
 A file is written under a temporary name and renamed when complete. Keys are untrusted: neither a
 key such as `../x` nor an existing symbolic link may lead outside the target directory.
+
+A download locks its temporary file. One without a lock is thus that of a killed command.
 """
 
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
+import re
 import secrets
 import stat
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from threading import Lock
 from typing import BinaryIO, Protocol
 
@@ -20,9 +24,12 @@ from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
 from dynamo.client.upload_source import ProgressCallback
+from dynamo.runtime.paths import is_dir
 from dynamo.text.phrases import escape_control_chars
 
+_SAFE_NAME_BYTES = 128
 _FOLDER_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
+_TEMP_NAME = re.compile(r"\.dynamo-[0-9a-f]{12}\.part")
 _PATH_CONFLICT = "An existing file, directory or symbolic link conflicts with this path."
 _PATH_CONFLICT_ERRNOS = (errno.EISDIR, errno.ENOTDIR, errno.ENOTEMPTY, errno.EEXIST, errno.ELOOP)
 
@@ -72,6 +79,7 @@ class DownloadDirectory:
         self._lock = Lock()
         self._is_closed = False
         self._drafts: set[_PartialFile] = set()
+        self._cleaned_folders: set[str] = set()
         try:
             os.makedirs(path or ".", exist_ok=True)
             self._folder_fd = os.open(path or ".", _FOLDER_FLAGS)
@@ -102,23 +110,37 @@ class DownloadDirectory:
                 parent_fd, folder_fd = folder_fd, _open_subfolder(folder_fd, part)
                 os.close(parent_fd)
             draft = _PartialFile(folder_fd, file_name)
+            with self._lock:
+                if self._is_closed:
+                    raise OSError(errno.ECANCELED, os.strerror(errno.ECANCELED))
+                if (folder := name.removesuffix(file_name)) not in self._cleaned_folders:
+                    self._cleaned_folders.add(folder)
+                    _remove_abandoned_files(folder_fd)
+                self._drafts.add(draft)
+                try:
+                    draft.create()
+                except OSError:
+                    self._drafts.discard(draft)
+                    draft.remove()
+                    raise
         except OSError as error:
             os.close(folder_fd)
             raise _disk_failure(error) from None
-        with self._lock:
-            self._drafts.add(draft)
         return draft
 
     def end_file(self, draft: _PartialFile, *, complete: bool) -> None:
         """Rename a complete file into place, or remove an incomplete one."""
         try:
+            if complete:
+                draft.publish(replaces=self._replaces)
+            else:
+                draft.remove()
+        except BaseException:
+            draft.remove()
+            raise
+        finally:
             with self._lock:
                 self._drafts.discard(draft)
-                if complete and not self._is_closed:
-                    draft.publish(replaces=self._replaces)
-                else:
-                    draft.remove()
-        finally:
             draft.close()
 
 
@@ -128,12 +150,23 @@ class _PartialFile:
     def __init__(self, folder_fd: int, name: str) -> None:
         self._folder_fd = folder_fd
         self._name = name
-        self._temp_name = f".dynamo-{secrets.token_hex(6)}.part"
-        mode = self._existing_mode()
+        self._temp_name = ""
+        self._mode = self._existing_mode()
+
+    def create(self) -> None:
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-        self._fd = os.open(self._temp_name, flags, mode or 0o666, dir_fd=folder_fd)
-        if mode is not None:
-            os.fchmod(self._fd, mode)
+        for _ in range(RESTARTS_MAX):
+            self._temp_name = f".dynamo-{secrets.token_hex(6)}.part"
+            self._fd = os.open(self._temp_name, flags, self._mode or 0o666, dir_fd=self._folder_fd)
+            with suppress(OSError):  # Without locks, no command removes the file either.
+                fcntl.flock(self._fd, fcntl.LOCK_EX)
+            if os.fstat(self._fd).st_nlink:  # Another command may have come before the lock.
+                break
+            os.close(self._fd)
+        else:
+            raise OSError(errno.ENOENT, os.strerror(errno.ENOENT))
+        if self._mode is not None:
+            os.fchmod(self._fd, self._mode)
 
     def write(self, block: bytes) -> None:
         remainder = memoryview(block)
@@ -151,15 +184,10 @@ class _PartialFile:
     def publish(self, *, replaces: bool) -> None:
         """Rename the temporary file into place."""
         folder_fd = self._folder_fd
-        is_renamed = False
-        try:
+        with _translate_disk_errors():
             if replaces or not self._link():
                 os.replace(self._temp_name, self._name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
-                is_renamed = True
-        except OSError as error:
-            raise _disk_failure(error) from None
-        finally:
-            if not is_renamed:
+            else:
                 self.remove()
 
     def _link(self) -> bool:
@@ -215,6 +243,9 @@ def check_download_path(folder: str, name: str) -> None:
     """Raise `Failure` if a `DownloadDirectory` would refuse a name, without creating anything."""
     parts = _split_name(name)
     with _translate_disk_errors(), suppress(FileNotFoundError):
+        for part in (part for part in parts if len(os.fsencode(part)) > _SAFE_NAME_BYTES):
+            with suppress(FileNotFoundError):  # The file system decides whether it is too long.
+                os.lstat(os.path.join(folder if is_dir(folder) else ".", part))
         for depth in range(1, len(parts) + 1):
             is_directory = stat.S_ISDIR(os.lstat(os.path.join(folder, *parts[:depth])).st_mode)
             if is_directory != (depth < len(parts)):
@@ -232,13 +263,20 @@ def _split_name(name: str) -> list[str]:
 
 def _open_subfolder(folder_fd: int, name: str) -> int:
     """Open the subdirectory `name`, creating it if needed, and return its descriptor."""
-    flags = _FOLDER_FLAGS | os.O_NOFOLLOW
-    try:
-        return os.open(name, flags, dir_fd=folder_fd)
-    except FileNotFoundError:
-        with suppress(FileExistsError):
-            os.mkdir(name, dir_fd=folder_fd)
-        return os.open(name, flags, dir_fd=folder_fd)
+    with suppress(FileNotFoundError):
+        return os.open(name, _FOLDER_FLAGS | os.O_NOFOLLOW, dir_fd=folder_fd)
+    with suppress(FileExistsError):
+        os.mkdir(name, dir_fd=folder_fd)
+    return os.open(name, _FOLDER_FLAGS | os.O_NOFOLLOW, dir_fd=folder_fd)
+
+
+def _remove_abandoned_files(folder_fd: int) -> None:
+    for name in filter(_TEMP_NAME.fullmatch, os.listdir(folder_fd)):
+        with suppress(OSError), ExitStack() as scope:
+            fd = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=folder_fd)
+            scope.callback(os.close, fd)
+            fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            os.unlink(name, dir_fd=folder_fd)
 
 
 @contextmanager

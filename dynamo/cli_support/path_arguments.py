@@ -80,29 +80,6 @@ def is_file(client: NodeClient, path: StoredPath) -> bool:
     return response.status != 404
 
 
-def has_siblings(client: NodeClient, path: StoredPath) -> bool:
-    """Return True if a file has several siblings. Return False without read permission."""
-    try:
-        # A conditional GET transfers no content and, unlike HEAD, has error messages.
-        headers = {"If-None-Match": "*"}
-        return (
-            client.request("GET", path.url, headers=headers, accept=(400, 403, 404)).status == 300
-        )
-    except Failure as failure:
-        if failure.ends_all:
-            raise
-    # A damaged file cannot be read, but it is listed, and it must be possible to replace it.
-    listing = Probe(find_file, client, path).result
-    return listing is not None and listing.json()["objects"][0].get("versions", 1) > 1
-
-
-def has_files(client: NodeClient, folder: StoredPath) -> bool:
-    """Return True if there is at least one file in a folder."""
-    query: dict[str, str | int] = {"prefix": folder.key, "limit": 1}
-    response = client.request("GET", f"{folder.bucket_url}/objects", query)
-    return bool(response.json()["objects"])
-
-
 def not_found_error(path: StoredPath, file_refusal: Failure | None = None) -> Failure:
     """Return the error for a path at which nothing was found.
 

@@ -56,6 +56,9 @@ class StoredPath(NamedTuple):
     def last_segment(self) -> str:
         return self.key.rpartition("/")[2]
 
+    def join(self, name: str) -> StoredPath:
+        return StoredPath(self.bucket, self.key + name)
+
     def as_folder(self) -> StoredPath:
         """Return this path with a trailing slash."""
         return self if self.is_folder else StoredPath(self.bucket, self.key + "/")

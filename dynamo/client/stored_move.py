@@ -9,12 +9,19 @@ from dynamo.client.paths import StoredPath
 
 
 def send_move(
-    client: NodeClient, source: StoredPath, target: StoredPath, *, overwrite: bool
+    client: NodeClient,
+    source: StoredPath,
+    target: StoredPath,
+    *,
+    overwrite: bool,
+    resume: bool = False,
 ) -> NodeAnswer:
     """Return the node's response, which `require_source_deleted` must then check."""
     body: dict[str, object] = source._asdict()
     if not overwrite:
         body["overwrite"] = False
+    if resume:
+        body["resume"] = True
     with explain_old_node("move files"):
         return post_with_keepalive(client, target.route_url("move"), body, {})
 

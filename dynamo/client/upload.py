@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 import secrets
+import socket
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from threading import Lock
 from typing import Any
@@ -117,7 +119,8 @@ class Uploader:
                 return response
         elif not self.needs_parts(buffer_bytes):
             return self._put_unbuffered(source, target, on_progress)
-        name, _ = _measure(source.peek(buffer_bytes))
+        # Only on this machine can a run that was interrupted be told from one that goes on.
+        name = f"{socket.gethostname()} {_measure(source.peek(buffer_bytes))[0]}"
         return self.upload_parts(source, target, on_progress, None, name)
 
     def needs_parts(self, size: int) -> bool:
@@ -160,16 +163,17 @@ class Uploader:
         name: str,
     ) -> NodeAnswer:
         """Upload in parts. `size` is None if it is unknown, and `name` identifies the source."""
-        key = secrets.token_hex(16)
-        if self._resumes:
-            # The same key returns the same upload, so resuming needs no local state.
-            part_bytes = self._part_bytes or PART_BYTES
-            identity = [name, size, part_bytes, target.select_headers(for_completion=False)]
-            key = blake3(json.dumps(identity, sort_keys=True).encode()).hexdigest(16)
-        with self._parts_lock:
-            upload_id = create_upload(self.client, target, key)
-            with self._open_upload(target, upload_id, on_progress, resumes=self._resumes) as upload:
-                if self._resumes:
+        # The same key returns the same upload, so resuming needs no local state.
+        part_bytes = self._part_bytes or PART_BYTES
+        identity = [name, size, part_bytes, target.select_headers(for_completion=False)]
+        key = blake3(json.dumps(identity, sort_keys=True).encode()).hexdigest(16)
+        with self._parts_lock, ExitStack() as scope:
+            resumes = self._resumes and _claim_upload(scope, target, key)
+            upload_id = create_upload(
+                self.client, target, key if resumes else secrets.token_hex(16)
+            )
+            with self._open_upload(target, upload_id, on_progress, resumes=resumes) as upload:
+                if resumes:
                     self._find_earlier_parts(upload, target)
                 return self._send_parts(upload, source, size)
 
@@ -292,6 +296,29 @@ def verify_etag(stored_etag: str, digest: str) -> None:
         raise Failure(
             "The checksum of the stored file does not match the data sent. Copy the file again."
         )
+
+
+def _claim_upload(scope: ExitStack, target: UploadTarget, key: str) -> bool:
+    """Return False if another process has this upload, whose parts a resumption would replace."""
+    import fcntl  # Only the command resumes, and the library also runs without this module.
+    import tempfile
+
+    name = blake3(json.dumps([key, target.path]).encode()).hexdigest(16)
+    with suppress(OSError):  # Without a lock, resuming is the likelier need.
+        path = os.path.join(tempfile.gettempdir(), f"dynamo-upload-{name}.lock")
+        fd = os.open(path, os.O_RDONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK, 0o644)
+        scope.callback(os.close, fd)
+        try:
+            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return False
+        scope.callback(_remove_lock_file, path)
+    return True
+
+
+def _remove_lock_file(path: str) -> None:
+    with suppress(OSError):
+        os.unlink(path)
 
 
 def _has_bytes(source: StreamSource, size: int) -> bool:

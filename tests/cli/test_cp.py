@@ -286,12 +286,14 @@ def test_missing_bucket_aborts_the_whole_copy(store: ScriptedNode) -> None:
 
 
 @pytest.mark.long
-def test_cp_aborts_after_many_failures(store: ScriptedNode) -> None:
-    store.fill({f"../{number}": b"" for number in range(FAILURES_MAX + 50)})
-    result = run_command("cp", "-r", "photos/", "./new", url=store.url)
-    assert result.exit_code == 1
+def test_cp_aborts_after_many_failures_of_the_cluster(store: ScriptedNode) -> None:
+    for number in range(FAILURES_MAX + 50):
+        make(**{f"dir__{number}": ""})
+        store.prepare(f"PUT /v1/buckets/photos/objects/{number}", problem(503, "overloaded", "No."))
+    result = run_command("cp", "-r", "./dir/.", "photos/", url=store.url)
+    assert result.exit_code == 75
     assert "The remaining files were skipped" in result.stderr
-    assert result.stderr.count("is not a valid local path") < FAILURES_MAX + 5
+    assert result.stderr.count("No.") < FAILURES_MAX + 5
 
 
 def test_a_local_path_that_looks_like_a_stored_one_is_explained(store: ScriptedNode) -> None:

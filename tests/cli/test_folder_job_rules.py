@@ -91,7 +91,6 @@ def test_a_cursor_finds_keys_in_any_order_and_sorted_ones_with_each_page_once():
     assert len(requests) == 10
     for key in random.sample(keys, len(keys)):
         assert bool(cursor.find_file(key)) == (key in stored)
-        assert cursor.has_folder(f"{key}/") == any(k.startswith(f"{key}/") for k in stored)
 
 
 class Gauge:

@@ -11,9 +11,8 @@ from random import Random
 
 import pytest
 
-from dynamo.cli.copying import copy_job
-from dynamo.cli.copying.stored_files import TargetFiles
-from dynamo.client import paths
+from dynamo.cli.copying import copy_job, targets
+from dynamo.cli.copying.targets import TargetFiles
 from dynamo.client.upload_limits import MIB
 from tests.support.cluster import API_PORT
 from tests.support.scripted_node import Reply, problem, run_command
@@ -242,6 +241,6 @@ def test_json_keeps_the_fields_of_the_response_and_stays_out_of_content(box):
 
 @pytest.mark.parametrize(("box", "pages"), [("", 3), ("--s3", 1)], indirect=["box"])
 def test_the_target_is_listed_only_for_siblings_that_can_exist(box, monkeypatch, pages):
-    monkeypatch.setattr(paths, "PAGE_SIZE", 2)
+    monkeypatch.setattr(targets, "PAGE_SIZE", 2)
     run(box, "cp -r ./in box/in")
     assert len(box.requests("GET", LISTING)) == pages

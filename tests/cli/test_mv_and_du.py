@@ -78,7 +78,7 @@ def test_a_repeat_finishes_a_move(store: ScriptedNode) -> None:
     store.fill({"a/1": b"1", "b/2": b"2", "b/3": b"3"})
     store.prepare("POST /v1/buckets/photos/move/n%2Fb%2F2", problem(503, "overloaded", "Later."))
     line = "mv -r photos/a/ photos/b/ photos/n/"
-    assert "Moved: 2 files, 2 B. A move is not atomic." in dynamo(store, line, 1).stderr
+    assert "Moved: 2 files, 2 B. A move is not atomic." in dynamo(store, line, 75).stderr
     store.prepared.clear()
     assert dynamo(store, line, 3).stderr == "There is no photos/a/.\nMoved: 1 file, 1 B.\n"
     assert store.files() == {"n/a/1": b"1", "n/b/2": b"2", "n/b/3": b"3"}
@@ -238,11 +238,10 @@ def test_a_forgotten_slash_costs_no_file(store: ScriptedNode) -> None:
 
 
 @pytest.mark.parametrize("paths", ["photos/a/f photos/a/g photos/b/", "-r photos/a photos/b"])
-def test_one_of_many_targets_is_also_a_folder(store: ScriptedNode, paths: str) -> None:
+def test_no_slash_is_forgotten_inside_a_target_folder(store: ScriptedNode, paths: str) -> None:
     store.fill({"a/f": b"1", "a/g": b"2", "b/f": b"3", "b/f/x": b"4", "b/h/x": b"5"})
-    assert "existing file photos/b/f?" in dynamo(store, f"mv {paths}", 2).stderr
-    assert not store.requests("POST")
-    assert dynamo(store, f"cp {paths}").stderr.count("also a folder") == 1
+    for command in ("cp", "mv"):
+        assert "also a folder" not in dynamo(store, f"{command} {paths}").stderr
     assert store.files()["b/f"] == b"1"
 
 

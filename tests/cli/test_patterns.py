@@ -71,9 +71,9 @@ def test_a_name_does_not_match_the_directories_above_local_folders():
 def test_foreign_syntax_is_refused_unless_a_file_has_that_name(pattern):
     exclusions = Exclusions([pattern], 1)
     with pytest.raises(Failure, match="Patterns have only"):
-        exclusions.report_unused(warns=False)
+        exclusions.check_patterns((), warns=False)
     assert exclusions.covers("./in", pattern)
-    exclusions.report_unused(warns=False)
+    exclusions.check_patterns((), warns=False)
 
 
 def test_the_alternatives_of_a_pattern_are_limited():

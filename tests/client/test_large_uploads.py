@@ -13,8 +13,10 @@ from random import Random
 import pytest
 from blake3 import blake3
 
+from dynamo.cli_support.session import Session
 from dynamo.client import Client, ConditionFailed, Failure, multipart, upload
 from dynamo.client.node_client import BLOCK_BYTES
+from dynamo.client.paths import StoredPath
 from dynamo.client.upload_limits import GROWN_PART_BYTES, MIB, UploadLimits
 from dynamo.client.upload_source import FileSource
 from dynamo.kernel.coordinator.bodies.uploads import LARGE_BODY_BYTES, LARGE_CHUNK_BYTES
@@ -113,6 +115,27 @@ def test_put_repeats_only_the_failed_part(node, client: Client) -> None:
 def test_cp_says_that_another_run_may_have_taken_its_upload(node) -> None:
     node.prepare(f"POST {PARTS}", problem(400, "invalid_part", "Part 2 was not uploaded."))
     assert "runs twice" in dynamo(node, "cp - photos/f --part-size 5MiB", 2, content()).stderr
+
+
+@pytest.mark.long
+def test_a_pipe_does_not_resume_the_upload_of_one_that_still_runs(node, monkeypatch) -> None:
+    monkeypatch.setattr(multipart, "CONCURRENT_PARTS", 1)
+    target = multipart.UploadTarget(StoredPath("photos", "f"))
+    other_contents = [content()[:LIMIT] + b"other"]
+
+    def send(data: bytes) -> None:
+        uploader = upload.Uploader(client, 5 * MIB, resumes=True)
+        uploader.upload_stream(io.BytesIO(data), target, overtake)
+
+    def overtake(sent_bytes: int) -> None:
+        if sent_bytes > LIMIT and other_contents:
+            send(other_contents.pop())
+
+    session = Session()
+    session.node = node.url
+    client = session.client()
+    send(content())
+    assert (node.files(), list_uploads(node)) == ({"f": content()}, [])
 
 
 @pytest.mark.long

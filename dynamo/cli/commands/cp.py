@@ -8,20 +8,15 @@ from typing import Any
 
 import click
 
-from dynamo.cli.copying.copy_job import CopyJob, CopyOptions
-from dynamo.cli.copying.exclusions import Exclusions
+from dynamo.cli.copying.copy_job import CopyJob
 from dynamo.cli.copying.local_upload import UploadMessages, report_unfinished_uploads
-from dynamo.cli.copying.options import with_folder_options, with_no_clobber
-from dynamo.cli.copying.plan import (
-    CopyPlan,
-    needs_recursive_error,
-    parse_copy_path,
-)
-from dynamo.cli.copying.target_checks import TargetCheck, describe_folder_clash
+from dynamo.cli.copying.options import JobOptions, with_folder_options, with_no_clobber
+from dynamo.cli.copying.plan import Plan, parse_copy_path
+from dynamo.cli.path_lookup import resolve_path
 from dynamo.cli_support.option_types import SIZE
-from dynamo.cli_support.path_arguments import ANY_PATH, Probe, has_files, is_file
+from dynamo.cli_support.path_arguments import ANY_PATH
 from dynamo.cli_support.session import Session, warn, with_cluster, with_yes_option
-from dynamo.client.failure import EXIT_NOT_FOUND, Failure
+from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
 from dynamo.client.upload import Uploader
@@ -38,7 +33,7 @@ def _check_header(ctx: click.Context, param: click.Parameter, value: str | None)
 @click.command()
 @click.argument("sources", nargs=-1, required=True, type=ANY_PATH, metavar="SOURCE...")
 @click.argument("target", type=ANY_PATH)
-@click.option("--recursive", "-r", "deep", is_flag=True, help="Copy folders recursively.")
+@click.option("--recursive", "-r", is_flag=True, help="Copy folders recursively.")
 @click.option("--version", metavar="ID", help="The sibling or old version to copy.")
 @click.option(
     "--part-size", type=SIZE, help="Upload larger files in parts of this size, such as 16MiB."
@@ -60,15 +55,7 @@ def _check_header(ctx: click.Context, param: click.Parameter, value: str | None)
 @with_folder_options
 @with_yes_option
 @with_cluster
-def command(
-    session: Session,
-    sources: tuple[str, ...],
-    target: str,
-    deep: bool,
-    patterns: tuple[str, ...],
-    yes: bool,
-    **flags: Any,
-) -> None:
+def command(session: Session, sources: tuple[str, ...], target: str, **flags: Any) -> None:
     """Copy files into the store, out of it, or within it.
 
     \b
@@ -86,28 +73,21 @@ def command(
     part is repeated, and the same command resumes an interrupted upload. For a smaller file or a
     pipe, that needs --part-size.
     """
-    options = CopyOptions(**flags)
+    options = JobOptions(**flags)
     client = session.client()
     uploader = Uploader(client, options.part_size, UploadMessages(), resumes=True)
+    paths = [*map(parse_copy_path, sources)]
     try:
-        plan = CopyPlan(
-            client,
-            [*map(parse_copy_path, sources)],
-            parse_copy_path(target),
-            Exclusions(patterns, len(sources)),
-            recursive=deep,
-        )
+        plan = Plan(client, paths, parse_copy_path(target), options, moves=False)
         if isinstance(plan.target, StoredPath):
             _warn_of_local_paths(sources)
-            _check_targets(client, plan, options, yes=yes)
         elif options.headers:
             raise click.UsageError("--content-type and --cache-control need a target in the store.")
         CopyJob(session, uploader, plan, options).run()
     except Failure as failure:
         is_file_unavailable = failure.code == "no_such_file" or failure.is_refusal
-        if is_file_unavailable and not deep and _is_stored_folder(session, sources[0]):
-            # Without a trailing slash, the plan treated the folder as a file.
-            raise needs_recursive_error(sources[0]) from None
+        if is_file_unavailable and not options.recursive and isinstance(paths[0], StoredPath):
+            _refuse_folder(client, paths[0])
         local_path = next((source for source in sources if _is_ambiguous_path(source)), None)
         noun = "file"
         folder = os.path.dirname(target)
@@ -126,23 +106,13 @@ def command(
         report_unfinished_uploads(uploader)
 
 
-def _check_targets(client: NodeClient, plan: CopyPlan, options: CopyOptions, *, yes: bool) -> None:
-    files = (item.target for item in plan.items())
-    check = TargetCheck(client, list(plan.stored_targets()), files, retries=False)
-    for file in check.files_named_like_folders:
-        warn(describe_folder_clash(file, "copy"))
-    if not options.no_clobber:
-        check.confirm_sibling_overwrite(yes=yes or options.dry_run)
-
-
-def _is_stored_folder(session: Session, argument: str) -> bool:
-    """Return True if the client finds a folder of this name in the store, and no file."""
-    path = parse_copy_path(argument)
-    if not isinstance(path, StoredPath):
-        return False
-    client = session.client()
-    has_folder = bool(Probe(has_files, client, path.as_folder()).result)
-    return has_folder and not Probe(is_file, client, path).result
+def _refuse_folder(client: NodeClient, source: StoredPath) -> None:
+    """Raise `Failure` if a source that the plan has taken for a file is a folder."""
+    try:
+        resolve_path(client, source, "copy", recursive=False)
+    except Failure as failure:
+        if failure.exit_code == EXIT_USAGE:
+            raise failure from None
 
 
 def _warn_of_local_paths(sources: tuple[str, ...]) -> None:

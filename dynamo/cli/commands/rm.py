@@ -4,17 +4,12 @@ from __future__ import annotations
 
 import click
 
-from dynamo.cli.copying.exclusions import Exclusions
 from dynamo.cli.copying.options import with_folder_options
 from dynamo.cli.removal.files import Removal
 from dynamo.cli.removal.old_versions import OldVersionRemoval
 from dynamo.cli.removal.versions import remove_version
 from dynamo.cli_support.path_arguments import STORED_PATH, parse_file_path, parse_path
-from dynamo.cli_support.session import (
-    Session,
-    with_cluster,
-    with_yes_option,
-)
+from dynamo.cli_support.session import Session, with_cluster, with_yes_option
 
 
 @click.command()
@@ -60,8 +55,8 @@ def command(
     if version is None:
         if bypass_governance:
             raise click.UsageError("--bypass-governance needs --version or --old-versions.")
-        exclusions = Exclusions(patterns, len(places))
-        removal = Removal(session, [*map(parse_path, places)], exclusions, recursive=deep)
+        paths = [*map(parse_path, places)]
+        removal = Removal(session, paths, patterns, recursive=deep, dry_run=dry_run)
         if dry_run:
             removal.print_dry_run()
         else:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from functools import partial
 
 from dynamo.cli.copying.etags import has_etag
-from dynamo.cli.copying.stored_files import StoredFile
+from dynamo.cli.path_lookup import StoredFile
 from dynamo.client.download import Download, FileReplaced
 from dynamo.client.node_client import BLOCK_BYTES, NodeClient
 from dynamo.client.paths import StoredPath

@@ -1,22 +1,20 @@
-"""Runs a `CopyPlan`: skips, transfers or only lists each of its files."""
+"""Copies files into the store, out of it, or within it."""
 
 from __future__ import annotations
 
 import os
 import stat
 import sys
-from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, suppress
-from threading import Lock, Thread
-from typing import Any, NamedTuple
+from contextlib import ExitStack
 
 from dynamo.cli.copying.comparison import equals_local_file, equals_stored_file
-from dynamo.cli.copying.concurrency import FileWindow
+from dynamo.cli.copying.job import Job
 from dynamo.cli.copying.local_upload import check_readable, upload_path
-from dynamo.cli.copying.no_clobber import EXISTS_CODES, make_creation_headers
-from dynamo.cli.copying.plan import CopyItem, CopyPlan
-from dynamo.cli.copying.report import JobReport, Outcome
-from dynamo.cli.copying.stored_files import StoredFile, TargetFiles, describe_file, fetch_bucket
+from dynamo.cli.copying.options import JobOptions
+from dynamo.cli.copying.plan import Item, Plan
+from dynamo.cli.copying.report import JobReport, Outcome, Paths
+from dynamo.cli.copying.targets import MAJORITY_READ
+from dynamo.cli.path_lookup import StoredFile, read_file_state
 from dynamo.cli_support.local_target import (
     DownloadDirectory,
     StreamSink,
@@ -36,129 +34,80 @@ from dynamo.client.upload_source import ProgressCallback
 from dynamo.runtime.paths import lexists
 from dynamo.text.phrases import escape_control_chars
 
-
-class CopyOptions(NamedTuple):
-    version: str | None
-    part_size: int | None
-    skip_unchanged: bool
-    no_clobber: bool
-    dry_run: bool
-    jobs: int
-    content_type: str | None
-    cache_control: str | None
-
-    @property
-    def may_skip(self) -> bool:
-        return self.skip_unchanged or self.no_clobber
-
-    @property
-    def headers(self) -> dict[str, str]:
-        headers = {"content-type": self.content_type, "cache-control": self.cache_control}
-        return {name: value for name, value in headers.items() if value}
+_IF_ABSENT = {"If-None-Match": "*"}
 
 
-class CopyJob:
-    """The state of one `dynamo cp` run, shared by its worker threads."""
-
+class CopyJob(Job):
     def __init__(
-        self, session: Session, uploader: Uploader, plan: CopyPlan, options: CopyOptions
+        self, session: Session, uploader: Uploader, plan: Plan, options: JobOptions
     ) -> None:
-        self._session = session
-        self._uploader = uploader
-        self._client = uploader.client
-        self._plan = plan
-        self._options = options
         self._is_streamed = _has_stream_target(plan)
+        # The content of a stream may go to the standard output, under whichever name.
+        self._as_json = session.as_json and (options.dry_run or not self._is_streamed)
+        report = JobReport(
+            "copied",
+            as_json=self._as_json,
+            dry_run=options.dry_run,
+            is_only_file=plan.is_single_file,
+        )
+        is_bar_hidden = options.dry_run or (plan.target == "-" and sys.stdout.isatty())
+        bar = ProgressBar(session.timing, in_bytes=True, hidden=is_bar_hidden)
+        super().__init__(uploader.client, plan, options, report, bar)
+        self._uploader = uploader
         self._stream: StreamSink | None = None
         self._folder: DownloadDirectory | None = None
-        self._bucket: Mapping[str, Any] = {}
-        # The content of a stream may go to the standard output, under whichever name.
-        as_json = session.as_json and (options.dry_run or not self._is_streamed)
-        self._report = JobReport("copied", as_json=as_json, dry_run=options.dry_run)
-        is_bar_hidden = options.dry_run or (plan.target == "-" and sys.stdout.isatty())
-        self._bar = ProgressBar(session.timing, in_bytes=True, hidden=is_bar_hidden)
-        self._bar_lock = Lock()
 
     def run(self) -> None:
-        plan = self._plan
-        with ExitStack() as scope, self._bar:
+        plan, exclusions = self._plan, self._plan.sources.exclusions
+        exclusions.check_patterns(plan.items, warns=False)
+        if plan.targets and plan.targets.may_look:  # Each refusal would count in the metrics.
+            self._check_forgotten_slash("copy", retries=False)
+        self._confirm_sibling_overwrite()
+        # Parallel files would be mixed in a stream.
+        jobs = 1 if self._is_streamed else self._options.jobs
+        with ExitStack() as scope:
             self._open_target(scope)
-            if self._bar.is_visible:
-                Thread(target=self._measure_total, daemon=True).start()
-            if plan.is_single_file and not plan.folder:
-                # Ctrl-C also ends a pipe's writer. Another thread could take that for the end.
-                for item in self._list_items():
-                    self._process(item)
-            else:
-                # Parallel files would be mixed in a stream.
-                window = FileWindow(self._client, 1 if self._is_streamed else self._options.jobs)
-                window.run(self._list_items(), self._process, lambda item: item.size)
-        self._report.finish(is_only_file=plan.is_single_file)
+            # Ctrl-C also ends a pipe's writer. Another thread could take that for the end.
+            self._process_all(0 if plan.is_single_file and not plan.folder else jobs)
+        if exclusions.has_matched and not self._report.counts.total():
+            warn("--exclude leaves out every file.")
+        self._report.finish()
 
     def _open_target(self, scope: ExitStack) -> None:
-        target = self._plan.target
+        target, options = self._plan.target, self._options
         if isinstance(target, StoredPath):
-            if self._options.no_clobber or self._options.dry_run:
-                self._bucket = fetch_bucket(self._client, target)
-        elif self._options.dry_run:
+            if self._plan.targets and (options.no_clobber or options.dry_run):
+                _ = self._plan.targets.bucket  # It must exist.
+        elif options.dry_run:
             return
         elif self._is_streamed:
             self._stream = _open_stream(target)
         else:
-            folder = DownloadDirectory(self._plan.folder, replaces=not self._options.no_clobber)
+            folder = DownloadDirectory(self._plan.folder, replaces=not options.no_clobber)
             self._folder = scope.enter_context(folder)
 
-    def _measure_total(self) -> None:
-        with suppress(Failure):
-            total_bytes = sum(item.size or 0 for item in self._plan.items(self._session.client()))
-            self._bar.show(total=total_bytes or None)
+    def _handle(self, item: Item, paths: Paths, on_progress: ProgressCallback) -> None:
+        size = 0
 
-    def _list_items(self) -> Iterator[CopyItem]:
-        plan = self._plan
-        if isinstance(plan.target, str) or not self._options.may_skip:
-            yield from plan.items()
+        def count_bytes(done_bytes: int) -> None:
+            nonlocal size
+            size = done_bytes
+            on_progress(done_bytes)
+
+        if item.is_folder_marker:
             return
-        targets = TargetFiles(self._client, plan.target, list(plan.stored_targets()))
-        for item in plan.items():
-            assert isinstance(item.target, StoredPath)
-            yield item._replace(existing_target=targets.find(item.target))
+        if item.fault:
+            raise Failure(item.fault)
+        if outcome := self._find_skip_reason(item):
+            self._report.add(paths, outcome)
+        elif self._options.dry_run:
+            self._report.add(paths, "copied", self._check_transfer(item))
+        else:
+            response = self._transfer(item, count_bytes)
+            fields = response.json() if response and self._as_json else {}
+            self._report.add(paths, "copied", size, fields)
 
-    def _process(self, item: CopyItem) -> bool:
-        """Return False if the file has failed."""
-        done_bytes = 0
-
-        def on_progress(new_done_bytes: int) -> None:
-            nonlocal done_bytes
-            with self._bar_lock:
-                label = escape_control_chars(str(item.source))[-40:]
-                self._bar.show(label, done=self._bar.done + new_done_bytes - done_bytes)
-            done_bytes = new_done_bytes
-
-        paths = item.source, self._plan.full_target(item)
-        try:
-            if item.fault:
-                raise Failure(item.fault)
-            if outcome := self._find_skip_reason(item):
-                on_progress(item.size or 0)
-                self._report.add(paths, outcome)
-            elif self._options.dry_run:
-                self._report.add(paths, "copied", self._check_transfer(item))
-            else:
-                response = self._transfer(item, on_progress)
-                fields = response.json() if response and self._session.as_json else {}
-                self._report.add(paths, "copied", done_bytes, fields)
-        except Failure as failure:
-            on_progress(0)
-            if self._options.no_clobber and failure.code in EXISTS_CODES:
-                self._report.add(paths, "exists")
-                return True
-            self._report.add_failure(
-                paths, failure, is_only_file=self._plan.is_single_file, is_attempted=not item.fault
-            )
-            return False
-        return True
-
-    def _find_skip_reason(self, item: CopyItem) -> Outcome | None:
+    def _find_skip_reason(self, item: Item) -> Outcome | None:
         options = self._options
         if self._is_streamed or not options.may_skip:
             return None
@@ -171,7 +120,7 @@ class CopyJob:
             return "unchanged"
         return "exists" if exists and options.no_clobber else None
 
-    def _is_unchanged(self, item: CopyItem) -> bool:
+    def _is_unchanged(self, item: Item) -> bool:
         part_bytes = self._options.part_size
         target_file = item.existing_target or StoredFile()
         if isinstance(item.source, str):
@@ -183,13 +132,13 @@ class CopyJob:
         version = self._options.version
         return equals_stored_file(self._client, target_file, source_file, item.source, version)
 
-    def _describe_source(self, source: StoredPath, item: CopyItem) -> StoredFile:
+    def _describe_source(self, source: StoredPath, item: Item) -> StoredFile:
         version = self._options.version or None
-        if item.listed_source is not None and version is None:
-            return item.listed_source
-        return describe_file(self._client, source, version=version) or StoredFile()
+        if item.file is not None and version is None:
+            return item.file
+        return read_file_state(self._client, source, version=version) or StoredFile()
 
-    def _check_transfer(self, item: CopyItem) -> int:
+    def _check_transfer(self, item: Item) -> int:
         """Raise the `Failure` that a transfer can be seen to meet, or return its size."""
         if isinstance(item.source, str):
             check_readable(item.source)
@@ -204,7 +153,23 @@ class CopyJob:
         # This explains why the source cannot be read.
         return Download(self._client, item.source, self._options.version).size
 
-    def _transfer(self, item: CopyItem, on_progress: ProgressCallback) -> NodeAnswer | None:
+    def _make_creation_headers(self, target: StoredPath) -> dict[str, str]:
+        """Return the bucket's best protection of a file that appears after the target was listed.
+
+        A node refuses a condition that it cannot enforce, so that also suits an unknown bucket.
+        """
+        bucket = self._plan.targets and self._plan.targets.bucket
+        if not bucket or (bucket["conflicts"], bucket["quorum"]) == ("latest", "strict"):
+            return _IF_ABSENT
+        url = target.url_with(**MAJORITY_READ)
+        response = self._client.request("GET", url, headers=_IF_ABSENT, accept=(404,))
+        if response.status != 404:
+            raise Failure(f"{target} exists.", code="file_exists")
+        # With this context, a file that appears meanwhile becomes a sibling.
+        context = response.headers["X-Dynamo-Context"]
+        return {"X-Dynamo-Context": context} if context else {}
+
+    def _transfer(self, item: Item, on_progress: ProgressCallback) -> NodeAnswer | None:
         source = item.source
         if isinstance(item.target, str):
             assert isinstance(source, StoredPath), "one of the two is in the store"
@@ -212,7 +177,7 @@ class CopyJob:
             return None
         headers = self._options.headers
         if self._options.no_clobber:
-            headers |= make_creation_headers(self._client, self._bucket, item.target)
+            headers |= self._make_creation_headers(item.target)
         target = UploadTarget(item.target, headers)
         if isinstance(source, str):
             return upload_path(self._uploader, source, target, on_progress)
@@ -238,7 +203,7 @@ class CopyJob:
             self._folder.end_file(draft, complete=is_complete)
 
 
-def _has_stream_target(plan: CopyPlan) -> bool:
+def _has_stream_target(plan: Plan) -> bool:
     """Return True if the target is the standard output, a pipe or a device."""
     if plan.target == "-":
         return True

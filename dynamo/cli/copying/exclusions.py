@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from fnmatch import fnmatchcase
 from functools import cache
 from typing import NamedTuple
@@ -61,7 +61,7 @@ class Exclusions:
         self._has_several_sources = source_count > 1
         self._list_rules = cache(self._make_rules)
         self.unused_patterns = set(patterns)
-        self.foreign_patterns = {
+        self._foreign_patterns = {
             pattern
             for pattern in patterns
             if any(map(_FOREIGN.search, self._alternatives[pattern]))
@@ -89,9 +89,12 @@ class Exclusions:
         rules = self._list_rules(_spell(folder), is_local, self._has_several_sources, False)
         return self._apply(rules, name)
 
-    def report_unused(self, *, warns: bool) -> None:
-        """Refuse foreign syntax, and warn of other patterns that have matched nothing."""
-        for pattern in sorted(self.unused_patterns & self.foreign_patterns):
+    def check_patterns(self, files: Iterable[object], *, warns: bool) -> None:
+        """List `files` until each pattern has matched. Refuse, or warn of, those that do not."""
+        checked = self._alternatives.keys() if warns else self._foreign_patterns
+        if self.unused_patterns & checked:
+            all(self.unused_patterns & checked for _ in files)
+        for pattern in sorted(self.unused_patterns & self._foreign_patterns):
             raise Failure(
                 f"{_describe_unused(pattern)} Patterns have only *, ?, [a-z], [^a] and {{a,b}}. "
                 "For a special character, use brackets, as in [*]. Nothing was changed.",

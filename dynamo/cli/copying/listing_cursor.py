@@ -1,9 +1,10 @@
-"""Looks up many keys with few listings, and with one page in memory."""
+"""Looks up many keys with few listings, and with two pages in memory."""
 
 from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable
+from functools import cached_property
 from operator import itemgetter
 from typing import Any
 
@@ -17,24 +18,20 @@ class ListingCursor:
         self._start_after = ""
         self._page: Any = None
 
+    @cached_property
+    def first_page(self) -> Any:
+        return self._fetch_page("")
+
     def find_file(self, key: str) -> dict[str, Any] | None:
-        entry = self._find_first_from(key)
-        return entry if entry and entry["key"] == key else None
-
-    def has_folder(self, prefix: str) -> bool:
-        entry = self._find_first_from(prefix)
-        return entry is not None and entry["key"].startswith(prefix)
-
-    def _find_first_from(self, key: str) -> dict[str, Any] | None:
         if self._page is None:
-            self._load("")
+            self._page = self.first_page
         elif key <= self._start_after:
             self._load(key[:-1])
         while True:
             entries: list[dict[str, Any]] = self._page["objects"]
             index = bisect_left(entries, key, key=itemgetter("key"))
             if index < len(entries):
-                return entries[index]
+                return entries[index] if entries[index]["key"] == key else None
             if self._page.get("next") is None:
                 return None
             self._load(max(self._page["next"], key[:-1]))

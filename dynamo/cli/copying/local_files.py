@@ -8,7 +8,10 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from dynamo.cli.copying.exclusions import Exclusions
-from dynamo.runtime.paths import exists, is_file
+from dynamo.cli.path_lookup import needs_recursive_error
+from dynamo.client.failure import EXIT_NOT_FOUND, Failure
+from dynamo.runtime.paths import exists, is_dir, is_file, lexists
+from dynamo.text.phrases import escape_control_chars
 
 
 class LocalFile(NamedTuple):
@@ -38,12 +41,17 @@ def walk_files(folder: str, exclusions: Exclusions) -> Iterator[LocalFile]:
         pending += (child for child in children if not exclusions.covers(folder, child.name))
 
 
-def find_local_size(path: str) -> int | None:
-    """Return the size of a regular file."""
-    with suppress(OSError):
-        if path != "-" and is_file(path, if_unknown=False):
-            return os.path.getsize(path)
-    return None
+def resolve_local_path(path: str, *, recursive: bool) -> LocalFile:
+    """Describe an argument. Only a folder's name ends in a slash."""
+    with suppress(OSError):  # The transfer reports why a path cannot be read.
+        if path != "-" and not lexists(path):
+            message = f"There is no {escape_control_chars(path)} on this machine."
+            raise Failure(message, EXIT_NOT_FOUND)
+        if path != "-" and is_file(path):
+            return LocalFile("", os.path.getsize(path))
+    if is_dir(path, if_unknown=False) and not recursive:
+        raise needs_recursive_error(path, "copy")
+    return LocalFile("/" if is_dir(path, if_unknown=False) else "")
 
 
 def _describe(name: str, entry: os.DirEntry[str]) -> LocalFile:

@@ -1,125 +1,183 @@
-"""Runs a `MovePlan`: skips, moves or only lists each of its files."""
+"""Moves files. The node deletes each source, because it knows what it has copied."""
 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator
-from threading import Lock
-from typing import Any, NamedTuple
+from contextlib import suppress
+from math import ceil
+from typing import Any
 
 import click
 
-from dynamo.cli.copying.concurrency import FileWindow
-from dynamo.cli.copying.move_plan import Move, MovePlan
-from dynamo.cli.copying.report import JobReport, take_error_fields
-from dynamo.cli.copying.stored_files import TargetFiles, fetch_bucket
-from dynamo.cli_support.session import Session, warn
+from dynamo.cli.copying.job import Job
+from dynamo.cli.copying.options import JobOptions
+from dynamo.cli.copying.plan import Item, Plan
+from dynamo.cli.copying.report import JobReport, Paths
+from dynamo.cli.path_lookup import StoredFile, inspect_file, read_file_state
+from dynamo.cli_support.path_arguments import Probe
+from dynamo.cli_support.session import Session, confirm, warn
 from dynamo.cli_support.terminal import ProgressBar
-from dynamo.client.failure import EXIT_NOT_FOUND, Failure
+from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
 from dynamo.client.stored_move import require_source_deleted, send_move
-from dynamo.text.phrases import escape_control_chars
+from dynamo.client.upload_limits import MIB
+from dynamo.client.upload_source import ProgressCallback
+from dynamo.text.phrases import escape_control_chars, format_seconds, render_size
+
+_REPEAT_ADVICE = "A move is not atomic. Repeat the command to finish it."
+_UNCODED_BYTES_MAX = MIB
 
 
-class MoveOptions(NamedTuple):
-    no_clobber: bool
-    dry_run: bool
-    jobs: int
-
-
-class MoveJob:
-    """Moves files in parallel, and goes on if one of several fails."""
-
+class MoveJob(Job):
     def __init__(
-        self,
-        session: Session,
-        client: NodeClient,
-        plan: MovePlan,
-        options: MoveOptions,
-        protected_targets: set[StoredPath],
+        self, session: Session, client: NodeClient, plan: Plan, options: JobOptions
     ) -> None:
+        report = JobReport(
+            "moved",
+            as_json=session.as_json,
+            dry_run=options.dry_run,
+            is_only_file=plan.is_single_file,
+        )
+        bar = ProgressBar(
+            session.timing, in_bytes=True, hidden=options.dry_run or plan.is_single_file
+        )
+        super().__init__(client, plan, options, report, bar)
+        assert isinstance(plan.target, StoredPath), "mv works only within the store"
+        self._target = plan.target
         self._as_json = session.as_json
-        self._client = client
-        self._plan = plan
-        self._options = options
-        self._protected_targets = protected_targets
-        self._bar = ProgressBar(session.timing, hidden=options.dry_run or plan.is_single_file)
-        self._bar_lock = Lock()
-        self.report = JobReport("moved", as_json=session.as_json, dry_run=options.dry_run)
+        self._overwrites = not options.no_clobber
 
-    def run(self, file_count: int) -> None:
-        plan = self._plan
-        if self._options.dry_run:
-            fetch_bucket(self._client, plan.target)  # It must exist.
-        for move, failure in plan.missing_sources.items():
-            click.echo(failure.message, err=True)
-            self.report.add((move.source, move.target), "failed", fields=take_error_fields(failure))
-        with self._bar:
-            self._bar.show("Moving", total=file_count)
-            window = FileWindow(self._client, self._options.jobs)
-            window.run(self._list_due_moves(), self._process, lambda move: move.size)
-        if plan.missing_sources and not self.report.failures:
-            raise Failure(self.report.summarize(), EXIT_NOT_FOUND)
-        self.report.finish(is_only_file=plan.is_single_file)
-
-    def _list_due_moves(self) -> Iterator[Move]:
-        plan = self._plan
-        targets = TargetFiles(self._client, plan.target, [root.target for root in plan.roots])
-        for move in plan.files():
-            if self._options.no_clobber and targets.find(move.target) is not None:
-                self.report.add((move.source, move.target), "exists")
-            else:
-                yield move
-
-    def _process(self, move: Move) -> bool:
-        """Return False if the file has failed."""
-        paths = move.source, move.target
+    def run(self) -> None:
+        # This also checks every target and pattern before anything is changed.
+        total_bytes = large_bytes = 0
+        for size in (item.size or 0 for item in self._plan.items):
+            total_bytes += size
+            large_bytes += size if size > _UNCODED_BYTES_MAX else 0
+        self._plan.sources.exclusions.check_patterns((), warns=True)
+        if large_bytes:
+            self._warn_of_replicas(large_bytes)
+        self._confirm_folder_clash()
+        self._confirm_sibling_overwrite()
+        if self._options.dry_run and self._plan.targets:
+            _ = self._plan.targets.bucket  # It must exist.
         try:
-            if move.source in self._plan.read_failures:
-                raise self._plan.read_failures[move.source]
-            result = self._check_move(move) if self._options.dry_run else self._move_file(move)
+            self._process_all(self._options.jobs)
+            self._report.finish()
+        except KeyboardInterrupt:
+            click.echo(_REPEAT_ADVICE, err=True)
+            raise
         except Failure as failure:
-            if self._options.no_clobber and failure.code == "file_exists":
-                self.report.add(paths, "exists")
-                return True
-            explanation = _explain_refusal(move, failure)
-            self.report.add_failure(paths, explanation, is_only_file=self._plan.is_single_file)
-            return False
-        self.report.add(paths, "moved", result["size"], result)
-        with self._bar_lock:
-            self._bar.show(done=self.report.counts["moved"] + self.report.counts["exists"])
-        return True
+            if advice := self._choose_advice(failure, total_bytes - self._report.size):
+                failure.add_advice(advice)
+            raise
 
-    def _check_move(self, move: Move) -> dict[str, Any]:
-        file = self._plan.describe_source(move)
-        if file.has_siblings:
-            raise Failure("The file has siblings.", code="concurrent_versions")
-        return {"size": file.size or 0}
+    def _confirm_folder_clash(self) -> None:
+        try:
+            is_folder = self._check_forgotten_slash("move", retries=True)
+        except Failure as failure:  # A listing needs more nodes than a write.
+            if failure.is_temporary:
+                warn(f"It is unknown whether the target is also a folder. {failure.message}")
+            return
+        if is_folder and self._overwrites and not (self._options.yes or self._options.dry_run):
+            # Without a file there is no question, but another move may get there first.
+            self._overwrites = bool(Probe(inspect_file, self._client, self._target).result)
+            if self._overwrites:
+                confirm(f"Replace the existing file {self._target}?", yes=False)
 
-    def _move_file(self, move: Move) -> dict[str, Any]:
-        is_protected = self._options.no_clobber or move.target in self._protected_targets
-        response = send_move(self._client, move.source, move.target, overwrite=not is_protected)
+    def _handle(self, item: Item, paths: Paths, on_progress: ProgressCallback) -> None:
+        source, target, file = item.source, item.target, item.file or StoredFile()
+        assert isinstance(source, StoredPath)
+        assert isinstance(target, StoredPath)
+        is_dry = self._options.dry_run
+        if item.is_folder_marker and not file.has_siblings:
+            if not is_dry:
+                self._client.request("DELETE", source.url)
+            return
+        existing = item.existing_target if self._options.no_clobber else None
+        # Only the node can tell whether an equal target is the copy of an interrupted run.
+        if existing and (is_dry or not file.etag or existing.etag != file.etag):
+            self._report.add(paths, "exists")
+            return
+        if file.failure:
+            raise file.failure
+        if file.has_siblings and is_dry:
+            raise _siblings_error(source)
+        if file.size is None:  # A lost file must not replace an intact one.
+            file = read_file_state(self._client, source) or file
+        result = {"size": file.size or 0} if is_dry else self._move(source, target, bool(existing))
+        self._report.add(paths, "moved", result["size"], result)
+
+    def _move(self, source: StoredPath, target: StoredPath, resume: bool) -> dict[str, Any]:
+        try:
+            response = send_move(
+                self._client, source, target, overwrite=self._overwrites, resume=resume
+            )
+        except Failure as failure:
+            if failure.code == "concurrent_versions":
+                raise _siblings_error(source, failure.document) from None
+            # A node before release 0.12.0 cannot resume, and the key may not be allowed to.
+            if failure.code == "file_exists" or (resume and not failure.is_temporary):
+                message = (
+                    f"The file {target} exists, so nothing was moved. Add --yes to replace it."
+                )
+                raise Failure(message, code="file_exists", document=failure.document) from None
+            raise
         result: dict[str, Any] = response.json()
         for warning in result.get("warnings", ()):
-            warn(f"{move.target}: {escape_control_chars(warning)}")
+            warn(f"{target}: {escape_control_chars(warning)}")
         try:
-            require_source_deleted(response, move.target)
+            require_source_deleted(response, target)
         except Failure as failure:
             failure.document = response.body if self._as_json else b""
             raise
         return result
 
+    def _warn_of_replicas(self, large_bytes: int) -> None:
+        """Warn if large files go to a bucket with erasure coding, where they begin as replicas."""
+        with suppress(Failure):  # The move needs no permission to see the bucket.
+            code = self._client.request("GET", f"{self._target.bucket_url}/code").json()
+            if code["in_use"] != "off":
+                warn(
+                    "Moved files are stored as full replicas until erasure coding converts them, "
+                    f"after {format_seconds(code['after_s'])}. Until then they need "
+                    f"{render_size(large_bytes * code['copies'])} of disk space instead of "
+                    f"{render_size(large_bytes * code['disk_per_byte'])}. If space is short, move "
+                    "a part at a time."
+                )
 
-def _explain_refusal(move: Move, failure: Failure) -> Failure:
-    if failure.code == "file_exists":
-        message = f"The file {move.target} exists, so nothing was moved. Add --yes to replace it."
-    elif failure.code == "concurrent_versions":
-        name = shlex.quote(str(move.source))
-        message = (
-            f"The file has siblings, so it stays. `dynamo versions {name}` lists them, and "
-            f"`dynamo cp --version ID {name} {name}` keeps one."
+    def _choose_advice(self, last_failure: Failure, remaining_bytes: int) -> str:
+        failures = [*self._report.failures.values(), last_failure]
+        codes = {failure.code for failure in failures}
+        if "storage_full" in codes:
+            return "A file is copied before it is deleted. Free or add disk space, then move again."
+        if "bucket_full" in codes:
+            return self._advise_on_quota(remaining_bytes)
+        if any(failure.is_temporary or failure.is_outcome_unknown for failure in failures):
+            return _REPEAT_ADVICE
+        return "Resolve the errors above, then move again." if len(failures) > 1 else ""
+
+    def _advise_on_quota(self, remaining_bytes: int) -> str:
+        """Name a quota that suffices even if the sources stay as old versions."""
+        quota = "SIZE"
+        with suppress(Failure):
+            bucket = self._client.request("GET", self._target.bucket_url).json()
+            # The count of bytes may lag behind.
+            used_bytes = max(bucket["max_bytes"] or 0, bucket["bytes"] or 0)
+            quota = f"{ceil((used_bytes + remaining_bytes) / MIB)}MiB"
+        name = shlex.quote(escape_control_chars(self._target.bucket))
+        return (
+            "A file is copied before it is deleted, so the quota needs room for the copy. Delete "
+            f"other files, or raise it with `dynamo bucket set {name} --max {quota}`. Then move "
+            "again."
         )
-    else:
-        return failure
-    return Failure(message, code=failure.code, document=failure.document)
+
+
+def _siblings_error(source: StoredPath, document: bytes = b"") -> Failure:
+    name = shlex.quote(str(source))
+    return Failure(
+        f"The file has siblings, so it stays. `dynamo versions {name}` lists them, and "
+        f"`dynamo cp --version ID {name} {name}` keeps one.",
+        code="concurrent_versions",
+        document=document,
+    )

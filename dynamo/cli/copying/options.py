@@ -3,11 +3,37 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
 
 from dynamo.cli.copying.concurrency import JOBS, JOBS_MAX, LARGE_FILES_MAX
+
+
+class JobOptions(NamedTuple):
+    """The options of `cp`, of which `mv` has some."""
+
+    recursive: bool
+    patterns: tuple[str, ...]
+    no_clobber: bool
+    dry_run: bool
+    jobs: int
+    yes: bool
+    skip_unchanged: bool = False
+    version: str | None = None
+    part_size: int | None = None
+    content_type: str | None = None
+    cache_control: str | None = None
+
+    @property
+    def may_skip(self) -> bool:
+        return self.skip_unchanged or self.no_clobber
+
+    @property
+    def headers(self) -> dict[str, str]:
+        headers = {"content-type": self.content_type, "cache-control": self.cache_control}
+        return {name: value for name, value in headers.items() if value}
+
 
 _with_exclude = click.option(
     "--exclude",

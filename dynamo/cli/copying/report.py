@@ -1,4 +1,4 @@
-"""Prints and counts the outcome of each file of `cp` and `mv`."""
+"""Prints and counts the outcome of each file of `cp`, `mv` and `rm`."""
 
 from __future__ import annotations
 
@@ -11,70 +11,87 @@ from typing import Any, Literal
 
 import click
 
-from dynamo.client.failure import Failure
+from dynamo.client.failure import EXIT_DENIED, EXIT_FAILURE, EXIT_NOT_FOUND, EXIT_TEMPFAIL, Failure
 from dynamo.client.paths import StoredPath
 from dynamo.text.phrases import escape_control_chars, format_count, render_size
 
 FAILURES_MAX = 100
-"""A copy or move is aborted after this many failed transfers."""
+"""A job gives up after this many failures of the cluster. Those of single files do not count."""
 
-Outcome = Literal["copied", "moved", "unchanged", "exists", "failed"]
-Paths = tuple[StoredPath | str, StoredPath | str]
+Outcome = Literal["copied", "moved", "deleted", "unchanged", "exists", "failed"]
+Paths = tuple[StoredPath | str, ...]
+"""The source and the target of a file, or only the file that is deleted."""
 
-_DRY_RUN_LABELS = {"copied": "Would copy", "moved": "Would move"}
+_DRY_RUN_LABELS = {"copied": "Would copy", "moved": "Would move", "deleted": "Would delete"}
 
 
 class JobReport:
     """Threads may share it."""
 
-    def __init__(self, success: Outcome, *, as_json: bool, dry_run: bool) -> None:
+    def __init__(
+        self, success: Outcome, *, as_json: bool, dry_run: bool, is_only_file: bool
+    ) -> None:
         self._success = success
         self._as_json = as_json
         self._dry_run = dry_run
+        self._is_only_file = is_only_file
         self._lock = Lock()
-        self._bytes = 0
+        self._cluster_failure_count = 0
+        self.size = 0
+        self.fatal_failure: Failure | None = None
         self.counts = Counter[Outcome]()
-        self.failures: list[Failure] = []
-        """The errors of the transfers that were attempted."""
+        self.failures: dict[tuple[int, str], Failure] = {}
+        """One error of each exit status and code, without those of missing arguments."""
 
     def add(
         self, paths: Paths, outcome: Outcome, size: int = 0, fields: Mapping[str, Any] = {}
     ) -> None:
-        """Record a source and its target. `fields` are those of the node's response."""
-        source, target = (path if isinstance(path, str) else "/".join(path) for path in paths)
+        """Record a file. `fields` are those of the node's response."""
         with self._lock:
             self.counts[outcome] += 1
-            self._bytes += size
-            if self._as_json:
+            self.size += size
+            if self._as_json and self._success == "deleted":
+                assert isinstance(paths[0], StoredPath)
+                click.echo(json.dumps({**fields, **paths[0]._asdict(), "outcome": outcome}))
+            elif self._as_json:
+                source, target = map(_spell, paths)
                 line = {**fields, "source": source, "target": target, "outcome": outcome}
                 click.echo(json.dumps(line, separators=(",", ":")))
             elif self._dry_run and outcome == self._success:
-                click.echo(escape_control_chars(f"{source} -> {target}"))
+                click.echo(escape_control_chars(" -> ".join(map(_spell, paths))))
 
-    def add_failure(
-        self, paths: Paths, failure: Failure, *, is_only_file: bool, is_attempted: bool = True
-    ) -> None:
+    def add_missing(self, paths: Paths, failure: Failure) -> None:
+        click.echo(failure.message, err=True)
+        self.add(paths, "failed", fields=take_error_fields(failure))
+
+    def add_failure(self, paths: Paths, failure: Failure, *, is_damaged: bool = False) -> None:
         """Record a file that failed. Raise `Failure` if that ends the command."""
         self.add(paths, "failed", fields=take_error_fields(failure) if self._as_json else {})
-        if is_only_file or failure.ends_all:
+        if self._is_only_file or failure.ends_all:
+            self.fatal_failure = failure
             raise failure
         click.echo(f"{escape_control_chars(str(paths[0]))}: {failure.message}", err=True)
-        if is_attempted:
-            self.failures.append(failure)
-        if len(self.failures) >= FAILURES_MAX:
-            raise self._incomplete_error(" The remaining files were skipped.")
+        with self._lock:
+            self.failures[failure.exit_code, failure.code] = failure
+            self._cluster_failure_count += not is_damaged and is_cluster_failure(failure)
+            if self._cluster_failure_count >= FAILURES_MAX:
+                self.fatal_failure = self._incomplete_error(" The remaining files were skipped.")
+                raise self.fatal_failure
 
-    def finish(self, *, is_only_file: bool) -> None:
+    def finish(self) -> None:
         """Print the summary. Raise `Failure` if any file failed."""
         if self.counts["failed"]:
             raise self._incomplete_error()
-        if self._dry_run or not is_only_file or not self.counts[self._success]:
-            click.echo(self.summarize(), err=True)
+        is_quiet = self._is_only_file and self.counts[self._success] and not self._dry_run
+        if not is_quiet and (summary := self._summarize()):
+            click.echo(summary, err=True)
 
-    def summarize(self) -> str:
+    def _summarize(self) -> str:
         label = _DRY_RUN_LABELS[self._success] if self._dry_run else self._success.capitalize()
         files = format_count(self.counts[self._success], "file")
-        sentences = [f"{label}: {files}, {render_size(self._bytes)}."]
+        if self._success == "deleted":  # The real run prints a summary of each folder.
+            return f"{label} {files}. Nothing was changed." if self._dry_run else ""
+        sentences = [f"{label}: {files}, {render_size(self.size)}."]
         if count := self.counts["unchanged"]:
             sentences.append(f"Unchanged: {format_count(count, 'file')}.")
         if count := self.counts["exists"]:
@@ -84,8 +101,26 @@ class JobReport:
         return " ".join(sentences)
 
     def _incomplete_error(self, note: str = "") -> Failure:
-        files = format_count(self.counts["failed"], "file")
-        return Failure(f"{files} could not be {self._success}.{note} {self.summarize()}")
+        """A repeat finds arguments missing, so they set the status only if nothing else failed."""
+        statuses = {status for status, _ in self.failures} or {EXIT_NOT_FOUND}
+        is_uniform = statuses in ({EXIT_NOT_FOUND}, {EXIT_DENIED}, {EXIT_TEMPFAIL})
+        message = f"{format_count(self.counts['failed'], 'file')} could not be {self._success}."
+        if self._success == "moved" and not self.failures:
+            message = ""
+        message = f"{message}{note} {self._summarize()}".strip()
+        return Failure(message, statuses.pop() if is_uniform else EXIT_FAILURE)
+
+
+def is_cluster_failure(failure: Failure) -> bool:
+    """Return True if a failure is not due to its file, so that the next files may meet it too."""
+    if failure.exit_code == EXIT_DENIED:  # The credential may have expired, or been revoked.
+        return not failure.is_refusal and failure.code != "version_locked"
+    is_unavailable = failure.is_temporary or failure.is_outcome_unknown
+    return failure.code != "missing_chunks" and (is_unavailable or failure.code == "bucket_full")
+
+
+def _spell(path: StoredPath | str) -> str:
+    return path if isinstance(path, str) else "/".join(path)
 
 
 def take_error_fields(failure: Failure) -> dict[str, Any]:

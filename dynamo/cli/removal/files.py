@@ -1,209 +1,169 @@
-"""Deletes files and folders. The first failure stops the command."""
+"""Deletes files and folders, the latter in batches."""
 
 from __future__ import annotations
 
-import json
-import shlex
-from collections.abc import Iterator, Sequence
-from itertools import islice
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from itertools import chain, islice
 from threading import Lock
-from typing import Any
 
 import click
 
-from dynamo.cli.copying.concurrency import FileWindow
-from dynamo.cli.copying.exclusions import Exclusions
-from dynamo.cli.copying.report import take_error_fields
-from dynamo.cli.path_lookup import (
-    find_folder_and_file,
-    probe_file,
-)
-from dynamo.cli_support.path_arguments import (
-    Probe,
-    has_files,
-    has_siblings,
-    list_folder,
-    not_found_error,
-)
-from dynamo.cli_support.session import (
-    Session,
-    confirm,
-    confirm_or_warn,
-    warn,
-)
+from dynamo.cli.copying.concurrency import JOBS, FileWindow
+from dynamo.cli.copying.report import JobReport
+from dynamo.cli.copying.sources import Sources, find_cover
+from dynamo.cli.copying.spool import Spool
+from dynamo.cli.path_lookup import StoredFile
+from dynamo.cli_support.session import Session, confirm, confirm_or_warn, warn
 from dynamo.cli_support.terminal import ProgressBar
-from dynamo.client.failure import EXIT_USAGE, Failure
+from dynamo.cli_support.threads import run_in_threads
+from dynamo.client.deletion import BATCH_FILES, delete_files
+from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
 from dynamo.text.phrases import escape_control_chars, format_count, render_names
 
 COUNTED_MAX = 10_000
-"""The maximum number of files counted for the confirmation prompt."""
+"""With --yes, only siblings among this many files of a folder cause a warning."""
 
-Entry = dict[str, Any]
+BATCHES_MAX = 3
+"""The batches in flight. The thread that needs the next page lists while the others delete."""
 
 
 class Removal:
-    """The files that one `dynamo rm` deletes."""
+    """The files that one `dynamo rm` deletes. It goes on if one of several fails."""
 
     def __init__(
         self,
         session: Session,
         paths: Sequence[StoredPath],
-        exclusions: Exclusions,
+        patterns: Sequence[str],
         *,
         recursive: bool,
+        dry_run: bool,
     ) -> None:
-        self._session = session
-        self._client = client = session.client()
-        self._exclusions = exclusions
+        self._timing = session.timing
+        self._client = session.client()
+        sources = Sources(self._client, paths, patterns, "delete", recursive=recursive)
+        self._report = JobReport(
+            "deleted", as_json=session.as_json, dry_run=dry_run, is_only_file=sources.is_single_file
+        )
+        self._files: dict[StoredPath, StoredFile] = {}
+        self._folders: dict[StoredPath, Spool[tuple[str, StoredFile]]] = {}
+        self._totals: dict[StoredPath, int] = {}
+        """The number of files in each folder that the user has been told of."""
+
         self._lock = Lock()
-        self._unreadable_files: dict[StoredPath, Failure] = {}
-        targets: list[StoredPath] = []
-        for path in paths:
-            if recursive:
-                targets += find_folder_and_file(client, path)
-            elif not (refusal := _check_file(client, path)):
-                targets.append(path)
-            elif not exclusions.covers_source(path, is_folder=False):
-                self._unreadable_files[path] = refusal
-        folders = [path for path in targets if path.is_folder]
-        for folder in folders:
-            if folder.key and not has_files(client, folder):
-                raise not_found_error(folder)
-        self._targets = [
-            path
-            for path in dict.fromkeys(targets)
-            if not exclusions.covers_source(path, is_folder=path.is_folder)
-            if not any(folder.covers(path) for folder in folders if folder != path)
-        ]
+        self._window_lock = Lock()
+        all_paths = {source.path for source in sources.included + sources.excluded}
+        for path, _, file in sources.included:
+            assert isinstance(path, StoredPath)
+            if find_cover(all_paths, path, is_strict=True):
+                continue
+            if file is None:
+                self._folders[path] = Spool(sources.list_files(path))
+            else:
+                self._files[path] = file
+        sources.exclusions.check_patterns(chain(*self._folders.values()), warns=True)
+        for missing_path, failure in sources.missing.items():
+            self._report.add_missing((missing_path,), failure)
 
     def print_dry_run(self) -> None:
-        if self._unreadable_files:
-            raise next(iter(self._unreadable_files.values()))
-        count = 0
-        for path in self._targets:
-            for entry in self._list_folder(path) if path.is_folder else [{"key": path.key}]:
-                file = StoredPath(path.bucket, entry["key"])
-                self._print_json(file, "deleted")
-                if not self._session.as_json:
-                    click.echo(str(file))
-                count += 1
-        self._warn_of_unused_patterns()
-        click.echo(f"Would delete {format_count(count, 'file')}. Nothing was changed.", err=True)
+        for path, file in self._files.items():
+            self._report.add((path,), "deleted")
+            if not file.is_confirmed:
+                warn(f"Your key may not read {path}. It is unknown whether it exists.")
+        for folder, files in self._folders.items():
+            files.is_recording = False
+            for name, _ in files:
+                self._report.add((folder.join(name),), "deleted")
+        self._report.finish()
 
     def run(self, jobs: int, *, yes: bool) -> None:
-        # Confirm everything before deleting anything, so that "no" changes nothing.
-        for path in self._targets:
-            if not path.is_folder and check_for_siblings(self._client, path, yes):
+        """Ask everything first, so that "no" changes nothing, and files written meanwhile stay."""
+        for path, file in self._files.items():
+            if file.has_siblings:
                 confirm_or_warn(f"This deletes all siblings of {path}.", yes)
-        counted_files = {
-            path: list(islice(self._list_folder(path), COUNTED_MAX))
-            for path in self._targets
-            if path.is_folder
-        }
-        if all(len(files) < COUNTED_MAX for files in counted_files.values()):
-            self._warn_of_unused_patterns()
-        for folder, files in counted_files.items():
-            if files:
-                _confirm_folder_delete(self._client, folder, files, yes)
-        # These are the likeliest to be refused, so they go before anything else is deleted.
-        for path in self._unreadable_files:
-            self._remove_file(path)
+        folders = [folder for folder, files in self._folders.items() if any(files)]
+        for folder in folders:
+            if (mirror_note := describe_affected_mirrors(self._client, folder)) or not yes:
+                self._confirm(folder, mirror_note, yes=yes)
+        # An unconfirmed file is the likeliest to be refused, which then stops the command.
+        for path, file in sorted(self._files.items(), key=lambda item: item[1].is_confirmed):
+            self._remove_file(path, is_confirmed=file.is_confirmed)
+        window = FileWindow(self._client, jobs)
+        for folder in self._folders:
+            keys = self._list_keys(folder)
+            size, count = (BATCH_FILES, BATCHES_MAX) if jobs >= JOBS else (jobs, 1)
+            with ProgressBar(self._timing) as bar:
+                bar.show(str(folder), total=self._totals.get(folder))
+                remove = partial(self._remove_batch, window, bar, folder.bucket)
+                run_in_threads(_cut(keys, size), lambda: remove, count)  # noqa: B023
+            click.echo(f"Deleted: {format_count(bar.done, 'file')}.", err=True)
+        self._report.finish()
+
+    def _confirm(self, folder: StoredPath, mirror_note: str, *, yes: bool) -> None:
+        counts = Counter(file.has_siblings for _, file in self._folders[folder])
+        self._totals[folder] = counts.total()
+        description = f"{format_count(counts.total(), 'file')} in {folder}{mirror_note}"
+        if counts[True]:
+            description += f", including {format_count(counts[True], 'file')} with siblings"
+        confirm(f"Delete {description}?", yes, is_warning=True)
+
+    def _list_keys(self, folder: StoredPath) -> Iterator[str]:
+        """With --yes, a folder is counted only for the warning about its siblings."""
+        files = self._folders[folder]
+        for number, (name, file) in enumerate(files):
+            if file.has_siblings and files.is_recording and folder not in self._totals:
+                self._confirm(folder, "", yes=True)
+            files.is_recording = number < COUNTED_MAX
+            yield folder.key + name
+
+    def _remove_file(self, path: StoredPath, *, is_confirmed: bool) -> None:
+        try:
+            self._client.request("DELETE", path.url)
+        except Failure as failure:
+            failure.ends_all |= not is_confirmed
+            self._report.add_failure((path,), failure)
+            return
+        self._report.add((path,), "deleted")
+        if not is_confirmed:
             warn(
                 f"Your key may delete {path}, but not read it. It is unknown whether it existed. "
                 "A folder of that name stays: deleting it needs -r, and a key that may list it."
             )
-        window = FileWindow(self._client, jobs)
-        for path in self._targets:
-            if path.is_folder:
-                self._remove_folder(window, path, counted_files[path])
-            else:
-                self._remove_file(path)
 
-    def _list_folder(self, folder: StoredPath) -> Iterator[Entry]:
-        for entry in list_folder(self._client, folder):
-            if not self._exclusions.covers(folder, entry["key"].removeprefix(folder.key)):
-                yield entry
-
-    def _warn_of_unused_patterns(self) -> None:
-        for pattern in sorted(self._exclusions.unused_patterns):
-            warn(f"--exclude {shlex.quote(escape_control_chars(pattern))} matches no file.")
-
-    def _remove_folder(
-        self, window: FileWindow, folder: StoredPath, counted_files: list[Entry]
+    def _remove_batch(
+        self, window: FileWindow, bar: ProgressBar, bucket: str, keys: list[str]
     ) -> None:
-        """If all files were counted, those that were written during the prompt stay."""
+        def run_singly(remaining_keys: Sequence[str], delete: Callable[[str], bool]) -> None:
+            def try_delete(key: str) -> bool:
+                try:
+                    return delete(key)
+                except Failure as failure:
+                    self._report.add_failure((StoredPath(bucket, key),), failure)
+                    return False
 
-        def remove_entry(entry: Entry) -> bool:
-            self._remove_file(StoredPath(folder.bucket, entry["key"]))
-            with self._lock:
-                bar.show(done=bar.done + 1)
-            return True
+            with self._window_lock:
+                window.run(remaining_keys, try_delete, size_of=lambda _: 0)
 
-        is_complete = len(counted_files) < COUNTED_MAX
-        with ProgressBar(self._session.timing) as bar:
-            bar.show(str(folder), total=len(counted_files) if is_complete else None)
-            files = counted_files if is_complete else self._list_folder(folder)
-            window.run(files, remove_entry, size_of=lambda _: 0)
-        click.echo(f"Deleted: {format_count(bar.done, 'file')}.", err=True)
-
-    def _remove_file(self, file: StoredPath) -> None:
-        try:
-            self._client.request("DELETE", file.url)
-        except Failure as failure:
-            self._print_json(file, "failed", take_error_fields(failure))
-            raise
-        self._print_json(file, "deleted")
-
-    def _print_json(self, file: StoredPath, outcome: str, fields: Entry | None = None) -> None:
-        if self._session.as_json:
-            with self._lock:
-                click.echo(json.dumps({**(fields or {}), **file._asdict(), "outcome": outcome}))
+        outcomes = delete_files(self._client, bucket, keys, run_singly)
+        deleted_keys = [key for key, failure in outcomes.items() if failure is None]
+        for key in deleted_keys:
+            self._report.add((StoredPath(bucket, key),), "deleted")
+        with self._lock:
+            bar.show(done=bar.done + len(deleted_keys))
+        for key, failure in outcomes.items():
+            if failure and failure.ends_all and not self._report.fatal_failure:
+                self._report.add_failure((StoredPath(bucket, key),), failure)
+        if self._report.fatal_failure:
+            raise self._report.fatal_failure
 
 
-def _check_file(client: NodeClient, path: StoredPath) -> Failure | None:
-    """Raise `Failure` if a path is known to be no file. Return the refusal if that is unknown."""
-    if path.is_folder:
-        raise needs_recursive_error(path)
-    file = probe_file(client, path)
-    if file.result:
-        return None
-    if Probe(has_files, client, path.as_folder()).result:
-        raise needs_recursive_error(path)
-    if file.refusal is None:
-        raise not_found_error(path)
-    return file.refusal
-
-
-def check_for_siblings(client: NodeClient, file: StoredPath, yes: bool) -> bool:
-    """Return True if a file has siblings. With `yes`, only warn if that cannot be found out."""
-    try:
-        return has_siblings(client, file)
-    except Failure as failure:
-        if failure.code != "quorum_not_met" or not yes:
-            raise
-        warn(f"{file} cannot be checked for siblings. {failure.message}")
-        return False
-
-
-def needs_recursive_error(path: StoredPath) -> Failure:
-    """Return the error for a folder or bucket that is deleted without `--recursive`."""
-    advice = "Add -r to delete it recursively."
-    if not path.key:
-        advice = f"{advice} `dynamo bucket rm` deletes the bucket itself."
-    return Failure(f"{path} is a folder. {advice}", EXIT_USAGE)
-
-
-def _confirm_folder_delete(
-    client: NodeClient, folder: StoredPath, files: list[Entry], yes: bool
-) -> None:
-    qualifier = "more than " if len(files) == COUNTED_MAX else ""
-    mirror_note = describe_affected_mirrors(client, folder)
-    description = f"{qualifier}{format_count(len(files), 'file')} in {folder}{mirror_note}"
-    if conflict_count := sum(entry.get("versions", 1) > 1 for entry in files):
-        description += f", including {format_count(conflict_count, 'file')} with siblings"
-    confirm(f"Delete {description}?", yes, is_warning=bool(mirror_note or conflict_count))
+def _cut(keys: Iterator[str], size: int) -> Iterator[list[str]]:
+    while batch := list(islice(keys, size)):
+        yield batch
 
 
 def describe_affected_mirrors(client: NodeClient, folder: StoredPath) -> str:

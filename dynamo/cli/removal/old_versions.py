@@ -5,18 +5,15 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Iterator
-from itertools import islice
 from threading import Lock
+from typing import Any
 
 import click
 
 from dynamo.cli.copying.concurrency import FileWindow
-from dynamo.cli.removal.files import (
-    COUNTED_MAX,
-    Entry,
-    describe_affected_mirrors,
-    needs_recursive_error,
-)
+from dynamo.cli.copying.spool import Spool
+from dynamo.cli.path_lookup import needs_recursive_error
+from dynamo.cli.removal.files import describe_affected_mirrors
 from dynamo.cli_support.path_arguments import not_found_error
 from dynamo.cli_support.session import Session, confirm, warn
 from dynamo.cli_support.terminal import ProgressBar
@@ -26,13 +23,15 @@ from dynamo.client.versions import delete_version, list_file_versions, list_vers
 from dynamo.text.bucket_kinds import format_bucket_set
 from dynamo.text.phrases import escape_control_chars, format_count, render_size
 
+Entry = dict[str, Any]
+
 
 class OldVersionRemoval:
     """The versions that one `dynamo rm --old-versions` deletes."""
 
     def __init__(self, session: Session, path: StoredPath, *, recursive: bool) -> None:
         if path.is_folder and not recursive:
-            raise needs_recursive_error(path)
+            raise needs_recursive_error(path, "delete")
         self._session = session
         self._client = session.client()
         self._path = path
@@ -49,12 +48,11 @@ class OldVersionRemoval:
         click.echo(f"Would delete {self._describe_total()}. Nothing was changed.", err=True)
 
     def run(self, jobs: int, *, bypass_governance: bool, yes: bool) -> None:
-        """If all versions were counted, those that became old during the prompt stay."""
-        counted = list(islice(self._list_old_versions(), COUNTED_MAX))
-        is_complete = len(counted) < COUNTED_MAX
-        if counted:
+        """Versions that become old during the prompt stay."""
+        entries = Spool(self._list_old_versions())
+        if total := sum(1 for _ in entries):
             mirror_note = describe_affected_mirrors(self._client, self._path)
-            amount = "more than " * (not is_complete) + format_count(len(counted), "old version")
+            amount = format_count(total, "old version")
             prompt = f"Delete {amount} in {self._path}{mirror_note} for good?"
             confirm(prompt, yes, is_warning=bool(mirror_note))
 
@@ -73,8 +71,7 @@ class OldVersionRemoval:
             return True
 
         with ProgressBar(self._session.timing) as bar:
-            bar.show(str(self._path), total=len(counted) if is_complete else None)
-            entries = counted if is_complete else self._list_old_versions()
+            bar.show(str(self._path), total=total)
             FileWindow(self._client, jobs).run(entries, remove, size_of=lambda _: 0)
         click.echo(f"Deleted: {self._describe_total()}.", err=True)
         if locked_count := self._counts["locked"]:

@@ -8,13 +8,9 @@ from functools import partial
 
 import click
 
-from dynamo.cli.removal.files import check_for_siblings
+from dynamo.cli.path_lookup import inspect_file
 from dynamo.cli_support.path_arguments import Probe
-from dynamo.cli_support.session import (
-    Session,
-    confirm,
-    warn,
-)
+from dynamo.cli_support.session import Session, confirm, warn
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
@@ -49,7 +45,7 @@ def remove_version(
             f"There is no {label}. `dynamo versions {shlex.quote(str(file))}` lists the ids.",
             EXIT_NOT_FOUND,
         )
-    if version == "null" and check_for_siblings(client, file, yes):
+    if version == "null" and _has_siblings(client, file, yes):
         warn(
             f"This deletes all siblings of {file}. To delete one, use its id from the column "
             "SIBLING of `dynamo versions`."
@@ -83,6 +79,18 @@ def _remove_sibling(client: NodeClient, file: StoredPath, sibling_id: str) -> No
         ) from None
     if len(old_ids) > 2 and set(list_sibling_ids(client, file)) - set(old_ids):
         click.echo(f"Other siblings have new ids. `dynamo versions {name}` lists them.", err=True)
+
+
+def _has_siblings(client: NodeClient, file: StoredPath, yes: bool) -> bool:
+    """With `yes`, only warn if that cannot be found out."""
+    try:
+        state = Probe(inspect_file, client, file).result
+    except Failure as failure:
+        if failure.code != "quorum_not_met" or not yes:
+            raise
+        warn(f"{file} cannot be checked for siblings. {failure.message}")
+        return False
+    return state is not None and state.has_siblings
 
 
 def _has_version(version: str, client: NodeClient, file: StoredPath) -> bool:

@@ -53,16 +53,21 @@ _ERRORS = (NoSuchFile, FileExists, ConcurrentVersions, *WRITE_ERRORS)
 _HeaderValue = Annotated[str, Meta(max_length=CONTENT_TYPE_CHARS_MAX, pattern="^[ -~]+$")]
 
 
-class _MoveSource(msgspec.Struct, forbid_unknown_fields=True):
-    """The file to move."""
-
+class _Source(msgspec.Struct, forbid_unknown_fields=True):
     bucket: str
     key: str
     overwrite: bool = True
     """False refuses a target that exists. For a copy, this check is not atomic."""
 
 
-class _CopySource(_MoveSource):
+class _MoveSource(_Source):
+    """The file to move."""
+
+    resume: bool = False
+    """Do not refuse a target that an unfinished move has copied from this version."""
+
+
+class _CopySource(_Source):
     """The file to copy."""
 
     version: Annotated[str, Meta(min_length=1)] | None = None
@@ -174,7 +179,7 @@ class CopiesApi:
         query = read_query(request, KEEPALIVE)
         body = await read_json(request, _MoveSource, _BODY_BYTES_MAX, query=query)
         source_name = check_bucket(body.bucket), check_key(body.key)
-        move = Move(self.coordinator, request, copier, *source_name, overwrites=body.overwrite)
+        move = Move(self.coordinator, request, copier, *source_name, body.overwrite, body.resume)
 
         async def run_move() -> HttpResponse:
             result = await move.run()

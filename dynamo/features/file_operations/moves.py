@@ -105,6 +105,7 @@ class Move:
     bucket: str
     key: str
     overwrites: bool
+    resumes: bool
 
     async def run(self) -> MoveResult:
         await self._authorize_delete()
@@ -165,9 +166,11 @@ class Move:
         access = access_of(self.request)
         _require_own_file(access, target)
         request_id = self.coordinator.replicas.write_id(attempt)[:_REQUEST_BYTES]
-        write_id = request_id + _digest(_identify(source.version))
+        source_id = _digest(_identify(source.version))
+        write_id = request_id + source_id
         old_writes = {version.write for version in target.record.siblings()} - {write_id}
-        if old_writes and not self.overwrites:
+        is_earlier_copy = self.resumes and all(write.endswith(source_id) for write in old_writes)
+        if old_writes and not (self.overwrites or is_earlier_copy):
             raise self._make_refusal()
 
         def is_replaceable(version: Version) -> bool:

@@ -90,7 +90,7 @@ def test_the_own_folder_needs_no_slash(office: Office, by_policy: bool) -> None:
         for command in ("ls", "rm -r --yes", "rm -r --dry-run"):
             assert office.dynamo(f"{command} {path}", ann).exit_code == 4, (command, path)
         assert office.dynamo(f"cp -r {path} ./other", ann).exit_code == 4, path
-    for line in ("rm box/bob/b", "rm box/bob/b --dry-run", "rm box/ann/a box/bob/b", "rm box/bob"):
+    for line in ("rm box/bob/b", "rm box/ann/a box/bob/b", "rm box/bob"):
         assert office.dynamo(line, ann).exit_code == 4, line
     assert office.files() == list(FILES)
     assert office.dynamo("rm -r box/ann --yes", ann).exit_code == 0
@@ -116,7 +116,8 @@ def test_a_file_is_used_although_the_folder_of_its_name_is_refused(office: Offic
 def test_a_key_that_cannot_read_deletes_a_file_but_no_folder(office: Office) -> None:
     office.grant("", "write")
     assert office.dynamo("rm -r box/ann --yes").exit_code == 4
-    assert office.dynamo("rm box/ann --dry-run").exit_code == 4
+    result = office.dynamo("rm box/ann --dry-run")
+    assert (result.exit_code, result.stdout, "unknown" in result.stderr) == (0, "box/ann\n", True)
     assert office.files() == list(FILES)
     result = office.dynamo("rm box/ann")
     assert (result.exit_code, "unknown whether it existed" in result.stderr) == (0, True)

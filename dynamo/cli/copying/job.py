@@ -1,0 +1,118 @@
+"""Runs a `Plan`: asks what has to be asked, then skips, transfers or only lists each file."""
+
+from __future__ import annotations
+
+import shlex
+from abc import ABC, abstractmethod
+from contextlib import suppress
+from threading import Lock, Thread
+
+from dynamo.cli.copying.concurrency import FileWindow
+from dynamo.cli.copying.options import JobOptions
+from dynamo.cli.copying.plan import Item, Plan
+from dynamo.cli.copying.report import JobReport, Paths
+from dynamo.cli_support.session import confirm_or_warn, warn
+from dynamo.cli_support.terminal import ProgressBar
+from dynamo.client.failure import Failure
+from dynamo.client.node_client import NodeClient
+from dynamo.client.paths import StoredPath
+from dynamo.client.upload_source import ProgressCallback
+from dynamo.text.phrases import escape_control_chars, render_names
+
+_EXISTS_CODES = ("file_exists", "precondition_failed", "target_changed")
+
+
+class Job(ABC):
+    """The state of one run, shared by its worker threads. It goes on if one of several fails."""
+
+    def __init__(
+        self,
+        client: NodeClient,
+        plan: Plan,
+        options: JobOptions,
+        report: JobReport,
+        bar: ProgressBar,
+    ) -> None:
+        self._client = client
+        self._plan = plan
+        self._options = options
+        self._report = report
+        self._bar = bar
+        self._bar_lock = Lock()
+
+    @abstractmethod
+    def _handle(self, item: Item, paths: Paths, on_progress: ProgressCallback) -> None:
+        """Report the outcome of a file, or raise `Failure`."""
+
+    def _check_forgotten_slash(self, verb: str, *, retries: bool) -> bool:
+        """Warn if the user has named a file as the target, and there is such a folder."""
+        plan = self._plan
+        if plan.targets is None or plan.keeps_names or not plan.is_single_file:
+            return False
+        assert isinstance(plan.target, StoredPath)
+        if is_folder := plan.targets.is_named_like_folder(retries=retries):
+            warn(
+                f"The target {plan.target} names a file, but there is also a folder of that name. "
+                f"To {verb} into the folder, write {shlex.quote(str(plan.target.as_folder()))} "
+                "with the slash."
+            )
+        return is_folder
+
+    def _confirm_sibling_overwrite(self) -> None:
+        targets = self._plan.targets
+        if targets is None or self._options.no_clobber:
+            return
+        items = self._plan.items if targets.may_have_siblings else ()
+        names = sorted(
+            str(i.target) for i in items if i.existing_target and i.existing_target.has_siblings
+        )
+        yes = self._options.yes or self._options.dry_run
+        if failure := targets.failure:
+            confirm_or_warn(f"The target cannot be checked for siblings. {failure.message}", yes)
+        elif names:
+            confirm_or_warn(f"This overwrites all siblings of {render_names(names)}.", yes)
+
+    def _process_all(self, jobs: int) -> None:
+        """With `jobs` = 0, use no other thread."""
+        plan = self._plan
+        for source, failure in plan.sources.missing.items():
+            target = plan.full_target(Item(source, plan.find_target(source)))
+            self._report.add_missing((source, target), failure)
+        plan.items.is_recording = self._bar.is_visible
+        with self._bar:
+            if self._bar.is_visible:
+                Thread(target=self._measure_total, daemon=True).start()
+            if jobs:
+                FileWindow(self._client, jobs).run(plan.items, self._process, lambda i: i.size)
+            else:
+                for item in plan.items:
+                    self._process(item)
+
+    def _measure_total(self) -> None:
+        with suppress(Exception):  # The job meets the same error.
+            self._bar.show(total=sum(item.size or 0 for item in self._plan.items) or None)
+
+    def _process(self, item: Item) -> bool:
+        """Return False if the file has failed."""
+        done_bytes = 0
+
+        def on_progress(new_done_bytes: int) -> None:
+            nonlocal done_bytes
+            if self._bar.is_visible:
+                with self._bar_lock:
+                    label = escape_control_chars(str(item.source))[-40:]
+                    self._bar.show(label, done=self._bar.done + new_done_bytes - done_bytes)
+                done_bytes = new_done_bytes
+
+        paths = item.source, self._plan.full_target(item)
+        try:
+            self._handle(item, paths, on_progress)
+        except Failure as failure:
+            if not (self._options.no_clobber and failure.code in _EXISTS_CODES):
+                on_progress(0)
+                is_damaged = isinstance(item.source, StoredPath) and item.file and item.size is None
+                self._report.add_failure(paths, failure, is_damaged=bool(is_damaged))
+                return False
+            self._report.add(paths, "exists")
+        on_progress(item.size or done_bytes)
+        return True
