@@ -79,13 +79,42 @@ class Download:
         self._response.close()
 
     def restart_at(self, offset: int) -> Download:
-        """Close this download, and return one from `offset` to the end of the same content."""
+        """Close this download, and return one from `offset` to the end of the same content.
+
+        Only if the file has changed is its version named, because that may need more permissions.
+        """
         self.close()
+        try:
+            return self._open_same_content(offset, self._version)
+        except Failure as failure:
+            if failure.code in ("no_such_file", "siblings") and (old := self._find_version(offset)):
+                return old
+            raise
+        except FileReplaced:
+            if old := self._find_version(offset):
+                return old
+            raise
+
+    def _find_version(self, offset: int) -> Download | None:
+        """Return the rest of a replaced file, if it is still readable as a version or a sibling."""
+        version = self.headers.get("X-Dynamo-Version")
+        if self._version or not version:
+            return None
+        try:
+            return self._open_same_content(offset, version)
+        except FileReplaced:
+            return None
+        except Failure as failure:
+            if failure.is_temporary:
+                raise
+            return None
+
+    def _open_same_content(self, offset: int, version: str | None) -> Download:
         try:
             download = Download(
                 self._client,
                 self.path,
-                self._version,
+                version,
                 self._version_option,
                 byte_range=format_range(offset, None),
                 r=self._r,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Generator
+from contextlib import suppress
 from io import BufferedReader, RawIOBase
 from typing import Any
 
@@ -26,7 +27,7 @@ class OpenFile(BufferedReader):
         self.modified = stat.modified
         self.metadata = stat.metadata
         self.headers = stored_headers(download.headers)
-        """The headers stored with the file, with names in lower case."""
+        """The headers stored with the file, with names in lower case, and values in Latin-1."""
 
     def blocks(self) -> Generator[bytes, None, None]:
         """Yield the rest in blocks, and close the file. The file itself iterates over lines."""
@@ -95,10 +96,15 @@ class _DownloadReader(RawIOBase):
             return
         try:
             with specific_errors():
-                if self._position != self._block_end:
-                    self._use_download(self._download.restart_at(self._position))
-                self._block, self._block_offset = next(self._blocks), self._position
+                self._block, self._block_offset = self._read_block(), self._position
                 if self._block_end == self._size:
                     next(self._blocks, None)  # This verifies the digest, and frees the connection.
         except FileReplaced:
             raise contention_error(self._download.path) from None
+
+    def _read_block(self) -> bytes:
+        if self._position == self._block_end:
+            with suppress(FileReplaced):  # The download resumed after an overwrite.
+                return next(self._blocks)
+        self._use_download(self._download.restart_at(self._position))
+        return next(self._blocks)
