@@ -34,6 +34,7 @@ KEY_ID = "app"
 REGION = "us-east-1"
 PORT = 8080
 URL_LIFETIME_S = 900
+UPLOAD_LIFETIME_S = 12 * 3600  # 5 GiB at 1 Mbit/s, in case a proxy holds the upload until its end
 TIMEOUT_S = 30
 
 SECRET = os.environ.get("APP_SECRET", "")
@@ -96,7 +97,7 @@ def presign(endpoint: str, method: str, name: str, query: dict[str, str]) -> str
         "X-Amz-Algorithm": "AWS4-HMAC-SHA256",
         "X-Amz-Credential": f"{KEY_ID}/{scope}",
         "X-Amz-Date": timestamp,
-        "X-Amz-Expires": str(URL_LIFETIME_S),
+        "X-Amz-Expires": str(UPLOAD_LIFETIME_S if method == "PUT" else URL_LIFETIME_S),
         "X-Amz-SignedHeaders": "host",
     }
     path = quote(f"/{BUCKET}/{name}")

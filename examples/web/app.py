@@ -18,6 +18,7 @@ from dynamo.client import Client, NotFound
 
 BUCKET = "media"
 MAX_BYTES = 2 * 1024**3
+UPLOAD_S = 6 * 3600  # MAX_BYTES at 1 Mbit/s, in case a proxy holds the upload until it is complete
 PASSWORD = os.environ["APP_PASSWORD"]
 PUBLIC_URL = os.environ.get("STORE_PUBLIC_URL")
 
@@ -56,7 +57,7 @@ def create_upload_link(name: str, content_type: str) -> str:
         BUCKET,
         name,
         method="PUT",
-        seconds=300,
+        seconds=UPLOAD_S,
         content_type=content_type,
         max_bytes=MAX_BYTES,
         public_url=PUBLIC_URL,

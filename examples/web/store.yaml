@@ -8,7 +8,9 @@ buckets:
       CORSRules:
         - AllowedOrigins: ["http://localhost:8080", "http://127.0.0.1:8080"]
           AllowedMethods: [GET, PUT]
-          AllowedHeaders: [content-type]
+          AllowedHeaders: [content-type, range]
+          # Scripts can read only these headers and a few basic ones.
+          ExposeHeaders: [ETag, Content-Range]
 keys:
   # This key can use the files of one bucket, but cannot change its settings.
   web:
