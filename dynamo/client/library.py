@@ -5,6 +5,7 @@ from __future__ import annotations
 import builtins
 import os
 import secrets
+import warnings
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, Literal, Self, overload
@@ -302,9 +303,7 @@ class Client:
         headers = write_condition_headers(context, if_match, if_absent) | metadata_headers(
             metadata or {}
         )
-        if content_type:
-            headers["Content-Type"] = content_type
-        headers |= content_headers(cache_control, content_disposition)
+        headers |= content_headers(content_type, cache_control, content_disposition)
         if length is not None:
             data = ExactLengthReader(as_readable(data), length)
         target = UploadTarget(_file_path(bucket, key), headers, {"w": w})
@@ -431,7 +430,10 @@ class Client:
         # A node before release 0.11.0 refuses the options, even if they are null.
         link |= {name: value for name, value in options.items() if value is not None}
         with self._node_client() as client:
-            return str(client.request("POST", "/v1/links", body=link).json()["url"])
+            signed_link = client.request("POST", "/v1/links", body=link).json()
+        if "warning" in signed_link:
+            warnings.warn(signed_link["warning"], stacklevel=2)
+        return str(signed_link["url"])
 
     def update(
         self,

@@ -13,6 +13,10 @@ METADATA_MAX = 64
 """The metadata entries that `put` accepts. boto3 cannot read a response with over 100 headers."""
 
 
+class BadContentType(Failure, ValueError):
+    """Also a `ValueError`, which programs for earlier releases may catch."""
+
+
 def format_range(offset: int, length: int | None) -> str:
     """Return the value of a Range header, or "" for the whole file."""
     if length is None:
@@ -38,12 +42,18 @@ def metadata_headers(metadata: Mapping[str, str]) -> dict[str, str]:
     }
 
 
-def content_headers(cache_control: str | None, content_disposition: str | None) -> dict[str, str]:
+def content_headers(
+    content_type: str | None, cache_control: str | None, content_disposition: str | None
+) -> dict[str, str]:
+    if content_type and re.search("[\r\n]|[^\0-\xff]", content_type):
+        message = f"The content type {content_type!r} must be one line of ASCII, such as image/png."
+        raise BadContentType(message, EXIT_USAGE, "bad_header")
     values = {"Cache-Control": cache_control, "Content-Disposition": content_disposition}
     for name, value in values.items():
         if value and re.search("[\0-\x1f\x7f]", value):
             raise Failure(f"{name} must have no control characters.", EXIT_USAGE, "bad_header")
-    return {name: value.encode().decode("latin-1") for name, value in values.items() if value}
+    headers = {name: value.encode().decode("latin-1") for name, value in values.items() if value}
+    return {"Content-Type": content_type, **headers} if content_type else headers
 
 
 def write_condition_headers(

@@ -15,6 +15,7 @@ from typing import Any
 from dynamo.client.failure import EXIT_TEMPFAIL, Failure
 from dynamo.client.paths import StoredPath
 from dynamo.client.request_headers import META_PREFIX
+from dynamo.text.cache_control import is_stored_cache_control
 
 _STORED_HEADER = re.compile(
     rf"content-(type|encoding|language|disposition)|cache-control|expires|{META_PREFIX}.*", re.I
@@ -166,9 +167,12 @@ class PutResult:
 
 def stored_headers(headers: Message) -> dict[str, str]:
     """Return those headers of a response that belong to the stored file."""
-    return {
+    stored = {
         name.lower(): value for name, value in headers.items() if _STORED_HEADER.fullmatch(name)
     }
+    if not is_stored_cache_control(stored.get("cache-control", "")):
+        stored.pop("cache-control", None)
+    return stored
 
 
 def parse_stat(key: str, headers: Message) -> FileStat:

@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Collection
 
-from msgspec.structs import replace
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import Overloaded
@@ -163,6 +162,4 @@ def reject_overloaded(request: Request, resource: str, status: int = 503) -> Non
     error = Overloaded(resource)
     error.is_rejection = True
     add_outcome_header(request, error)
-    request.respond_with_result(
-        replace(request.site.describe_error(error, request.path), status=status)
-    )
+    request.respond_with_error(error, status)

@@ -33,6 +33,13 @@ class CorsPolicy(Protocol):
         """Tell caches if the response to any routed request depends on its origin."""
 
 
+class RefusalCors(Protocol):
+    """Lets a page read an error that precedes routing, such as that of an overloaded node."""
+
+    def add_headers(self, request: Request) -> None:
+        """Add the CORS headers that this node's copy of the rules allows."""
+
+
 def intended_method(request: Request) -> bytes:
     """Return the method that a preflight asks for, or else the request's own."""
     if request.method == b"OPTIONS":

@@ -59,6 +59,8 @@ class HttpResponse(msgspec.Struct, frozen=True):
     status: int
     headers: list[tuple[bytes, bytes]]
     body: bytes = b""
+    error: BaseException | None = None
+    """The error that the body describes."""
 
 
 class ProblemDocument(msgspec.Struct, omit_defaults=True):
@@ -127,13 +129,13 @@ def describe_problem(error: BaseException) -> ProblemDocument:
 def error_response(error: BaseException, path: bytes, node: str = "") -> HttpResponse:
     """Return the response for an error, in the format of the API that `path` belongs to."""
     problem = describe_problem(error)
-    headers = error_headers(error, problem.status)
-    if not is_under_v1(path):
+    if is_under_v1(path):
+        media_type, body = PROBLEM_JSON, msgspec.json.encode(problem)
+    else:
         failure = FailureJson("Failure", problem.code, problem.detail, node or msgspec.UNSET)
-        return json_response(failure, problem.status, headers)
-    return HttpResponse(
-        problem.status, [(b"Content-Type", PROBLEM_JSON), *headers], msgspec.json.encode(problem)
-    )
+        media_type, body = JSON, msgspec.json.encode(failure)
+    headers = [(b"Content-Type", media_type), *error_headers(error, problem.status)]
+    return HttpResponse(problem.status, headers, body, error)
 
 
 def is_under_v1(path: bytes) -> bool:

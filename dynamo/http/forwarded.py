@@ -3,6 +3,10 @@
 Any client can send these headers, so they identify it only if the connection comes from a trusted
 proxy. `Forwarded` (RFC 7239) and `X-Real-IP` are never believed: a proxy that sets one family of
 headers passes the others on as the client wrote them.
+
+A proxy that buffers a body reports for how long in the zone of the address that it writes into
+`X-Forwarded-For`, as in `192.0.2.1%age=9.5s`. Older nodes ignore a zone. A header of its own could
+be forged, because a proxy that does not know it passes it on.
 """
 
 from __future__ import annotations
@@ -22,6 +26,7 @@ HOPS_MAX = 32
 PROXY_HEADERS = frozenset((b"forwarded", b"via", b"x-forwarded-for", b"x-real-ip"))
 """Headers which show that a request was forwarded, whether or not its proxy is trusted."""
 
+_AGE = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,3})?)(m?)s")
 _WITH_PORT = re.compile(r"\[(.+)\](?::[0-9]+)?|([0-9.]+):[0-9]+")
 
 
@@ -38,6 +43,9 @@ class RequestSource(msgspec.Struct, frozen=True):
     """The base of URLs in the response, such as `https://store.example.com`. The client can
     influence it, so it must not be used for authorization."""
 
+    buffered_s: float = 0.0
+    """The time between the request's arrival at the nearest trusted proxy and its forwarding."""
+
 
 class TrustedProxies:
     """The addresses and networks whose `X-Forwarded-*` headers are believed."""
@@ -53,9 +61,9 @@ class TrustedProxies:
             # Anybody may ask for https URLs. That grants nothing, and makes them work behind a
             # proxy that is not listed.
             return RequestSource(peer, is_tls, _format_origin(is_tls or "https" in schemes, host))
-        address, hops = self._find_client_in_chain(
-            _split_entries(fields, b"x-forwarded-for") or [peer]
-        )
+        chain = _split_entries(fields, b"x-forwarded-for") or [peer]
+        chain[-1], _, age = chain[-1].partition("%age=")
+        address, hops = self._find_client_in_chain(chain)
         scheme = _outermost_trusted_entry(schemes, hops)
         is_secure = scheme == "https" if scheme else is_tls
         public_host = _outermost_trusted_entry(_split_entries(fields, b"x-forwarded-host"), hops)
@@ -63,7 +71,7 @@ class TrustedProxies:
         is_rewritten = public_host not in ("", host.lower(), host.lower().rpartition(":")[0])
         if is_rewritten and is_valid_host(public_host.encode("latin-1")):
             host = public_host
-        return RequestSource(address, is_secure, _format_origin(is_secure, host))
+        return RequestSource(address, is_secure, _format_origin(is_secure, host), _parse_age(age))
 
     def _find_client_in_chain(self, chain: list[str]) -> tuple[str, int]:
         """Return the client's address, and its position in `chain`, counted from the right.
@@ -89,6 +97,11 @@ def _split_entries(fields: Mapping[bytes, bytes], name: bytes) -> list[str]:
 def _outermost_trusted_entry(entries: list[str], hops: int) -> str:
     """Return the entry of the outermost trusted proxy, or "". Proxies may append or overwrite."""
     return entries[-hops:][0] if entries else ""
+
+
+def _parse_age(text: str) -> float:
+    match = _AGE.fullmatch(text)
+    return float(match[1]) / (1000 if match[2] else 1) if match else 0.0
 
 
 def _format_origin(is_secure: bool, host: str) -> str:

@@ -25,6 +25,7 @@ from twisted.web.http_headers import Headers
 
 from dynamo.http.errors import HttpResponse, error_status
 from dynamo.http.forwarded import PROXY_HEADERS, RequestSource
+from dynamo.http.link_page import is_link_in_browser, render_link_page
 from dynamo.http.port import NO_BODY_STATUSES, Port
 from dynamo.http.query import parse_query
 from dynamo.http.request_body import BufferedBody, StreamingBody, incomplete_body_error
@@ -157,6 +158,10 @@ class Request(WebRequest):
     extra_headers: tuple[tuple[bytes, bytes], ...] = ()
     """Response headers to send in addition to the handler's."""
 
+    private_headers: tuple[tuple[bytes, bytes], ...] = ()
+    """Response headers that the gate adds for a client with credentials. A `Cache-Control` among
+    the handler's headers replaces theirs."""
+
     foreground: bool = False
     """True if this request's latency is used to throttle background work. Handlers set it before
     their first await."""
@@ -191,8 +196,9 @@ class Request(WebRequest):
 
     @property
     def age_s(self) -> float:
-        """The time since the request was ready to start, including its wait for admission."""
-        return float(self.site.reactor.seconds() - self.queued_at)
+        """The time since the request began, here or at a trusted proxy that buffered its body."""
+        proxy_s = 0.0 if self.head.length == 0 else self.source.buffered_s
+        return float(self.site.reactor.seconds() - self.started) + proxy_s
 
     def header(self, name: bytes) -> str | None:
         """Return a request header by its lower-case name, decoded as Latin-1."""
@@ -252,6 +258,8 @@ class Request(WebRequest):
 
     def response(self, response: HttpResponse) -> None:
         """Send a whole response in one write."""
+        if response.error is not None and is_link_in_browser(self.head):
+            response = render_link_page(response, response.error)
         status = response.status
         body = response.body
         if status in NO_BODY_STATUSES:
@@ -308,7 +316,10 @@ class Request(WebRequest):
         if self.foreground and type(self.body) is BufferedBody and site.foreground is not None:
             now = site.reactor.seconds()
             site.foreground(now, now - self.queued_at)
-        lines = [*map(b": ".join, (*headers, *self.extra_headers))]
+        private_headers = self.private_headers
+        if private_headers and b"Cache-Control" in dict(headers):
+            private_headers = tuple(h for h in private_headers if h[0] != b"Cache-Control")
+        lines = [*map(b": ".join, (*headers, *self.extra_headers, *private_headers))]
         if not self.channel.decide_keep_alive():
             lines.append(b"Connection: close")
         return site.status_line(status) + b"\r\n".join([*lines, b"\r\n"])
@@ -354,14 +365,17 @@ class Request(WebRequest):
             self.write(data)
         self.finish()
 
-    def respond_with_error(self, error: BaseException) -> None:
-        """Send an error response, or abort the connection if the response has already begun."""
+    def respond_with_error(self, error: BaseException, status: int | None = None) -> None:
+        """Send an error that no route has raised, or abort a response that has already begun."""
         if self.is_disconnected or self.finished:
             return
         if self.startedWriting:
             self.abort()
-        else:
-            self.response(self.site.describe_error(error, self.path))
+            return
+        if self.site.refusal_cors is not None and b"origin" in self.head.fields:
+            self.site.refusal_cors.add_headers(self)
+        response = self.site.describe_error(error, self.path)
+        self.response(msgspec.structs.replace(response, status=status or response.status))
 
     def connectionLost(self, reason: Failure) -> None:
         """Cancel the handler, because the client has disconnected."""

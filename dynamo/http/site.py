@@ -13,7 +13,7 @@ from twisted.internet.protocol import ServerFactory
 from dynamo.http.admission_queue import AdmissionQueue
 from dynamo.http.channel import Audit, Channel
 from dynamo.http.connections import ConnectionTracker
-from dynamo.http.cors import CorsPolicy
+from dynamo.http.cors import CorsPolicy, RefusalCors
 from dynamo.http.gate import Gate
 from dynamo.http.ignored_options import IgnoredOptionCounter
 from dynamo.http.port import ErrorFormat, LatencyObserver, Observer, Port
@@ -34,6 +34,7 @@ class Site(Port, ServerFactory):
     ignored: IgnoredOptionCounter
     audit: Audit | None = None
     cors: CorsPolicy | None = None
+    refusal_cors: RefusalCors | None = None
 
     interceptor: Callable[[Request], None] | None = None
     """Intercepts requests before the router, for example to forward them to another process."""

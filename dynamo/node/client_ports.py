@@ -9,6 +9,7 @@ from typing import Any
 from dynamo.config import Address, Config
 from dynamo.config.client_certificates import issue_chain
 from dynamo.features.access.rest_cors import RestCorsPolicy
+from dynamo.features.s3.access.cors import S3RefusalCors
 from dynamo.features.s3.error_responses import describe_api_port_error, describe_error
 from dynamo.features.secret_rotation.member import MemberSecrets
 from dynamo.features.website.hosts import WebsiteHostResolver
@@ -54,12 +55,14 @@ def build_client_ports(
         sites.append((listen.admin, make_site(apps, api_guard, gate, describe_api_error)))
         gate = NoAdminGate(gate)
     api_site = make_site(apps, api_guard, gate, describe_api_error)
-    api_site.cors = cors
+    api_site.cors = api_site.refusal_cors = cors
     sites.append((listen.api, api_site))
     for _, site in sites:
         site.describe_authenticated_error = partial(describe_api_port_error, node=node)
     if listen.s3 is not None and s3 is not None:
-        sites.append((listen.s3, make_site([s3], s3_guard, inherited_access, describe_error)))
+        s3_site = make_site([s3], s3_guard, inherited_access, describe_error)
+        s3_site.refusal_cors = S3RefusalCors(kernel.storage.buckets, site_hosts(kernel).names)
+        sites.append((listen.s3, s3_site))
     for _, site in sites:
         site.trusted_proxies = TrustedProxies(trusted_proxies)
 

@@ -32,6 +32,7 @@ from dynamo.rest.conditional_requests import (
 )
 from dynamo.rest.contexts import context_token
 from dynamo.rest.parameters import ETAG_HEADER, IF_NONE_MATCH_HEADER, NOT_MODIFIED
+from dynamo.rest.permissions import permissions_of
 from dynamo.rest.ranges import RangeNotSatisfiable, matches_if_range, parse_range
 from dynamo.rest.write_headers import STORED_HEADERS
 from dynamo.text.quantities import DAY_S
@@ -167,6 +168,7 @@ async def serve_version(
     Return None if the response was streamed. Raise `PreconditionFailed`, `RangeNotSatisfiable`, or
     `ObjectReplaced` if the version was replaced before anything was sent.
     """
+    _unmark_if_public(request, read_result, version)
     etag = f'"{overrides.etag or version.etag}"'
     stored_headers = overrides.stored_headers
     last_modified = http_date(date_ms_of(version) // 1000)
@@ -236,6 +238,14 @@ async def stream_body(
             await close()
     if remaining_bytes:
         raise QuorumNotMet("read", 0, 1, "the data read does not match the declared length")
+
+
+def _unmark_if_public(request: Request, read_result: ReadResult, version: Version) -> None:
+    """Keep a public file public. A browser also sends its remembered password for that."""
+    if request.private_headers and permissions_of(request).is_public(
+        read_result.bucket, read_result.key, version
+    ):
+        request.private_headers = ()
 
 
 def _check_preconditions(request: Request, etag: str, dates: DateValidator) -> bool:

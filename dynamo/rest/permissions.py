@@ -39,6 +39,11 @@ class ClientPermissions(Identity):
     issuer_name = ""
     display_name = ""
 
+    @property
+    def link_headers(self) -> Sequence[bytes] | None:
+        """The headers that a presigned URL has signed. None for other requests."""
+        return None
+
     def author(self) -> str:
         """Return the client's identity to record in a version, or "" if access is open."""
         return ""
@@ -61,6 +66,10 @@ class ClientPermissions(Identity):
 
     def require_version_readable(self, bucket: str, key: str, version: Version) -> None:
         """Require permission to read a version, taking its own ACL and tags into account."""
+
+    def is_public(self, bucket: Bucket, key: str, version: Version) -> bool:
+        """Return True if this request could have read a version without its credentials."""
+        return True
 
     async def require_readable(self, bucket: str, key: str, version_id: str = "") -> None:
         """Require permission to read a file that the route does not read itself."""

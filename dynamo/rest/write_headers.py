@@ -27,6 +27,7 @@ from dynamo.rest.conditional_requests import reject_unsupported_conditions
 from dynamo.rest.digests import format_header_name, with_digest_checks, with_signed_hash_check
 from dynamo.rest.parameters import CONTENT_TYPE_CHARS_MAX
 from dynamo.runtime.worker_threads import Executor
+from dynamo.text.cache_control import is_stored_cache_control
 
 Fields = Mapping[bytes, bytes]
 
@@ -235,5 +236,7 @@ def read_meta(
             meta[name.removeprefix(prefix).decode("latin-1")] = decode(value)
             user_bytes += len(name) - len(prefix) + len(value)
         elif name in STORED_HEADERS and value:
-            meta[HTTP_HEADER_PREFIX + name.decode()] = decode(value)
+            text = decode(value)
+            if name != b"cache-control" or is_stored_cache_control(text):
+                meta[HTTP_HEADER_PREFIX + name.decode()] = text
     return meta, user_bytes

@@ -1,4 +1,4 @@
-"""The URLs of servers that a node calls, such as webhooks and other stores."""
+"""The URLs of servers that a node calls, such as webhooks, and the origins of web sites."""
 
 from __future__ import annotations
 
@@ -51,3 +51,9 @@ def parse_url(text: str) -> TargetUrl:
     if parts.username is not None:
         raise ValueError("contains a user name; remove it, and set the credentials separately")
     return TargetUrl(parts.scheme, host, port or _PORTS[parts.scheme], path)
+
+
+def normalize_origin(text: str) -> str:
+    """Return an origin as browsers send it, because a CORS rule matches only that spelling."""
+    origin = text.lower().removesuffix("/")
+    return origin.removesuffix(":443" if origin.startswith("https:") else ":80")

@@ -110,3 +110,40 @@ def test_only_a_page_with_a_rule_uses_links(store, page):
     assert fetch(download) == "blocked"
     assert fetch(upload, method="PUT", body="two") == "blocked"
     assert store.ask("GET", "buckets/box/objects/note").data == b"one"
+
+
+def test_another_origin_embeds_links_and_public_files_but_no_private_file(store, page):
+    def loads(kind, url):
+        return page.js(f"""new Promise(resolve => document.body.append(Object.assign(
+            document.createElementNS("http://www.w3.org/1999/xhtml", "{kind}"),
+            {{src: "{url}", onload: () => resolve(true), onerror: () => resolve(false)}})))""")
+
+    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject"}
+    policy = {"Statement": [statement | {"Resource": "arn:aws:s3:::box/public.svg"}]}
+    store.ask("PUT", "buckets/box/settings", json={"policy": json.dumps(policy)})
+    store.ask("PUT", "buckets/box/objects/private.js", "text/javascript", body=b"secret = 1")
+    store.ask("PUT", "buckets/box/objects/public.svg", "image/svg+xml", body=SCRIPTED)
+    links = list(store.share("private.svg", SCRIPTED, "image/svg+xml"))
+    files = f"{store.url}/file/box"
+
+    page.go(files.replace("://", f"://{KEY_ID}:{SECRET}@") + "/private.js")
+    page.go(f"{store.url}/healthz")
+    assert loads("img", f"{files}/private.svg")  # The browser remembers the password.
+
+    page.go(f"http://{store.s3_host}/")
+    assert not loads("script", f"{files}/private.js")
+    assert not loads("img", f"{files}/private.svg")
+    for url in (f"{files}/public.svg", *links):
+        assert loads("img", url), url
+
+
+def test_an_expired_link_shows_a_page_that_fits_a_phone(store, page):
+    page.resize(360, 640)
+    for host, path in ((store.url[7:], "/v1/buckets/box/objects/a"), (store.s3_host, "/box/a")):
+        link = f"http://{host}" + Signer(KEY_ID, SECRET, host).link("GET", path, now=0)
+        page.go(link)
+        assert page.text("h1") == "This link has expired"
+        assert page.js("document.documentElement.scrollWidth") <= 360
+    page.go(f"{store.url}/healthz")
+    refusal = f"fetch({json.dumps(store.link('a')[:-1])}).then(response => response.json())"
+    assert page.js(refusal)["code"] == "wrong_signature"

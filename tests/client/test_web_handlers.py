@@ -15,6 +15,7 @@ import pytest
 from dynamo.client import Client, Conflict, Failure, NotFound
 from dynamo.client.node_client import BLOCK_BYTES
 from dynamo.client.upload_limits import MIB
+from dynamo.text.cache_control import DEFAULT_CACHE_CONTROL
 from tests.cli.conftest import _own_environment, store
 from tests.support.scripted_node import FakeTime, Reply, ScriptedNode, problem
 
@@ -187,3 +188,51 @@ def test_a_move_fails_if_its_source_stays(client, store) -> None:
     result = {"id": "1", "etag": "e", "size": 1, "source_deleted": False}
     store.prepare("POST /v1/buckets/photos/move/g", Reply(200, json.dumps(result).encode()))
     assert error_code(client.move, "photos", "f", "photos", "g") == "source_changed"
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_a_seek_reads_the_opened_version_after_a_change(client, is_deleted) -> None:
+    client.create_bucket("kept", conflicts="latest", quorum="strict")
+    client.request("PUT", "/v1/buckets/kept/settings", b'{"versioning": "on"}')
+    client.put("kept", "f", CONTENT)
+    with client.open("kept", "f") as file:
+        file.read()
+        if is_deleted:
+            client.delete("kept", "f")
+        else:
+            client.put("kept", "f", b"short")
+        for offset in (100, 1):
+            file.seek(offset)
+            assert file.read() == CONTENT[offset:]
+
+
+def test_an_open_file_resumes_with_its_version_after_an_overwrite(client, store) -> None:
+    headers = {"ETag": '"e"', "X-Dynamo-Version": "v", **MODIFIED}
+    newer = Reply(200, b"new", {"ETag": '"f"'})
+    newer_rest = Reply(206, b"ew", {"ETag": '"f"', "Content-Range": "bytes 1-2/3"})
+    rest = Reply(206, b"bcd", {"Content-Range": "bytes 1-3/4", **headers})
+    store.prepare(
+        f"GET {FILE}", Reply(200, b"abcd", headers, breaks_after=1), newer, newer_rest, rest
+    )
+    assert client.open("photos", "f").read() == b"abcd"
+
+
+@pytest.mark.parametrize("value", [DEFAULT_CACHE_CONTROL, f"{DEFAULT_CACHE_CONTROL}, ", ""])
+def test_the_default_cache_control_is_not_a_header_of_the_file(client, store, value) -> None:
+    store.prepare(
+        f"GET {FILE}", Reply(200, b"", {"ETag": '"e"', "Cache-Control": value, **MODIFIED})
+    )
+    with client.open("photos", "f") as file:
+        assert "cache-control" not in file.headers
+
+
+@pytest.mark.parametrize("content_type", ["text/plain\nA: b", "текст/plain"])
+def test_a_bad_content_type_is_explained(client, content_type) -> None:
+    with pytest.raises(ValueError, match="must be one line of ASCII"):
+        client.put("photos", "f", b"", content_type=content_type)
+    assert error_code(client.put, "photos", "f", b"", content_type=content_type) == "bad_header"
+
+
+def test_presign_warns_of_a_public_address_that_the_node_refuses(client) -> None:
+    with pytest.warns(UserWarning, match="advertise.names"):
+        client.presign("photos", "f", public_url="https://files.example.com")

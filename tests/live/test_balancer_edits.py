@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 import socket
+import time
 from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -19,8 +20,9 @@ import pytest_twisted
 
 from dynamo.features.s3.commands.balancers.upstreams import Upstream, Upstreams
 from dynamo.features.s3.commands.connect import BALANCERS
+from dynamo.http.forwarded import TrustedProxies
 from tests.support.balancers import Balancer
-from tests.support.processes import ASK_S, START_S, free_ports
+from tests.support.processes import ASK_S, START_S, free_ports, until
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.needs("linux", "nginx", "haproxy")]
 
@@ -193,6 +195,27 @@ async def test_the_address_of_a_client_can_come_from_another_proxy(site, program
     for port in (REST, S3):
         response = site.ask(port, **{"X-Forwarded-For": "192.0.2.1, 192.0.2.7"})
         assert (response.status, response.headers["Client"]) == (200, "192.0.2.7")
+
+
+@pytest.mark.parametrize("program", BALANCERS)
+@pytest_twisted.ensureDeferred
+async def test_a_node_learns_for_how_long_an_upload_was_buffered(site, program):
+    async def has_waited():
+        return time.monotonic() > began_at + 0.1
+
+    await site.start(program)
+    headers = {"Content-Length": "4", "Expect": "100-continue", "X-Forwarded-For": "::1%age=999s"}
+    for port, method in ((REST, "PUT"), (S3, "PUT"), (S3, "POST")):
+        connection = site.connect(port)
+        connection.request(method, FILE, headers=headers)
+        assert connection.sock.recv(12, socket.MSG_PEEK) == b"HTTP/1.1 100"
+        began_at = time.monotonic()
+        await until(has_waited, "the request has aged")
+        connection.send(b"body")
+        fields = {b"x-forwarded-for": connection.getresponse().headers["Client"].encode()}
+        source = TrustedProxies(["10.0.0.1"]).find_source("10.0.0.1", False, fields)
+        assert source.address == "127.0.0.1"
+        assert 0.05 < source.buffered_s < 999
 
 
 LIMITS = {

@@ -20,6 +20,8 @@ pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.needs("linux", "ha
 REST = 8080
 S3 = 9080
 LIMIT = 5
+SITE = "https://app.example"
+ALLOWED = "Access-Control-Allow-Origin"
 
 
 class StallingHandler(BaseHTTPRequestHandler):
@@ -58,7 +60,7 @@ class StallingServer(ThreadingHTTPServer):
     def send(self, port, path="/b/k", stall=""):
         connection = HTTPConnection("127.0.0.1", self.balancer.ports[port], ASK_S)
         self._stack.enter_context(closing(connection))
-        connection.request("GET", path, headers={"Stall": stall})
+        connection.request("GET", path, headers={"Stall": stall, "Origin": SITE})
         assert not stall or self.stalled.acquire(timeout=ASK_S)
         return connection
 
@@ -100,6 +102,7 @@ async def test_waiting_requests_are_limited_only_in_a_lasting_overload(
 
     response = server.send(port).getresponse()
     assert (response.status, response.headers["Retry-After"]) == excess
+    assert response.headers[ALLOWED] == (SITE if response.status == 503 else None)
     if (port, response.status) == (S3, 503):
         assert read_error_code(response) == "SlowDown"
     for exempt in ((REST, "/readyz"), (REST, "/v1/cluster"), (S3, "/minio/health/live")):
@@ -120,4 +123,5 @@ async def test_s3_clients_get_slow_down_if_no_node_responds(server, fault, statu
     await server.balancer.start(config.replace("\nbackend s3\n", f"\nbackend s3\n{settings}"))
     response = server.send(S3, f"/b/{fault}").getresponse()
     assert (response.status, response.headers["Retry-After"]) == (status, "1")
+    assert response.headers[ALLOWED] == SITE
     assert read_error_code(response) == "SlowDown"

@@ -24,6 +24,7 @@ pytestmark = [pytest.mark.live, pytest.mark.long]
 
 REST = 8080
 S3 = 9080
+ALLOWED = "Access-Control-Allow-Origin"
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -53,6 +54,7 @@ class Handler(BaseHTTPRequestHandler):
         describe = describe_error if self.path.startswith("/b/") else error_response
         answer = describe(Overloaded("request queue"), self.path.encode())
         self.send_response_only(status)
+        self.send_header(ALLOWED, "https://app.example")
         for name, value in (*answer.headers, (b"X-Dynamo-Outcome", b"rejected")):
             self.send_header(name.decode(), value.decode())
         self.end_headers()
@@ -146,8 +148,9 @@ async def test_an_administrative_change_skips_a_stopped_node_but_is_sent_only_on
 async def test_an_error_of_all_nodes_reaches_the_client_and_disables_none(scene):
     await scene.start()
     for _ in range(2):
-        response = scene.send(REST, "GET /file/b/busy").getresponse()
+        response = scene.send(REST, "GET /file/b/busy", "", {"Origin": "null"}).getresponse()
         assert (response.status, response.headers["Scripted"]) == (503, "yes")
+        assert ALLOWED not in response.headers
     assert scene.send(REST, "GET /file/b/k").getresponse().status == 200
 
 
@@ -193,6 +196,7 @@ async def test_an_overload_refusal_reaches_the_client_without_a_retry(scene):
         assert (response.status, response.headers["Retry-After"]) == (503, "1")
         assert response.headers.get_all("Content-Type") == [f"application/{media_type}"]
         assert response.headers["X-Dynamo-Outcome"] == "rejected"
+        assert response.headers.get_all(ALLOWED) == ["https://app.example"]
         assert code in response.read()
         assert len(scene.attempts[line]) == 1
 

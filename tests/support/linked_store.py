@@ -16,8 +16,8 @@ FILES = "/v1/buckets/box/objects"
 class LinkedStore(CommandedS3Cluster):
     """`box` is private, and `public` is not. Both have the file `a`."""
 
-    def __init__(self, access: str = "keys") -> None:
-        super().__init__(1, access=access)
+    def __init__(self, access: str = "keys", **settings: Any) -> None:
+        super().__init__(1, access=access, **settings)
         self.make_key("owner", id="owner", secret="the-secret")
         for bucket in ("box", "public"):
             assert self.s3("PUT", f"/{bucket}", token=OWNER).status == 200

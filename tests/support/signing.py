@@ -53,9 +53,10 @@ class Signer:
         path: str,
         now: float | None,
         headers: Mapping[str, str] | None = None,
+        verbatim: Mapping[str, str] = {},
         **query: str,
     ) -> str:
-        """Return a presigned link with further parameters. An underscore stands for a hyphen."""
+        """Return a presigned link with further parameters. In `query`, `_` stands for a hyphen."""
         time = _format(now)
         signed = {"host": self.host, **(headers or {})}
         given = {
@@ -65,6 +66,7 @@ class Signer:
             "X-Amz-Expires": "60",
             "X-Amz-SignedHeaders": ";".join(sorted(signed)),
             **{name.replace("_", "-"): value for name, value in query.items()},
+            **verbatim,
         }
         text = "&".join(f"{name}={quote(given[name], safe='-_.~')}" for name in sorted(given))
         payload = signed.get("x-amz-content-sha256", "UNSIGNED-PAYLOAD")

@@ -28,6 +28,7 @@ from dynamo.features.access.commands.key_policy import read_policy_file
 from dynamo.features.object_lock.confirmation import confirm_default_retention, with_mode_option
 from dynamo.features.object_lock.periods import format_default_retention, read_period
 from dynamo.text.phrases import escape_control_chars, format_access_key
+from dynamo.text.urls import normalize_origin
 
 Json = dict[str, Any]
 
@@ -203,14 +204,13 @@ def cors(session: Session, name: str, origins: tuple[str, ...], upload: bool, re
 
 
 def _read_origin(text: str) -> str:
-    """Return an origin as browsers send it, because a rule matches only that spelling."""
-    origin = text.lower().removesuffix("/")
+    origin = normalize_origin(text)
     if not _ORIGIN.fullmatch(origin):
         raise click.UsageError(
             f"{text!r} is no origin. Give the scheme and the host without a path, such as "
             "https://app.example.com."
         )
-    return origin.removesuffix(":443" if origin.startswith("https:") else ":80")
+    return origin
 
 
 @click.command("access")

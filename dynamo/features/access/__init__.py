@@ -6,6 +6,7 @@ and grants are stored in the kernel's replicated bucket table.
     service           assembles these parts for a node
     credentials       authenticates a request
     gate              checks the permission that a route declares
+    private_responses marks responses for caches and browsers
     permissions       the permission checks available to handlers
     limited_access    describes each check as an operation, and enforces the decision
     request_values    parses a request's connection, signature and arguments

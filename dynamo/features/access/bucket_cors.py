@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from dynamo.errors import NoSuchBucket
-from dynamo.features.access.rules.cors import CORS, CorsRule, decode_rules
+from dynamo.features.access.rules.cors import CORS, CorsRule, decode_rules, find_rule
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request import Request
 from dynamo.kernel.coordinator.coordinator import Coordinator
@@ -34,6 +34,19 @@ async def load_rules(coordinator: Coordinator, request: Request, name: str) -> t
         return ()
     add_vary_header(request, bucket)
     return decode_rules(bucket.properties.document(CORS))
+
+
+def add_local_cors_headers(
+    request: Request, bucket: Bucket | None, *, allows_credentials: bool
+) -> None:
+    """Add the headers of a matching rule, without asking other nodes for the bucket."""
+    if bucket is None or not bucket.exists:
+        return
+    add_vary_header(request, bucket)
+    origin = request.header(b"origin") or ""
+    rules = decode_rules(bucket.properties.document(CORS))
+    if rule := find_rule(rules, origin, request.method.decode()):
+        request.extra_headers += cors_headers(rule, origin, allows_credentials=allows_credentials)
 
 
 def read_requested_headers(request: Request) -> list[str]:

@@ -83,6 +83,10 @@ class Principal(msgspec.Struct, frozen=True):
 
     session_token: str = ""
 
+    delay_s: float = 0.0
+    """For a presigned URL or form: how long before its authentication the request began. Expiry
+    times and policies apply as of then."""
+
     def __repr__(self) -> str:
         return f"Principal({self.kind!r}, {self.key_id!r})"
 
@@ -168,22 +172,25 @@ class Credentials:
         bucket_prefix = b"/" + host_bucket.encode() if host_bucket else b""
         line = SignedRequestParts(head.method, head.path, head.query, head.fields, bucket_prefix)
         now = self.wall_clock()
-        # A presigned URL must not expire while its request waits for admission.
-        arrived_at = now - request.age_s
+        # A signature must not expire while its request is buffered, or waits for admission.
+        age_s = request.age_s
+        arrived_at = now - age_s
         signature: ClientSignature | SignatureV2 | None = read_signature(line, arrived_at)
         if signature is None and host_bucket is not None:
             signature = read_signature_v2(line, arrived_at)
         if signature is not None:
+            delay_s = age_s if signature.is_link else 0.0
             if signature.key_id not in self.keys.table.keys and self._is_session(signature.key_id):
-                client = self.open_session(signature.key_id, _session_token_of(request))
+                token = _session_token_of(request)
+                client = self.open_session(signature.key_id, token, now - delay_s)
                 if not signature.is_signed_with(client.secret, line):
                     raise WrongSignature(signature, line)
                 self.usage.record_use(client.key_id, now)
-                return msgspec.structs.replace(client, signature=signature)
-            for secret in self.keys.secrets_of(signature.key_id, now):
+                return msgspec.structs.replace(client, signature=signature, delay_s=delay_s)
+            for secret in self.keys.secrets_of(signature.key_id, now - delay_s):
                 if signature.is_signed_with(secret, line):
                     self.usage.record_use(signature.key_id, now)
-                    return Principal("key", signature.key_id, signature, secret)
+                    return Principal("key", signature.key_id, signature, secret, delay_s=delay_s)
             raise WrongSignature(signature, line)
         scheme, _, credential = head.fields.get(b"authorization", b"").partition(b" ")
         if not scheme:
@@ -224,17 +231,20 @@ class Credentials:
         elif client is ADMIN:
             self.identify(request)
 
-    def authenticate_form(self, signature: FormSignature, session_token: str) -> Principal:
-        """Authenticate a POST upload, or raise `AccessDenied`."""
+    def authenticate_form(
+        self, signature: FormSignature, session_token: str, age_s: float
+    ) -> Principal:
+        """Authenticate a POST upload that began `age_s` ago, or raise `AccessDenied`."""
+        began_at = self.wall_clock() - age_s
         if self._is_session(signature.key_id):
-            candidates = [self.open_session(signature.key_id, session_token)]
+            candidates = [self.open_session(signature.key_id, session_token, began_at)]
         else:
-            secrets = self.keys.secrets_of(signature.key_id, self.wall_clock())
+            secrets = self.keys.secrets_of(signature.key_id, began_at)
             candidates = [Principal("key", signature.key_id, secret=secret) for secret in secrets]
         for client in candidates:
             if hmac.compare_digest(signature.compute(client.secret), signature.value):
                 self.usage.record_use(client.key_id, self.wall_clock())
-                return msgspec.structs.replace(client, signature=signature)
+                return msgspec.structs.replace(client, signature=signature, delay_s=age_s)
         raise AccessDenied(
             "wrong_signature",
             "The signature does not match the POST policy. Check the key's secret.",

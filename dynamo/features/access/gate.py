@@ -17,6 +17,7 @@ from dynamo.features.access.limited_access import (
     EnforcedRequestAccess,
     denial_error,
 )
+from dynamo.features.access.private_responses import mark_private
 from dynamo.features.access.request_values import read_rest_arguments
 from dynamo.features.access.rules.s3_actions import ACTIONS
 from dynamo.features.access.rules.signature_v4 import ClientSignature
@@ -53,9 +54,9 @@ class AccessGate:
         if permission == "nothing":
             return None
         if permission == "greeting":
-            request.access = EnforcedRequestAccess(
-                self.state, self._identify_or_anonymous(request), request
-            )
+            client = self._identify_or_anonymous(request)
+            request.access = EnforcedRequestAccess(self.state, client, request)
+            mark_private(request, client)
             return None
         if self.view.check_missed_metadata():
             return self._check_after_sync(request, arguments)
@@ -128,7 +129,9 @@ class AccessGate:
     ) -> Awaitable[None] | None:
         """Authorize a request from local state. Return an awaitable if it needs a cluster read."""
         try:
-            pending_check = self._check_permission(self.authenticate(request), request, arguments)
+            access = self.authenticate(request)
+            mark_private(request, access.client)
+            pending_check = self._check_permission(access, request, arguments)
         except AccessDenied as error:
             _add_basic_challenge(request, error)
             raise

@@ -21,6 +21,7 @@ from dynamo.features.access.credentials import (
 )
 from dynamo.features.access.permissions import RequestAccess, object_permissions
 from dynamo.features.access.request_values import LazyClientContext
+from dynamo.features.access.rules.bucket_rules import POLICY
 from dynamo.features.access.rules.decision import (
     decide,
     decide_list_buckets,
@@ -42,7 +43,11 @@ from dynamo.features.access.rules.people import Person
 from dynamo.features.access.rules.reach import OwnFolder, can_create_any_bucket, list_own_folders
 from dynamo.features.access.rules.s3_actions import ACTIONS, VERSION_ACTIONS
 from dynamo.features.access.rules.session_limits import is_denied_everything, outlasts_session
-from dynamo.features.access.rules.signature_v4 import ChunkSignatureVerifier, presign_query
+from dynamo.features.access.rules.signature_v4 import (
+    ChunkSignatureVerifier,
+    ClientSignature,
+    presign_query,
+)
 from dynamo.features.access.rules.statements import Scope
 from dynamo.features.tags.rules import decode_tags
 from dynamo.http.query import Parameters
@@ -165,6 +170,13 @@ class EnforcedRequestAccess(RequestAccess):
     def ignores_acl_headers(self) -> bool:
         return has_minio_policy(self._table, self.key_id)
 
+    @property
+    def link_headers(self) -> Sequence[bytes] | None:
+        signature = self.client.signature
+        if isinstance(signature, ClientSignature) and signature.is_link:
+            return signature.signed_headers
+        return None
+
     def attribute_to_holder(self, session: VerifiedSession) -> None:
         self.subject = session.subject
         if session.person is not None:
@@ -182,7 +194,9 @@ class EnforcedRequestAccess(RequestAccess):
 
     def signed_by(self, signature: FormSignature, session_token: str) -> EnforcedRequestAccess:
         try:
-            client = self._state.credentials.authenticate_form(signature, session_token)
+            client = self._state.credentials.authenticate_form(
+                signature, session_token, self._request.age_s
+            )
         except SessionEnded as error:
             self.attribute_to_holder(error.session)
             raise
@@ -247,7 +261,7 @@ class EnforcedRequestAccess(RequestAccess):
             scope=scope,
             arguments=arguments or self.arguments,
             context=self._context,
-            now=self._state.credentials.wall_clock(),
+            now=self._state.credentials.wall_clock() - self.client.delay_s,
             stored=permissions,
         )
 
@@ -394,6 +408,14 @@ class EnforcedRequestAccess(RequestAccess):
     def require_version_readable(self, bucket: str, key: str, version: Version) -> None:
         if version.notes or self._admitted != ("read", bucket, key):
             self.require("read", bucket, key, object_permissions(version))
+
+    def is_public(self, bucket: Bucket, key: str, version: Version) -> bool:
+        properties = bucket.properties
+        if not (properties.public or version.notes or properties.document(POLICY)):
+            return False  # Spare most reads a second decision.
+        anonymous = EnforcedRequestAccess(self._state, NOBODY, self._request)
+        anonymous.set_arguments(self.arguments)
+        return anonymous.is_allowed("read", bucket.name, key, object_permissions(version))
 
     async def require_readable(self, bucket: str, key: str, version_id: str = "") -> None:
         action = "GetObjectVersion" if version_id else "GetObject"

@@ -17,6 +17,7 @@ from dynamo.http.site import ApiRoutes
 from dynamo.kernel.model.formats.versions import is_version_id
 from dynamo.kernel.model.names import check_bucket, check_key, encode_key, encode_segment
 from dynamo.rest.json_body import read_json
+from dynamo.rest.object_response import OCTET_STREAM
 from dynamo.rest.parameters import Timestamp
 from dynamo.rest.v1.link_parameters import SIZE_DIGITS_MAX, check_content_type, check_download_name
 from dynamo.text.keys import LINK_S_MAX
@@ -55,19 +56,23 @@ class _NewLinkJson(msgspec.Struct, forbid_unknown_fields=True):
     """For GET: the name under which a browser saves the file instead of showing it."""
 
     content_type: str | None = None
-    """For PUT: the media type of the file. An upload with another Content-Type is rejected."""
+    """For PUT: the media type of the file. An upload with another Content-Type is rejected.
+    An empty one, which browsers report for an unknown type, means `application/octet-stream`."""
 
     max_bytes: Annotated[int, msgspec.Meta(ge=0, lt=10**SIZE_DIGITS_MAX), SIZE] | None = None
     """For PUT: the largest size of the file."""
 
 
-class _LinkJson(msgspec.Struct):
+class _LinkJson(msgspec.Struct, omit_defaults=True):
     """A presigned URL for reading or writing one file."""
 
     url: str
     method: str
     until: Timestamp | None
     """The expiry time. None if access is open, in which case the URL does not expire."""
+
+    warning: str = ""
+    """Why the URL will probably not work."""
 
 
 class LinksApi:
@@ -112,19 +117,30 @@ class LinksApi:
         )
         url += b"?" + signed_query if signed_query else b""
         expires_at = None if until_ms is None else timestamp(until_ms)
-        return json_response(_LinkJson(url.decode("latin-1"), params.method, expires_at))
+        warning = "" if host is None else _review_host(request, host)
+        return json_response(_LinkJson(url.decode("latin-1"), params.method, expires_at, warning))
+
+
+def _review_host(request: Request, host: bytes) -> str:
+    """Return a warning if this node refuses a Host header. Other nodes may accept it."""
+    try:
+        request.site.guard(msgspec.structs.replace(request.head, fields={b"host": host}))
+    except BadRequest as error:
+        return f"Requests to the link's public address will get status 421. {error}"
+    return ""
 
 
 def _build_query(link: _NewLinkJson) -> Parameters:
     if link.download_name is not None:
         check_download_name(link.download_name)
-    if link.content_type is not None:
-        check_content_type(link.content_type)
+    content_type = link.content_type
+    if content_type is not None:
+        content_type = check_content_type(content_type or OCTET_STREAM)
     query = []
     for name, value, method in (
         ("version", link.version, "GET"),
         ("download_name", link.download_name, "GET"),
-        ("content_type", link.content_type, "PUT"),
+        ("content_type", content_type, "PUT"),
         ("max_bytes", link.max_bytes, "PUT"),
     ):
         if value is None:

@@ -7,6 +7,7 @@ credentials.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from urllib.parse import unquote
 
@@ -14,6 +15,7 @@ import attrs
 
 from dynamo.errors import BadRequest
 from dynamo.features.access.bucket_cors import (
+    add_local_cors_headers,
     add_vary_header,
     cors_headers,
     load_rules,
@@ -30,13 +32,15 @@ from dynamo.http.route_description import RouteDescription
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.names import decode_bucket
 
+_BUCKET_PATH = re.compile(rb"/v1/buckets/([^/]+)/")
+
 _PLAIN_WRITES = ("write", "DeleteObject")
 """The writes that have the same method and effect in S3. A move also changes another bucket."""
 
 
 @attrs.define(eq=False, repr=False)
 class RestCorsPolicy:
-    """Implements `dynamo.http.cors.CorsPolicy`."""
+    """Implements `CorsPolicy` and `RefusalCors` of `dynamo.http.cors`."""
 
     coordinator: Coordinator
     requires_keys: bool
@@ -82,6 +86,12 @@ class RestCorsPolicy:
         if _is_file_route(request.description, arguments):
             name = unquote(arguments["bucket"])  # The route reports an invalid name.
             add_vary_header(request, self.coordinator.buckets.table.states.get(name))
+
+    def add_headers(self, request: Request) -> None:
+        match = _BUCKET_PATH.match(request.path)
+        if match and b"authorization" not in request.head.fields:
+            bucket = self.coordinator.buckets.table.states.get(unquote(match[1]))
+            add_local_cors_headers(request, bucket, allows_credentials=False)
 
 
 def _is_file_route(description: RouteDescription, arguments: Mapping[str, str]) -> bool:

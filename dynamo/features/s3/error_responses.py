@@ -37,7 +37,7 @@ def xml_error_response(
         element("RequestId", request_id),
     ]
     return HttpResponse(
-        status, headers, XML_DECLARATION + element("Error", None, *elements).encode()
+        status, headers, XML_DECLARATION + element("Error", None, *elements).encode(), error
     )
 
 

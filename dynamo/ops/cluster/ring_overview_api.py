@@ -70,7 +70,7 @@ class RingOverviewApi:
         if self._cached_response[0] != self._etag(*self._ring_state()):
             await self._page.get()
         etag, body = self._cached_response
-        headers = [(b"ETag", etag.encode()), (b"Cache-Control", b"no-cache")]
+        headers = [(b"ETag", etag.encode()), (b"Cache-Control", b"private, no-cache")]
         if is_not_modified(request, etag):
             return HttpResponse(304, headers)
         return HttpResponse(200, [(b"Content-Type", JSON), *headers], body)

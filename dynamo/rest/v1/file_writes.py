@@ -24,7 +24,7 @@ from dynamo.rest.parameters import (
 )
 from dynamo.rest.permissions import permissions_of
 from dynamo.rest.v1.kept_attributes import keep_attributes
-from dynamo.rest.v1.link_parameters import apply_upload_limits
+from dynamo.rest.v1.link_parameters import apply_upload_limits, drop_unsigned_headers
 from dynamo.rest.write_headers import SUPPORTED_ON_PUT, read_upload, reject_unsupported_headers
 
 WRITE_ERRORS = (ResultReplaced, TooManyVersions, PreconditionFailed)
@@ -49,6 +49,7 @@ async def read_put_request(
     key = decode_key(raw_key)
     query = read_query(request, request.description.query)
     options = read_request_options(query)
+    drop_unsigned_headers(request, query)
     reject_unsupported_headers(request.head.fields, SUPPORTED_ON_PUT)
     upload = apply_upload_limits(read_upload(request, coordinator.bodies.in_thread), query)
     request.foreground = True

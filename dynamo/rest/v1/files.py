@@ -220,7 +220,7 @@ class FilesApi:
         if not siblings:
             # A deleted file still has a context, which the client can send with its next write.
             not_found = error_response(NoSuchFile(bucket, key), request.path)
-            return HttpResponse(not_found.status, [*not_found.headers, *headers], not_found.body)
+            return msgspec.structs.replace(not_found, headers=[*not_found.headers, *headers])
         if len(siblings) > 1:
             headers += sibling_headers(len(siblings))
         if version_id is not None:

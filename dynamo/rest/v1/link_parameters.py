@@ -21,6 +21,8 @@ from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.model.record import Version
 from dynamo.rest.object_response import NO_OVERRIDES, ResponseOverrides, meta_headers
 from dynamo.rest.parameters import CONTENT_TYPE_CHARS_MAX, read_query
+from dynamo.rest.permissions import permissions_of
+from dynamo.rest.write_headers import META_PREFIX, STORED_HEADERS
 
 NAME_CHARS_MAX = 255
 SIZE_DIGITS_MAX = 18
@@ -43,6 +45,7 @@ WRONG_TYPE = BadRequest("bad_content_type", "The Content-Type differs from `cont
 
 _SIZE = re.compile(f"[0-9]{{1,{SIZE_DIGITS_MAX}}}")
 _MEDIA_TYPE = re.compile(r"[\w!#$&^.+-]+/[\w!#$&^.+-]+( *;[ -~]*)?", re.ASCII)
+_CHARSET = re.compile(r'; *charset=("?)([\w.:+-]{1,40})\1 *(;|\Z)', re.ASCII | re.IGNORECASE)
 _UNSAFE_IN_PLAIN_NAME = re.compile(r"[^\w .,()+-]", re.ASCII)
 _TRACKING_NAME = re.compile(rb"utm_.*|.*clid")
 _FOREIGN_NAME = re.compile(rb"(?!version[-_]?id\Z|x-amz-).*", re.IGNORECASE | re.DOTALL)
@@ -100,15 +103,28 @@ def check_content_type(content_type: str) -> str:
     return content_type
 
 
+def drop_unsigned_headers(request: Request, params: Mapping[str, str]) -> None:
+    """Stop the holder of a link with `UPLOAD_LIMITS` from choosing how the file is served."""
+    if UPLOAD_LIMITS.keys().isdisjoint(params):
+        return
+    signed_names = permissions_of(request).link_headers
+    if signed_names is not None:
+        request.head.fields = {
+            name: value
+            for name, value in request.head.fields.items()
+            if name in signed_names or not (name in STORED_HEADERS or name.startswith(META_PREFIX))
+        }
+
+
 def apply_upload_limits(upload: Upload, params: Mapping[str, str]) -> Upload:
     """Enforce `UPLOAD_LIMITS`. A body of unknown length fails as soon as it exceeds its limit."""
     if "content_type" in params:
         content_type = check_content_type(params["content_type"])
-        sent_type = _strip_type_parameters(upload.content_type)  # Browsers may add a charset.
+        sent_type = _strip_type_parameters(upload.content_type)
         if sent_type and sent_type != _strip_type_parameters(content_type):
             detail = f"This URL accepts only the Content-Type {content_type}."
             raise BadRequest(WRONG_TYPE.code, detail, WRONG_TYPE.http_status)
-        upload = replace(upload, content_type=content_type)
+        upload = replace(upload, content_type=_add_charset(content_type, upload.content_type))
     if "max_bytes" in params:
         if not _SIZE.fullmatch(params["max_bytes"]):
             raise BadRequest("bad_parameter", "max_bytes must be a whole number of bytes.")
@@ -116,6 +132,15 @@ def apply_upload_limits(upload: Upload, params: Mapping[str, str]) -> Upload:
         error = TooLarge("file", max_bytes, "this URL")
         upload = replace(upload, body=LimitedBody(upload.body, max_bytes, error))
     return upload
+
+
+def _add_charset(content_type: str, sent_type: str) -> str:
+    """Return `content_type` with the charset of `sent_type`, unless it has its own."""
+    charset = _CHARSET.search(sent_type)
+    if charset is None or "charset=" in content_type.lower():
+        return content_type
+    full_type = f"{content_type}; charset={charset[2]}"
+    return full_type if len(full_type) <= CONTENT_TYPE_CHARS_MAX else content_type
 
 
 def _strip_type_parameters(content_type: str) -> str:

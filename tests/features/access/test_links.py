@@ -12,9 +12,11 @@ import pytest
 from tests.support.cluster import API_PORT
 from tests.support.linked_store import FILES, OWNER, LinkedStore
 from tests.support.s3 import MIB
+from tests.support.signing import Signer
 
 PUBLIC_FILE = "/v1/buckets/public/objects/a"
 BROWSER = "Mozilla/5.0"
+NAVIGATION = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"
 
 
 @pytest.fixture(scope="module")
@@ -115,9 +117,47 @@ def test_an_upload_link_fixes_the_type(store):
     for wrong_type in ("text/html", "text/plain, text/html", "text/plain2"):
         assert store.visit("PUT", link, b"x", Content_Type=wrong_type).status == 415
     assert store.stored("typed").status == 404
-    for sent_type in ("", "Text/Plain;charset=UTF-8", "text/plain ;a=b;, text/html"):
-        assert store.visit("PUT", link, b"x", Content_Type=sent_type).status == 200
-        assert store.stored("typed").headers["content-type"] == "text/plain"
+
+
+@pytest.mark.parametrize(
+    ("signed_type", "sent_type", "stored_type"),
+    [
+        ("text/plain", "", "text/plain"),
+        ("text/plain", "text/plain ;a=b;, text/html", "text/plain"),
+        ("text/plain", "Text/Plain;charset=UTF-8", "text/plain; charset=UTF-8"),
+        ("text/plain", 'text/plain; a=b; Charset="utf-8"; c=d', "text/plain; charset=utf-8"),
+        ("text/plain", "text/plain; charset=a,text/html", "text/plain"),
+        ("text/plain;charset=ascii", "text/plain; charset=utf-7", "text/plain;charset=ascii"),
+        ("", "", "application/octet-stream"),
+    ],
+)
+def test_the_holder_of_a_link_may_add_only_a_charset(store, signed_type, sent_type, stored_type):
+    link = store.link("with-charset", method="PUT", content_type=signed_type)
+    assert store.visit("PUT", link, b"x", Content_Type=sent_type).status == 200
+    assert store.stored("with-charset").headers["content-type"] == stored_type
+    assert store.visit("PUT", link, b"x", Content_Type="text/html").status == 415
+
+
+@pytest.mark.parametrize(
+    ("limits", "is_signed", "is_stored"),
+    [
+        ({}, False, True),
+        ({"max_bytes": "9"}, True, True),
+        ({"max_bytes": "9"}, False, False),
+        ({"content_type": "image/png"}, False, False),
+    ],
+)
+def test_a_link_with_a_limit_stores_only_signed_headers(store, limits, is_signed, is_stored):
+    names = ("cache-control", "expires", "x-dynamo-meta-reviewed")
+    names += ("content-disposition", "content-encoding", "content-language")
+    headers = dict.fromkeys(names, "chosen")
+    now = store.cluster.nodes["n1"].kernel.coordinator.wall_ms() / 1000
+    signer = Signer(*OWNER.split("."), "localhost")
+    link = signer.link("PUT", f"{FILES}/served", now, headers if is_signed else {}, limits)
+    assert store.visit("PUT", link, b"x", Content_Type="image/png", **headers).status == 200
+    stored = store.visit("GET", store.link("served")).headers
+    assert stored["content-type"] == "image/png"
+    assert set(map(stored.get, names)) == {"chosen" if is_stored else None}
 
 
 @pytest.mark.parametrize("limit", [{"max_bytes": 0}, {"content_type": "image/png"}])
@@ -161,7 +201,7 @@ def test_a_link_is_signed_for_its_public_address(store, public_url, origin):
         (
             "PUT",
             "content_type",
-            ["", "png", "image/*", "a/b,c/d", "a/b;\r\nc: d", "a/" + "b" * 254],
+            ["png", "image/*", "a/b,c/d", "a/b;\r\nc: d", "a/" + "b" * 254],
         ),
     ],
 )
@@ -236,3 +276,29 @@ def test_only_players_and_viewers_leave_the_sandbox(store, policy, content_types
             assert answer.headers["content-security-policy"] == policy, content_type
         as_page = store.s3("GET", "/public/media?response-content-type=text/html", token=OWNER)
         assert as_page.headers["content-security-policy"] == "sandbox"
+
+
+def test_a_public_address_that_the_node_refuses_gets_a_warning(store):
+    assert b"warning" not in store.request_link(public_url="https://files.localhost").body
+    result = store.succeed("link box/a --public-url https://files.example.com", key=OWNER)
+    assert result.stdout.startswith("https://files.example.com/")
+    assert "`advertise.names`" in result.stderr
+
+
+def test_a_browser_gets_a_page_for_a_bad_link_and_a_program_the_error(store):
+    expired = store.link(seconds=1)
+    store.cluster.pass_time(3)
+    for link, status, title in (
+        (expired, 403, "This link has expired"),
+        (store.link()[:-90], 403, "This link does not work"),
+        (f"{FILES}/a", 403, "This link does not work"),
+        (store.link("<b>absent"), 404, "This file was not found"),
+    ):
+        page = store.visit("GET", link, Accept=NAVIGATION)
+        assert (page.status, page.headers["content-type"]) == (status, "text/html; charset=utf-8")
+        assert f"<h1>{title}</h1>" in page.body.decode()
+        assert b"<b>" not in page.body
+        java = "text/html, image/gif, image/jpeg, *; q=.2, */*; q=.2"
+        for accept in ("*/*", "text/html, application/json", java):
+            answer = store.visit("GET", link, Accept=accept, User_Agent=BROWSER)
+            assert json.loads(answer.body)["status"] == status

@@ -162,3 +162,33 @@ def test_an_owner_sets_rules_with_the_command(stores):
     assert preflight(store, "PUT", store.link(method="PUT"), "content-type").status == 200
     for options in ("--upload", "--origin a.b", f"--origin {SITE}/a", f"--origin {SITE} --remove"):
         assert store.dynamo(f"bucket cors box {options}", key=OWNER).exit_code == 2
+
+
+def test_an_allowed_page_can_read_that_the_node_is_overloaded():
+    store = LinkedStore()
+    allow(store, "GET")
+    link = store.link()
+    for _, site in store.cluster.nodes["n1"].client_ports.sites:
+        site.budget.add(site.budget.limit)
+    for origin, allowed in ((SITE, SITE), ("https://other.example", None)):
+        for answer in (
+            store.visit("GET", link, Origin=origin),
+            store.ask("GET", "/box/a", headers={"Origin": origin}),
+            store.ask("GET", "/a", headers={"Origin": origin, "Host": "box.localhost"}),
+        ):
+            assert (answer.status, answer.headers.get(ALLOWED)) == (503, allowed)
+
+
+@pytest.mark.parametrize(
+    ("origins", "has_warning"),
+    [
+        (["https://a.test/", "https://A.test", "https://a.test:443", "a.test", "*://a/b"], True),
+        (["https://a.test:80", "*", "*.a.test", "null", "http://[::1]:8080"], False),
+    ],
+)
+def test_an_origin_that_no_browser_sends_gets_a_warning(stores, origins, has_warning):
+    for origin in origins:
+        rule = {"AllowedOrigins": [origin], "AllowedMethods": ["GET"]}
+        file = json.dumps({"buckets": {"site": {"cors": [rule]}}})
+        result = stores["keys"].succeed("apply - --yes", file)
+        assert ("No browser sends the origin" in result.output) == has_warning, origin

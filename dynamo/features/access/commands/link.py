@@ -10,7 +10,7 @@ from dynamo.cli_support.public_names import warn_if_internal
 from dynamo.cli_support.session import Session, warn, with_cluster
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.text.keys import LINK_S_MAX
-from dynamo.text.phrases import render_local_time
+from dynamo.text.phrases import escape_control_chars, render_local_time
 
 
 @click.command()
@@ -78,6 +78,8 @@ def command(
         click.echo(link["url"])
         if "public_url" not in fields:
             warn_if_internal(link["url"], "give their URL with --node")
+        if "warning" in link:
+            warn(escape_control_chars(link["warning"]))
         if link["until"] is None:
             click.echo("The URL is valid as long as `access` is open.", err=True)
             if "content_type" in fields or "max_bytes" in fields:

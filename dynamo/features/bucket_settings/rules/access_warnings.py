@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
 import msgspec
@@ -18,6 +19,7 @@ from dynamo.features.access.rules.bucket_rules import (
     BucketRules,
     rules_from_properties,
 )
+from dynamo.features.access.rules.cors import CORS, decode_rules
 from dynamo.features.access.rules.effective_access import UNNAMED_KEY, find_allowing_statements
 from dynamo.features.access.rules.policy_changes import find_lost_denials, subtract_statements
 from dynamo.features.access.rules.statements import Statement
@@ -28,6 +30,9 @@ from dynamo.features.website.rules import (
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.text.phrases import render_names
 from dynamo.text.setting_changes import ChangeWarning
+from dynamo.text.urls import normalize_origin
+
+_POSSIBLE_ORIGIN = re.compile(r"null|[^/]*(://|[*?])[^/]*")
 
 _PUBLIC_LEVELS = (None, "read", "list")
 
@@ -76,6 +81,15 @@ def find_ineffective_access(name: str, properties: BucketProperties) -> Iterator
             "clients may read."
         )
         yield ChangeWarning("no_effect", "website", message)
+    for rule in decode_rules(properties.document(CORS)):
+        for origin in rule.origins:
+            if origin != normalize_origin(origin) or not _POSSIBLE_ORIGIN.fullmatch(origin):
+                message = (
+                    f"No browser sends the origin {origin!r} of a CORS rule in bucket {name}. "
+                    "Write it like https://app.example.com: in lower case, without a final slash, "
+                    "a path or a default port."
+                )
+                yield ChangeWarning("no_effect", "cors", message)
 
 
 def _find_removed_barriers(

@@ -15,6 +15,7 @@ import {kindOf, preview, readText} from "./file_preview.js";
 import {fileTags, readTags} from "./file_tags.js";
 import {askToDelete} from "./file_table.js";
 import {siblingChoice} from "./file_siblings.js";
+import {storedHeaders} from "./file_tasks.js";
 import {count, day, size} from "./format.js";
 import {may} from "./session.js";
 import {linkFor, shareFile} from "./share.js";
@@ -94,7 +95,7 @@ async function describe(bucket, key, path, {headers}, version) {
   const download = headers.has("Content-Disposition") ? await namedLinkFor(bucket, key, path, version) : link;
   const type = headers.get("Content-Type") ?? "";
   const more = [];
-  for (const [name, value] of headers) {
+  for (const [name, value] of storedHeaders(headers)) {
     const label = TOLD[name] ?? (name.startsWith(META) ? name.slice(META.length) : "");
     if (label) more.push([label, fromUtf8(value)]);
   }

@@ -158,5 +158,6 @@ function deleteTask(bucket, key) {
 /** Return the headers that a version was stored with, as pairs of name and value. */
 export function storedHeaders(headers) {
   const stored = /^(content-(type|encoding|language|disposition)|cache-control|expires|x-dynamo-meta-.*)$/;
-  return [...headers].filter(([name]) => stored.test(name));
+  const isDefault = (name, value) => name === "cache-control" && value === "private, dynamo-default";
+  return [...headers].filter(([name, value]) => stored.test(name) && !isDefault(name, value));
 }

@@ -69,6 +69,9 @@ class Pass(LinkMessage):
 
     tls_version: str | None = None
 
+    age_s: float = 0.0
+    """The time since the sender received the request's headers."""
+
 
 class Tickets(LinkMessage):
     """Passes the descriptor of the semaphore that lets the sender revoke forwarded writes."""

@@ -140,6 +140,7 @@ class ForwardingClient:
             channel.earliest_sent_at,
             handle is not None,
             channel.tls_version,
+            now - request.started,
         )
         self._link.send(message, handle)
         forwarded = self._forwarded[number] = ForwardedRequest(request, number, now, *fallbacks)

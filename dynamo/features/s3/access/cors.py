@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from xml.etree import ElementTree
 
+import attrs
+
+from dynamo.errors import DynamoError
 from dynamo.features.access.bucket_cors import (
+    add_local_cors_headers,
     cors_headers,
     load_rules,
     preflight_response,
@@ -20,7 +25,7 @@ from dynamo.features.access.rules.cors import (
     find_rule,
 )
 from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
-from dynamo.features.s3.call import S3Call
+from dynamo.features.s3.call import S3Call, read_bucket_call
 from dynamo.features.s3.errors import S3Error, malformed_xml
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
@@ -28,9 +33,25 @@ from dynamo.features.s3.uploads import read_verified_body
 from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
 from dynamo.http.browser_guard import is_from_other_site
 from dynamo.http.errors import HttpResponse
+from dynamo.http.request import Request
 from dynamo.http.request_head import FIELDS_MAX
+from dynamo.kernel.storage.bucket_table import BucketTable
 
 operations = Operations()
+
+
+@attrs.define(eq=False, repr=False)
+class S3RefusalCors:
+    """Implements `dynamo.http.cors.RefusalCors`."""
+
+    buckets: BucketTable
+    host_names: frozenset[str]
+
+    def add_headers(self, request: Request) -> None:
+        with suppress(DynamoError):  # An invalid name has no rules.
+            call, _ = read_bucket_call(request, self.host_names)
+            bucket = self.buckets.states.get(call.bucket)
+            add_local_cors_headers(request, bucket, allows_credentials=True)
 
 
 async def handle_preflight(store: S3Store, call: S3Call) -> HttpResponse:

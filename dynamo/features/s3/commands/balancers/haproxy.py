@@ -210,7 +210,17 @@ _FRONTEND = """\
     # Buffer a body of up to 1 MiB, plus the other fields of a form, and stream larger ones.
     acl is_large req.hdr_val(Content-Length) gt 1064960
     acl is_large req.body_len gt 1064960
+    http-request set-var(txn.began) date(0,ms)
     http-request wait-for-body time 1h unless is_large
+    # A link must not expire while its upload is buffered, so tell the nodes how long that took.
+    http-request set-header X-Forwarded-For %%[src]%%%%age=%%[date(0,ms),sub(txn.began)]ms \
+if { method PUT POST }
+
+    # HAProxy's own errors hold no secret, so any web page may read them.
+    http-request set-var(txn.origin) req.fhdr(Origin)
+    http-response unset-var(txn.origin)
+    http-after-response set-header Access-Control-Allow-Origin %%[var(txn.origin)] \
+if { var(txn.origin) -m found } { status 502:504 }
 
     # Count the requests that await a response. Downloads count only until their headers arrive.
     http-request track-sc1 str(started) table dynamo_counters unless is_exempt || is_large

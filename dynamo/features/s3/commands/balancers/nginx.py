@@ -79,6 +79,14 @@ map "$http_idempotency_key$http_amz_sdk_invocation_id" $dynamo_idempotency_key {
     default $http_idempotency_key;
 }
 
+# A link must not expire while its upload is spooled, so tell the nodes how long that took.
+map $request_method $dynamo_forwarded_for {
+    volatile;
+    PUT     "$remote_addr%age=${request_time}s";
+    POST    "$remote_addr%age=${request_time}s";
+    default $remote_addr;
+}
+
 # Uploads of 100 MB or more are expensive to resend, so they get the longer timeout.
 # Requests under 100 kB fit into memory.
 map "$http_content_length$http_transfer_encoding" $dynamo_by_size {
@@ -136,7 +144,7 @@ _SERVER = """\
     proxy_http_version 1.1;
     proxy_set_header Connection "";
     proxy_set_header Host $http_host;
-    proxy_set_header X-Forwarded-For $remote_addr;
+    proxy_set_header X-Forwarded-For $dynamo_forwarded_for;
     proxy_set_header X-Forwarded-Proto $scheme;
     proxy_set_header X-Forwarded-Host "";
     proxy_set_header Idempotency-Key $dynamo_idempotency_key;
@@ -213,7 +221,12 @@ _REFUSAL_HEADERS = """\
         default_type "";
         add_header Content-Type $upstream_http_content_type always;
         add_header Retry-After 1 always;
-        add_header X-Dynamo-Outcome $upstream_http_x_dynamo_outcome always;"""
+        add_header X-Dynamo-Outcome $upstream_http_x_dynamo_outcome always;
+        add_header Access-Control-Allow-Origin $upstream_http_access_control_allow_origin always;
+        add_header Access-Control-Allow-Credentials \
+$upstream_http_access_control_allow_credentials always;
+        add_header Access-Control-Expose-Headers \
+$upstream_http_access_control_expose_headers always;"""
 
 _REST = """
 # The REST port.
@@ -316,6 +329,7 @@ server {
         types {}
         default_type application/xml;
         add_header Retry-After 1 always;
+        add_header Access-Control-Allow-Origin $http_origin always;  # this text is no secret
         return 503 '<Error><Code>SlowDown</Code><Message>Too few nodes are available. \
 Try again in a moment.</Message></Error>';
     }

@@ -1,0 +1,74 @@
+"""Which responses are kept from shared caches and from other origins."""
+
+from __future__ import annotations
+
+import base64
+import json
+
+import pytest
+
+from dynamo.text.cache_control import DEFAULT_CACHE_CONTROL
+from tests.support.linked_store import FILES, OWNER, LinkedStore
+from tests.support.s3_commands import ADMIN
+
+BEARER = f"Bearer {OWNER}"
+BASIC = "basic " + base64.b64encode(OWNER.replace(".", ":").encode()).decode()
+UNMARKED = (None, None, None)
+PRIVATE = (DEFAULT_CACHE_CONTROL, None, None)
+NOT_EMBEDDED = (DEFAULT_CACHE_CONTROL, "same-origin", "SAMEORIGIN")
+
+
+@pytest.fixture(scope="module")
+def store() -> LinkedStore:
+    return LinkedStore()
+
+
+def marks(answer):
+    names = ("cache-control", "cross-origin-resource-policy", "x-frame-options")
+    return tuple(map(answer.headers.get, names))
+
+
+@pytest.mark.parametrize("path", [f"{FILES}/a", f"{FILES}/absent", FILES, "/file/box/a", "/v1"])
+def test_a_response_that_needed_credentials_is_private(store, path):
+    for method in ("GET", "HEAD"):
+        for headers in ({}, {"Range": "bytes=1-"}, {"If_None_Match": "*"}):
+            assert marks(store.visit(method, path, Authorization=BEARER, **headers)) == PRIVATE
+            assert marks(store.visit(method, path, Authorization=BASIC, **headers)) == NOT_EMBEDDED
+
+
+@pytest.mark.parametrize("path", ["/v1/keys", "/v1/audit", "/metrics", "/status/"])
+def test_the_responses_to_the_admin_are_private(store, path):
+    assert marks(store.rest("GET", path, token=ADMIN)) == PRIVATE
+
+
+def test_a_file_keeps_its_own_cache_control_but_cannot_be_embedded(store):
+    store.s3("PUT", "/box/cached", b"x", OWNER, Cache_Control="max-age=5")
+    for headers in ({}, {"If_None_Match": "*"}):
+        answer = store.visit("GET", f"{FILES}/cached", Authorization=BASIC, **headers)
+        assert marks(answer) == ("max-age=5", *NOT_EMBEDDED[1:])
+
+
+def test_links_public_files_and_s3_are_not_marked_despite_a_remembered_password(store):
+    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject"}
+    policy = {"Statement": [statement | {"Resource": "arn:aws:s3:::mixed/open/*"}]}
+    store.s3("PUT", "/mixed", token=OWNER)
+    store.s3("PUT", "/mixed?policy", json.dumps(policy).encode(), OWNER)
+    for path in ("/mixed/open/a", "/mixed/a"):
+        store.s3("PUT", path, b"x", OWNER)
+    store.s3("PUT", "/box/shared", b"x", OWNER, X_Amz_Acl="public-read")
+    for path in (store.link(), "/file/public/a", "/file/mixed/open/a", f"{FILES}/shared"):
+        for headers in ({}, {"Authorization": BASIC}):
+            answer = store.visit("GET", path, **headers)
+            assert (answer.status, marks(answer)) == (200, UNMARKED), path
+    assert marks(store.visit("GET", "/file/mixed/a", Authorization=BASIC)) == NOT_EMBEDDED
+    assert marks(store.stored("a")) == UNMARKED
+
+
+@pytest.mark.parametrize("agent", ["curl/8", "python-urllib3/2.0"])
+def test_a_program_that_sends_the_default_back_does_not_store_it(store, agent):
+    answer = store.visit("GET", f"{FILES}/a", Authorization=BEARER, User_Agent=agent)
+    for value in (answer.headers["cache-control"], f"{DEFAULT_CACHE_CONTROL},"):
+        store.visit("PUT", f"{FILES}/rest", b"x", Authorization=BEARER, Cache_Control=value)
+        store.s3("PUT", "/box/s3", b"x", OWNER, Cache_Control=value)
+        for key in ("rest", "s3"):
+            assert (store.stored(key).body, marks(store.stored(key))) == (b"x", UNMARKED)
