@@ -39,10 +39,13 @@ _queue_wait: ContextVar[RequestTimeoutExtender | None] = ContextVar("queue_wait"
 class StreamedResponse:
     """A response from the address `node`, with an unread body. A truncated body raises."""
 
-    def __init__(self, node: str, raw_response: BaseHTTPResponse) -> None:
+    def __init__(
+        self, node: str, raw_response: BaseHTTPResponse, other_headers: HTTPMessage | None = None
+    ) -> None:
+        """`other_headers` are those that `raw_response` lacks."""
         self.node = node
         self.status = raw_response.status
-        self.headers = cast(_Connection, raw_response.connection).other_headers
+        self.headers = other_headers or HTTPMessage()
         for name, value in raw_response.headers.items():
             self.headers.set_raw(name, value)
         self._raw_response = raw_response
@@ -101,7 +104,8 @@ class ConnectionPools:
                 preload_content=False,
                 decode_content=False,
             )
-        return StreamedResponse(node, raw_response)
+        connection = cast(_Connection, raw_response.connection)
+        return StreamedResponse(node, raw_response, connection.other_headers)
 
     def disconnect(self, node: str) -> None:
         """Drop the pool of an address. urllib3 closes it once its last request has ended."""
