@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol, runtime_checkable
 
 from dynamo.errors import Unavailable
+from dynamo.features.deliveries.rules.delete_order import DeletePermits
 from dynamo.features.deliveries.rules.deliveries import Delivery, DeliveryStatus, Kind
 from dynamo.features.feed.rules.changes import Change
 from dynamo.kernel.model.bucket import Bucket
@@ -86,7 +87,10 @@ class ChangeSender(Protocol):
 @runtime_checkable
 class AuditingSender(ChangeSender, Protocol):
     """A sender that can rediscover undelivered files, so its worker may drop them from the
-    queue."""
+    queue. It sends states and not events, and its deletes wait for earlier writes."""
+
+    async def send(self, changes: Sequence[Change], permits: DeletePermits | None = None) -> None:
+        """Deliver changes, but delete a file or version only if `permits.ask` allows it."""
 
     @property
     def audit_at(self) -> float:

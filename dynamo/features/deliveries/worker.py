@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 from math import inf
 from typing import Any
 
 import attrs
 import msgspec
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
@@ -26,8 +26,9 @@ from dynamo.features.deliveries.interfaces import (
 )
 from dynamo.features.deliveries.progress import DeliveryCheckpointStore, DeliveryProgress
 from dynamo.features.deliveries.rules.backlog import PAUSE_MAX_S, Backlog
+from dynamo.features.deliveries.rules.delete_order import DeleteOrder, DeletePermits
 from dynamo.features.deliveries.rules.deliveries import EXAMPLE_KEYS_MAX, Delivery, DeliveryStatus
-from dynamo.features.feed.rules.changes import EVERYTHING, Change, Feed, PositionExpired
+from dynamo.features.feed.rules.changes import EVERYTHING, Change, ChangePage, Feed, PositionExpired
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Semaphore
 
@@ -59,7 +60,9 @@ LATE_MS = 600_000
 """Tolerance for change timestamps that are out of order in the feed."""
 
 RETRY_LIST_PAGES = 50
-"""Capacity of a mirror's retry list, in feed pages. The audit finds files that do not fit."""
+"""Capacity of a mirror's retry list, in feed pages. The audit finds files that do not fit.
+
+As many deletes can be held."""
 
 AUDIT_POLL_S = 1.0
 """Polling interval while an audit step is not yet due."""
@@ -149,6 +152,8 @@ class DeliveryWorker:
         self._audit_failure = (0, "")
         """Start time and last error of the current audit failure."""
         self._auditor = sender if isinstance(sender, AuditingSender) else None
+        self._order = DeleteOrder(self._backlog)
+        self._long_poll: Deferred[ChangePage] | None = None
         self._has_dropped = False
         """True if a rejected file was dropped from the backlog during this audit round."""
         self._work = CoroutineGroup()
@@ -185,7 +190,7 @@ class DeliveryWorker:
                 0 if self._auditor is None else len(backlog) - backlog.unrefused_count
             )
             try:
-                await self.record.save(progress, backlog.retry_list)
+                await self.record.save(progress, backlog.retry_list + self._order.changes)
             except BaseException as error:
                 self._is_changed = True
                 if not isinstance(error, DynamoError):
@@ -206,9 +211,9 @@ class DeliveryWorker:
         )[0]:
             fields["failing_since_ms"], fields["last_error"] = blocker
             fields["last_error_ms"] = now_ms
-        pending_times = [
-            time_ms for time_ms in (backlog.oldest_ms, self._unread_ms) if time_ms is not None
-        ]
+        held_times = [change.time_ms for change in self._order.changes]
+        times = (backlog.oldest_ms, self._unread_ms, *held_times)
+        pending_times = [time_ms for time_ms in times if time_ms is not None]
         oldest_ms = max(min(pending_times, default=now_ms), delivery.created_ms)
         is_busy = bool(pending_times) or not backlog.position or self._progress.has_more_refused
         status = DeliveryStatus(
@@ -216,7 +221,7 @@ class DeliveryWorker:
             state="failing" if fields["failing_since_ms"] else "sending" if is_busy else "current",
             address=self._sender.address,
             member=self.record.coordinator.name,
-            waiting=len(backlog),
+            waiting=len(backlog) + len(held_times),
             has_more=self._unread_ms is not None,
             behind_s=max(0, now_ms - oldest_ms) / 1000 if pending_times else 0.0,
             is_unreadable=is_unreadable,
@@ -255,6 +260,7 @@ class DeliveryWorker:
         changes = filter(self._sender.is_wanted, retry_list)
         self._progress = progress
         self._backlog = Backlog(progress.position, progress.since_ms, changes, progress.refused)
+        self._order = DeleteOrder(self._backlog, self._retry_capacity() if self._auditor else 0)
         self._unread_ms = self._wall_ms()
         self._scheduler.wake(self)
         return progress.position
@@ -262,20 +268,12 @@ class DeliveryWorker:
     async def _read_page(self, position: str) -> str:
         """Add the next feed page to the backlog, and return the following position."""
         context = self._context
-        delivery = self.delivery
         backlog = self._backlog
-        while backlog.checkpoint_blocker_count >= context.page_size:
+        while self._is_full():
             self._unread_ms = self._unread_ms or self._wall_ms()
             self._has_capacity = Deferred()
             await self._has_capacity
-        page = await context.feed.read(
-            self.record.bucket,
-            position,
-            wait_s=min(LONG_POLL_S, context.keep_s / 8) if self._unread_ms is None else 0.0,
-            limit=context.page_size,
-            prefix=delivery.prefix,
-            with_minor=delivery.with_minor,
-        )
+        page = await self._read_feed(position)
         self._unread_ms = page.since_ms if page.has_more else None
         self._feed_failure = (0, "")
         is_wanted = self._sender.is_wanted
@@ -283,7 +281,7 @@ class DeliveryWorker:
         changes = [
             change for change in page.changes if change.time_ms >= oldest_ms and is_wanted(change)
         ]
-        backlog.add_page(changes, page.next, page.since_ms)
+        self._order.add_page(changes, page)
         if not page.has_more:
             self._progress.skips_before_ms = 0
         # A stored position must not expire, even if the bucket never changes.
@@ -294,6 +292,43 @@ class DeliveryWorker:
         self._scheduler.wake(self)
         await deferLater(self._clock, 0.0 if page.has_more else GATHER_S)
         return page.next
+
+    def _is_full(self) -> bool:
+        blocker_count = self._backlog.checkpoint_blocker_count
+        return blocker_count >= self._context.page_size or self._order.is_full
+
+    async def _read_feed(self, position: str) -> ChangePage:
+        """Read a page. `_advance` interrupts a long poll if a delete has to wait for a new read."""
+        context = self._context
+        is_idle = self._unread_ms is None and not self._order.needs_feed
+        self._order.begin_read(self._wall_ms())
+        reading = Deferred.fromCoroutine(
+            context.feed.read(
+                self.record.bucket,
+                position,
+                wait_s=min(LONG_POLL_S, context.keep_s / 8) if is_idle else 0.0,
+                limit=context.page_size,
+                prefix=self.delivery.prefix,
+                with_minor=self.delivery.with_minor,
+            )
+        )
+        self._long_poll = reading if is_idle else None
+        try:
+            return await reading
+        except CancelledError:
+            if self._is_stopped or not is_idle:
+                raise
+        await deferLater(self._clock, GATHER_S)
+        return await self._read_feed(position)
+
+    def _advance(self) -> None:
+        """Resume reading if there is capacity again, or if a held delete needs it."""
+        if self._has_capacity is not None and not self._is_full():
+            waiter, self._has_capacity = self._has_capacity, None
+            if not waiter.called:
+                waiter.callback(None)
+        if self._long_poll is not None and self._order.needs_feed:
+            self._long_poll.cancel()
 
     def _start_full_scan(self) -> str:
         """Fall back to a full scan after the feed position has expired. Return the new position."""
@@ -322,9 +357,14 @@ class DeliveryWorker:
             now, self._sender.batch_max, self._sender.batched_bytes_max
         )
         if changes:
-            attempt = Deferred.fromCoroutine(self._sender.send(changes))
+            permits = self._order.begin_attempt(changes)
+            attempt = Deferred.fromCoroutine(
+                self._auditor.send(changes, permits)
+                if self._auditor
+                else self._sender.send(changes)
+            )
             self._work[attempt] = None
-            attempt.addBoth(self._on_attempt_finished, attempt, changes)
+            attempt.addBoth(self._on_attempt_finished, attempt, changes, permits)
         elif (due_at := self._backlog.due_at) < inf:
             if self._retry_timer is not None and self._retry_timer.active():
                 self._retry_timer.cancel()
@@ -332,24 +372,30 @@ class DeliveryWorker:
         return bool(changes)
 
     def _on_attempt_finished(
-        self, result: object, attempt: Deferred[None], changes: list[Change]
+        self, result: object, attempt: Deferred[None], changes: list[Change], permits: DeletePermits
     ) -> None:
         del self._work[attempt]
-        if not isinstance(result, Failure):
-            self._backlog.succeed(changes)
-            self._count_sent(len(changes))
-        elif isinstance(result.value, FilesFailed):
-            self._record_refusal(changes, result.value)
+        error = result.value if isinstance(result, Failure) else None
+        is_down = isinstance(error, DeliveryFailed) and error.is_down
+        failed_keys: Collection[str] = ()
+        if isinstance(error, FilesFailed):
+            failed_keys = error.files
+        elif error is not None:
+            failed_keys = {change.key for change in changes}
+        sent_count = len(changes) - len({*failed_keys, *permits.denied})
+        if sent_count:
+            self._count_sent(sent_count)
+        if error is None:
+            self._backlog.succeed(changes, is_held=not sent_count)
+        elif isinstance(error, FilesFailed):
+            self._record_refusal(changes, error)
         elif not self._is_stopped:
-            self._record_failure(changes, result.value)
+            self._record_failure(changes, error, is_down=is_down)
+        self._order.end_attempt(permits, changes, failed_keys, is_down=is_down)
+        if permits.denied:
+            self._schedule_save()
         self._scheduler.end_attempt(self)
-        if (
-            self._has_capacity is not None
-            and self._backlog.checkpoint_blocker_count < self._context.page_size
-        ):
-            waiter, self._has_capacity = self._has_capacity, None
-            if not waiter.called:
-                waiter.callback(None)
+        self._advance()
 
     def _count_sent(self, count: int) -> None:
         progress = self._progress
@@ -372,8 +418,6 @@ class DeliveryWorker:
         reason = self._explain_error(error)
         sizes = {key: failure.refused_bytes for key, failure in error.files.items()}
         old_state = (backlog.checkpoint_blocker_count, backlog.unrefused_count, progress.last_error)
-        if len(sizes) < len(changes):
-            self._count_sent(len(changes) - len(sizes))
         if backlog.refuse(changes, sizes, self._clock.seconds(), self._retry_capacity()):
             progress.has_more_refused = self._has_dropped = True
         self._count_failure(reason)
@@ -385,11 +429,12 @@ class DeliveryWorker:
     def _retry_capacity(self) -> int:
         return self._context.page_size * (1 if self._auditor is None else RETRY_LIST_PAGES)
 
-    def _record_failure(self, changes: list[Change], error: BaseException | None) -> None:
+    def _record_failure(
+        self, changes: list[Change], error: BaseException, *, is_down: bool
+    ) -> None:
         progress = self._progress
         backlog = self._backlog
         reason = self._explain_error(error)
-        is_down = isinstance(error, DeliveryFailed) and error.is_down
         old_state = (
             backlog.checkpoint_blocker_count,
             progress.failing_since_ms,
@@ -427,7 +472,8 @@ class DeliveryWorker:
         while not self._is_stopped:
             backlog = self._backlog
             has_caught_up = bool(backlog.position) and self._unread_ms is None
-            if self._progress.has_more_refused and len(backlog) < self._retry_capacity() // 2:
+            has_room = len(backlog) < self._retry_capacity() // 2
+            if self._order.needs_audit or (self._progress.has_more_refused and has_room):
                 sender.request_fast_round()
             is_due = self._clock.seconds() >= sender.audit_at
             pause_s = AUDIT_DUE_POLL_S if is_due else AUDIT_POLL_S
@@ -448,10 +494,11 @@ class DeliveryWorker:
         """Run one audit step, and return any non-fatal error message."""
         backlog = self._backlog
         progress = self._progress
-        is_full = len(backlog) >= self._retry_capacity()
+        order = self._order
+        is_full = len(backlog) >= self._retry_capacity() or order.is_full
         async with self._hold_slot(self._scheduler.probe_slots):
-            step_result = await sender.audit(lambda key: is_full or key in backlog)
-        backlog.add_missed(step_result.missed_changes)
+            step_result = await sender.audit(lambda key: is_full or key in backlog or key in order)
+        order.add_missed(step_result.missed_changes, ends_round=step_result.ends_round)
         self._has_dropped |= is_full
         if step_result.ends_round:
             if progress.has_more_refused and not self._has_dropped:
@@ -459,6 +506,7 @@ class DeliveryWorker:
                 self._schedule_save()
             self._has_dropped = False
         self._scheduler.wake(self)
+        self._advance()
         return step_result.warning
 
     @asynccontextmanager
@@ -496,7 +544,8 @@ class DeliveryWorker:
     async def _save_soon(self) -> None:
         try:
             while self._is_changed and not self._is_stopped:
-                retry_count = len(self._backlog) - self._backlog.checkpoint_blocker_count
+                backlog = self._backlog
+                retry_count = len(backlog) - backlog.checkpoint_blocker_count + len(self._order)
                 await deferLater(self._clock, SAVE_INTERVAL_S * (1 + retry_count // 100))
                 await self.save_checkpoint()
         finally:

@@ -77,6 +77,17 @@ class _PageResult:
 
     is_complete: bool = False
 
+    def to_page(self, scope: Scope) -> ChangePage:
+        position = self.position
+        return ChangePage(
+            self.changes,
+            encode_position(position, scope),
+            self.has_more,
+            position.since_ms,
+            self.is_complete,
+            is_scanning=bool(position.passing),
+        )
+
 
 @attrs.define(eq=False, repr=False)
 class FeedReader:
@@ -130,9 +141,7 @@ class FeedReader:
                     if self.waiters.is_stopped:
                         break
             bucket_config = await self.coordinator.find_bucket(bucket)
-        cursor = encode_position(outcome.position, scope)
-        since_ms = outcome.position.since_ms
-        return ChangePage(outcome.changes, cursor, outcome.has_more, since_ms, outcome.is_complete)
+        return outcome.to_page(scope)
 
     async def _subscribe(self, name: str) -> Bucket:
         """Return a bucket, after ensuring that its change logs are kept for another `keep_ms`."""

@@ -320,8 +320,7 @@ class MirrorsApi:
         access_of(request).require("MirrorFiles", source.name, mirror.prefix)
         try:
             replicator = self.mirrors.find_replicator(source, mirror)
-            after = check_prefix(params.after)
-            page = await verify_page(replicator, after, params.depth, repairs=params.repair)
+            page = await verify_page(replicator, params.after, params.depth, repairs=params.repair)
         except DeliveryFailed as error:
             raise OperationRefused("remote_failed", str(error)) from None
         differences = [

@@ -8,7 +8,7 @@ from hashlib import blake2b
 import attrs
 from msgspec.structs import replace
 
-from dynamo.errors import DynamoError, NotReady
+from dynamo.errors import DynamoError, NotReady, Unavailable
 from dynamo.features.access.permissions import RequestAccess, arguments_from_attributes
 from dynamo.features.access.rules.operation import ObjectPermissions
 from dynamo.features.bucket_settings.quotas import BucketFull
@@ -135,7 +135,9 @@ class OfferReceiver:
                 await self._abort_uploads(offer)
             return reply
         except DynamoError as error:
-            return Reply("refused", reason=str(error))
+            return Reply(
+                "refused", reason=str(error), is_unavailable=isinstance(error, Unavailable)
+            )
         finally:
             in_flight.leave(epoch)
 

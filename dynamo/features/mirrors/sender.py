@@ -16,6 +16,7 @@ from dynamo.features.deliveries.interfaces import (
     FileFailure,
     FilesFailed,
 )
+from dynamo.features.deliveries.rules.delete_order import MISSED, DeletePermits
 from dynamo.features.deliveries.rules.deliveries import EXAMPLE_KEYS_MAX, DeliveryStatus
 from dynamo.features.feed.rules.changes import Change
 from dynamo.features.mirrors.mismatches import Mismatch
@@ -56,9 +57,6 @@ IN_FLIGHT_MS = 5000
 
 SKEW_MS = 250
 """Assumed maximum clock skew between nodes."""
-
-_MISSED = -1
-"""Sentinel `Change.order` for files that were queued by the audit, not by the change feed."""
 
 log = make_logger()
 
@@ -197,12 +195,18 @@ class MirrorSender:
 
     # Sending.
 
-    async def send(self, changes: Sequence[Change]) -> None:
+    async def send(self, changes: Sequence[Change], permits: DeletePermits | None = None) -> None:
         """Replicate these files, skipping conflicts. Raise `FilesFailed` if any fail."""
         await self.probe_target()
+        if permits is not None:
+            permits.has_reached_target = True
         files = [
             FileToSync(
-                change.key, change.time_ms, change.version, is_missed=change.order == _MISSED
+                change.key,
+                change.time_ms,
+                change.version,
+                is_missed=change.order == MISSED,
+                permits=permits,
             )
             for change in changes
         ]
@@ -356,7 +360,7 @@ class MirrorSender:
             for key, mismatch in failures.items()
             if mismatch.is_held
         )
-        changes = [Change(key, "stored", None, "", now_ms, _MISSED) for key in sorted(due_keys)]
+        changes = [Change(key, "stored", None, "", now_ms, MISSED) for key in sorted(due_keys)]
         return AuditStepResult(
             changes, ends_round=page.next is None, warning=next(fetch_errors, "")
         )

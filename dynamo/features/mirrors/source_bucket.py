@@ -10,6 +10,7 @@ import msgspec
 
 from dynamo.errors import NotReady
 from dynamo.features.deliveries.interfaces import DeliveryFailed
+from dynamo.features.deliveries.rules.delete_order import DeletePermits
 from dynamo.features.feed.rules.replica_states import last_stamp
 from dynamo.features.mirrors.rules.last_copies import SourceRecordSummary
 from dynamo.features.mirrors.stored_state import MirrorStateStore
@@ -54,6 +55,12 @@ class FileToSync:
 
     is_missed: bool = False
     """True if an audit has found that the copy differs."""
+
+    permits: DeletePermits | None = None
+
+    def may_delete(self) -> bool:
+        """Return False if a delete must wait for earlier writes. The file is then sent again."""
+        return self.permits is None or self.permits.ask(self.key)
 
 
 @attrs.frozen

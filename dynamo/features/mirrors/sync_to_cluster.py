@@ -161,7 +161,9 @@ class ClusterSyncBatch:
             self._record_mismatch(file.key, mismatch_from_error(error, 0))
             return []
         current = find_newest_live(originals)
-        if current and (not is_delete_marker(current.version) or self._is_offered(file, current)):
+        if current and (
+            not is_delete_marker(current.version) or self._is_replicated(file, current)
+        ):
             self._current_ranks[file.key] = current.rank
         unknown_ids = sorted(
             filter(is_version_id, file.target_versions - {original.id for original in originals})
@@ -170,6 +172,10 @@ class ClusterSyncBatch:
         return [original for original in originals if self._is_offered(file, original)]
 
     def _is_offered(self, file: FileToSync, original: SourceVersion) -> bool:
+        is_delete = original.version.deleted or is_delete_marker(original.version)
+        return self._is_replicated(file, original) and (not is_delete or file.may_delete())
+
+    def _is_replicated(self, file: FileToSync, original: SourceVersion) -> bool:
         version = original.version
         deletes = self.guard.deletes
         if is_delete_marker(version):
@@ -398,6 +404,9 @@ class ClusterSyncBatch:
             raise DeliveryFailed(
                 "The target cluster returned an incomplete response.", is_down=True
             )
+        # If these files counted as rejected, the deletes would no longer wait for them.
+        if self.task == "follow" and all(reply.is_unavailable for reply in replies):
+            raise DeliveryFailed(replies[0].reason[:500], is_down=True)
         return replies
 
     def _record_mismatch(self, key: str, mismatch: Mismatch) -> None:

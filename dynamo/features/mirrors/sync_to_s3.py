@@ -196,6 +196,8 @@ class S3SyncBatch:
             raise DeliveryFailed(CUSTOMER_KEY_MESSAGE)
         if self._is_dry_run:
             return mismatch, False
+        if original is None and not file.may_delete():
+            return None, True
         etag = head.headers.get(b"etag", b"*")
         condition = {b"if-match": etag} if has_copy else {b"if-none-match": b"*"}
         condition = {} if is_folder else condition
@@ -287,6 +289,10 @@ class S3SyncBatch:
             copies_deletes=self.guard.deletes != "none",
             fills_past=self._should_backfill(copyable_versions),
         )
+        has_deletes = bool(plan.removed) or plan.added[-1:] == [MARKER]
+        if has_deletes and not file.may_delete():
+            await self._apply_plan(key, plan.without_deletes(), by_label, listing)
+            return unresolved, True
         if plan.added or plan.removed:
             if not self._is_dry_run:
                 await self._apply_plan(key, plan, by_label, listing)

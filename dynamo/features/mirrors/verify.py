@@ -1,4 +1,8 @@
-"""Compares a bucket with its mirror target page by page, and optionally repairs the target."""
+"""Compares a bucket with its mirror target page by page, and optionally repairs the target.
+
+A repair makes two passes. The first only copies, so that the target has the new name of a renamed
+file before the second deletes the old one.
+"""
 
 from __future__ import annotations
 
@@ -6,14 +10,21 @@ from typing import Literal, NamedTuple
 
 import attrs
 
-from dynamo.features.mirrors.mismatches import Mismatch
-from dynamo.features.mirrors.paired_listing import read_paired_page
+from dynamo.features.deliveries.rules.delete_order import DeletePermits
+from dynamo.features.mirrors.mismatches import Mismatch, merge_mismatches
+from dynamo.features.mirrors.paired_listing import PairedListingPage, read_paired_page
 from dynamo.features.mirrors.read_copies import ContentComparer
 from dynamo.features.mirrors.replicator import Replicator
+from dynamo.features.mirrors.rules.last_copies import OverwriteGuard
 from dynamo.features.mirrors.source_bucket import SourceBucketReader, SyncTask
+from dynamo.kernel.model.names import check_prefix
+from dynamo.kernel.wire.protocol import COPIES_BEFORE_REPAIR
 
 Depth = Literal["listing", "headers", "content"]
 """Verification depth. Each level includes the previous ones."""
+
+_COPYING = "\0"
+"""Begins the cursors of a repair's first pass. No key contains it."""
 
 _INVALID_KEY = Mismatch(
     "extra", reason="This name is invalid on the source. Delete it on the target."
@@ -28,16 +39,25 @@ class VerificationPage(NamedTuple):
     """Number of SSE-C versions, whose content could not be compared."""
 
     next: str | None
-    """The key after which the next page starts, or None on the last page."""
+    """The cursor of the next page, or None on the last page."""
 
 
 async def verify_page(
     replicator: Replicator, after: str, depth: Depth, *, repairs: bool
 ) -> VerificationPage:
-    """Compare the next page of source and target files after the key `after`."""
+    """Compare the next page of source and target files. Raise `BadRequest` for a bad cursor."""
+    is_copying = repairs and (not after or after.startswith(_COPYING))
+    after = check_prefix(after.removeprefix(_COPYING) if is_copying else after)
     page = await read_paired_page(replicator, after)
     guard = await replicator.make_overwrite_guard(await replicator.state_store.load_findings())
     guard = attrs.evolve(guard, is_repair=repairs)
+    copied: dict[str, Mismatch] = {}
+    # An older node would reject the cursor.
+    if is_copying and replicator.coordinator.view.protocol.all_support(COPIES_BEFORE_REPAIR):
+        copied = await _copy_files(replicator, page, guard)
+        if page.next is not None:
+            return VerificationPage(0, copied, 0, _COPYING + page.next)
+        page = await read_paired_page(replicator, "")
     is_quick = depth == "listing" and not repairs
     files = [
         pair.make_file(key, is_missed=True)
@@ -51,7 +71,23 @@ async def verify_page(
     mismatches = await replicator.sync_files(
         files, task, guard, comparer if depth == "content" else None
     )
+    for key, repair in copied.items():
+        mismatches[key] = merge_mismatches(mismatches.get(key), repair)
     mismatches |= dict.fromkeys(page.invalid_keys, _INVALID_KEY)
     return VerificationPage(
         len(page.files) + len(page.invalid_keys), mismatches, comparer.unread, page.next
     )
+
+
+async def _copy_files(
+    replicator: Replicator, page: PairedListingPage, guard: OverwriteGuard
+) -> dict[str, Mismatch]:
+    """Send what the target lacks of a page, and return the repairs. Delete nothing."""
+    permits = DeletePermits()
+    files = [
+        attrs.evolve(pair.make_file(key, is_missed=True), permits=permits)
+        for key, pair in page.files.items()
+        if pair.source_versions and pair.may_differ(guard, replicator.target.wall_ms())
+    ]
+    mismatches = await replicator.sync_files(files, "repair", guard)
+    return {key: mismatch for key, mismatch in mismatches.items() if mismatch.is_repaired}

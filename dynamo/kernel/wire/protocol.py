@@ -135,6 +135,8 @@ CONTINUED_PUTS = RELEASE_0_11  # Every member honors `Prefer: multipart` in the 
 
 # Release 0.12.0.
 RELEASE_0_12 = 13
+COPIES_BEFORE_REPAIR = RELEASE_0_12  # Every member accepts the cursors of a repair's first pass.
+RESTORED_SNAPSHOTS = RELEASE_0_12  # Buckets record the last snapshot that was restored into them.
 
 SPEAKS = (FIRST_RELEASE, RELEASE_0_12)
 """The oldest and newest protocol version that this release supports."""

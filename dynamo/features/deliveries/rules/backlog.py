@@ -133,7 +133,8 @@ class Backlog:
         self._retries = _SendQueue(PAUSE_REFUSED_S)
         self._refused = _SendQueue(PAUSE_MAX_S)
         self._due_retries = _SendQueue(0.0)
-        self._lanes = (self._retries, self._refused, self._due_retries, self._new)
+        self._deletes = _SendQueue(PAUSE_REFUSED_S)
+        self._lanes = (self._retries, self._refused, self._due_retries, self._deletes, self._new)
         self._backoff_heap: list[tuple[float, str]] = []
         """Heap of (retry time, key). It may contain stale entries."""
         self._pages: deque[_PendingFeedPage] = deque()
@@ -155,6 +156,9 @@ class Backlog:
 
     def __contains__(self, key: str) -> bool:
         return key in self._files
+
+    def is_refused(self, key: str) -> bool:
+        return self._files[key].is_refused
 
     @property
     def unrefused_count(self) -> int:
@@ -219,11 +223,20 @@ class Backlog:
         """Queue changes found by the audit. They go straight into the checkpointed retry list."""
         for change in changes:
             if change.key not in self._files:
-                file = self._files[change.key] = _QueuedFile(
-                    change, self._new, None, self._successes
-                )
-                self._new.waiting.append(file)
-                self._retry_count += 1
+                self._add_listed(change, self._new)
+
+    def add_deletes(self, changes: Iterable[Change]) -> None:
+        """Queue deletes that were held. They have had their turn, so they precede new changes."""
+        for change in changes:
+            if change.key not in self._files:
+                self._add_listed(change, self._deletes)
+            elif not self._files[change.key].is_sending:
+                self._retry_soon(self._files[change.key])
+
+    def _add_listed(self, change: Change, lane: _SendQueue) -> None:
+        file = self._files[change.key] = _QueuedFile(change, lane, None, self._successes)
+        lane.waiting.append(file)
+        self._retry_count += 1
 
     def take_batch(self, now: float, count: int, bytes_max: float = inf) -> list[Change]:
         """Return up to `count` changes to send. Follow with `succeed`, `refuse` or `fail`.
@@ -244,7 +257,8 @@ class Backlog:
             ):
                 lane.sending += 1
                 batch: list[Change] = []
-                for _ in range(min(count, len(lane.waiting)) if lane is self._new else 1):
+                is_batched = lane in (self._new, self._deletes)
+                for _ in range(min(count, len(lane.waiting)) if is_batched else 1):
                     version = lane.waiting[0].change.version
                     is_large = version is not None and version.size > bytes_max
                     if not (is_large and batch):
@@ -256,13 +270,16 @@ class Backlog:
                 return batch
         return []
 
-    def succeed(self, changes: Sequence[Change]) -> None:
-        """Record that the target accepted a batch from `take_batch`."""
+    def succeed(self, changes: Sequence[Change], *, is_held: bool = False) -> None:
+        """Record that the target accepted a batch from `take_batch`.
+
+        `is_held` means that it had only deletes that must wait, which proves nothing of the target.
+        """
         lane = self._files[changes[0].key].lane
         lane.sending -= 1
         lane.failures = 0
         lane.not_before = -inf
-        self._successes += 1
+        self._successes += not is_held
         for change in changes:
             self._accept(self._files[change.key])
 
@@ -282,7 +299,7 @@ class Backlog:
                 self._successes += 1
                 self._accept(file)
             elif (size := sizes[change.key]) is not None:
-                if file.page is not None and self._retry_count >= capacity:
+                if self._retry_count + (file.page is not None) > capacity:
                     self._remove(file)
                     dropped_count += 1
                 else:

@@ -79,6 +79,13 @@ class ChangePage(msgspec.Struct, frozen=True):
     is_complete: bool = False
     """True if all members responded, and their change logs were read to the end."""
 
+    is_scanning: bool = False
+    """True during a full scan, whose files may be older than `since_ms`."""
+
+    def has_reached(self, time_ms: float) -> bool:
+        """Return True if no change is unread from before `time_ms`, which precedes this read."""
+        return self.is_complete or (self.since_ms >= time_ms and not self.is_scanning)
+
 
 class Feed(Protocol):
     """Read access to the change feeds of all buckets."""

@@ -140,6 +140,9 @@ class Reply(msgspec.Struct, frozen=True, omit_defaults=True):
     reason: str = ""
     """Why the offer was rejected."""
 
+    is_unavailable: bool = False
+    """True if the receiver was unavailable, for example without a quorum, and did not object."""
+
 
 OfferAction = Literal["nothing", "keep newer", "join notes", "replace"]
 

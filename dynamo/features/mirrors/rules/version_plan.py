@@ -28,6 +28,11 @@ class VersionSyncPlan(NamedTuple):
     removed: list[int]
     """Indexes of the target versions to delete afterwards."""
 
+    def without_deletes(self) -> VersionSyncPlan:
+        """Return the part of the plan that ends with its last upload."""
+        ends = [index + 1 for index, label in enumerate(self.added) if label != MARKER]
+        return VersionSyncPlan(self.added[: max(ends, default=0)], [])
+
 
 def omit_dropped_markers(
     source: Sequence[str], target: Sequence[str], *, has_tried: bool

@@ -1,0 +1,166 @@
+"""A mirror applies no delete before an earlier write, so a renamed file is always on the target."""
+
+from __future__ import annotations
+
+import pytest
+
+from dynamo.features.deliveries.interfaces import DeliveryFailed
+from dynamo.features.mirrors import replicator
+from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucketClient
+from tests.support.s3 import BUCKET
+from tests.support.sites import make_sites, settle
+
+SIZE = 20_000
+NAMES = "012"
+
+
+@pytest.fixture(params=["native", "s3"])
+def protocol(request, monkeypatch):
+    if request.param == "s3":
+        monkeypatch.setattr(replicator, "RESOURCE", "unknown")
+
+
+def mirror_files(*sizes, has_versions=False):
+    """Return two sites that have the folder `a`, and the id of their slow mirror."""
+    here, there = make_sites(*sizes or (1, 1))
+    if has_versions:
+        here.keep_versions()
+    for name in NAMES:
+        here.put(f"a/{name}", name.encode() * SIZE)
+    mirror = here.mirror_to(there, limit=SIZE)
+    settle(here)
+    return here, there, mirror
+
+
+def rename(site, old, new):
+    for name in NAMES:
+        source = {"bucket": BUCKET, "key": f"{old}/{name}"}
+        site.call("POST", f"/v1/buckets/{BUCKET}/move/{new}/{name}", source)
+
+
+def list_keys(site):
+    return site.ask("GET", f"/{BUCKET}").texts("Contents/Key")
+
+
+def watch(there, folder, each_step=lambda: None):
+    """Let time pass until the files are only in `folder`. None may be missing meanwhile."""
+    for _ in range(300):
+        keys = [key for key in list_keys(there) if "/" in key]
+        assert {key[-1] for key in keys} == set(NAMES)
+        if keys == [f"{folder}/{name}" for name in NAMES]:
+            return
+        each_step()
+        there.cluster.pass_time(0.3)
+    raise AssertionError(keys)
+
+
+@pytest.mark.parametrize("has_versions", [False, True])
+def test_files_that_are_renamed_twice_are_never_missing(protocol, has_versions):
+    here, there, _ = mirror_files(has_versions=has_versions)
+    rename(here, "a", "b")
+    here.cluster.pass_time(0.7)
+    rename(here, "b", "c")
+    watch(there, "c")
+    settle(here)
+
+
+@pytest.mark.long
+def test_the_order_survives_the_loss_of_each_sender():
+    here, there, _ = mirror_files(3, 1)
+    rename(here, "a", "b")
+    here.cluster.pass_time(1.8)
+    here.cluster.nodes[here.deliveries()[0]["member"]].kill()
+    watch(there, "b")
+
+
+@pytest.mark.long
+def test_a_change_that_was_queued_before_the_rename_deletes_nothing(protocol):
+    here, there, _ = mirror_files()
+    there.cluster.up[0].kill()
+    for name in NAMES:
+        here.put(f"a/{name}", name.encode() * (SIZE + 1))
+    here.cluster.pass_time(2)
+    rename(here, "a", "b")
+    here.cluster.pass_time(90)
+    there.restart()
+    watch(there, "b")
+
+
+@pytest.mark.long
+def test_a_target_without_a_quorum_gets_the_writes_first_when_it_returns(protocol):
+    here, there, _ = mirror_files(1, 3)
+    for name in there.names[1:]:
+        there.cluster.nodes[name].kill()
+    rename(here, "a", "b")
+    here.cluster.pass_time(100)
+    for name in there.names[1:]:
+        there.cluster.start(name, there.names[0])
+    there.cluster.until(there.cluster.whole, "the nodes are back")
+    watch(there, "b")
+
+
+@pytest.mark.long
+def test_steady_writes_and_deletes_starve_no_delete(protocol):
+    here, there, _ = mirror_files()
+    numbers = iter(range(1000))
+
+    def change():
+        number = next(numbers)
+        here.put(f"other{number}", bytes(SIZE // 2))
+        here.ask("DELETE", f"/{BUCKET}/other{number - 3}")
+
+    rename(here, "a", "b")
+    watch(there, "b", change)
+
+
+@pytest.mark.parametrize("is_down", [False, True], ids=["refused", "full"])
+def test_a_write_that_always_fails_is_reported_and_blocks_no_delete(monkeypatch, is_down):
+    monkeypatch.setattr(replicator, "RESOURCE", "unknown")
+    here, there, _ = mirror_files()
+    request = RemoteBucketClient.request
+
+    async def refuse(client, method, key="", *args, **more):
+        if key == "bad":
+            raise DeliveryFailed("The target returned an error.", is_down=is_down)
+        return await request(client, method, key, *args, **more)
+
+    monkeypatch.setattr(RemoteBucketClient, "request", refuse)
+    here.put("bad")
+    here.ask("DELETE", f"/{BUCKET}/a/0")
+    here.cluster.pass_time(40 if is_down else 5)
+    (status,) = here.deliveries()
+    assert list_keys(there) == ["a/1", "a/2"]
+    assert (status["state"], status["refused_keys"]) == (
+        ("failing", []) if is_down else ("sending", ["bad"])
+    )
+
+
+@pytest.fixture
+def small_pages(monkeypatch):
+    for module in ("s3_client.listing", "paired_listing"):
+        monkeypatch.setattr(f"dynamo.features.mirrors.{module}.PAGE_SIZE", 2)
+
+
+@pytest.mark.long
+def test_the_audit_of_a_rolled_back_target_copies_first(protocol, small_pages):
+    here, there, _ = mirror_files()
+    snapshot = there.take_snapshot()
+    rename(here, "a", "b")
+    settle(here)
+    there.put_back(snapshot)
+    watch(there, "b")
+
+
+def test_a_repair_copies_all_pages_before_it_deletes(protocol, small_pages):
+    here, there, mirror = mirror_files()
+    there.ask("DELETE", f"/{BUCKET}/a/0")
+    for name in NAMES:
+        there.put(f"0/{name}")
+    path = f"/v1/buckets/{BUCKET}/mirrors/{mirror}/verify"
+    after, file_count, repaired = "", 0, []
+    while after is not None:
+        page = here.call("POST", path, {"after": after, "repair": True})
+        after, file_count = page["next"], file_count + page["files"]
+        repaired += [each["key"] for each in page["differences"] if each["mended"]]
+        assert {key[-1] for key in list_keys(there)} == set(NAMES)
+    assert (file_count, sorted(repaired)) == (6, ["0/0", "0/1", "0/2", "a/0"])
