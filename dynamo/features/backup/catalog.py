@@ -57,11 +57,11 @@ from dynamo.kernel.model.formats.entries import (
     WEBHOOK_PREFIX,
     bucket_id_of_permission,
 )
-from dynamo.kernel.model.formats.settings import BOOKKEEPING
+from dynamo.kernel.model.formats.settings import BOOKKEEPING, SNAPSHOT
 from dynamo.kernel.model.names import check_bucket
 from dynamo.kernel.model.table_merge import list_established_lineages
 from dynamo.kernel.redundancy.service import RedundancyService
-from dynamo.kernel.wire.protocol import BACKUP_RESTORES
+from dynamo.kernel.wire.protocol import BACKUP_RESTORES, RESTORED_SNAPSHOTS
 
 LOCAL_ENTRIES = (ADMIN, FIRST_KEY_ENTRY, SEALING, SECRET_CHANGE)
 """Name prefixes of cluster-specific entries in the bucket table, which are not backed up."""
@@ -265,10 +265,14 @@ class CatalogService:
             new_mirrors = [replace(rule, site="", decision=None, decided_ms=0) for rule in mirrors]
             documents |= replace_mirrors(BucketProperties(), new_mirrors, now_ms)
 
+        can_record = self.coordinator.view.protocol.all_support(RESTORED_SNAPSHOTS)
+
         def edit(properties: BucketProperties) -> Mapping[str, str]:
+            is_newer = can_record and request.snapshot_ms > _read_restored_ms(properties)
+            changes = {SNAPSHOT: str(request.snapshot_ms)} if is_newer else {}
             if not properties.document(RESTORING):
-                return {}
-            return {
+                return changes
+            return changes | {
                 RESTORING: "",
                 **{n: t for n, t in documents.items() if not properties.document(n)},
             }
@@ -283,7 +287,12 @@ def _to_saved_bucket(bucket: Bucket) -> SavedBucket:
         bucket.created_ms,
         non_default_fields(bucket.properties, _PROPERTIES),
         to_saved_documents(bucket.properties.documents, _LOCAL_DOCUMENTS),
+        restored_ms=_read_restored_ms(bucket.properties),
     )
+
+
+def _read_restored_ms(properties: BucketProperties) -> int:
+    return int(properties.document(SNAPSHOT) or 0)
 
 
 def _group_entries_by_bucket(entries: list[Bucket]) -> dict[bytes, list[SavedEntry]]:

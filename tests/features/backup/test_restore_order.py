@@ -6,6 +6,7 @@ import pytest
 from click.testing import CliRunner
 
 from dynamo.cli.root import root
+from dynamo.features.backup import catalog
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.requests import STRICT, PutRequest, Upload
 from dynamo.kernel.coordinator.version_import import VersionImport
@@ -59,6 +60,62 @@ def test_an_undeleted_file_stays_in_the_bucket_and_in_a_copy_in_use(old, new, is
         assert site.s3.get("k").body == b"kept"
         site.run("restore dir --overwrite --yes")
         assert site.s3.history() == history
+
+
+@pytest.fixture(params=["recorded", "restored by an earlier release"])
+def any_copy(request, monkeypatch):
+    if request.param != "recorded":
+        monkeypatch.setattr(catalog, "_read_restored_ms", lambda properties: 0)
+
+
+def write_probe(site):
+    site.s3.cluster.pass_time(10)
+    site.s3.put("probe", b"ok")
+
+
+def test_a_write_on_a_standby_stops_the_refresh_of_no_other_file(old, new, any_copy):
+    old.s3.keep_versions()
+    for key in ("k", "deleted", "rewritten"):
+        first = old.s3.put(key, b"first")
+    old.run("make dir")
+    new.run("restore dir")
+    old.s3.cluster.pass_time(1)
+    for key in ("deleted", "rewritten"):
+        old.s3.ask("DELETE", f"/{BUCKET}/{key}")
+    old.s3.put("rewritten", b"second")
+    old.s3.ask("DELETE", f"/{BUCKET}/rewritten?versionId={first.headers['x-amz-version-id']}")
+    old.run("make dir")
+    write_probe(new)
+    new.run("restore dir")
+    assert new.s3.contents() == {"k": b"first", "rewritten": b"second", "probe": b"ok"}
+
+
+@pytest.mark.parametrize("has_new_snapshot", [False, True])
+def test_a_refresh_keeps_only_the_files_that_were_changed_on_the_standby(
+    old, new, has_new_snapshot
+):
+    old.s3.keep_versions()
+    for key in ("k", "own", "deleted"):
+        old.s3.put(key, b"first")
+    old.run("make dir")
+    new.run("restore dir")
+    marker = old.s3.ask("DELETE", f"/{BUCKET}/k")
+    old.run("make dir")
+    new.run("restore dir")
+    erase(new.s3, marker)
+    new.s3.cluster.pass_time(10)
+    new.s3.put("own", b"own")
+    expected = {"k": b"first", "own": b"own", "deleted": b"first"}
+    if has_new_snapshot:
+        old.s3.cluster.pass_time(20)
+        old.s3.put("own", b"second")
+        for key in ("own", "deleted"):
+            old.s3.ask("DELETE", f"/{BUCKET}/{key}")
+        old.run("make dir")
+        del expected["deleted"]
+    for _ in range(2):
+        new.run("restore dir", 1)
+        assert new.s3.contents() == expected
 
 
 def test_repeated_restores_keep_a_standby_equal_to_its_source(old, new):

@@ -19,7 +19,7 @@ from dynamo.features.backup.engine.bucket_restore import BucketRestorer
 from dynamo.features.backup.engine.cluster_client import BackupClient
 from dynamo.features.backup.engine.progress import BackupProgress, print_message
 from dynamo.features.backup.engine.restore_access import AccessRestorer, warn
-from dynamo.features.backup.engine.snapshots import SnapshotBrowser
+from dynamo.features.backup.engine.snapshots import EarlierRestores, SnapshotBrowser
 from dynamo.features.backup.permissions.settings import with_settings
 from dynamo.features.backup.rules import protocol, restoring
 from dynamo.features.backup.rules.manifest import Catalog, SavedBucket, SavedRecord
@@ -28,6 +28,7 @@ from dynamo.features.backup.rules.snapshots import BucketState
 from dynamo.features.backup.rules.visibility import (
     BucketUse,
     OrderConflicts,
+    find_newest_shared_ms,
     find_obstacles,
     find_order_conflicts,
     has_later_version,
@@ -189,10 +190,8 @@ class RestoreRun:
         conflicts = OrderConflicts()
         if target is not None and target.document(VERSIONING):
             saved_records = self.snapshots.list_records(state.indexes, options.prefix)
-            use = self._find_use(state.bucket, target)
+            use = self._find_use(state, target)
             conflicts = find_order_conflicts(saved_records, self._list_records(target), use)
-            if use == "standby":
-                self._release_earlier_versions(state.bucket, conflicts)
         return BucketRestorer(
             self.client,
             self.snapshots,
@@ -208,19 +207,26 @@ class RestoreRun:
             is_private_copy=options.is_private_copy,
         )
 
-    def _release_earlier_versions(self, saved: SavedBucket, conflicts: OrderConflicts) -> None:
-        """Let the snapshot replace what an earlier one has brought, whatever its history."""
-        for key, rank in list(conflicts.protected_ranks.items()):
-            if self.snapshots.has_earlier_version(saved, key, rank):
-                conflicts.replaced_ranks[key] = conflicts.protected_ranks.pop(key)
-
-    def _find_use(self, saved: SavedBucket, target: SavedBucket) -> BucketUse:
+    def _find_use(self, state: BucketState, target: SavedBucket) -> BucketUse:
         if target.document(restoring.RESTORING):
             return "unfinished"
-        if self.access.is_saved_bucket(saved, target):
-            return "live"
-        records = self.client.list_records(target, "", None)
-        return "live" if has_later_version(records, self.snapshots.selected.time_ms) else "standby"
+        if self.access.is_saved_bucket(state.bucket, target):
+            return "original"
+        snapshots = self.snapshots
+        prefix = self.options.prefix
+        earlier_indexes = snapshots.list_earlier_indexes(state.bucket)
+        selected_ms = snapshots.selected.time_ms
+        restored_ms = target.restored_ms
+        # Earlier releases and restores of a prefix leave no record. If clients use such a copy,
+        # assume the first snapshot that can have brought its files.
+        if (prefix or not restored_ms) and has_later_version(
+            self.client.list_records(target, "", None), selected_ms
+        ):
+            saved_records = snapshots.list_records(state.indexes, prefix)
+            shared_ms = find_newest_shared_ms(saved_records, self._list_records(target))
+            times = (time_ms for time_ms in earlier_indexes if time_ms >= shared_ms)
+            restored_ms = max(restored_ms, min(times, default=selected_ms))
+        return EarlierRestores(snapshots, earlier_indexes, restored_ms)
 
     def _list_records(self, bucket: SavedBucket) -> Iterator[SavedRecord]:
         prefix = self.options.prefix
@@ -269,8 +275,11 @@ class RestoreRun:
         print_message(f"{desired.name}: {format_count(restored_count, 'file')} restored")
         if restored_count and target.document(LIFECYCLE):
             print_message(f"{desired.name} has lifecycle rules, which may delete old files again.")
-        if is_new and counts["failed"] == counts_before["failed"]:
-            self._finish_bucket(desired, target)
+        if counts["failed"] == counts_before["failed"]:
+            is_whole = not options.prefix and counts["damaged"] == counts_before["damaged"]
+            is_copy = not self.access.is_saved_bucket(state.bucket, target)
+            is_recorded = is_whole and (is_new or is_copy) and bool(target.document(VERSIONING))
+            self._finish_bucket(desired, target, is_recorded=is_recorded)
 
     def _check_visibility(
         self,
@@ -308,13 +317,21 @@ class RestoreRun:
                 )
             warn(f"To make the saved versions in {path} current, {advice}")
 
-    def _finish_bucket(self, desired: SavedBucket, target: SavedBucket) -> None:
+    def _finish_bucket(
+        self, desired: SavedBucket, target: SavedBucket, *, is_recorded: bool
+    ) -> None:
+        """Activate a new bucket. With `is_recorded`, let the bucket remember the snapshot."""
+        snapshot_ms = self.snapshots.selected.time_ms if is_recorded else 0
+        request = protocol.BucketToFinish(target.name, target.id, {}, snapshot_ms)
+        if not target.document(restoring.RESTORING):
+            if snapshot_ms > target.restored_ms:
+                self.client.send("finish", request)
+            return
         documents = {
             name: text for name in restoring.ACTIVE_DOCUMENTS if (text := desired.document(name))
         }
-        request = protocol.BucketToFinish(target.name, target.id, documents)
         is_passive = self.options.is_passive
-        self.client.send("finish", replace(request, documents={}) if is_passive else request)
+        self.client.send("finish", request if is_passive else replace(request, documents=documents))
         if documents:
             features = render_names([_ACTIVE_LABELS[name] for name in documents])
             print_message(

@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import lru_cache, partial
 from itertools import chain, takewhile
 
+import attrs
 from msgspec.structs import replace
 
 from dynamo.features.backup.engine import pages, revocations
@@ -20,14 +21,14 @@ from dynamo.features.backup.rules.manifest import (
     SavedVersion,
     StoredPiece,
 )
-from dynamo.features.backup.rules.restoring import current_versions, list_histories
+from dynamo.features.backup.rules.restoring import CurrentFile, current_versions, list_histories
 from dynamo.features.backup.rules.snapshots import (
     BackupState,
     BucketState,
     PageEntry,
     referenced_blobs,
 )
-from dynamo.features.versioning.rules.import_order import Rank
+from dynamo.kernel.model.dates import date_ms_of
 
 Indexes = tuple[StoredPiece, ...]
 
@@ -130,14 +131,17 @@ class SnapshotBrowser:
                             versions_by_name[record.name] |= {v.etag: v for v in record.versions}
         return {name: list(versions.values()) for name, versions in versions_by_name.items()}
 
-    def has_earlier_version(self, bucket: SavedBucket, key: str, rank: Rank) -> bool:
-        """Return True if an earlier snapshot of the same bucket has this version of a file."""
-        for time_ms, (created_ms, indexes) in reversed(self._buckets[bucket.name].items()):
-            if time_ms < self.selected.time_ms and created_ms == bucket.created_ms:
-                records = takewhile(lambda r: r.key == key, self.list_records(indexes, key))
-                if any(file.rank == rank for file in chain(*list_histories(records))):
-                    return True
-        return False
+    def list_earlier_indexes(self, bucket: SavedBucket) -> dict[int, Indexes]:
+        """Return the indexes of the same bucket in the earlier snapshots, by their time."""
+        return {
+            time_ms: indexes
+            for time_ms, (created_ms, indexes) in self._buckets[bucket.name].items()
+            if time_ms < self.selected.time_ms and created_ms == bucket.created_ms
+        }
+
+    def has_version(self, indexes: Indexes, file: CurrentFile) -> bool:
+        records = takewhile(lambda r: r.key == file.key, self.list_records(indexes, file.key))
+        return any(saved.rank == file.rank for saved in chain(*list_histories(records)))
 
     def _list_nearest_first(self, bucket: str) -> Iterable[tuple[int, Indexes]]:
         candidates = ((time_ms, indexes) for time_ms, (_, indexes) in self._buckets[bucket].items())
@@ -222,3 +226,22 @@ class SnapshotBrowser:
         return [
             name for name, times in self._buckets.items() if any(t < selected_ms for t in times)
         ]
+
+
+@attrs.frozen(repr=False)
+class EarlierRestores:
+    """The `CopyOrigin` of a bucket, as the snapshots show it."""
+
+    snapshots: SnapshotBrowser
+    earlier_indexes: dict[int, Indexes]
+    restored_ms: int
+
+    def was_restored(self, file: CurrentFile) -> bool:
+        if (indexes := self.earlier_indexes.get(self.restored_ms)) is not None:
+            return self.snapshots.has_version(indexes, file)
+        is_repeated = self.restored_ms >= self.snapshots.selected.time_ms
+        return is_repeated or date_ms_of(file.as_version()) <= self.restored_ms
+
+    def was_saved(self, file: CurrentFile) -> bool:
+        all_indexes = reversed(self.earlier_indexes.values())
+        return any(self.snapshots.has_version(indexes, file) for indexes in all_indexes)

@@ -135,6 +135,9 @@ class SavedBucket(msgspec.Struct, frozen=True):
     size: int = 0
     """Approximate size in bytes when the backup started. `versions` is approximate too."""
 
+    restored_ms: int = 0
+    """The time of the newest snapshot that was restored whole into this bucket, or 0 if unknown."""
+
     def document(self, name: str) -> str:
         """Return the value of a bucket configuration entry, or ""."""
         return next((text for entry_name, _, text in self.documents if entry_name == name), "")

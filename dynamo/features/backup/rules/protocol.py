@@ -139,6 +139,9 @@ class BucketToFinish(OfBucket, frozen=True):
 
     documents: dict[str, str]
 
+    snapshot_ms: Count = 0
+    """See `SavedBucket.restored_ms`. It is also recorded if the bucket is already complete."""
+
 
 class RecordsToRestore(OfBucket, frozen=True):
     """Restore records. The response has a `RecordOutcome` for each.

@@ -7,7 +7,7 @@ that it had replaced it. That is how an interrupted restore continues, and a los
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Literal
+from typing import Literal, Protocol
 
 import attrs
 
@@ -20,8 +20,22 @@ from dynamo.kernel.model.dates import date_ms_of
 
 Obstacle = Literal["marker", "version", "lifecycle"]
 
-BucketUse = Literal["unfinished", "standby", "live"]
-"""A standby is a restored copy that has nothing newer than the snapshot."""
+
+class CopyOrigin(Protocol):
+    """What earlier restores have brought to a copy of the saved bucket, such as a standby."""
+
+    @property
+    def restored_ms(self) -> int:
+        """The time of the last snapshot that the copy has received."""
+
+    def was_restored(self, file: CurrentFile) -> bool:
+        """Return True if that snapshot has this version or delete marker."""
+
+    def was_saved(self, file: CurrentFile) -> bool:
+        """Return True if any snapshot before the selected one has this version."""
+
+
+BucketUse = Literal["unfinished", "original"] | CopyOrigin
 
 
 @attrs.frozen
@@ -53,24 +67,27 @@ def has_later_version(records: Iterable[SavedRecord], time_ms: int) -> bool:
     return any(date_ms_of(file.as_version()) > time_ms for file in current_versions(records))
 
 
+def find_newest_shared_ms(saved: Iterable[SavedRecord], existing: Iterable[SavedRecord]) -> int:
+    """Return the date of the newest current version that the snapshot has too, or 0."""
+    shared_files = (
+        current
+        for history, current in _pair_files(saved, existing)
+        if current is not None and _is_in_history(current, history)
+    )
+    return max((date_ms_of(file.as_version()) for file in shared_files), default=0)
+
+
 def find_order_conflicts(
     saved: Iterable[SavedRecord], existing: Iterable[SavedRecord], use: BucketUse
 ) -> OrderConflicts:
-    """Compare the sorted listings of a versioned bucket before its restore.
-
-    A saved delete marker that the bucket lacks may have been erased to undelete the file. So it
-    hides no file in a live bucket.
-    """
+    """Compare the sorted listings of a versioned bucket before its restore, file by file."""
     conflicts = OrderConflicts()
     for history, current in _pair_files(saved, existing):
         newest = history[-1]
         if current is not None and current.rank < newest.rank:
-            is_served = use != "unfinished" and not current.is_deleted
-            has_marker = any(file.is_deleted and file.rank > current.rank for file in history)
-            is_undeleted = use == "live" and is_served and has_marker
-            if is_undeleted or not _is_replaced(current, history):
+            if _is_protected(current, history, use):
                 conflicts.protected_ranks[newest.key] = current.rank
-            elif is_served:
+            elif use != "unfinished" and not current.is_deleted:
                 conflicts.replaced_ranks[newest.key] = current.rank
         stamps = [file.version.stamp for file in history]
         if stamps != sorted(stamps):
@@ -78,9 +95,30 @@ def find_order_conflicts(
     return conflicts
 
 
+def _is_protected(current: CurrentFile, history: list[CurrentFile], use: BucketUse) -> bool:
+    """Return True if the newer part of a saved history must not hide the current version.
+
+    A saved delete marker that the bucket once had was erased to undelete the file. The original
+    has had them all, and a copy those of its last restore.
+    """
+    markers = [file for file in history if file.is_deleted and file.rank > current.rank]
+    would_delete = bool(markers) and not current.is_deleted
+    if isinstance(use, str):
+        return (use == "original" and would_delete) or not _is_replaced(current, history)
+    if would_delete and any(map(use.was_restored, markers)):
+        return True
+    is_later = date_ms_of(current.as_version()) > use.restored_ms
+    may_be_own = would_delete and is_later and not _is_in_history(current, history)
+    return (may_be_own or not _is_replaced(current, history)) and not use.was_saved(current)
+
+
+def _is_in_history(current: CurrentFile, history: list[CurrentFile]) -> bool:
+    return (current.version_id, current.content) in ((f.version_id, f.content) for f in history)
+
+
 def _is_replaced(current: CurrentFile, history: list[CurrentFile]) -> bool:
     """Return True if a saved history has the bucket's current version, or continues from it."""
-    if (current.version_id, current.content) in ((f.version_id, f.content) for f in history):
+    if _is_in_history(current, history):
         return True
     version = current.as_version()
     newest = history[-1].as_version()

@@ -20,7 +20,10 @@ IMPORTS = "imports"
 CONFLICT = "merge-conflict"
 """The configuration entry that records in which settings two merged buckets differed."""
 
-BOOKKEEPING = (CLOSING, DELETION, IMPORTS, CONFLICT, "listened", "restored", "restoring")
+SNAPSHOT = "restored-snapshot"
+"""The configuration entry with the time of the newest snapshot that a bucket has received whole."""
+
+BOOKKEEPING = (CLOSING, DELETION, IMPORTS, CONFLICT, SNAPSHOT, "listened", "restored", "restoring")
 """The entries that are no settings, because the cluster writes them for itself."""
 
 MergeRule = Literal["withhold", "older", "older silently", "either", "combine"]
