@@ -35,6 +35,18 @@ MUTANTS = (
         ),
     ),
     Mutant(
+        "mirror-deletes-at-once",
+        "A delete waits for no earlier write.",
+        (),
+        (
+            Edit(
+                "dynamo.features.deliveries.rules.delete_order:DeleteOrder._release_due",
+                "tables = (self._writes, *self._attempts.values())",
+                "tables = ({},)",
+            ),
+        ),
+    ),
+    Mutant(
         "mirror-announces-nothing",
         "A mirror does not note what it sends, so it takes its own copies for lost ones.",
         (),

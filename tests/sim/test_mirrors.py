@@ -16,6 +16,7 @@ pytestmark = pytest.mark.long
 SYMPTOMS = {
     "mirror-has-no-blind-spots": "is at neither site",
     "mirror-overwrites-foreign-copies": "is at neither site",
+    "mirror-deletes-at-once": "under neither name",
     "mirror-announces-nothing": "without a reason",
 }
 """Words of the violation that each mutant causes."""

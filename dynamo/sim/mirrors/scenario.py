@@ -5,6 +5,7 @@
 - A mirror holds back files only after a rollback, a rebuild or writes to the target.
 - After `resume --fetch`, the mirror catches up and has every file.
 - A moved or copied file ends as an upload at that time would. No earlier version hides it.
+- A slow mirror always has a renamed file under one of its names, even if a node is killed.
 """
 
 from __future__ import annotations
@@ -24,6 +25,9 @@ from dynamo.sim.world.tally import InvariantTally
 KEYS = "abcd"
 FAULTS_PER_RUN = 3
 WAYS_TO_WRITE = ("PUT", "PUT", "PUT", "MOVE", "MOVE", "COPY")
+
+RENAMED_BYTES = 10_000
+"""The size of the renamed file, which takes a second to send."""
 
 SKEW_S = 0.2
 """Changes on different sites within this interval may be ordered either way."""
@@ -79,6 +83,7 @@ class MirrorScenario:
         self._way_rng = Random(f"{seed}:mirrored moves")
         self._quorum = self._way_rng.choice(("strict", "strict", "sloppy"))
         """Only with a strict quorum is a move a conditional write."""
+        self._rename_rng = Random(f"{seed}:mirrored renames")
         self._may_hold = False
 
     def play(self) -> None:
@@ -119,6 +124,7 @@ class MirrorScenario:
         self._check_invariants()
         self._resume_mirrors()
         self._check_invariants()
+        self._check_rename()
 
     def _log_step(self, message: str) -> None:
         self._log_line(f"{self.world.elapsed():7.2f} {message}")
@@ -301,6 +307,33 @@ class MirrorScenario:
             etags = [etag for version_key, _, etag in versions if version_key == key]
             if newest_etag in etags and etags[0] != newest_etag:
                 raise MirrorViolation(f"An earlier version hides the file {key} at {site.url}.")
+
+    def _check_rename(self) -> None:
+        primary = self.primary
+        rng = self._rename_rng
+        old_key, new_key = rng.sample(("renamed/1", "renamed/2"), 2)
+
+        def has_file(key: str) -> bool:
+            return self.secondary.request_with_retries("GET", f"/{BUCKET}/{key}").status == 200
+
+        def is_renamed() -> bool:
+            has_old_key = has_file(old_key)
+            if not (has_old_key or has_file(new_key)):
+                raise MirrorViolation("The target has a renamed file under neither name.")
+            return not has_old_key
+
+        remote = {"url": self.secondary.url, "bytes_per_second": RENAMED_BYTES}
+        primary.request_json("PUT", "/v1/remotes/other", remote)
+        primary.request_with_retries("PUT", f"/{BUCKET}/{old_key}", bytes(RENAMED_BYTES))
+        primary.wait_until(lambda: has_file(old_key), "A new file is not mirrored")
+        self._log_step(f"{old_key} is renamed")
+        source = {"bucket": BUCKET, "key": old_key}
+        primary.request_json("POST", f"/v1/buckets/{BUCKET}/move/{new_key}", source)
+        if rng.random() < 0.3:
+            self.world.run_for(rng.uniform(0, 1.5))
+            self.world.kill(rng.choice(primary.names))
+            primary.start()
+        primary.wait_until(is_renamed, "The old name of a file is not deleted")
 
     def _resume_mirrors(self) -> None:
         """Run `resume --fetch` on each mirror, and wait for it to catch up."""

@@ -57,6 +57,7 @@ class _HeldDelete:
     page: float
     """The first page on which the delete may have replaced a write."""
 
+    reports: int = 0
     barrier: float = inf
     held_ms: float = inf
     """The start of the first feed read after the delete was held."""
@@ -131,9 +132,8 @@ class DeleteOrder:
         queued_changes = []
         for change in changes:
             if self._capacity and change.event == "deleted":
-                self._forget(change.key)
+                self._hold_reported(change, number)
                 if change.key not in self._backlog:
-                    self._held[change.key] = _HeldDelete(change, number)
                     continue
             self._writes.setdefault(change.key, number)
             queued_changes.append(change)
@@ -193,12 +193,21 @@ class DeleteOrder:
             self._is_on_trial = True
             self._release(list(self._held))
 
+    def _hold_reported(self, change: Change, page: int) -> None:
+        """Hold a delete from the feed. If the name is deleted again, it needs a new barrier."""
+        earlier = self._held.get(change.key) or _HeldDelete(change, page)
+        earlier.change = change
+        if earlier.reports < RENAMES_MAX:
+            self._forget(change.key)
+            self._held[change.key] = _HeldDelete(change, earlier.page, earlier.reports + 1)
+
     def _hold(self, change: Change, page: float) -> None:
         key = change.key
         if key in self._permitted:  # It was released during the attempt.
             self._backlog.add_deletes([change])
         elif key in self._held:
-            self._held[key].change = change
+            held = self._held[key]
+            held.change, held.page = change, min(page, held.page)
         elif change.order == MISSED:
             self._audited[key] = change
         else:
