@@ -176,7 +176,7 @@ class S3SyncBatch:
         mismatch: Mismatch | None = Mismatch("missing", is_due=True)
         if original is None and not self._is_dry_run:
             await self.uploader.abort_pending_upload(key)
-        if original is None and not has_copy:
+        if original is None and not (has_copy and file.may_delete()):
             return None, True
         if original is not None and has_copy and self._is_copy_up_to_date(original, head):
             mismatch = await self._verify_copy(original, "", head)
@@ -196,8 +196,6 @@ class S3SyncBatch:
             raise DeliveryFailed(CUSTOMER_KEY_MESSAGE)
         if self._is_dry_run:
             return mismatch, False
-        if original is None and not file.may_delete():
-            return None, True
         etag = head.headers.get(b"etag", b"*")
         condition = {b"if-match": etag} if has_copy else {b"if-none-match": b"*"}
         condition = {} if is_folder else condition
