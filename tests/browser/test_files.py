@@ -123,3 +123,13 @@ def test_the_preview_of_a_pdf_file_is_never_a_web_page(page: Page) -> None:
     page.js(ANSWER_WITH)
     use(page, "Show the PDF")
     page.wait("document.querySelector('iframe').contentDocument.contentType === 'application/pdf'")
+
+
+def test_without_keys_a_download_has_the_name_of_the_file(page: Page, tmp_path: Path) -> None:
+    upload = {"method": "PUT", "headers": {"Content-Disposition": "inline; filename=invoice.bat"}}
+    page.js(f"fetch('v1/buckets/docs/objects/Köln.txt', {json.dumps(upload)}).then(() => null)")
+    page.call("Page.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
+    page.js("location.hash = '#/files/docs/Köln.txt'")
+    page.click(".details a[download]")
+    page.wait_for_download()
+    assert [path.name for path in tmp_path.iterdir()] == ["Köln.txt"]

@@ -77,7 +77,13 @@ async def test_the_names_of_keys_buckets_and_files_stay_whole(tmp_path, browser)
         page.js("document.querySelector('.login').requestSubmit()")
         check_page(page, "files/", "correspondence")
         check_page(page, f"files/{BUCKET}/", "photographs")
+        account = "document.querySelector('.visitor .cut')"
+        assert page.js(f"{account}.scrollWidth - {account}.clientWidth") == 0
         check_page(page, f"files/{BUCKET}/presentation.txt", "Rename")
+        page.click_button("Share")
+        page.wait_for_text("Copy link")
+        assert page.js("document.querySelector('dialog code').clientHeight") < 40  # One line.
+        page.click_button("Close", "dialog")
         check_page(page, f"settings/{BUCKET}", "administration")
         check_page(page, "keys", "mobile application")
         check_page(page, "keys/owner", "Revoke")

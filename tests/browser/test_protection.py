@@ -28,6 +28,11 @@ ENTRIES = "document.querySelectorAll('.audit li')"
 LOCK_MARKS = "[...document.querySelectorAll('%s .lock')].map(mark => mark.ariaLabel).join()"
 SMALL_PAGES = """(real => window.fetch = (path, options) =>
   real(path.replace("limit=100", "limit=2"), options))(fetch)"""
+LAST_USE = """(real => Response.prototype.json = async function () {
+  const told = await real.call(this);
+  for (const key of told.keys ?? []) key.last_use = %s;
+  return told;
+})(Response.prototype.json), null"""
 
 
 @pytest_twisted.async_yield_fixture(scope="module")
@@ -305,3 +310,18 @@ def test_the_audit_log_is_paged_and_names_a_node_whose_entries_are_missing(show:
     fill(page, since="2020-01-02T00:00", until="2020-01-01T00:00")
     page.click_button("Search")
     page.wait_for_text("Swap them.")
+
+
+@pytest.mark.parametrize(
+    ("hour", "remark"),
+    [(None, "earlier use is unknown"), ("2020-03-04T12:00:00Z", "last known use")],
+)
+def test_a_key_with_incomplete_records_says_since_when_it_is_unused(node, browser, hour, remark):
+    last_use = {"status": "not_since", "hour": hour, "unused_since": "2020-05-06T12:00:00Z"}
+    page = open_as(browser, node, "admin", "audit")
+    page.wait("document.querySelector('.audit')")
+    page.js(LAST_USE % json.dumps(last_use))
+    page.js("location.hash = '#/keys'")
+    expect(page, "unused since")
+    assert f"({remark}" in page.text(".key-list")
+    page.close()

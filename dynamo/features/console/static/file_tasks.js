@@ -1,7 +1,7 @@
 // The task queues, with uploads, deletes and sibling resolution. They continue while other pages are open.
 import {ApiError, ask, errorOf, get, pathOf, send} from "./api.js";
 import {ASKED_MAX, refreshSoon} from "./file_listing.js";
-import {ignoreReplaced, newIdempotencyKey, put, within} from "./long_requests.js";
+import {ignoreReplaced, newIdempotencyKey, put, SILENCE_MS, within} from "./long_requests.js";
 import {choosePartBytes, MultipartUpload} from "./multipart_upload.js";
 import {keepWork} from "./session.js";
 import {TaskQueue} from "./task_queue.js";
@@ -10,6 +10,8 @@ import {drawTasks, showQueue} from "./task_panel.js";
 /** The largest sibling that the browser rewrites to resolve a conflict. */
 export const KEPT_BYTES_MAX = 1e9;
 const PROBE_MS = 3000;
+/** The files of one bulk delete. Nodes take 1,000, but Cancel waits for the running requests. */
+const BATCH_FILES = 100;
 
 const isAnswering = () => send("GET", "healthz", {signal: AbortSignal.timeout(PROBE_MS)}).then(() => true, () => false);
 const queues = [];
@@ -126,28 +128,56 @@ export function keepSibling(bucket, key, version, context, done) {
 
 /** Delete the files of rows of a list. For a folder, delete all files whose names begin with it. */
 export function deleteRows(bucket, rows) {
-  const task = ({name, isFolder}) => (isFolder ? deleteAll(bucket, name) : deleteTask(bucket, name));
-  deletes.add(rows.map(task));
+  const keys = rows.filter(row => !row.isFolder).map(row => row.name);
+  deletes.add([...rows.filter(row => row.isFolder).map(row => deleteAll(bucket, row.name)), ...deleteTasks(bucket, keys)]);
 }
 
 /** Return a task that deletes all files whose names begin with `prefix`. */
-export const deleteAll = (bucket, prefix) => folderTask(deletes, bucket, prefix, key => deleteTask(bucket, key));
+export const deleteAll = (bucket, prefix) => folderTask(deletes, bucket, prefix, keys => deleteTasks(bucket, keys));
 
-/** Return a task that adds `taskFor(key)` to `queue` for each file after `after` whose name begins with `prefix`. */
-export function folderTask(queue, bucket, prefix, taskFor, after = "") {
+/** Return a task that adds `tasksFor(keys)` to `queue` for the files after `after` whose names begin with `prefix`. */
+export function folderTask(queue, bucket, prefix, tasksFor, after = "") {
   const run = async signal => {
     const asked = new URLSearchParams({prefix, start_after: after, limit: ASKED_MAX});
     const told = await get(`${pathOf(bucket)}/objects?${asked}`, {signal: within(signal)});
-    const tasks = told.objects.map(({key}) => taskFor(key));
+    const tasks = tasksFor(told.objects.map(({key}) => key));
     // The rest is listed when these are done, so any number of files fits into memory.
-    if (told.next !== null) tasks.push(folderTask(queue, bucket, prefix, taskFor, told.next));
+    if (told.next !== null) tasks.push(folderTask(queue, bucket, prefix, tasksFor, told.next));
     queue.add(tasks);
   };
   return {bucket, name: prefix, size: 0, files: 0, run};
 }
 
-function deleteTask(bucket, key) {
-  const headers = {"Idempotency-Key": newIdempotencyKey()};
+/** Return a task for each batch of files. All requests of a batch share an idempotency key, so none deletes a write that followed another. */
+function deleteTasks(bucket, keys) {
+  const tasks = [];
+  for (let start = 0; start < keys.length; start += BATCH_FILES) {
+    const batch = keys.slice(start, start + BATCH_FILES);
+    const headers = {"Idempotency-Key": newIdempotencyKey()};
+    tasks.push(batch.length > 1 ? batchDeleteTask(bucket, batch, headers) : deleteTask(bucket, batch[0], headers));
+  }
+  return tasks;
+}
+
+/**
+ * Each file that the bulk request does not delete gets a task of its own, with the usual retries and
+ * its own error. That also covers nodes before release 0.12.0.
+ */
+function batchDeleteTask(bucket, keys, headers) {
+  const task = {bucket, name: keys[0], size: 0, files: keys.length};
+  task.run = async signal => {
+    // Cancel does not abort the request, because only its response says which files are gone.
+    const options = {body: JSON.stringify({keys}), headers: {...headers, "Content-Type": "application/json"}, signal: AbortSignal.timeout(SILENCE_MS)};
+    const deleted = new Set(await send("DELETE", `${pathOf(bucket)}/objects`, options).then(response => response.json()).then(told => told.deleted, () => []));
+    const remaining = keys.filter(key => !deleted.has(key));
+    deletes.shrink(task, remaining.length);
+    if (!signal.aborted) deletes.add(remaining.map(key => deleteTask(bucket, key, headers)));
+    refreshSoon(bucket);
+  };
+  return task;
+}
+
+function deleteTask(bucket, key, headers) {
   const run = async signal => {
     await send("DELETE", pathOf(bucket, key), {headers, signal: within(signal)});
     refreshSoon(bucket);

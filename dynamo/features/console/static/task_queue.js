@@ -17,9 +17,9 @@ export const isTemporary = error => TEMPORARY.has(error.status);
 
 /**
  * A task has `name`, `size` in bytes, and `run(signal, progress)`. `run` calls `progress(bytes)`, and
- * returns false if a person must decide first. Such a task waits in `aside`. `files` is 0 for a task
- * that only prepares others. An optional `discard()` cleans up after a task that the user has given up.
- * `keptBytes` is what another attempt need not send again.
+ * returns false if a person must decide first. Such a task waits in `aside`. `files` is 1 by default,
+ * and 0 for a task that only prepares others. An optional `discard()` cleans up after a task that the
+ * user has given up. `keptBytes` is what another attempt need not send again.
  */
 export class TaskQueue {
   waiting = [];
@@ -70,6 +70,12 @@ export class TaskQueue {
       this.size += task.size;
     }
     this.#fill();
+  }
+
+  /** Take a number of files out of a running task, which will not complete them. */
+  shrink(task, files) {
+    task.files -= files;
+    this.total -= files;
   }
 
   #fill() {
