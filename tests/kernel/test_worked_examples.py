@@ -1,5 +1,6 @@
 """The examples with which the modules of histories, handovers, purges and merges begin."""
 
+import attrs
 import pytest
 
 from dynamo.kernel.handover.gate import HeldForSnapshots
@@ -11,6 +12,7 @@ from dynamo.kernel.membership.journal_replay import (
 )
 from dynamo.kernel.model.formats.entries import ADMIN, FORMER_ADMIN
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
+from dynamo.kernel.model.merge_veto import NodeAccess
 from dynamo.kernel.model.merged_settings import Terms
 from dynamo.kernel.model.purge_evidence import JournalCoverage, JournalRound
 from dynamo.kernel.model.store_contents import Collision
@@ -112,6 +114,8 @@ def test_store_meeting():
 
     n1 = real_store(has_seed=True, is_joining=True)
     assert judge(n1, make_new_store(60)) == (REAL, Terms.REPLACEMENT)
+    new_store = attrs.evolve(make_new_store(60), access=NodeAccess(requires_keys=True))
+    assert "public setting" in judge_meeting(n1, new_store).veto.text
     assert Collision("bucket", "b") in judge_meeting(n1, make_new_store(3600)).collisions
     assert judge(n1, make_new_store(3600, has_files=False)) == (REAL, Terms.BLANK)
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import pytest_twisted
 
-from dynamo.kernel.wire.protocol import JUDGED_MEETINGS, RECONCILED_MERGES
+from dynamo.kernel.wire.protocol import JUDGED_MEETINGS, RECONCILED_MERGES, RELEASE_0_11
 from tests.support.processes import START_S, Cluster, until
 from tests.support.releases import Release, each_release
 
@@ -91,6 +91,51 @@ async def test_a_refusal_of_an_earlier_release_outlasts_the_upgrade_until_consen
 
         await until(consent, "n1 has met the upgraded node", START_S)
         await cluster.ready("n2")
+        assert cluster.tracebacks() == ""
+    finally:
+        await cluster.close()
+
+
+@pytest.mark.parametrize(("older", "newer"), [("n1", "n2"), ("n2", "n1")])
+@each_release(since=RELEASE_0_11)
+@pytest_twisted.ensureDeferred
+async def test_an_earlier_release_does_not_merge_against_a_veto(
+    tmp_path: Path, release: Release, older: str, newer: str
+) -> None:
+    """n2 and n3 found a store while their seed n1, whose files expire, is down."""
+    cluster = Cluster(tmp_path, ("n1", "n2", "n3"), seeds=())
+    cluster[older].code = release.code
+    cluster["n3"].code = cluster["n2"].code
+    settings = "/v1/buckets/docs/settings"
+    try:
+        cluster["n1"].start()
+        await cluster.ready("n1")
+        assert (await cluster.ask("n1", "PUT", "/v1/buckets/docs")).status == 201
+        expiry = b'{"expiry": [{"prefix": "", "days": 1}]}'
+        assert (await cluster.ask("n1", "PUT", settings, expiry)).status == 200
+        cluster["n1"].send(signal.SIGTERM)
+        await cluster["n1"].ended()
+        for node in cluster.nodes.values():
+            node.configure([seed.cluster for seed in cluster.nodes.values()])
+        for name in ("n2", "n3"):
+            cluster[name].start()
+        for name in ("n2", "n3"):
+            await cluster.ready(name)
+        assert (await cluster.ask("n2", "PUT", "/v1/buckets/docs")).status == 201
+        assert (await cluster.ask("n2", "PUT", FILE, b"n2")).status == 200
+        cluster["n1"].start()
+        await await_collision(cluster, newer)
+        await cluster.ready("n1")
+        assert "lifecycle setting" in cluster[newer].log_text()
+        assert not (await cluster.ask("n2", "GET", settings)).json()["expiry"]
+        assert (await cluster.ask("n2", "GET", FILE)).body == b"n2"
+        consent = await cluster.ask(newer, "POST", "/v1/cluster/merge", b'{"keep": "n2"}')
+        assert consent.status == 202
+
+        async def has_merged() -> bool:
+            return (await cluster.ask("n1", "GET", FILE)).body == b"n2"
+
+        await until(has_merged, "n1 serves the file of n2", START_S)
         assert cluster.tracebacks() == ""
     finally:
         await cluster.close()

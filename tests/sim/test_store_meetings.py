@@ -492,6 +492,8 @@ def test_a_restored_store_does_not_reopen_the_bucket_of_its_original(tmp_path, h
     run_backup(machines, 2, f"restore {tmp_path} --yes")
     machines.start(1)
     await_refusal(machines, 1, 2)
+    facts = find_collision(machines, 1)["means"]
+    assert facts.count("has restored a backup") == facts.count("n3 has restored a backup") == 1
     call(machines, 1, "POST", "/v1/cluster/merge", {"keep": "n1"})
     machines.await_health(ALL)
     machines.world.run_for(15)

@@ -19,6 +19,8 @@ from dynamo.text.phrases import format_names
 
 EFFECTS_MAX = 1000
 
+_NO_SHARED_NAME = "They share no name. `dynamo status` shows what still keeps them apart."
+
 
 class NoCollision(CallersFault):
     """No running store collides with this one."""
@@ -108,11 +110,12 @@ class MergeConsentService:
     def _describe(self, encounter: Encounter, merge: Merge | None) -> MergePreview:
         local, remote = encounter
         collisions = list_collisions(local.store.table.states, remote.store.table.states)
+        meeting = self._view.meetings.by_address.get(remote.hello.cluster)
         preview = MergePreview(
             remote.hello.cluster,
             sorted(local.store.names),
             sorted(remote.store.names),
-            describe_collisions(collisions) or "Nothing collides any more, so they will merge.",
+            (meeting and meeting.collisions) or describe_collisions(collisions) or _NO_SHARED_NAME,
             obstacle=_find_obstacle(encounter),
         )
         if merge is None:

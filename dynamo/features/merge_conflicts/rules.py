@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from shlex import quote
-from typing import Literal
+from typing import Literal, get_args
+
+import msgspec
 
 from dynamo.features.access.rules.bucket_rules import POLICY
+from dynamo.features.access.rules.entries import Right, parse_grant_entry_name
 from dynamo.features.feed.rules.subscriptions import REPLICATION
 from dynamo.features.mirrors.rules.configuration import mirrors_of, replace_mirrors
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.formats.entries import permissions_prefix
 from dynamo.kernel.model.formats.settings import CONFLICT, label_of
 from dynamo.kernel.model.formats.versions import LOCK, VERSIONING
 from dynamo.kernel.model.merge_conflicts import (
@@ -20,6 +25,7 @@ from dynamo.kernel.model.merge_conflicts import (
 )
 from dynamo.kernel.model.merged_settings import LEAST_VALUES, Settings, Value
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.text.phrases import format_names
 from dynamo.text.timestamps import timestamp
 
 Choice = Literal["older", "younger", "current"]
@@ -45,31 +51,78 @@ def choose_settings(properties: BucketProperties, choice: Choice, now_ms: int) -
     return changes
 
 
+def decode_grants(bucket: Bucket, value: Value) -> list[Right]:
+    """Return the grants in a value of the difference `GRANTS`."""
+    prefix = permissions_prefix(bucket.bucket_id)
+    grants = msgspec.json.decode(str(value or "[]"), type=list[str])
+    return list(filter(None, (parse_grant_entry_name(prefix + grant) for grant in grants)))
+
+
 def describe_conflict(bucket: Bucket) -> Problem | None:
     conflict = read_conflict(bucket.properties)
     if conflict is None or not (differences := list_open_differences(bucket.properties)):
         return None
-    older_time, younger_time = map(timestamp, conflict.created_ms)
+    says = (
+        f"Two clusters have merged, and their settings of bucket {bucket.name!r} differ: "
+        f"{'; '.join(map(_describe_difference, differences))}."
+    )
+    grants = next((d for d in differences if d.setting == GRANTS), None)
+    older, younger, current = (
+        decode_grants(bucket, grants and getattr(grants, choice)) for choice in get_args(Choice)
+    )
+    remedies = [Remedy("Compare the settings.", _format_command(bucket.name))]
+    if lost := [right for right in younger if right not in current]:
+        says += f" The merge has revoked {_describe_grants(lost)}."
+        remedies.append(_offer_grant(lost[0], bucket.name))
+    times = [f"which created the bucket at {timestamp(ms)}" for ms in conflict.created_ms]
+    choices = [
+        ("older", f"Apply the settings of the older cluster, {times[0]}.", younger),
+        ("younger", f"Apply the settings of the younger cluster, {times[1]}.", older),
+    ]
+    for choice, text, dropped in sorted(choices, key=lambda choice: bool(choice[2])):
+        loss = f" This drops {_describe_grants(dropped)}." if dropped else ""
+        remedies.append(Remedy(text + loss, _format_command(bucket.name, f"--keep {choice}")))
+    keep = Remedy("Keep the current settings.", _format_command(bucket.name, "--keep current"))
+    remedies.insert(-2 if older and younger else len(remedies), keep)
     return Problem(
         "merge_conflict",
         "note" if all(map(_is_minor, differences)) else "warn",
         bucket.name,
-        f"Two clusters have merged, and their settings of bucket {bucket.name!r} differ: "
-        f"{'; '.join(map(_describe_difference, differences))}.",
+        says,
         "Until you choose, the bucket has settings that are safe for the files of both. Rules that "
         "are now unset expire, publish and send nothing. Your choice applies to all its files.",
+        tuple(remedies),
+    )
+
+
+def describe_lost_grants(rights: Sequence[Right]) -> Problem:
+    """Report grants for all buckets that a merge has revoked."""
+    return Problem(
+        "merge_revoked_grants",
+        "note",
+        "",
+        f"Two clusters have merged, which has revoked {_describe_grants(rights)} for all buckets.",
+        "These grants would have opened the files of the other cluster.",
         (
-            Remedy("Compare the settings.", _format_command(bucket.name)),
-            Remedy(
-                f"Apply those of the older cluster, which created the bucket at {older_time}.",
-                _format_command(bucket.name, "--keep older"),
-            ),
-            Remedy(
-                f"Or apply those of the younger one, which created it at {younger_time}.",
-                _format_command(bucket.name, "--keep younger"),
-            ),
-            Remedy("Or keep the current ones.", _format_command(bucket.name, "--keep current")),
+            _offer_grant(rights[0], "*"),
+            Remedy("Or revoke the key.", f"dynamo key rm {quote(rights[0].key_id)}"),
         ),
+    )
+
+
+def _describe_grants(rights: Sequence[Right]) -> str:
+    return format_names(
+        f"the {right.right} grant of {right.key_id!r}"
+        + (f" on {right.prefix!r}" if right.prefix else "")
+        for right in rights
+    )
+
+
+def _offer_grant(right: Right, bucket: str) -> Remedy:
+    scope = f"{bucket}/{right.prefix}" if right.prefix else bucket
+    return Remedy(
+        "Give back each grant that a client needs. It then covers the files of both clusters.",
+        f"dynamo key allow {quote(right.key_id)} --{right.right} {quote(scope)}",
     )
 
 

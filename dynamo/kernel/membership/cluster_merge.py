@@ -13,6 +13,7 @@ of the real one. So the tables are *reconciled* first, and these modules share t
 
     meetings               reads the other store, and admits its members after the merge
     model.store_meeting    decides whether they merge, and which side is *established*
+    model.merge_veto       finds the harm to the other side's files that forbids a merge
     model.table_merge      plans the states that combine the established and the *interim* table
     model.merge_conflicts  chooses the settings of a bucket that both have
     this module            stores the plan, and checks each member of the other lineage
@@ -35,18 +36,18 @@ established, and the nodes of the other side join it with their data.
 Example
 -------
 
-n1 has run alone, and its bucket `docs` is public. The operator stops it, and gives n1, n2 and n3
+n1 has run alone, and its bucket `docs` is versioned. The operator stops it, and gives n1, n2 and n3
 each other as seeds.
 
-1. n2 and n3 start first, hear nothing from n1, and found a cluster. `bootstrap` creates a private
+1. n2 and n3 start first, hear nothing from n1, and found a cluster. `bootstrap` creates a plain
    `docs` there, and a client uploads a file.
 2. n1 starts a minute later, and meets n2. The verdict is that the new cluster has only stood in for
    n1, so the table of n1 is the established one.
-3. `store_merge` commits the record, and a state of `docs` that is public and outranks both earlier
-   ones. n1 now admits n2 and n3 as members.
-4. n3 may still have the private `docs`. n1 rejects its requests until their handshake has called
-   `reconcile_with`, which finds the record and keeps the public state.
-5. The three nodes agree on one ring. `docs` is public, and has the files of both clusters.
+3. `store_merge` commits the record, and a state of `docs` that is versioned and outranks both
+   earlier ones. n1 now admits n2 and n3 as members.
+4. n3 may still have the plain `docs`. n1 rejects its requests until their handshake has called
+   `reconcile_with`, which finds the record and keeps the versioned state.
+5. The three nodes agree on one ring. `docs` is versioned, and has the files of both clusters.
 
 tests/sim/test_store_meetings.py runs this story as "growth", in each order of starts.
 """
@@ -75,7 +76,7 @@ from dynamo.kernel.membership.peer_table import PeerTable
 from dynamo.kernel.model.actors import random_epoch
 from dynamo.kernel.model.bucket import PAGE_BUCKETS_MAX, Bucket
 from dynamo.kernel.model.merge_conflicts import list_open_differences
-from dynamo.kernel.model.store_contents import describe_collisions, list_dropped
+from dynamo.kernel.model.store_contents import list_dropped
 from dynamo.kernel.model.store_meeting import Refusal, Store, judge_meeting
 from dynamo.kernel.model.table_merge import (
     MERGE_PREFIX,
@@ -210,8 +211,8 @@ class ClusterMerger:
         if self.check_pending(hello):
             verdict = judge_meeting(Store(local), Store(remote))
             if isinstance(verdict, Refusal):
-                collisions = describe_collisions(verdict.collisions)
-                raise NotReady(f"{hello.name} belongs to a store that collides. {collisions}")
+                reason = verdict.describe()
+                raise NotReady(f"{hello.name} belongs to a store that collides. {reason}")
             if self._can_renumber():
                 await self.store_merge(verdict, hello)
         async with self._lock:

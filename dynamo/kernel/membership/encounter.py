@@ -21,6 +21,7 @@ from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.interfaces import Peer
 from dynamo.kernel.membership.cluster_merge import ClusterMerger
 from dynamo.kernel.membership.identity import NodeIdentity
+from dynamo.kernel.model.formats.entries import RESTORED_PREFIX
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.store_meeting import Store
 from dynamo.kernel.model.table_merge import ClusterTable
@@ -52,9 +53,21 @@ class Party:
         if silent := store.names.union(m.name for m in self.members) - {h.name for h in hellos}:
             files += f" (no answer from {format_names(silent)})"
         return (
-            f"The store of {format_names(store.names)} is {render_duration(store.age_s)} old, and "
-            f"has about {files}. Its buckets: {format_names(map(repr, buckets)) or 'none'}."
+            f"The store of {format_names(store.names)} {self._describe_age()}, and has about "
+            f"{files}. Its buckets: {format_names(map(repr, buckets)) or 'none'}."
         )
+
+    def _describe_age(self) -> str:
+        """Restored keys keep their timestamps, so a copy would have the age of its original."""
+        stamps = [
+            state.stamp
+            for name, state in self.store.table.states.items()
+            if name.startswith(RESTORED_PREFIX) and name != f"{RESTORED_PREFIX}{self.hello.birth}"
+        ]
+        if not stamps:
+            return f"is {render_duration(self.store.age_s)} old"
+        age = render_duration(max(0, self.hello.time - wall_ms_of(max(stamps)) / 1000))
+        return f"has restored a backup of another store {age} ago"
 
 
 class Encounter(NamedTuple):

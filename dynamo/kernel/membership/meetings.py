@@ -14,6 +14,10 @@ on either side. Meanwhile a load balancer must not mix the two stores, so the no
 to join the other one does not serve (`dynamo.kernel.model.store_precedence`). The refusal ends
 when that address answers without the other store.
 
+After a veto, the store that would have been established keeps serving, because it may be an old one
+that grows. Earlier releases apply no veto, but decide nothing before they have this node's stance.
+They get it only once this node has refused them on grounds that they know too.
+
 Example
 -------
 
@@ -40,6 +44,7 @@ import attrs
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
+from dynamo.bounds import BoundedMap
 from dynamo.errors import DynamoError, NotReady, PeerUnreachable
 from dynamo.kernel.gossip.swim.effects import ClusterMet
 from dynamo.kernel.gossip.swim.member import MemberRecord, with_refused_flag
@@ -53,15 +58,17 @@ from dynamo.kernel.membership.encounter import TIMEOUT_S, Encounter, Party, read
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.peer_table import PeerTable
 from dynamo.kernel.membership.readiness import ReadinessTracker
-from dynamo.kernel.model.store_contents import Collision, States, describe_collisions
-from dynamo.kernel.model.store_meeting import Refusal, Store, judge_meeting
+from dynamo.kernel.model.formats.entries import ACCESS_KEY_PREFIX
+from dynamo.kernel.model.merge_veto import NodeAccess
+from dynamo.kernel.model.store_contents import States
+from dynamo.kernel.model.store_meeting import Refusal, Store, Veto, judge_meeting
 from dynamo.kernel.model.store_precedence import SeedHistory, Stance, is_joining, must_wait
 from dynamo.kernel.model.table_merge import Merge
 from dynamo.kernel.replica.fan_out import gather_replies
 from dynamo.kernel.wire.control_messages import StanceRead, StanceReply
 from dynamo.kernel.wire.message import AnyRequest
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.kernel.wire.protocol import RETAINED_BUCKETS
+from dynamo.kernel.wire.protocol import RETAINED_BUCKETS, SEPARATE_RESTORES
 from dynamo.log import make_logger
 from dynamo.runtime.repeater import Repeater
 
@@ -107,6 +114,9 @@ class SecretComparison(Protocol):
     def have_different_secrets(self, first: States, second: States) -> bool:
         """Return True if the stores' configurations have given one key different secrets."""
 
+    def list_different_keys(self, first: States, second: States) -> frozenset[str]:
+        """Return the entries of the keys that both have, with different secrets or limits."""
+
 
 @attrs.define(eq=False, repr=False)
 class Meeting:
@@ -126,8 +136,11 @@ class Meeting:
 
     attempts: int = 0
     was_refused: bool = False
-    collisions: list[Collision] = attrs.field(factory=list)
-    """Empty until a refusal is confirmed."""
+    collisions: str = ""
+    """Why the stores stay apart. Empty until a refusal is confirmed."""
+
+    would_merge_alone: bool = True
+    """False once it is known that the release of that node refuses the merge too."""
 
     must_wait: bool = False
     stores: list[str] = attrs.field(factory=list)
@@ -141,6 +154,7 @@ class StoreMeetings:
     """Why a collision keeps this node from serving, or ""."""
 
     secrets: SecretComparison | None = None
+    access = NodeAccess()
 
     _has_new_seeds = False
     _was_founded_earlier = True
@@ -152,6 +166,8 @@ class StoreMeetings:
         self._identity = view.identity
         self._started_at = view.identity.clock.seconds()
         self.by_address: dict[str, Meeting] = {}
+        self.vetoes: BoundedMap[int, Veto] = BoundedMap(MEETINGS_MAX)
+        """The last veto by the other store's lineage. It outlasts the grounds for the merge."""
 
     @property
     def _seeds(self) -> SeedHistory:
@@ -224,6 +240,9 @@ class StoreMeetings:
         # Without gossip, this node cannot learn that the caller is its silent seed.
         if self._view.is_stopping:
             raise NotReady("This node is stopping.")
+        meetings = (m for m in self.by_address.values() if m.lineage in (0, request.lineage))
+        if not request.applies_veto and any(meeting.would_merge_alone for meeting in meetings):
+            raise NotReady("This node decides whether the two stores merge.")
         return self._describe_stance(request)
 
     def _describe_stance(self, request: StanceRead) -> StanceReply:
@@ -237,7 +256,7 @@ class StoreMeetings:
             store_uptime_s=self._measure_store_uptime_s(),
         )
         founded_s = self._measure_founded_s(stance.process_age_s) if has_seed else None
-        return StanceReply(stance, founded_s)
+        return StanceReply(stance, founded_s, access=self.access)
 
     def _measure_founded_s(self, process_age_s: float) -> float | None:
         if not self._seeds.founded_at_ms:
@@ -310,11 +329,9 @@ class StoreMeetings:
         encounter = await self.read_stores(peer, hello)
         remote = await self._read_stance(meeting, peer, encounter)
         local = self._describe_stance(StanceRead(meeting.lineage))
-        tables = (party.store.table.states for party in encounter)
-        has_other_secret = self.secrets is not None and self.secrets.have_different_secrets(*tables)
         verdict = judge_meeting(
-            _add_evidence(encounter.local.store, local, remote.stance, has_other_secret),
-            _add_evidence(encounter.remote.store, remote, local.stance, has_other_secret),
+            self._add_evidence(encounter.local.store, encounter.remote.store, local, remote),
+            self._add_evidence(encounter.remote.store, encounter.local.store, remote, local),
         )
         if meeting.was_refused and isinstance(verdict, Refusal):
             meeting.stores = [await self.describe(party) for party in encounter]
@@ -323,12 +340,35 @@ class StoreMeetings:
         if not isinstance(verdict, Refusal):
             await self.merge(encounter, verdict)
             return None
+        if verdict.veto:
+            self.vetoes[meeting.lineage] = verdict.veto
+        is_restored = any(party.store.table.has_restored_backup for party in encounter)
+        meeting.would_merge_alone = meeting.lineage in self.vetoes or (
+            is_restored and hello.versions[1] < SEPARATE_RESTORES
+        )
         if not meeting.was_refused:
             meeting.was_refused = True
             return CONFIRMATION_S
         self._refuse(meeting, verdict, local.stance, remote.stance)
         state_count = sum(len(p.store.table.states) for p in encounter)
         return max(RECHECK_S, state_count / STATES_PER_S)
+
+    def _add_evidence(
+        self, store: Store, other: Store, reply: StanceReply, other_reply: StanceReply
+    ) -> Store:
+        tables = (store.table.states, other.table.states)
+        # An earlier release does not report its access mode, but creates a key if it requires keys.
+        has_keys = any(name.startswith(ACCESS_KEY_PREFIX) for name in store.table.states)
+        secrets = self.secrets
+        return attrs.evolve(
+            store,
+            founded_s=reply.founded_s,
+            has_other_secret=secrets is not None and secrets.have_different_secrets(*tables),
+            has_seed=reply.stance.has_seed,
+            is_joining=is_joining(reply.stance, other_reply.stance),
+            access=reply.access or NodeAccess(requires_keys=has_keys),
+            different_keys=secrets.list_different_keys(*tables) if secrets else frozenset(),
+        )
 
     async def _read_stance(self, meeting: Meeting, peer: Peer, encounter: Encounter) -> StanceReply:
         hello = encounter.remote.hello
@@ -341,7 +381,7 @@ class StoreMeetings:
                 store_uptime_s=hello.uptime,
             )
             return StanceReply(stance)
-        reply = await peer.call(StanceRead(self._view.layout.lineage))
+        reply = await peer.call(StanceRead(self._view.layout.lineage, applies_veto=True))
         has_seed = reply.stance.has_seed or meeting.is_sought
         return replace(reply, stance=replace(reply.stance, has_seed=has_seed))
 
@@ -352,11 +392,13 @@ class StoreMeetings:
                 "{collisions} The two stay apart. `dynamo status` shows the ways out.",
                 name=meeting.name,
                 address=meeting.address,
-                collisions=describe_collisions(refusal.collisions),
+                collisions=refusal.describe(),
             )
         self._view.gossip.refuse_node(meeting.address)
-        meeting.collisions = refusal.collisions
-        meeting.must_wait = must_wait(local, remote)
+        meeting.collisions = refusal.describe()
+        veto = self.vetoes.get(meeting.lineage)
+        is_established = veto is not None and veto.yielding_lineage == meeting.lineage
+        meeting.must_wait = must_wait(local, remote) and not is_established
         if meeting.must_wait and not (must_wait(remote, local) or self._seeds.refused_at):
             update_seed_history(self._identity, refused_at=meeting.address)
         elif local.has_seed and not meeting.must_wait:
@@ -411,13 +453,3 @@ class StoreMeetings:
             if host_of(name) != host_of(view.name) and not peer.member.is_refused
         ]
         return max([*uptimes_s, now - self._started_at if view.joined else 0.0])
-
-
-def _add_evidence(store: Store, reply: StanceReply, other: Stance, has_other_secret: bool) -> Store:
-    return attrs.evolve(
-        store,
-        founded_s=reply.founded_s,
-        has_other_secret=has_other_secret,
-        has_seed=reply.stance.has_seed,
-        is_joining=is_joining(reply.stance, other),
-    )

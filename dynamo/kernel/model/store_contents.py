@@ -119,7 +119,7 @@ def list_dropped(state: Bucket, merged: Bucket) -> Iterator[str]:
 
 
 def _list_automatic_credentials(states: States) -> set[str]:
-    names = {ACCESS_KEY_PREFIX + _read_first_key(states)}
+    names = {ACCESS_KEY_PREFIX + read_first_key(states)}
     for name in states:
         if name.startswith(BOOTSTRAP_PREFIX):
             key_id = name.removeprefix(BOOTSTRAP_PREFIX)
@@ -136,8 +136,8 @@ def _list_gaining_credentials(states: States, other_states: States) -> Iterator[
         if not state.is_system_entry
         for bucket in state.stored_buckets().values()
     ]
-    token = _read_entry(states, ADMIN)
-    other_token = _read_entry(other_states, ADMIN)
+    token = read_entry(states, ADMIN)
+    other_token = read_entry(other_states, ADMIN)
     if token and token != other_token and (buckets or other_token):
         yield "the admin token"
     if not buckets:
@@ -148,23 +148,26 @@ def _list_gaining_credentials(states: States, other_states: States) -> Iterator[
         if state.exists and name.startswith(ALL_BUCKETS_PREFIX)
     }
     if not all(bucket.properties.owner for bucket in buckets):
-        key_names.add(ACCESS_KEY_PREFIX + _read_first_key(states))
-    # Policies and ACLs are JSON, in which a key id ends a string.
+        key_names.add(ACCESS_KEY_PREFIX + read_first_key(states))
     rules = "".join(b.properties.document(name) for b in buckets for name in ("policy", "acl"))
     for name, state in states.items():
         if name.startswith(TRUST_PREFIX) and state.exists:
             yield "the users of single sign-on"
         elif name.startswith(ACCESS_KEY_PREFIX) and state.exists and name not in other_states:
             key_id = name.removeprefix(ACCESS_KEY_PREFIX)
-            is_named = f'"{key_id}"' in rules or f'/{key_id}"' in rules
-            if name in key_names or has_policy(state) or is_named or "AuthenticatedUsers" in rules:
+            if name in key_names or has_policy(state) or is_named_by(key_id, rules):
                 yield f"the access key {key_id!r}"
 
 
-def _read_first_key(states: States) -> str:
-    return _read_entry(states, FIRST_KEY_ENTRY).decode("ascii", "replace")
+def is_named_by(key_id: str, rules: str) -> bool:
+    """Return True if policies or ACLs may apply to a key. In their JSON, its id ends a string."""
+    return f'"{key_id}"' in rules or f'/{key_id}"' in rules or "AuthenticatedUsers" in rules
 
 
-def _read_entry(states: States, name: str) -> bytes:
+def read_first_key(states: States) -> str:
+    return read_entry(states, FIRST_KEY_ENTRY).decode("ascii", "replace")
+
+
+def read_entry(states: States, name: str) -> bytes:
     state = states.get(name)
     return state.properties.entry if state is not None and state.exists else b""

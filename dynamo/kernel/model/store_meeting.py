@@ -16,6 +16,10 @@ Age alone cannot decide, because an old trial would then replace the keys of a r
 is a stand-in only on one of three grounds, the strongest first: `_has_returned_empty`,
 `_is_blank` and `_was_founded_early`.
 
+One *veto* guards each merge that no operator has asked for. If it would expose or expire a file of
+the yielding store, or take a grant from it, the stores stay apart (`merge_veto`). Only members that
+return empty to a running majority are exempt, because that store is no forgotten trial.
+
 If `bootstrap` has given a key different secrets in the two stores, only a blank one yields. In
 doubt, stores that collide stay apart: a refusal costs an operator's time, but a merge is permanent.
 
@@ -25,12 +29,13 @@ Example
 n1 has files in `docs`, and restarts with the seeds n1, n2 and n3. The new nodes are faster. They
 found a cluster, `bootstrap` creates `docs` there, and a client uploads a file.
 
-- If n1 arrives after a minute, their store was founded early. It yields to that of n1.
+- If n1 arrives after a minute, their store was founded early. It yields to that of n1, unless that
+  would harm the upload, as it would if `docs` were public on n1.
 - If n1 arrives after an hour, they might be a real cluster that has started without the trial
   machine n1. Both stores have used the name `docs`, so they stay apart.
 - Without the upload, their store would be blank, and would yield even after that hour.
 
-tests/kernel/test_worked_examples.py checks the three verdicts.
+tests/kernel/test_worked_examples.py checks these verdicts.
 """
 
 from __future__ import annotations
@@ -40,9 +45,16 @@ from typing import NamedTuple
 import attrs
 
 from dynamo.kernel.model.formats.entries import BOOTSTRAP_PREFIX
+from dynamo.kernel.model.merge_veto import NodeAccess, list_harms
 from dynamo.kernel.model.merged_settings import Terms, is_configured
-from dynamo.kernel.model.store_contents import Collision, has_configuration, list_collisions
+from dynamo.kernel.model.store_contents import (
+    Collision,
+    describe_collisions,
+    has_configuration,
+    list_collisions,
+)
 from dynamo.kernel.model.table_merge import ClusterTable, Merge, have_merged
+from dynamo.text.phrases import format_names
 
 EARLY_S = 600.0
 """The age up to which silent seeds or names show that a store was founded in place of another."""
@@ -79,9 +91,26 @@ class Store:
     live_names: frozenset[str] = frozenset()
     """The hosts in its layout, and those of them that are known to be up."""
 
+    access: NodeAccess = attrs.Factory(NodeAccess)
+    """The configuration of its node in the meeting."""
+
+    different_keys: frozenset[str] = frozenset()
+    """The entries of the keys that the other store has with another secret or other limits."""
+
+
+class Veto(NamedTuple):
+    """Why a store does not yield after all."""
+
+    yielding_lineage: int
+    text: str
+
 
 class Refusal(NamedTuple):
     collisions: list[Collision]
+    veto: Veto | None = None
+
+    def describe(self) -> str:
+        return self.veto.text if self.veto else describe_collisions(self.collisions)
 
 
 class _Grounds(NamedTuple):
@@ -103,6 +132,22 @@ def judge_meeting(first: Store, second: Store, kept_lineage: int = 0) -> Merge |
     if kept_lineage:
         kept, other = (senior, junior) if senior.table.lineage == kept_lineage else (junior, senior)
         return Merge(kept.table, other.table, Terms.CONSENT)
+    verdict = _judge_unasked(senior, junior)
+    if isinstance(verdict, Refusal):
+        return verdict
+    store, other = (junior, senior) if verdict.interim is junior.table else (senior, junior)
+    if _has_returned_to_majority(store, other):
+        return verdict
+    if harms := list_harms(verdict, store.access, other.access, store.different_keys):
+        text = (
+            f"The store of {format_names(store.names)} has files of its own, and a merge would "
+            f"{format_names(harms)}."
+        )
+        return Refusal([], Veto(store.table.lineage, text))
+    return verdict
+
+
+def _judge_unasked(senior: Store, junior: Store) -> Merge | Refusal:
     grounds = _find_grounds(junior, senior)
     senior_grounds = _find_grounds(senior, junior)
     is_blank_tie = grounds == senior_grounds == _Grounds(False, True, False)
@@ -146,6 +191,12 @@ def _has_returned_empty(store: Store, other: Store) -> bool:
     # With equal hosts, nothing but the clocks says which of the two has replaced the other.
     is_less_used = _rank_use(store, other) <= _rank_use(other, store)
     return not has_outlived and (store.hosts < other.hosts or is_less_used)
+
+
+def _has_returned_to_majority(store: Store, other: Store) -> bool:
+    """Return True if its hosts are members of the other store, most of whose members are up."""
+    has_majority = 2 * len(other.live_names - store.names) > len(other.names)
+    return has_majority and store.hosts <= other.hosts and _has_returned_empty(store, other)
 
 
 def _may_be_trial(store: Store, other: Store) -> bool:

@@ -134,6 +134,13 @@ def list_established_lineages(states: Iterable[Bucket]) -> list[int]:
     return sorted({int(name.removeprefix(MERGE_PREFIX).partition("/")[0]) for name in names})
 
 
+def select_revoked_unasked(records: Sequence[Bucket], states: Iterable[Bucket]) -> list[Bucket]:
+    """Return the entries that the newest merge has revoked, unless an operator had consented."""
+    stamp, terms, _ = _decode_records(records)
+    revoked = [state for state in states if state.deleted and state.stamp == stamp + 1]
+    return [] if terms is Terms.CONSENT else revoked
+
+
 @attrs.frozen
 class MergeRules:
     """Decides for two states of one name whether they need more than `Bucket.merge`."""
@@ -252,6 +259,15 @@ def plan_table_merge(merge: Merge, now_ms: int, default_n: int) -> TableMergePla
         *_revoke_wide_credentials(merge, stamp + 1),
     ]
     return TableMergePlan(rules, reconciled, entries)
+
+
+def preview_table(merge: Merge) -> dict[str, Bucket]:
+    """Return the table after a merge, apart from its grace periods and replica counts."""
+    plan = plan_table_merge(merge, now_ms=0, default_n=1)
+    table = dict(merge.established.states)
+    for state in (*plan.entries, *plan.reconciled, *merge.interim.states.values()):
+        table[state.name] = state.merge(table.get(state.name, state))
+    return table
 
 
 def keep_missed_changes(

@@ -6,6 +6,7 @@ They are handled by `dynamo.kernel.membership.layout.service` and
 
 import msgspec
 
+from dynamo.kernel.model.merge_veto import NodeAccess
 from dynamo.kernel.model.purge_evidence import JournalCoverage, JournalRound
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.model.store_precedence import Stance
@@ -212,6 +213,9 @@ class StanceReply(PeerReply, frozen=True, tag=252):
     grown_s: float | None = None
     """Ignored. Release 0.10.0 sends it, so its position is taken."""
 
+    access: NodeAccess | None = None
+    """None before 0.12.0."""
+
 
 class StanceRead(PeerRequest[StanceReply], frozen=True, tag=252):
     """Ask a node of another store for its position toward the store with this lineage."""
@@ -220,6 +224,9 @@ class StanceRead(PeerRequest[StanceReply], frozen=True, tag=252):
     since = JUDGED_MEETINGS
 
     lineage: int
+
+    applies_veto: bool = False
+    """False before 0.12.0. Such a node gets no answer on which it could merge against a veto."""
 
 
 class JournalReply(PeerReply, frozen=True, tag=240):

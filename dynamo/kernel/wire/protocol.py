@@ -132,6 +132,7 @@ KEY_USE_RECORDS = RELEASE_0_10  # The request `KeyUseRead`.
 # Release 0.11.0.
 RELEASE_0_11 = 12
 CONTINUED_PUTS = RELEASE_0_11  # Every member honors `Prefer: multipart` in the PUT of a file.
+SEPARATE_RESTORES = RELEASE_0_11  # A restored store does not merge with its original unasked.
 
 # Release 0.12.0.
 RELEASE_0_12 = 13

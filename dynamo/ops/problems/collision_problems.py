@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.meetings import Meeting
 from dynamo.kernel.membership.membership import Membership
-from dynamo.kernel.model.store_contents import describe_collisions
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 
 _REMEDIES = (
@@ -37,8 +36,7 @@ def list_collision_problems(view: Membership) -> Iterator[Problem]:
 def _describe_meeting(host: str, meeting: Meeting) -> Problem:
     other = host_of(meeting.name) or meeting.address
     summary = (
-        f"The store of {other} ({meeting.address}) collides with this one. "
-        f"{describe_collisions(meeting.collisions)}"
+        f"The store of {other} ({meeting.address}) collides with this one. {meeting.collisions}"
     )
     if not meeting.collisions:
         summary = (

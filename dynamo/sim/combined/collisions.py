@@ -8,6 +8,7 @@ from random import Random
 
 import attrs
 
+from dynamo.kernel.model.store_meeting import Veto
 from dynamo.sim.combined.cluster import DataDirectory, OperatedCluster
 from dynamo.sim.combined.durability import DurabilityChecker
 from dynamo.sim.combined.ledger import Ledger
@@ -37,7 +38,7 @@ class Trial:
 
 @attrs.define(eq=False)
 class CollisionWatch:
-    """Only a trial machine may be refused. Clusters of empty nodes must merge unaided."""
+    """Only a trial machine may be refused, or a stand-in whose files a merge would harm."""
 
     cluster: OperatedCluster
     ledger: Ledger
@@ -55,7 +56,21 @@ class CollisionWatch:
             self.checks.record_check("I35", message)
 
     def resolve(self) -> bool:
-        """Take a way out if a host reports a collision with the trial machine."""
+        """Take a way out if a host reports a collision."""
+        return self._resolve_trial() or self._resolve_veto()
+
+    def _resolve_veto(self) -> bool:
+        """Let a stand-in join, with the settings of the established store."""
+        cluster = self.cluster
+        trial_host = self.trial.host if self.trial else ""
+        for host, other, address in self._list_refusals():
+            if self._find_veto(host, address) and trial_host not in (host, other):
+                kept = other if cluster.directory_of(other).is_established else host
+                consent = {"keep": kept, "address": address}
+                return cluster.request(host, "POST", "/v1/cluster/merge", consent).status == 202
+        return False
+
+    def _resolve_trial(self) -> bool:
         cluster = self.cluster
         trial = self._find_running_trial()
         if not trial or cluster.world.elapsed() < trial.noticed_at:
@@ -127,25 +142,40 @@ class CollisionWatch:
             if stamp
         }
 
-    def _describe_wrong_refusals(self) -> Iterator[str]:
-        cluster = self.cluster
-        views = {host: cluster.world.node(host).view for host in cluster.running_hosts()}
-        addresses = {view.gossip.swim.me.address: host for host, view in views.items()}
+    def _list_refusals(self) -> Iterator[tuple[str, str, str]]:
+        """Yield each running host that refuses another, with the name and address of that one."""
+        views = {host: self.cluster.world.node(host).view for host in self.cluster.running_hosts()}
+        hosts = {view.gossip.swim.me.address: host for host, view in views.items()}
         for host, view in views.items():
-            for other in filter(None, map(addresses.get, view.meetings.list_refused())):
-                if self.trial is None:
-                    yield f"{host} refuses {other}, although no trial machine was added."
-                elif self._is_held_by_newcomer(host, self.trial):
-                    yield f"{host} has stopped serving: {view.meetings.hold_reason}"
-                elif view.joined and views[other].joined and self._refuses(other, host):
-                    yield f"{host} and {other} refuse each other, but both serve."
+            yield from ((host, hosts[a], a) for a in view.meetings.list_refused() if a in hosts)
+
+    def _find_veto(self, host: str, address: str) -> Veto | None:
+        meetings = self.cluster.world.node(host).view.meetings
+        return meetings.vetoes.get(meetings.by_address[address].lineage)
+
+    def _describe_wrong_refusals(self) -> Iterator[str]:
+        for host, other, address in self._list_refusals():
+            view = self.cluster.world.node(host).view
+            if veto := self._find_veto(host, address):
+                if not (view.meetings.access.requires_keys or "lifecycle" in veto.text):
+                    yield f"{host} refuses {other}, although access is open: {veto.text}"
+                meeting = view.meetings.by_address[address]
+                if meeting.must_wait and veto.yielding_lineage == meeting.lineage:
+                    yield f"{host} has stopped serving for its stand-in {other}."
+            elif self.trial is None:
+                yield f"{host} refuses {other}, although no trial machine was added."
+            elif self._is_held_by_newcomer(host, self.trial):
+                yield f"{host} has stopped serving: {view.meetings.hold_reason}"
+            elif view.joined and self._serves_and_refuses(other, host):
+                yield f"{host} and {other} refuse each other, but both serve."
 
     def _is_held_by_newcomer(self, host: str, trial: Trial) -> bool:
         is_held = bool(self.cluster.world.node(host).view.meetings.hold_reason)
         is_established = host != trial.host and self.cluster.directory_of(host).is_established
         return is_held and is_established and not trial.has_served
 
-    def _refuses(self, host: str, other: str) -> bool:
+    def _serves_and_refuses(self, host: str, other: str) -> bool:
         world = self.cluster.world
+        view = world.node(host).view
         address = world.node(other).view.gossip.swim.me.address
-        return address in world.node(host).view.meetings.list_refused()
+        return view.joined and address in view.meetings.list_refused()

@@ -59,6 +59,22 @@ def test_the_choice_covers_the_grants(choice, changes):
     assert [(method, args[0].key_id) for method, args, _ in keys.mock_calls] == changes
 
 
+@pytest.mark.parametrize(
+    ("older_keys", "choices"),
+    [("", ["younger", "older", "current"]), ("a", ["current", "older", "younger"])],
+)
+def test_the_problem_names_lost_grants_and_first_offers_what_drops_none(older_keys, choices):
+    prefix = permissions_prefix(create(REAL_MS).bucket_id)
+    tables = (
+        [create(ms), *(play(f"{prefix}{key}/read/p/", "c", ms) for key in keys)]
+        for keys, ms in ((older_keys, REAL_MS), ("k", INTERIM_MS))
+    )
+    problem = describe_conflict(plan(*tables).reconciled[0])
+    assert problem.says.endswith("The merge has revoked the read grant of 'k' on 'p/'.")
+    assert problem.do[1].command == "dynamo key allow k --read b/p/"
+    assert [remedy.command.split()[-1] for remedy in problem.do[2:]] == choices
+
+
 def test_a_mirror_that_was_withheld_starts_with_a_full_scan():
     merged = merge_settings({"replication": '[{"id":"a","remote":"r","bucket":"b"}]'}, {})
     assert [rule.begun_ms for rule in mirrors_of(settle(merged, "older").properties)] == [NOW_MS]

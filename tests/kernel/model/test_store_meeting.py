@@ -278,8 +278,9 @@ def test_growth_while_the_only_volume_was_missing_counts_like_a_silent_seed(age_
 
 @given(SETTINGS, st.sampled_from(["", "cp", "cd"]))
 def test_a_bucket_that_nobody_configured_takes_the_established_settings(settings, history):
-    real = make_store(REAL, [create(REAL_MS, history, **settings)])
-    stand_in = make_store(OTHER, first_start(INTERIM_MS), founded_s=1)
+    members = nodes("abc", "bc", {1, 2, 3})
+    real = make_store(REAL, [create(REAL_MS, history, **settings)], **members)
+    stand_in = make_store(OTHER, first_start(INTERIM_MS), **nodes("a", "a", {1}))
     assert describe(store_merge(real, stand_in)["b"]) == (settings, [])
 
 
