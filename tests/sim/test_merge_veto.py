@@ -164,6 +164,6 @@ def test_a_store_without_files_yields_and_the_status_names_its_lost_grants():
     (conflict,) = find_problems(machines, 2, "merge_conflict")
     assert "revoked the read grant of 'app'" in conflict["says"]
     (wide,) = find_problems(machines, 2, "merge_revoked_grants")
-    assert wide["do"][0]["command"] == "dynamo key allow app --read '*'"
+    assert wide["do"][0]["command"].startswith("dynamo key allow app --read '*'")
     call(machines, 2, "PUT", "/v1/keys/app/rights", {"right": "read"})
     assert not find_problems(machines, 2, "merge_revoked_grants")

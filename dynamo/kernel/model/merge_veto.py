@@ -133,7 +133,7 @@ def _compare_settings(old: Bucket, new: Bucket, *, requires_keys: bool) -> Itera
             name == "policy" and has_new_allow(old.properties.document(name), str(value))
         )
         if name in _ACTING or name not in SETTINGS or (is_sharing and requires_keys):
-            yield f"apply the other's {label_of(name)} setting to {old.name!r}"
+            yield f"give {old.name!r} the other's {label_of(name)} setting"
 
 
 def _compare_nodes(
