@@ -14,6 +14,7 @@ MEMBERSHIP = "dynamo.kernel.membership"
 CODED = PlannedBucket("coded", 2, "2+1", is_strict=False)
 
 JUDGE = "dynamo.kernel.model.store_meeting:judge_meeting"
+MERGE_BY_AGE = "return Merge(senior.table, junior.table)"
 OLDER_SETTINGS_WIN = (Edit(JUDGE, "senior.table.lineage == kept_lineage", "True"),)
 COLLECTOR = "dynamo.features.erasure_coding.garbage_collection:FragmentCollector"
 REMEMBER_DELETE = "self.reminders[content] = vars(self)[content] = None"
@@ -42,7 +43,7 @@ SCRIPTS = {
         "colliding-stores-merge-unasked",
         "A trial machine merges without consent, although it has buckets of the same names.",
         ("I35",),
-        (Edit(JUDGE, "if collisions else", "if False else"),),
+        (Edit(JUDGE, "verdict = _judge_unasked(senior, junior)", MERGE_BY_AGE),),
     ): _join_trial_machine(),
     Mutant(
         "trial-rule-expires-files",
