@@ -68,7 +68,7 @@ def describe_conflict(bucket: Bucket) -> Problem | None:
     )
     grants = next((d for d in differences if d.setting == GRANTS), None)
     older, younger, current = (
-        decode_grants(bucket, grants and getattr(grants, choice)) for choice in get_args(Choice)
+        decode_grants(bucket, getattr(grants, choice, None)) for choice in get_args(Choice)
     )
     remedies = [Remedy("Compare the settings.", _format_command(bucket.name))]
     if lost := [right for right in younger if right not in current]:

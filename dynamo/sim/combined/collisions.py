@@ -44,6 +44,7 @@ class CollisionWatch:
     ledger: Ledger
     checks: DurabilityChecker
     trial: Trial | None = None
+    _vetoes: dict[frozenset[int], Veto] = attrs.field(factory=dict)
 
     def start(self) -> None:
         """Check the running hosts now and periodically."""
@@ -145,13 +146,18 @@ class CollisionWatch:
     def _list_refusals(self) -> Iterator[tuple[str, str, str]]:
         """Yield each running host that refuses another, with the name and address of that one."""
         views = {host: self.cluster.world.node(host).view for host in self.cluster.running_hosts()}
+        for view in views.values():
+            for lineage, veto in view.meetings.vetoes.items():
+                self._vetoes[frozenset((lineage, view.layout.lineage))] = veto
         hosts = {view.gossip.swim.me.address: host for host, view in views.items()}
         for host, view in views.items():
             yield from ((host, hosts[a], a) for a in view.meetings.list_refused() if a in hosts)
 
     def _find_veto(self, host: str, address: str) -> Veto | None:
-        meetings = self.cluster.world.node(host).view.meetings
-        return meetings.vetoes.get(meetings.by_address[address].lineage)
+        """Return any member's veto between two stores. Others may lack the grounds to merge."""
+        view = self.cluster.world.node(host).view
+        lineages = {view.layout.lineage, view.meetings.by_address[address].lineage}
+        return self._vetoes.get(frozenset(lineages))
 
     def _describe_wrong_refusals(self) -> Iterator[str]:
         for host, other, address in self._list_refusals():
@@ -160,7 +166,8 @@ class CollisionWatch:
                 if not (view.meetings.access.requires_keys or "lifecycle" in veto.text):
                     yield f"{host} refuses {other}, although access is open: {veto.text}"
                 meeting = view.meetings.by_address[address]
-                if meeting.must_wait and veto.yielding_lineage == meeting.lineage:
+                is_own = meeting.collisions == veto.text
+                if is_own and meeting.must_wait and veto.yielding_lineage == meeting.lineage:
                     yield f"{host} has stopped serving for its stand-in {other}."
             elif self.trial is None:
                 yield f"{host} refuses {other}, although no trial machine was added."
