@@ -14,6 +14,7 @@ import os
 import re
 import secrets
 import stat
+import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from threading import Lock
@@ -28,6 +29,7 @@ from dynamo.runtime.paths import is_dir
 from dynamo.text.phrases import escape_control_chars
 
 _SAFE_NAME_BYTES = 128
+_TEMP_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
 _FOLDER_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 _TEMP_NAME = re.compile(r"\.dynamo-[0-9a-f]{12}\.part")
 _PATH_CONFLICT = "An existing file, directory or symbolic link conflicts with this path."
@@ -43,21 +45,15 @@ class DownloadSink(Protocol):
     def restart(self) -> None:
         """Discard everything written so far."""
 
-    def finish(self) -> None:
-        """Complete the download."""
 
-
-class StreamSink:
-    """A sink that writes to a pipe, a device or the terminal."""
-
+class _StreamSink:
     def __init__(self, stream: BinaryIO) -> None:
         self._stream = stream
         self._has_written = False
 
     def write(self, block: bytes) -> None:
         self._has_written = True
-        with _translate_disk_errors():
-            self._stream.write(block)
+        self._stream.write(block)
 
     def restart(self) -> None:
         if self._has_written:
@@ -65,108 +61,10 @@ class StreamSink:
                 "The file was overwritten during the copy. Discard the output and try again."
             )
 
-    def finish(self) -> None:
-        with _translate_disk_errors():
-            self._stream.flush()
 
-
-class DownloadDirectory:
-    """A download directory. As a context manager, it removes incomplete files on exit."""
-
-    def __init__(self, path: str, *, replaces: bool = True) -> None:
-        self.path = path
-        self._replaces = replaces
-        self._lock = Lock()
-        self._is_closed = False
-        self._drafts: set[_PartialFile] = set()
-        self._cleaned_folders: set[str] = set()
-        try:
-            os.makedirs(path or ".", exist_ok=True)
-            self._folder_fd = os.open(path or ".", _FOLDER_FLAGS)
-        except OSError as error:
-            raise Failure(
-                f"The directory {escape_control_chars(path)} cannot be used: {error.strerror}."
-            ) from None
-
-    def __enter__(self) -> DownloadDirectory:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        with self._lock:
-            self._is_closed = True
-            for draft in self._drafts:
-                draft.remove()
-        os.close(self._folder_fd)
-
-    def begin_file(self, name: str) -> _PartialFile:
-        """Start a new file at the relative path `name`, creating its parent directories.
-
-        Raise `Failure` if the path is invalid or would escape this directory.
-        """
-        *folders, file_name = _split_name(name)
-        folder_fd = os.dup(self._folder_fd)
-        try:
-            for part in folders:
-                parent_fd, folder_fd = folder_fd, _open_subfolder(folder_fd, part)
-                os.close(parent_fd)
-            draft = _PartialFile(folder_fd, file_name)
-            with self._lock:
-                if self._is_closed:
-                    raise OSError(errno.ECANCELED, os.strerror(errno.ECANCELED))
-                if (folder := name.removesuffix(file_name)) not in self._cleaned_folders:
-                    self._cleaned_folders.add(folder)
-                    _remove_abandoned_files(folder_fd)
-                self._drafts.add(draft)
-                try:
-                    draft.create()
-                except OSError:
-                    self._drafts.discard(draft)
-                    draft.remove()
-                    raise
-        except OSError as error:
-            os.close(folder_fd)
-            raise _disk_failure(error) from None
-        return draft
-
-    def end_file(self, draft: _PartialFile, *, complete: bool) -> None:
-        """Rename a complete file into place, or remove an incomplete one."""
-        try:
-            if complete:
-                draft.publish(replaces=self._replaces)
-            else:
-                draft.remove()
-        except BaseException:
-            draft.remove()
-            raise
-        finally:
-            with self._lock:
-                self._drafts.discard(draft)
-            draft.close()
-
-
-class _PartialFile:
-    """A temporary file in the directory with the descriptor `folder_fd`."""
-
-    def __init__(self, folder_fd: int, name: str) -> None:
-        self._folder_fd = folder_fd
-        self._name = name
-        self._temp_name = ""
-        self._mode = self._existing_mode()
-
-    def create(self) -> None:
-        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-        for _ in range(RESTARTS_MAX):
-            self._temp_name = f".dynamo-{secrets.token_hex(6)}.part"
-            self._fd = os.open(self._temp_name, flags, self._mode or 0o666, dir_fd=self._folder_fd)
-            with suppress(OSError):  # Without locks, no command removes the file either.
-                fcntl.flock(self._fd, fcntl.LOCK_EX)
-            if os.fstat(self._fd).st_nlink:  # Another command may have come before the lock.
-                break
-            os.close(self._fd)
-        else:
-            raise OSError(errno.ENOENT, os.strerror(errno.ENOENT))
-        if self._mode is not None:
-            os.fchmod(self._fd, self._mode)
+class _FileSink:
+    def __init__(self, fd: int) -> None:
+        self._fd = fd
 
     def write(self, block: bytes) -> None:
         remainder = memoryview(block)
@@ -178,44 +76,99 @@ class _PartialFile:
         os.ftruncate(self._fd, 0)
         os.lseek(self._fd, 0, os.SEEK_SET)
 
-    def finish(self) -> None:
-        """Do nothing. `DownloadDirectory.end_file` publishes the file."""
 
-    def publish(self, *, replaces: bool) -> None:
-        """Rename the temporary file into place."""
-        folder_fd = self._folder_fd
-        with _translate_disk_errors():
-            if replaces or not self._link():
-                os.replace(self._temp_name, self._name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
-            else:
-                self.remove()
+class DownloadDirectory:
+    """A download directory. Closing it removes the incomplete files of all threads."""
 
-    def _link(self) -> bool:
-        """Take the name only if it is free. Return False if the file system has no hard links."""
-        folder_fd = self._folder_fd
+    def __init__(self, path: str, *, replaces: bool = True) -> None:
+        self.path = path
+        self._replaces = replaces
+        self._lock = Lock()
+        self._is_closed = False
+        self._temp_files: dict[str, int] = {}
+        """The descriptor of each one's directory."""
+
+        self._cleaned_folders: set[tuple[str, ...]] = set()
         try:
-            os.link(self._temp_name, self._name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
+            os.makedirs(path or ".", exist_ok=True)
+            self._folder_fd = os.open(path or ".", _FOLDER_FLAGS)
         except OSError as error:
-            if error.errno == errno.EEXIST or self._existing_mode() is not None:
-                raise Failure("The file exists.", code="file_exists") from None
-            return False
-        return True
-
-    def remove(self) -> None:
-        with suppress(OSError):
-            os.unlink(self._temp_name, dir_fd=self._folder_fd)
+            raise Failure(
+                f"The directory {escape_control_chars(path)} cannot be used: {error.strerror}."
+            ) from None
 
     def close(self) -> None:
-        os.close(self._fd)
+        with self._lock:
+            self._is_closed = True
+        for temp_name in list(self._temp_files):
+            self._remove(temp_name)
         os.close(self._folder_fd)
 
-    def _existing_mode(self) -> int | None:
-        """Return the permissions of the file that will be replaced, or None if there is none."""
-        try:
-            status = os.stat(self._name, dir_fd=self._folder_fd, follow_symlinks=False)
-        except FileNotFoundError:
-            return None
-        return stat.S_IMODE(status.st_mode) if stat.S_ISREG(status.st_mode) else None
+    @contextmanager
+    def open_file(self, path: str) -> Iterator[DownloadSink]:
+        """Write a file and its parents. Raise `Failure` if the path would escape this directory."""
+        *folders, name = _split_name(path)
+        with _translate_disk_errors(), ExitStack() as scope:
+            folder_fd = self._open_folder(scope, folders)
+            mode = _find_mode(folder_fd, name)
+            temp_name, fd = self._create_temp_file(scope, folder_fd, mode or 0o666)
+            if mode is not None:
+                os.fchmod(fd, mode)
+            yield _FileSink(fd)
+            if self._replaces or not _link(folder_fd, temp_name, name):
+                os.replace(temp_name, name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
+                self._temp_files.pop(temp_name, None)
+
+    def _open_folder(self, scope: ExitStack, names: list[str]) -> int:
+        folder_fd = _open_subfolder(self._folder_fd, names[0] if names else ".")
+        scope.callback(lambda: os.close(folder_fd))
+        for name in names[1:]:
+            parent_fd, folder_fd = folder_fd, _open_subfolder(folder_fd, name)
+            os.close(parent_fd)
+        if tuple(names) not in self._cleaned_folders:
+            self._cleaned_folders.add(tuple(names))
+            _remove_abandoned_files(folder_fd)
+        return folder_fd
+
+    def _create_temp_file(self, scope: ExitStack, folder_fd: int, mode: int) -> tuple[str, int]:
+        for _ in range(RESTARTS_MAX):
+            name = f".dynamo-{secrets.token_hex(6)}.part"
+            with self._lock:
+                if self._is_closed:
+                    break
+                self._temp_files[name] = folder_fd
+                scope.callback(self._remove, name)
+                fd = os.open(name, _TEMP_FLAGS, mode, dir_fd=folder_fd)
+            scope.callback(os.close, fd)
+            with suppress(OSError):  # Without locks, no command removes the file either.
+                fcntl.flock(fd, fcntl.LOCK_EX)
+            if os.fstat(fd).st_nlink:  # Another command may have come before the lock.
+                return name, fd
+        raise Failure("The download was interrupted.")
+
+    def _remove(self, temp_name: str) -> None:
+        if temp_name in self._temp_files:
+            with self._lock, suppress(KeyError, OSError):
+                os.unlink(temp_name, dir_fd=self._temp_files.pop(temp_name))
+
+
+def _link(folder_fd: int, temp_name: str, name: str) -> bool:
+    """Take the name only if it is free. Return False if the file system has no hard links."""
+    try:
+        os.link(temp_name, name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
+    except OSError as error:
+        if error.errno == errno.EEXIST or _find_mode(folder_fd, name) is not None:
+            raise Failure("The file exists.", code="file_exists") from None
+        return False
+    return True
+
+
+def _find_mode(folder_fd: int, name: str) -> int | None:
+    """Return the permissions of the file that will be replaced, or None if there is none."""
+    with suppress(FileNotFoundError):
+        mode = os.stat(name, dir_fd=folder_fd, follow_symlinks=False).st_mode
+        return stat.S_IMODE(mode) if stat.S_ISREG(mode) else None
+    return None
 
 
 def download_to_sink(
@@ -295,3 +248,12 @@ def _disk_failure(error: OSError) -> Failure:
         return Failure(_PATH_CONFLICT)
     ends_all = error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EROFS)
     return Failure(f"The file cannot be written: {error.strerror}.", ends_all=ends_all)
+
+
+@contextmanager
+def open_stream(path: str) -> Iterator[DownloadSink]:
+    """Write to a pipe or a device, or for `-` to the standard output."""
+    with _translate_disk_errors(), ExitStack() as scope:
+        stream = sys.stdout.buffer if path == "-" else scope.enter_context(open(path, "wb"))
+        yield _StreamSink(stream)
+        stream.flush()

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from dynamo.cli.copying import report, spool
 from dynamo.cli.removal import files as removal
+from dynamo.cli_support import local_target
 from dynamo.cli_support.local_target import DownloadDirectory
 from dynamo.client.failure import Failure
 from dynamo.features.file_operations.moves import Move
@@ -149,25 +151,19 @@ def test_a_dry_run_foresees_names_that_a_disk_cannot_hold(box):
 
 def test_a_download_removes_only_abandoned_partial_files(box):
     write(box, "out", {".dynamo-0123456789ab.part": b"killed", ".dynamo-mine.part": b""})
-    with DownloadDirectory("out") as running:
-        running.begin_file("other")
+    with closing(DownloadDirectory("out")) as running, running.open_file("other"):
         Path("out/.dynamo-0123456789ab.part").touch()
         run(box, "cp box/in/a ./out/")
         assert len(os.listdir("out")) == 3
-    assert sorted(os.listdir("out")) == [".dynamo-mine.part", "a"]
+    assert sorted(os.listdir("out")) == [".dynamo-mine.part", "a", "other"]
 
 
 def test_no_partial_file_begins_after_an_interruption(monkeypatch):
     folder = DownloadDirectory("out")
 
-    def interrupt(descriptor):
-        duplicate = os.open(".", os.O_RDONLY, dir_fd=descriptor)
-        folder.__exit__()
-        return duplicate
-
-    monkeypatch.setattr(os, "dup", interrupt)
-    with pytest.raises(Failure):
-        folder.begin_file("a")
+    monkeypatch.setattr(local_target, "_find_mode", lambda *_: folder.close())
+    with pytest.raises(Failure), folder.open_file("a"):
+        pass
     assert os.listdir("out") == []
 
 

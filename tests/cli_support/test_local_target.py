@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import stat
+from contextlib import ExitStack, closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -24,9 +25,8 @@ PARTS = st.sampled_from(
 
 def store(folder: DownloadDirectory, name: str, data: bytes = b"new") -> None:
     """Write a whole file."""
-    draft = folder.begin_file(name)
-    draft.write(data)
-    folder.end_file(draft, complete=True)
+    with folder.open_file(name) as sink:
+        sink.write(data)
 
 
 @given(st.lists(st.lists(PARTS, min_size=1, max_size=5).map("/".join), max_size=8))
@@ -44,7 +44,7 @@ def test_no_key_escapes_the_target_directory(names: list[str]) -> None:
         inside.mkdir()
         (inside / "link").symlink_to(outside)
         stored = {}
-        with DownloadDirectory(str(inside)) as folder:
+        with closing(DownloadDirectory(str(inside))) as folder:
             for number, name in enumerate(names):
                 data = str(number).encode()
                 try:
@@ -59,7 +59,7 @@ def test_no_key_escapes_the_target_directory(names: list[str]) -> None:
 
 
 def test_a_file_and_a_directory_of_one_name_are_explained(tmp_path: Path) -> None:
-    with DownloadDirectory(str(tmp_path)) as folder:
+    with closing(DownloadDirectory(str(tmp_path))) as folder:
         store(folder, "a")
         with pytest.raises(Failure, match="conflicts with this path"):
             store(folder, "a/b")
@@ -71,12 +71,13 @@ def test_a_file_and_a_directory_of_one_name_are_explained(tmp_path: Path) -> Non
 
 def test_an_unfinished_file_leaves_nothing() -> None:
     Path("a").write_bytes(b"old")
-    with DownloadDirectory(".") as folder:
-        draft = folder.begin_file("a")
-        draft.write(b"ne")
+    scope = ExitStack()
+    with closing(DownloadDirectory(".")) as folder:
+        scope.enter_context(folder.open_file("a")).write(b"ne")
         assert Path("a").read_bytes() == b"old"
     # A thread may go on for a moment after the command was interrupted.
-    folder.end_file(draft, complete=True)
+    with pytest.raises(Failure):
+        scope.close()
     assert os.listdir() == ["a"]
     assert Path("a").read_bytes() == b"old"
 
@@ -85,7 +86,7 @@ def test_a_replaced_file_keeps_its_permissions(tmp_path: Path) -> None:
     secret = tmp_path / "secret"
     secret.write_bytes(b"old")
     secret.chmod(0o600)
-    with DownloadDirectory(str(tmp_path)) as folder:
+    with closing(DownloadDirectory(str(tmp_path))) as folder:
         store(folder, "secret")
         store(folder, "other")
     assert stat.S_IMODE(secret.stat().st_mode) == 0o600
@@ -96,7 +97,7 @@ def test_a_replaced_file_keeps_its_permissions(tmp_path: Path) -> None:
 
 def test_handles_are_released(tmp_path: Path) -> None:
     before = len(os.listdir("/dev/fd"))
-    with DownloadDirectory(str(tmp_path)) as folder:
+    with closing(DownloadDirectory(str(tmp_path))) as folder:
         for name in ("a/b/c", "a", "../x", "a/b/c/d", "x" * 300):
             try:
                 store(folder, name)

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import sys
-
 import click
 
-from dynamo.cli_support.local_target import StreamSink, download_to_sink
+from dynamo.cli_support.local_target import download_to_sink, open_stream
 from dynamo.cli_support.path_arguments import STORED_PATH, parse_file_path
 from dynamo.cli_support.session import Session, with_cluster
 
@@ -19,6 +17,5 @@ def command(session: Session, files: tuple[str, ...], version: str | None) -> No
     """Print the contents of files."""
     client = session.client()
     for path in [parse_file_path(argument) for argument in files]:
-        sink = StreamSink(sys.stdout.buffer)
-        download_to_sink(path, sink, client, version, lambda _: None)
-        sink.finish()
+        with open_stream("-") as sink:
+            download_to_sink(path, sink, client, version, lambda _: None)

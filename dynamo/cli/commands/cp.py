@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from dynamo.cli.copying.copy_job import CopyJob
-from dynamo.cli.copying.local_upload import UploadMessages, report_unfinished_uploads
+from dynamo.cli.copying.local_files import UploadMessages, report_unfinished_uploads
 from dynamo.cli.copying.options import JobOptions, with_folder_options, with_no_clobber
 from dynamo.cli.copying.plan import Plan, parse_copy_path
 from dynamo.cli.path_lookup import resolve_path
@@ -78,30 +78,23 @@ def command(session: Session, sources: tuple[str, ...], target: str, **flags: An
     uploader = Uploader(client, options.part_size, UploadMessages(), resumes=True)
     paths = [*map(parse_copy_path, sources)]
     try:
-        plan = Plan(client, paths, parse_copy_path(target), options, moves=False)
+        plan = Plan(client, paths, parse_copy_path(target), options, "copy")
         if isinstance(plan.target, StoredPath):
             _warn_of_local_paths(sources)
         elif options.headers:
             raise click.UsageError("--content-type and --cache-control need a target in the store.")
-        CopyJob(session, uploader, plan, options).run()
+        CopyJob(session, plan).run(uploader)
     except Failure as failure:
         is_file_unavailable = failure.code == "no_such_file" or failure.is_refusal
         if is_file_unavailable and not options.recursive and isinstance(paths[0], StoredPath):
             _refuse_folder(client, paths[0])
-        local_path = next((source for source in sources if _is_ambiguous_path(source)), None)
-        noun = "file"
-        folder = os.path.dirname(target)
-        if (
-            local_path is None
-            and failure.code == "no_such_bucket"
-            and _is_ambiguous_path(f"{folder}/")
-        ):
-            noun = "folder"
-            local_path = folder
-        if failure.exit_code != EXIT_NOT_FOUND or local_path is None:
-            raise
-        advice = f"The {noun} on this machine is ./{escape_control_chars(local_path)}."
-        raise Failure(f"{failure.message} {advice}", EXIT_NOT_FOUND, failure.code) from None
+        ambiguous_paths = [("file", source) for source in sources if _is_ambiguous_path(source)]
+        if failure.code == "no_such_bucket" and _is_ambiguous_path(f"{os.path.dirname(target)}/"):
+            ambiguous_paths.append(("folder", os.path.dirname(target)))
+        if failure.exit_code == EXIT_NOT_FOUND and ambiguous_paths:
+            noun, path = ambiguous_paths[0]
+            failure.add_advice(f"The {noun} on this machine is ./{escape_control_chars(path)}.")
+        raise
     finally:
         report_unfinished_uploads(uploader)
 

@@ -9,10 +9,10 @@ import click
 from dynamo.cli.copying.move_job import MoveJob
 from dynamo.cli.copying.options import JobOptions, with_folder_options, with_no_clobber
 from dynamo.cli.copying.plan import Plan, parse_copy_path
+from dynamo.cli.copying.sources import CopyPath
 from dynamo.cli_support.path_arguments import ANY_PATH
 from dynamo.cli_support.session import Session, with_cluster, with_yes_option
 from dynamo.client.failure import EXIT_USAGE, Failure
-from dynamo.client.paths import StoredPath
 from dynamo.text.phrases import escape_control_chars
 
 
@@ -40,14 +40,11 @@ def command(session: Session, sources: tuple[str, ...], target: str, **flags: An
     TARGET works as in `dynamo cp`, and existing files are overwritten. The command asks before it
     replaces a file that has the name of a folder.
     """
-    options = JobOptions(**flags)
-    client = session.client()
-    paths = [*map(_parse_stored_path, sources)]
-    plan = Plan(client, paths, _parse_stored_path(target), options, moves=True)
-    MoveJob(session, client, plan, options).run()
+    *paths, target_path = map(_parse_stored_path, (*sources, target))
+    MoveJob(session, Plan(session.client(), paths, target_path, JobOptions(**flags), "move")).run()
 
 
-def _parse_stored_path(argument: str) -> StoredPath:
+def _parse_stored_path(argument: str) -> CopyPath:
     path = parse_copy_path(argument)
     if isinstance(path, str):
         raise Failure(

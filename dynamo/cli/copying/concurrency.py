@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import resource
 import threading
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, nullcontext
+from collections.abc import Callable, Iterable
+from contextlib import nullcontext
 from typing import TypeVar
 
 from dynamo.cli_support.threads import run_in_threads
@@ -64,26 +64,22 @@ class FileWindow:
         def process_in_turn(file: T) -> None:
             size = size_of(file)
             is_small = size is not None and size <= SMALL_BYTES_MAX
-            with nullcontext() if is_small else self._large_files, self._take_turn():
-                if not self._is_stopped and process(file):
-                    self._grow()
+            with nullcontext() if is_small else self._large_files:
+                self._enter()
+                try:
+                    if not self._is_stopped and process(file):
+                        self._grow()
+                except BaseException:
+                    self._is_stopped = True
+                    raise
+                finally:
+                    self._leave()
 
         self._client.timing = self._timing._replace(sleep=self._back_off)
         try:
             run_in_threads(files, lambda: process_in_turn, self._jobs)
         finally:
             self._client.timing = self._timing
-
-    @contextmanager
-    def _take_turn(self) -> Iterator[None]:
-        self._enter()
-        try:
-            yield
-        except BaseException:
-            self._is_stopped = True
-            raise
-        finally:
-            self._leave()
 
     def _enter(self, timeout_s: float | None = None) -> None:
         with self._vacancy:

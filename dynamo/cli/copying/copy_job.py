@@ -3,26 +3,22 @@
 from __future__ import annotations
 
 import os
-import stat
-import sys
 from contextlib import ExitStack
 
 from dynamo.cli.copying.comparison import equals_local_file, equals_stored_file
-from dynamo.cli.copying.job import Job
-from dynamo.cli.copying.local_upload import check_readable, upload_path
-from dynamo.cli.copying.options import JobOptions
-from dynamo.cli.copying.plan import Item, Plan
-from dynamo.cli.copying.report import JobReport, Outcome, Paths
+from dynamo.cli.copying.job import Job, Result
+from dynamo.cli.copying.local_files import check_readable, upload_path
+from dynamo.cli.copying.plan import Item
+from dynamo.cli.copying.report import Outcome
 from dynamo.cli.copying.targets import MAJORITY_READ
 from dynamo.cli.path_lookup import StoredFile, read_file_state
 from dynamo.cli_support.local_target import (
     DownloadDirectory,
-    StreamSink,
     check_download_path,
     download_to_sink,
+    open_stream,
 )
-from dynamo.cli_support.session import Session, warn
-from dynamo.cli_support.terminal import ProgressBar
+from dynamo.cli_support.session import warn
 from dynamo.client.download import Download
 from dynamo.client.failure import Failure
 from dynamo.client.multipart import UploadTarget
@@ -38,78 +34,40 @@ _IF_ABSENT = {"If-None-Match": "*"}
 
 
 class CopyJob(Job):
-    def __init__(
-        self, session: Session, uploader: Uploader, plan: Plan, options: JobOptions
-    ) -> None:
-        self._is_streamed = _has_stream_target(plan)
-        # The content of a stream may go to the standard output, under whichever name.
-        self._as_json = session.as_json and (options.dry_run or not self._is_streamed)
-        report = JobReport(
-            "copied",
-            as_json=self._as_json,
-            dry_run=options.dry_run,
-            is_only_file=plan.is_single_file,
-        )
-        is_bar_hidden = options.dry_run or (plan.target == "-" and sys.stdout.isatty())
-        bar = ProgressBar(session.timing, in_bytes=True, hidden=is_bar_hidden)
-        super().__init__(uploader.client, plan, options, report, bar)
+    def run(self, uploader: Uploader) -> None:
+        plan, options, exclusions = self._plan, self._options, self._plan.sources.exclusions
         self._uploader = uploader
-        self._stream: StreamSink | None = None
-        self._folder: DownloadDirectory | None = None
-
-    def run(self) -> None:
-        plan, exclusions = self._plan, self._plan.sources.exclusions
         exclusions.check_patterns(plan.items, warns=False)
         if plan.targets and plan.targets.may_look:  # Each refusal would count in the metrics.
-            self._check_forgotten_slash("copy", retries=False)
+            self._check_forgotten_slash()
         self._confirm_sibling_overwrite()
-        # Parallel files would be mixed in a stream.
-        jobs = 1 if self._is_streamed else self._options.jobs
         with ExitStack() as scope:
-            self._open_target(scope)
-            # Ctrl-C also ends a pipe's writer. Another thread could take that for the end.
-            self._process_all(0 if plan.is_single_file and not plan.folder else jobs)
+            if plan.targets and (options.no_clobber or options.dry_run):
+                _ = plan.targets.bucket  # It must exist.
+            if isinstance(plan.target, str) and not (options.dry_run or plan.is_streamed):
+                self._folder = DownloadDirectory(plan.folder, replaces=not options.no_clobber)
+                scope.callback(self._folder.close)
+            self._process_all()
         if exclusions.has_matched and not self._report.counts.total():
             warn("--exclude leaves out every file.")
         self._report.finish()
 
-    def _open_target(self, scope: ExitStack) -> None:
-        target, options = self._plan.target, self._options
-        if isinstance(target, StoredPath):
-            if self._plan.targets and (options.no_clobber or options.dry_run):
-                _ = self._plan.targets.bucket  # It must exist.
-        elif options.dry_run:
-            return
-        elif self._is_streamed:
-            self._stream = _open_stream(target)
-        else:
-            folder = DownloadDirectory(self._plan.folder, replaces=not options.no_clobber)
-            self._folder = scope.enter_context(folder)
-
-    def _handle(self, item: Item, paths: Paths, on_progress: ProgressCallback) -> None:
-        size = 0
-
-        def count_bytes(done_bytes: int) -> None:
-            nonlocal size
-            size = done_bytes
-            on_progress(done_bytes)
-
+    def _handle(self, item: Item, on_progress: ProgressCallback) -> Result | None:
         if item.is_folder_marker:
-            return
+            return None
         if item.fault:
             raise Failure(item.fault)
         if outcome := self._find_skip_reason(item):
-            self._report.add(paths, outcome)
-        elif self._options.dry_run:
-            self._report.add(paths, "copied", self._check_transfer(item))
-        else:
-            response = self._transfer(item, count_bytes)
-            fields = response.json() if response and self._as_json else {}
-            self._report.add(paths, "copied", size, fields)
+            return outcome, {}
+        if self._options.dry_run:
+            on_progress(self._check_transfer(item))
+            return "copied", {}
+        response = self._transfer(item, on_progress)
+        return "copied", response.json() if response and self._as_json else {}
 
     def _find_skip_reason(self, item: Item) -> Outcome | None:
         options = self._options
-        if self._is_streamed or not options.may_skip:
+        if self._plan.is_streamed or not options.may_skip:
             return None
         if isinstance(item.target, str):
             check_download_path(self._plan.folder, item.target)
@@ -145,7 +103,7 @@ class CopyJob(Job):
             assert isinstance(item.target, StoredPath), "one of the two is in the store"
             quote_segment(item.target.key)  # It refuses a name that is not UTF-8.
             return item.size or 0
-        if isinstance(item.target, str) and not self._is_streamed:
+        if isinstance(item.target, str) and not self._plan.is_streamed:
             check_download_path(self._plan.folder, item.target)
         file = self._describe_source(item.source, item)
         if file.etag:
@@ -188,36 +146,7 @@ class CopyJob(Job):
         return response
 
     def _download(self, source: StoredPath, name: str, on_progress: ProgressCallback) -> None:
-        version = self._options.version
-        if self._stream is not None:
-            download_to_sink(source, self._stream, self._client, version, on_progress)
-            self._stream.finish()
-            return
-        assert self._folder is not None, "a file needs a folder"
-        draft = self._folder.begin_file(name)
-        is_complete = False
-        try:
-            download_to_sink(source, draft, self._client, version, on_progress)
-            is_complete = True
-        finally:
-            self._folder.end_file(draft, complete=is_complete)
-
-
-def _has_stream_target(plan: Plan) -> bool:
-    """Return True if the target is the standard output, a pipe or a device."""
-    if plan.target == "-":
-        return True
-    if isinstance(plan.target, StoredPath) or not plan.is_single_file:
-        return False
-    try:
-        mode = os.stat(plan.target).st_mode
-    except OSError:
-        return False
-    return not (stat.S_ISREG(mode) or stat.S_ISDIR(mode))
-
-
-def _open_stream(path: str) -> StreamSink:
-    try:
-        return StreamSink(sys.stdout.buffer if path == "-" else open(path, "wb"))
-    except OSError as error:
-        raise Failure(f"The file cannot be written: {error.strerror}.") from None
+        plan = self._plan
+        file = open_stream(str(plan.target)) if plan.is_streamed else self._folder.open_file(name)
+        with file as sink:
+            download_to_sink(source, sink, self._client, self._options.version, on_progress)

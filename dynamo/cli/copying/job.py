@@ -3,58 +3,56 @@
 from __future__ import annotations
 
 import shlex
+import sys
 from abc import ABC, abstractmethod
 from contextlib import suppress
 from threading import Lock, Thread
+from typing import Any
 
 from dynamo.cli.copying.concurrency import FileWindow
-from dynamo.cli.copying.options import JobOptions
 from dynamo.cli.copying.plan import Item, Plan
-from dynamo.cli.copying.report import JobReport, Paths
-from dynamo.cli_support.session import confirm_or_warn, warn
+from dynamo.cli.copying.report import JobReport, Outcome
+from dynamo.cli_support.session import Session, confirm_or_warn, warn
 from dynamo.cli_support.terminal import ProgressBar
 from dynamo.client.failure import Failure
-from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
 from dynamo.client.upload_source import ProgressCallback
 from dynamo.text.phrases import escape_control_chars, render_names
 
 _EXISTS_CODES = ("file_exists", "precondition_failed", "target_changed")
 
+Result = tuple[Outcome, dict[str, Any]]
+"""With the fields of the node's response. The size is the last progress."""
+
 
 class Job(ABC):
     """The state of one run, shared by its worker threads. It goes on if one of several fails."""
 
-    def __init__(
-        self,
-        client: NodeClient,
-        plan: Plan,
-        options: JobOptions,
-        report: JobReport,
-        bar: ProgressBar,
-    ) -> None:
-        self._client = client
+    def __init__(self, session: Session, plan: Plan) -> None:
+        self._client = plan.client
         self._plan = plan
-        self._options = options
-        self._report = report
-        self._bar = bar
+        self._options = options = plan.options
+        # The content of a stream may go to the standard output, under whichever name.
+        self._as_json = session.as_json and (options.dry_run or not plan.is_streamed)
+        self._report = JobReport(plan.verb, plan.sources, self._as_json, options.dry_run)
+        is_bar_hidden = options.dry_run or (plan.target == "-" and sys.stdout.isatty())
+        self._bar = ProgressBar(session.timing, in_bytes=True, hidden=is_bar_hidden)
         self._bar_lock = Lock()
 
     @abstractmethod
-    def _handle(self, item: Item, paths: Paths, on_progress: ProgressCallback) -> None:
-        """Report the outcome of a file, or raise `Failure`."""
+    def _handle(self, item: Item, on_progress: ProgressCallback) -> Result | None:
+        """Return the outcome of a file, or None for a folder marker. Raise `Failure`."""
 
-    def _check_forgotten_slash(self, verb: str, *, retries: bool) -> bool:
+    def _check_forgotten_slash(self) -> bool:
         """Warn if the user has named a file as the target, and there is such a folder."""
         plan = self._plan
         if plan.targets is None or plan.keeps_names or not plan.is_single_file:
             return False
-        assert isinstance(plan.target, StoredPath)
-        if is_folder := plan.targets.is_named_like_folder(retries=retries):
+        if is_folder := plan.targets.is_named_like_folder(retries=plan.verb == "move"):
             warn(
                 f"The target {plan.target} names a file, but there is also a folder of that name. "
-                f"To {verb} into the folder, write {shlex.quote(str(plan.target.as_folder()))} "
-                "with the slash."
+                f"To {plan.verb} into the folder, write {shlex.quote(f'{plan.target}/')} with the "
+                "slash."
             )
         return is_folder
 
@@ -72,21 +70,23 @@ class Job(ABC):
         elif names:
             confirm_or_warn(f"This overwrites all siblings of {render_names(names)}.", yes)
 
-    def _process_all(self, jobs: int) -> None:
-        """With `jobs` = 0, use no other thread."""
+    def _process_all(self) -> None:
         plan = self._plan
         for source, failure in plan.sources.missing.items():
-            target = plan.full_target(Item(source, plan.find_target(source)))
+            target = plan.full_target(plan.find_target(source))
             self._report.add_missing((source, target), failure)
         plan.items.is_recording = self._bar.is_visible
         with self._bar:
             if self._bar.is_visible:
                 Thread(target=self._measure_total, daemon=True).start()
-            if jobs:
-                FileWindow(self._client, jobs).run(plan.items, self._process, lambda i: i.size)
-            else:
+            if plan.is_single_file and not plan.folder:
+                # Ctrl-C also ends a pipe's writer. Another thread could take that for the end.
                 for item in plan.items:
                     self._process(item)
+            else:
+                # Parallel files would be mixed in a stream.
+                window = FileWindow(self._client, 1 if plan.is_streamed else self._options.jobs)
+                window.run(plan.items, self._process, lambda item: item.size)
 
     def _measure_total(self) -> None:
         with suppress(Exception):  # The job meets the same error.
@@ -98,21 +98,23 @@ class Job(ABC):
 
         def on_progress(new_done_bytes: int) -> None:
             nonlocal done_bytes
-            if self._bar.is_visible:
-                with self._bar_lock:
-                    label = escape_control_chars(str(item.source))[-40:]
-                    self._bar.show(label, done=self._bar.done + new_done_bytes - done_bytes)
-                done_bytes = new_done_bytes
+            with self._bar_lock:
+                label = escape_control_chars(str(item.source))[-40:] if self._bar.is_visible else ""
+                self._bar.show(label, done=self._bar.done + new_done_bytes - done_bytes)
+            done_bytes = new_done_bytes
 
-        paths = item.source, self._plan.full_target(item)
+        paths = item.source, self._plan.full_target(item.target)
         try:
-            self._handle(item, paths, on_progress)
+            result = self._handle(item, on_progress)
         except Failure as failure:
+            on_progress(0)
             if not (self._options.no_clobber and failure.code in _EXISTS_CODES):
-                on_progress(0)
                 is_damaged = isinstance(item.source, StoredPath) and item.file and item.size is None
                 self._report.add_failure(paths, failure, is_damaged=bool(is_damaged))
                 return False
-            self._report.add(paths, "exists")
-        on_progress(item.size or done_bytes)
+            result = "exists", {}
+        if result is not None:
+            self._report.add(paths, result[0], done_bytes, result[1])
+        if not done_bytes:
+            on_progress(item.size or 0)
         return True

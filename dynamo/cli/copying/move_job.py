@@ -9,16 +9,12 @@ from typing import Any
 
 import click
 
-from dynamo.cli.copying.job import Job
-from dynamo.cli.copying.options import JobOptions
+from dynamo.cli.copying.job import Job, Result
 from dynamo.cli.copying.plan import Item, Plan
-from dynamo.cli.copying.report import JobReport, Paths
 from dynamo.cli.path_lookup import StoredFile, inspect_file, read_file_state
 from dynamo.cli_support.path_arguments import Probe
 from dynamo.cli_support.session import Session, confirm, warn
-from dynamo.cli_support.terminal import ProgressBar
 from dynamo.client.failure import Failure
-from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
 from dynamo.client.stored_move import require_source_deleted, send_move
 from dynamo.client.upload_limits import MIB
@@ -30,23 +26,11 @@ _UNCODED_BYTES_MAX = MIB
 
 
 class MoveJob(Job):
-    def __init__(
-        self, session: Session, client: NodeClient, plan: Plan, options: JobOptions
-    ) -> None:
-        report = JobReport(
-            "moved",
-            as_json=session.as_json,
-            dry_run=options.dry_run,
-            is_only_file=plan.is_single_file,
-        )
-        bar = ProgressBar(
-            session.timing, in_bytes=True, hidden=options.dry_run or plan.is_single_file
-        )
-        super().__init__(client, plan, options, report, bar)
+    def __init__(self, session: Session, plan: Plan) -> None:
+        super().__init__(session, plan)
         assert isinstance(plan.target, StoredPath), "mv works only within the store"
         self._target = plan.target
-        self._as_json = session.as_json
-        self._overwrites = not options.no_clobber
+        self._overwrites = not plan.options.no_clobber
 
     def run(self) -> None:
         # This also checks every target and pattern before anything is changed.
@@ -62,7 +46,7 @@ class MoveJob(Job):
         if self._options.dry_run and self._plan.targets:
             _ = self._plan.targets.bucket  # It must exist.
         try:
-            self._process_all(self._options.jobs)
+            self._process_all()
             self._report.finish()
         except KeyboardInterrupt:
             click.echo(_REPEAT_ADVICE, err=True)
@@ -74,7 +58,7 @@ class MoveJob(Job):
 
     def _confirm_folder_clash(self) -> None:
         try:
-            is_folder = self._check_forgotten_slash("move", retries=True)
+            is_folder = self._check_forgotten_slash()
         except Failure as failure:  # A listing needs more nodes than a write.
             if failure.is_temporary:
                 warn(f"It is unknown whether the target is also a folder. {failure.message}")
@@ -85,7 +69,7 @@ class MoveJob(Job):
             if self._overwrites:
                 confirm(f"Replace the existing file {self._target}?", yes=False)
 
-    def _handle(self, item: Item, paths: Paths, on_progress: ProgressCallback) -> None:
+    def _handle(self, item: Item, on_progress: ProgressCallback) -> Result | None:
         source, target, file = item.source, item.target, item.file or StoredFile()
         assert isinstance(source, StoredPath)
         assert isinstance(target, StoredPath)
@@ -93,12 +77,11 @@ class MoveJob(Job):
         if item.is_folder_marker and not file.has_siblings:
             if not is_dry:
                 self._client.request("DELETE", source.url)
-            return
+            return None
         existing = item.existing_target if self._options.no_clobber else None
         # Only the node can tell whether an equal target is the copy of an interrupted run.
         if existing and (is_dry or not file.etag or existing.etag != file.etag):
-            self._report.add(paths, "exists")
-            return
+            return "exists", {}
         if file.failure:
             raise file.failure
         if file.has_siblings and is_dry:
@@ -106,7 +89,8 @@ class MoveJob(Job):
         if file.size is None:  # A lost file must not replace an intact one.
             file = read_file_state(self._client, source) or file
         result = {"size": file.size or 0} if is_dry else self._move(source, target, bool(existing))
-        self._report.add(paths, "moved", result["size"], result)
+        on_progress(result["size"])
+        return "moved", result
 
     def _move(self, source: StoredPath, target: StoredPath, resume: bool) -> dict[str, Any]:
         try:

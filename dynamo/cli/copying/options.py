@@ -11,14 +11,14 @@ from dynamo.cli.copying.concurrency import JOBS, JOBS_MAX, LARGE_FILES_MAX
 
 
 class JobOptions(NamedTuple):
-    """The options of `cp`, of which `mv` has some."""
+    """The options of `cp`, of which `mv` and `rm` have some."""
 
     recursive: bool
     patterns: tuple[str, ...]
-    no_clobber: bool
     dry_run: bool
     jobs: int
     yes: bool
+    no_clobber: bool = False
     skip_unchanged: bool = False
     version: str | None = None
     part_size: int | None = None

@@ -12,8 +12,8 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Iterator, Sequence
-from typing import NamedTuple
+from collections.abc import Iterator
+from typing import NamedTuple, NoReturn
 
 from dynamo.cli.copying.local_files import walk_files
 from dynamo.cli.copying.options import JobOptions
@@ -31,7 +31,7 @@ from dynamo.cli_support.path_arguments import Probe, parse_path
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
-from dynamo.runtime.paths import is_dir
+from dynamo.runtime.paths import exists, is_dir, is_file
 from dynamo.text.phrases import escape_control_chars
 
 
@@ -64,7 +64,7 @@ class Item(NamedTuple):
 def parse_copy_path(text: str) -> CopyPath:
     """Parse a path argument. It is local if it has no slash, or starts with /, ./, ../ or ~/."""
     if not text:
-        raise Failure("A path is empty. Is a shell variable not set?", EXIT_USAGE)
+        _refuse("A path is empty. Is a shell variable not set?")
     if "/" not in text or text.startswith(("/", "./", "../", "~/")):
         return text
     return parse_path(text)
@@ -76,44 +76,37 @@ class Plan:
     def __init__(
         self,
         client: NodeClient,
-        arguments: Sequence[CopyPath],
+        paths: list[CopyPath],
         target: CopyPath,
         options: JobOptions,
-        *,
-        moves: bool,
+        verb: str,
     ) -> None:
-        paths = [a if isinstance(a, str) else resolve_final_dot(client, a) for a in arguments]
+        paths = [p if isinstance(p, str) else resolve_final_dot(client, p) for p in paths]
         self.target = target = target if isinstance(target, str) else resolve_target_dots(target)
         if isinstance(target, str) and any(isinstance(path, str) for path in paths):
-            raise _usage_error(
-                "Both paths are local. A path in the store contains a slash, such as photos/."
-            )
-        self._client = client
-        self._moves = moves
-        verb = "move" if moves else "copy"
+            _refuse("Both paths are local. A path in the store contains a slash, such as photos/.")
+        self.client, self.options, self.verb = client, options, verb
         self.sources = Sources(client, paths, options.patterns, verb, recursive=options.recursive)
         self.is_single_file = self.sources.is_single_file
-        self.keeps_names = _is_container(
-            target, is_single_folder=len(paths) == 1 and not self.is_single_file
-        )
+        self.keeps_names = _is_container(target, len(paths) == 1 and not self.is_single_file)
+        self.is_streamed = target == "-" or (self.is_single_file and _is_special_file(target))
         if len(paths) > 1 and not self.keeps_names:
-            raise _usage_error(f"To {verb} several files, write {target}/ with a slash.")
+            _refuse(f"To {verb} several files, write {target}/ with a slash.")
         if self.keeps_names and "-" in paths:
-            raise _usage_error(f"The standard input has no name. Add a file name after {target}.")
-        self.folder, self._name = "", ""
+            _refuse(f"The standard input has no name. Add a file name after {target}.")
+        for name, count in Counter(map(_base_name, paths)).items():
+            if verb == "copy" and name and count > 1:
+                _refuse(f"Several sources are called {name}. Copy them to different folders.")
+        self.folder, self._name = target if isinstance(target, str) else "", ""
         """The local folder that receives the files, if the target is on this machine."""
-        if isinstance(target, str):
-            self.folder = target
-            if self.is_single_file and not self.keeps_names:
-                # Replace the target of a symbolic link, not the link itself.
-                self.folder, self._name = os.path.split(os.path.realpath(target))
+        if self.folder and self.is_single_file and not self.keeps_names:
+            # Replace the target of a symbolic link, not the link itself.
+            self.folder, self._name = os.path.split(os.path.realpath(self.folder))
         self._source_paths = Counter(source.path for source in self.sources.included)
-        roots = [(s.path, self.find_target(s.path, s.is_folder)) for s in self.sources.included]
-        self._check_roots(roots, paths)
-        stored_roots = [root for _, root in roots if isinstance(root, StoredPath)]
+        roots = self._find_roots()
         self.targets = None
-        if isinstance(target, StoredPath) and stored_roots:
-            self.targets = TargetFiles(client, target, stored_roots, may_skip=options.may_skip)
+        if isinstance(target, StoredPath) and roots:
+            self.targets = TargetFiles(client, target, roots, may_skip=options.may_skip)
         self.items = Spool(self._list_items())
 
     def find_target(self, source: CopyPath, is_folder: bool = False) -> CopyPath:
@@ -124,60 +117,47 @@ class Plan:
         path = self.target.join(name)
         return path.as_folder() if is_folder else path
 
-    def full_target(self, item: Item) -> CopyPath:
+    def full_target(self, target: CopyPath) -> CopyPath:
         """Return the target of an item as a user would name it."""
-        if isinstance(item.target, StoredPath):
-            return item.target
-        return self.target if self._name else os.path.join(self.folder, item.target)
+        if isinstance(target, StoredPath):
+            return target
+        return self.target if self._name else os.path.join(self.folder, target)
 
-    def _check_roots(self, roots: list[tuple[CopyPath, CopyPath]], paths: list[CopyPath]) -> None:
-        """Raise `Failure` if sources would overwrite themselves or each other."""
-        for name, count in Counter(() if self._moves else map(_base_name, paths)).items():
-            if name and count > 1:
-                raise _usage_error(
-                    f"Several sources are called {name}. Copy them to different folders."
-                )
-        sources_by_target: dict[CopyPath, CopyPath] = {}
-        for source, target in roots:
-            sources_by_target.setdefault(target, source)
-        for source, target in roots:
-            if isinstance(source, str) or isinstance(target, str):
+    def _find_roots(self) -> list[StoredPath]:
+        """Return what the sources become. Refuse those that overwrite themselves or each other."""
+        roots = [(s.path, self.find_target(s.path, s.is_folder)) for s in self.sources.included]
+        origins = {root: path for path, root in roots[::-1] if isinstance(root, StoredPath)}
+        for path, root in roots:
+            if isinstance(path, str) or isinstance(root, str):
                 continue
-            if source.covers(target) and self._moves:
-                relation = "onto" if source == target else "into"
-                raise _usage_error(
-                    f"{source} cannot be moved {relation} itself. Nothing was changed."
-                )
-            if source.covers(target) and source.is_folder:
-                raise _usage_error(f"{target} is in {source}, so the copy would never end.")
-            if not self._moves:
-                continue
-            is_unique = self._source_paths[source] == 1
-            if outer := find_cover(self._source_paths, source, is_strict=is_unique):
-                raise _usage_error(f"{outer} already includes {source}. Name only one of them.")
-            if outer := find_cover(
-                sources_by_target, target, is_strict=sources_by_target[target] == source
-            ):
-                raise _usage_error(
-                    f"{sources_by_target[outer]} and {source} would both go to {outer}. Move them "
-                    "to different folders."
-                )
+            if self.verb == "copy":
+                if path.is_folder and path.covers(root):
+                    _refuse(f"{root} is in {path}, so the copy would never end.")
+            elif path.covers(root):
+                relation = "onto" if path == root else "into"
+                _refuse(f"{path} cannot be moved {relation} itself. Nothing was changed.")
+            elif outer := find_cover(self._source_paths, path, self._source_paths[path] == 1):
+                _refuse(f"{outer} already includes {path}. Name only one of them.")
+            elif outer := find_cover(origins, root, origins[root] == path):
+                both = f"{origins[outer]} and {path}"
+                _refuse(f"{both} would both go to {outer}. Move them to different folders.")
+        return list(origins)
 
     def _list_items(self) -> Iterator[Item]:
         for source in self.sources.included:
             for item in self._list_source(source):
-                if self.targets is None or isinstance(item.target, str):
+                if self.targets and isinstance(item.target, StoredPath):
+                    fault = item.fault or self._check_overlap(item.source, item.target)
+                    yield Item(*item[:3], fault, self.targets.find(item.target))
+                else:
                     yield item
-                    continue
-                fault = item.fault or self._check_overlap(item.source, item.target)
-                yield Item(*item[:3], fault, self.targets.find(item.target))
 
     def _list_source(self, source: Source) -> Iterator[Item]:
         path, root = source.path, self.find_target(source.path, source.is_folder)
         if not source.is_folder:
             has_folder = isinstance(path, StoredPath) and path.as_folder() in self._source_paths
             fault = "A folder has the same name. Copy the file separately under another name."
-            yield Item(path, root, source.file, fault if has_folder and not self._moves else "")
+            yield Item(path, root, source.file, fault if has_folder and self.verb == "copy" else "")
         elif isinstance(path, str):
             for name, size, fault in walk_files(path, self.sources.exclusions):
                 yield Item(os.path.join(path, name), _join(root, name), StoredFile(size), fault)
@@ -202,15 +182,15 @@ class Plan:
 
     def _check_overlap(self, source: CopyPath, target: StoredPath) -> str:
         """Return the fault of a copy that would replace another source, or refuse such a move."""
-        outer = find_cover(self._source_paths, target)
+        outer = find_cover(self._source_paths, target, is_strict=False)
         if not outer or source == target:
             return ""
-        if self._moves:
-            raise _usage_error(
+        if self.verb == "move":
+            _refuse(
                 f"{source} would become {target}, but {outer} is moved too. Move it to an unused "
                 "name first, and from there to the target."
             )
-        file = Probe(inspect_file, self._client, target)
+        file = Probe(inspect_file, self.client, target)
         if not (file.result or file.refusal):
             return ""
         return (
@@ -219,13 +199,20 @@ class Plan:
         )
 
 
-def _is_container(target: CopyPath, *, is_single_folder: bool) -> bool:
+def _is_container(target: CopyPath, is_single_folder: bool) -> bool:
     """Return True if the target is a folder in which the sources keep their names."""
     if isinstance(target, StoredPath):
         return target.is_folder
     if target.endswith("/") or os.path.basename(target) in (".", ".."):
         return True
     return is_dir(target, if_unknown=False) and not is_single_folder
+
+
+def _is_special_file(path: CopyPath) -> bool:
+    """Return True for a pipe or a device."""
+    if isinstance(path, StoredPath) or not exists(path, if_unknown=False):
+        return False
+    return not (is_file(path, if_unknown=True) or is_dir(path, if_unknown=True))
 
 
 def _join(folder: CopyPath, name: str) -> CopyPath:
@@ -242,5 +229,5 @@ def _base_name(path: CopyPath) -> str:
     return path.key.removesuffix("/").rpartition("/")[2] if path.key else path.bucket
 
 
-def _usage_error(message: str) -> Failure:
-    return Failure(escape_control_chars(message), EXIT_USAGE)
+def _refuse(message: str) -> NoReturn:
+    raise Failure(escape_control_chars(message), EXIT_USAGE)

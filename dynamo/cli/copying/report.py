@@ -11,6 +11,7 @@ from typing import Any, Literal
 
 import click
 
+from dynamo.cli.copying.sources import Sources
 from dynamo.client.failure import EXIT_DENIED, EXIT_FAILURE, EXIT_NOT_FOUND, EXIT_TEMPFAIL, Failure
 from dynamo.client.paths import StoredPath
 from dynamo.text.phrases import escape_control_chars, format_count, render_size
@@ -22,19 +23,18 @@ Outcome = Literal["copied", "moved", "deleted", "unchanged", "exists", "failed"]
 Paths = tuple[StoredPath | str, ...]
 """The source and the target of a file, or only the file that is deleted."""
 
-_DRY_RUN_LABELS = {"copied": "Would copy", "moved": "Would move", "deleted": "Would delete"}
+_SUCCESSES: dict[str, Outcome] = {"copy": "copied", "move": "moved", "delete": "deleted"}
 
 
 class JobReport:
     """Threads may share it."""
 
-    def __init__(
-        self, success: Outcome, *, as_json: bool, dry_run: bool, is_only_file: bool
-    ) -> None:
-        self._success = success
+    def __init__(self, verb: str, sources: Sources, as_json: bool, dry_run: bool) -> None:
+        self._verb = verb
+        self._success = _SUCCESSES[verb]
         self._as_json = as_json
         self._dry_run = dry_run
-        self._is_only_file = is_only_file
+        self._is_only_file = sources.is_single_file
         self._lock = Lock()
         self._cluster_failure_count = 0
         self.size = 0
@@ -62,18 +62,18 @@ class JobReport:
 
     def add_missing(self, paths: Paths, failure: Failure) -> None:
         click.echo(failure.message, err=True)
-        self.add(paths, "failed", fields=take_error_fields(failure))
+        self.add(paths, "failed", fields=_take_error_fields(failure))
 
     def add_failure(self, paths: Paths, failure: Failure, *, is_damaged: bool = False) -> None:
         """Record a file that failed. Raise `Failure` if that ends the command."""
-        self.add(paths, "failed", fields=take_error_fields(failure) if self._as_json else {})
+        self.add(paths, "failed", fields=_take_error_fields(failure) if self._as_json else {})
         if self._is_only_file or failure.ends_all:
             self.fatal_failure = failure
             raise failure
         click.echo(f"{escape_control_chars(str(paths[0]))}: {failure.message}", err=True)
         with self._lock:
             self.failures[failure.exit_code, failure.code] = failure
-            self._cluster_failure_count += not is_damaged and is_cluster_failure(failure)
+            self._cluster_failure_count += not is_damaged and _is_cluster_failure(failure)
             if self._cluster_failure_count >= FAILURES_MAX:
                 self.fatal_failure = self._incomplete_error(" The remaining files were skipped.")
                 raise self.fatal_failure
@@ -87,7 +87,7 @@ class JobReport:
             click.echo(summary, err=True)
 
     def _summarize(self) -> str:
-        label = _DRY_RUN_LABELS[self._success] if self._dry_run else self._success.capitalize()
+        label = f"Would {self._verb}" if self._dry_run else self._success.capitalize()
         files = format_count(self.counts[self._success], "file")
         if self._success == "deleted":  # The real run prints a summary of each folder.
             return f"{label} {files}. Nothing was changed." if self._dry_run else ""
@@ -111,7 +111,7 @@ class JobReport:
         return Failure(message, statuses.pop() if is_uniform else EXIT_FAILURE)
 
 
-def is_cluster_failure(failure: Failure) -> bool:
+def _is_cluster_failure(failure: Failure) -> bool:
     """Return True if a failure is not due to its file, so that the next files may meet it too."""
     if failure.exit_code == EXIT_DENIED:  # The credential may have expired, or been revoked.
         return not failure.is_refusal and failure.code != "version_locked"
@@ -123,7 +123,7 @@ def _spell(path: StoredPath | str) -> str:
     return path if isinstance(path, str) else "/".join(path)
 
 
-def take_error_fields(failure: Failure) -> dict[str, Any]:
+def _take_error_fields(failure: Failure) -> dict[str, Any]:
     """Return the JSON fields of a failure, which then no longer prints them itself."""
     fields: dict[str, Any] = {}
     with suppress(ValueError, TypeError):  # A proxy's error is no JSON.

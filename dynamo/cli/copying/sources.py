@@ -76,9 +76,7 @@ class Sources:
         return [Source(path, path.is_folder, file) for path, file in paths.items()]
 
 
-def find_cover(
-    paths: Container[CopyPath], path: StoredPath, *, is_strict: bool = False
-) -> StoredPath | None:
+def find_cover(paths: Container[CopyPath], path: StoredPath, is_strict: bool) -> StoredPath | None:
     """Return a folder among `paths` that contains `path`, or `path` itself unless `is_strict`."""
     ends = (0, *(index + 1 for index, char in enumerate(path.key) if char == "/"), None)
     covers = (StoredPath(path.bucket, path.key[:end]) for end in ends)

@@ -11,6 +11,7 @@ from threading import Lock
 import click
 
 from dynamo.cli.copying.concurrency import JOBS, FileWindow
+from dynamo.cli.copying.options import JobOptions
 from dynamo.cli.copying.report import JobReport
 from dynamo.cli.copying.sources import Sources, find_cover
 from dynamo.cli.copying.spool import Spool
@@ -34,21 +35,12 @@ BATCHES_MAX = 3
 class Removal:
     """The files that one `dynamo rm` deletes. It goes on if one of several fails."""
 
-    def __init__(
-        self,
-        session: Session,
-        paths: Sequence[StoredPath],
-        patterns: Sequence[str],
-        *,
-        recursive: bool,
-        dry_run: bool,
-    ) -> None:
+    def __init__(self, session: Session, paths: Sequence[StoredPath], options: JobOptions) -> None:
         self._timing = session.timing
-        self._client = session.client()
-        sources = Sources(self._client, paths, patterns, "delete", recursive=recursive)
-        self._report = JobReport(
-            "deleted", as_json=session.as_json, dry_run=dry_run, is_only_file=sources.is_single_file
-        )
+        self._client = client = session.client()
+        self._options = options
+        sources = Sources(client, paths, options.patterns, "delete", recursive=options.recursive)
+        self._report = JobReport("delete", sources, session.as_json, options.dry_run)
         self._files: dict[StoredPath, StoredFile] = {}
         self._folders: dict[StoredPath, Spool[tuple[str, StoredFile]]] = {}
         self._totals: dict[StoredPath, int] = {}
@@ -69,7 +61,14 @@ class Removal:
         for missing_path, failure in sources.missing.items():
             self._report.add_missing((missing_path,), failure)
 
-    def print_dry_run(self) -> None:
+    def run(self) -> None:
+        if self._options.dry_run:
+            self._print_files()
+        else:
+            self._remove_files()
+        self._report.finish()
+
+    def _print_files(self) -> None:
         for path, file in self._files.items():
             self._report.add((path,), "deleted")
             if not file.is_confirmed:
@@ -78,17 +77,17 @@ class Removal:
             files.is_recording = False
             for name, _ in files:
                 self._report.add((folder.join(name),), "deleted")
-        self._report.finish()
 
-    def run(self, jobs: int, *, yes: bool) -> None:
+    def _remove_files(self) -> None:
         """Ask everything first, so that "no" changes nothing, and files written meanwhile stay."""
+        jobs, yes = self._options.jobs, self._options.yes
         for path, file in self._files.items():
             if file.has_siblings:
                 confirm_or_warn(f"This deletes all siblings of {path}.", yes)
         folders = [folder for folder, files in self._folders.items() if any(files)]
         for folder in folders:
             if (mirror_note := describe_affected_mirrors(self._client, folder)) or not yes:
-                self._confirm(folder, mirror_note, yes=yes)
+                self._confirm(folder, mirror_note)
         # An unconfirmed file is the likeliest to be refused, which then stops the command.
         for path, file in sorted(self._files.items(), key=lambda item: item[1].is_confirmed):
             self._remove_file(path, is_confirmed=file.is_confirmed)
@@ -101,22 +100,21 @@ class Removal:
                 remove = partial(self._remove_batch, window, bar, folder.bucket)
                 run_in_threads(_cut(keys, size), lambda: remove, count)  # noqa: B023
             click.echo(f"Deleted: {format_count(bar.done, 'file')}.", err=True)
-        self._report.finish()
 
-    def _confirm(self, folder: StoredPath, mirror_note: str, *, yes: bool) -> None:
+    def _confirm(self, folder: StoredPath, mirror_note: str) -> None:
         counts = Counter(file.has_siblings for _, file in self._folders[folder])
         self._totals[folder] = counts.total()
         description = f"{format_count(counts.total(), 'file')} in {folder}{mirror_note}"
         if counts[True]:
             description += f", including {format_count(counts[True], 'file')} with siblings"
-        confirm(f"Delete {description}?", yes, is_warning=True)
+        confirm(f"Delete {description}?", self._options.yes, is_warning=True)
 
     def _list_keys(self, folder: StoredPath) -> Iterator[str]:
         """With --yes, a folder is counted only for the warning about its siblings."""
         files = self._folders[folder]
         for number, (name, file) in enumerate(files):
             if file.has_siblings and files.is_recording and folder not in self._totals:
-                self._confirm(folder, "", yes=True)
+                self._confirm(folder, "")
             files.is_recording = number < COUNTED_MAX
             yield folder.key + name
 

@@ -11,6 +11,7 @@ from typing import Any
 import click
 
 from dynamo.cli.copying.concurrency import FileWindow
+from dynamo.cli.copying.options import JobOptions
 from dynamo.cli.copying.spool import Spool
 from dynamo.cli.path_lookup import needs_recursive_error
 from dynamo.cli.removal.files import describe_affected_mirrors
@@ -29,32 +30,30 @@ Entry = dict[str, Any]
 class OldVersionRemoval:
     """The versions that one `dynamo rm --old-versions` deletes."""
 
-    def __init__(self, session: Session, path: StoredPath, *, recursive: bool) -> None:
-        if path.is_folder and not recursive:
+    def __init__(self, session: Session, path: StoredPath, options: JobOptions) -> None:
+        if path.is_folder and not options.recursive:
             raise needs_recursive_error(path, "delete")
         self._session = session
         self._client = session.client()
         self._path = path
-        self._recursive = recursive
+        self._options = options
         self._lock = Lock()
         self._counts = Counter[str]()
         self._is_paused: bool | None = None
 
-    def print_dry_run(self) -> None:
-        for entry in self._list_old_versions():
-            self._record(entry, "deleted")
-            if not self._session.as_json:
-                click.echo(f"{self._file_of(entry)} {escape_control_chars(entry['id'])}")
-        click.echo(f"Would delete {self._describe_total()}. Nothing was changed.", err=True)
-
-    def run(self, jobs: int, *, bypass_governance: bool, yes: bool) -> None:
+    def run(self, bypass_governance: bool) -> None:
         """Versions that become old during the prompt stay."""
+        if self._options.dry_run:
+            for entry in self._list_old_versions():
+                self._record(entry, "deleted")
+            click.echo(f"Would delete {self._describe_total()}. Nothing was changed.", err=True)
+            return
         entries = Spool(self._list_old_versions())
         if total := sum(1 for _ in entries):
             mirror_note = describe_affected_mirrors(self._client, self._path)
             amount = format_count(total, "old version")
             prompt = f"Delete {amount} in {self._path}{mirror_note} for good?"
-            confirm(prompt, yes, is_warning=bool(mirror_note))
+            confirm(prompt, self._options.yes, is_warning=bool(mirror_note))
 
         def remove(entry: Entry) -> bool:
             file = self._file_of(entry)
@@ -72,7 +71,7 @@ class OldVersionRemoval:
 
         with ProgressBar(self._session.timing) as bar:
             bar.show(str(self._path), total=total)
-            FileWindow(self._client, jobs).run(entries, remove, size_of=lambda _: 0)
+            FileWindow(self._client, self._options.jobs).run(entries, remove, size_of=lambda _: 0)
         click.echo(f"Deleted: {self._describe_total()}.", err=True)
         if locked_count := self._counts["locked"]:
             message = f"Object lock protects {format_count(locked_count, 'old version')}."
@@ -88,7 +87,7 @@ class OldVersionRemoval:
             raise not_found_error(self._path)
 
     def _list_versions(self) -> Iterator[Entry]:
-        if self._recursive:
+        if self._options.recursive:
             yield from list_versions(self._client, self._path.as_folder())
         if not self._path.is_folder:
             try:
@@ -121,6 +120,8 @@ class OldVersionRemoval:
             if self._session.as_json:
                 file = self._file_of(entry)._asdict()
                 click.echo(json.dumps({**file, "version": entry["id"], "outcome": outcome}))
+            elif self._options.dry_run:
+                click.echo(f"{self._file_of(entry)} {escape_control_chars(entry['id'])}")
 
     def _describe_total(self) -> str:
         count = format_count(self._counts["deleted"], "old version")

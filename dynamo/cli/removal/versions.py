@@ -8,6 +8,7 @@ from functools import partial
 
 import click
 
+from dynamo.cli.copying.options import JobOptions
 from dynamo.cli.path_lookup import inspect_file
 from dynamo.cli_support.path_arguments import Probe
 from dynamo.cli_support.session import Session, confirm, warn
@@ -24,14 +25,9 @@ from dynamo.text.phrases import escape_control_chars
 
 
 def remove_version(
-    session: Session,
-    file: StoredPath,
-    version: str,
-    *,
-    bypass_governance: bool,
-    dry_run: bool,
-    yes: bool,
+    session: Session, file: StoredPath, options: JobOptions, bypass_governance: bool
 ) -> None:
+    version, dry_run, yes = options.version or "", options.dry_run, options.yes
     client = session.client()
     noun = "sibling" if is_sibling_id(version) else "version"
     label = f"{noun} {escape_control_chars(version)} of {file}"

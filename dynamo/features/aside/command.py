@@ -6,7 +6,7 @@ import json
 import os
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from itertools import groupby, islice
 from operator import itemgetter
@@ -129,8 +129,9 @@ def export(session: Session, name: str, folder: str, prefix: str) -> None:
     node = _SetAsideFileLister(session, name)
     saved_count = 0
     failed_count = 0
-    with DownloadDirectory(folder) as target, ProgressBar(session.timing) as bar:
-        index = target.begin_file(INDEX)
+    with closing(DownloadDirectory(folder)) as target, ProgressBar(session.timing) as bar:
+        index_scope = ExitStack()
+        index = index_scope.enter_context(target.open_file(INDEX))
         try:
             for file in node.list_files(prefix):
                 _export_file(node.client, target, file)
@@ -139,7 +140,7 @@ def export(session: Session, name: str, folder: str, prefix: str) -> None:
                 failed_count += bool(file["fault"])
                 bar.show(f"Exported {format_count(saved_count, 'file')}.")
         finally:
-            target.end_file(index, complete=True)
+            index_scope.close()  # Even an incomplete index is kept.
     os.sync()  # The operator may discard the originals next.
     if session.as_json:
         click.echo(json.dumps({"exported": saved_count, "failed": failed_count}))
@@ -282,23 +283,18 @@ def _save_file(client: NodeClient, target: DownloadDirectory, file: Json) -> str
     """Download a file to the first of its possible paths that is free and valid, and return it."""
     suffix = blake3(f"{file['member']} {file['id']}".encode()).hexdigest()[:24]
     preferred_path = f"files/{file['bucket']}/{file['key']}"
-    draft = None
-    for path in () if file["is_internal"] else (preferred_path, f"{preferred_path}~{suffix}"):
-        if not exists(os.path.join(target.path, path), if_unknown=True):
-            with suppress(Failure, UnicodeError):
-                draft = target.begin_file(path)
-                break
-    if draft is None:
-        path = f"other/{suffix}"
-        draft = target.begin_file(path)
     query = urlencode({"member": file["member"]})
-    is_complete = False
-    try:
-        receive = partial(_receive_file, client, file, draft)
+    with ExitStack() as scope:
+        for path in () if file["is_internal"] else (preferred_path, f"{preferred_path}~{suffix}"):
+            if not exists(os.path.join(target.path, path), if_unknown=True):
+                with suppress(Failure, UnicodeError):
+                    sink = scope.enter_context(target.open_file(path))
+                    break
+        else:
+            path = f"other/{suffix}"
+            sink = scope.enter_context(target.open_file(path))
+        receive = partial(_receive_file, client, file, sink)
         client.exchange("GET", f"/v1/aside/files/{file['id']}?{query}", {}, receive)
-        is_complete = True
-    finally:
-        target.end_file(draft, complete=is_complete)
     return path
 
 
