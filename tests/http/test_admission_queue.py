@@ -8,7 +8,6 @@ import pytest
 
 from dynamo.http.admission_limit import LIMIT_MIN, STARVED_LIMIT_MIN, STARVED_S
 from dynamo.http.admission_queue import DIRECT_MAX, AdmissionQueue
-from dynamo.http.errors import error_response
 from dynamo.http.request_body import BufferedBody
 from dynamo.http.route_description import ResponseSpec, describe
 from dynamo.http.site import ApiRoutes, site
@@ -23,7 +22,6 @@ class Waiter:
 
     method = b"GET"
     path = b"/"
-    site = SimpleNamespace(describe_error=error_response)
     extra_headers = ()
     finished = startedWriting = False
     is_long_poll = False
@@ -43,8 +41,8 @@ class Waiter:
     def header(self, name):
         return None
 
-    def respond_with_result(self, answer):
-        assert answer.status == 503
+    def respond_with_error(self, error, status):
+        assert status == 503
         self.server.waits_of_refused.append(self.server.clock.now - self.queued_at)
 
 
@@ -94,10 +92,13 @@ class NginxWaiter(Waiter):
         return self.tier if name == b"x-backlog" else None
 
     def respond_with_result(self, answer):
-        if answer.status == 425:
-            resent = NginxWaiter(self.server)
-            resent.tier = "resent"
-            self.server.clock.callLater(0, self.server.queue.add, resent, self.server.serve)
+        assert answer.status == 425
+        resent = NginxWaiter(self.server)
+        resent.tier = "resent"
+        self.server.clock.callLater(0, self.server.queue.add, resent, self.server.serve)
+
+    def respond_with_error(self, error, status):
+        """The node counts the refusal."""
 
 
 @pytest.mark.parametrize(("seconds", "is_served"), [(13, True), (60, False)])
