@@ -6,7 +6,6 @@ from collections.abc import Awaitable, Sequence
 from typing import Protocol, TypeVar
 
 from dynamo.errors import ClientLeft, DynamoError, NoSuchBucket
-from dynamo.http.errors import error_status
 from dynamo.http.request import Request
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import RequestOptions, WriteResult
@@ -74,7 +73,7 @@ async def delete_listed_files(
             with request.record_deletion(bucket, file.key, file.version_id):
                 return await file.delete()
         except DynamoError as error:
-            if isinstance(error, NoSuchBucket | ClientLeft) or error_status(error) in (None, 500):
+            if isinstance(error, NoSuchBucket | ClientLeft) or error.http_status is None:
                 raise
             return error.with_traceback(None)  # Its frames would keep the whole request alive.
 

@@ -8,10 +8,13 @@ from random import Random
 import pytest
 
 from dynamo.client.node_client import quote_segment
+from dynamo.http.response_channel import ResponseChannel
+from dynamo.kernel.coordinator.coordinator import Coordinator
 from tests.features.access.policies import allow, deny, document
+from tests.features.file_operations.paused_moves import pause_once
 from tests.features.file_operations.store import KINDS, Rest, Store, decode, problem
 from tests.support.cluster import API_PORT
-from tests.support.keyed_store import APP, NOBODY, ROOT
+from tests.support.keyed_store import APP, NOBODY, ROOT, request
 from tests.support.s3 import ADMIN
 
 NAMES = (".", "..", "a//b/", "/", " x ", "a b+%2F?#", "é☃", "a\nb\x01", "objects", "k" * 1000)
@@ -83,6 +86,11 @@ def write_history(owner, author, kind, key, random):
         assert owner.hold(key, owner.version_id(stored), True).status < 300
 
 
+def read_audit_log(bucket):
+    line = f"GET /v1/audit?file={bucket.name}/&limit=1000"
+    return decode(bucket.store.call(line, token=ADMIN))["entries"]
+
+
 def observe(owner, cursor):
     """Return what readers, consumers of the feed and auditors see, without ids and times."""
     store = owner.store
@@ -91,10 +99,9 @@ def observe(owner, cursor):
     versions = [(key, id_ == "null", is_marker) for key, id_, is_marker in owner.versions()]
     changes = decode(owner.call(f"GET changes?after={cursor}"))["changes"]
     events = {(c["key"], c["event"], json.dumps(c.get("author"))) for c in changes}
-    log = decode(store.call(f"GET /v1/audit?file={owner.name}/&limit=1000", token=ADMIN))
     audited = sorted(
         (entry["file"].partition("/")[2], entry["key"], entry["outcome"], entry["status"])
-        for entry in log["entries"]
+        for entry in read_audit_log(owner)
         if "/objects" in entry["action"]
     )
     return files, versions, events, audited
@@ -121,19 +128,6 @@ def play(store, kind, client, delete):
     return first, seen, second, observe(owner, cursor)[:2]
 
 
-@pytest.mark.parametrize(
-    ("kind", "client"),
-    [
-        pytest.param(kind, client, marks=() if client in ("prefix", "guest") else pytest.mark.long)
-        for kind in (*KINDS, "locked")
-        for client in CLIENTS
-        if client != "guest" or kind in ("latest", "versioned")
-    ],
-)
-def test_a_list_and_its_retry_have_the_effects_of_single_deletes(store, kind, client):
-    assert play(store, kind, client, delete_together) == play(store, kind, client, delete_singly)
-
-
 @pytest.mark.parametrize("kind", ["siblings", "versioned"])
 def test_single_deletes_with_the_key_of_a_list_spare_later_writes(store, kind):
     bucket = store.add_bucket(kind)
@@ -143,6 +137,17 @@ def test_single_deletes_with_the_key_of_a_list_spare_later_writes(store, kind):
         bucket.put(key, b"later")
     delete_singly(bucket, ["a", "missing"], **SAME_KEY)
     assert bucket.get("a").body == bucket.get("missing").body == b"later"
+
+
+def test_only_a_single_delete_can_spare_a_sibling(store):
+    bucket = store.add_bucket("siblings")
+    bucket.put("a", b"read")
+    context = bucket.get("a").headers["x-dynamo-context"]
+    bucket.put("a", b"unread")
+    delete_singly(bucket, ["a"], x_dynamo_context=context)
+    assert bucket.get("a").body == b"unread"
+    delete_together(bucket, ["a"])
+    assert bucket.get("a").status == 404
 
 
 def test_a_retry_by_a_balancer_succeeds_and_spares_later_writes(store):
@@ -168,6 +173,8 @@ def test_an_invalid_request_deletes_nothing(store):
     )
     for body in bodies:
         assert bucket.call("DELETE objects", body).status == 400, body
+    detail = decode(bucket.call("DELETE objects", {"keys": ["a", ""]}), 400)["detail"]
+    assert detail == "keys[1]: The file's name is empty."
     good = {"keys": ["a"]}
     for headers in ({"if_match": "*"}, {"x_dynamo_context": "x"}, {"idempotency_key": "k" * 999}):
         assert bucket.call("DELETE objects", good, **headers).status in (400, 501), headers
@@ -180,3 +187,59 @@ def test_an_invalid_request_deletes_nothing(store):
 def test_each_file_reports_its_own_missed_quorum(store):
     result = decode(store.add_bucket().call("DELETE objects?w=4&n=4", {"keys": ["a", "b"]}))
     assert [(f["key"], f["error"]["status"]) for f in result["failed"]] == [("a", 503), ("b", 503)]
+
+
+def test_a_client_that_may_delete_no_file_is_refused(store):
+    stranger = Rest(store, store.add_bucket().name, APP)
+    assert problem(stranger.call("DELETE objects", {"keys": ["a"]})) == (403, "access_denied")
+
+
+def test_the_history_and_the_audit_log_name_the_client_and_the_file(store):
+    bucket = store.add_bucket("versioned")
+    delete_together(bucket, ["a"])
+    (marker,) = decode(bucket.list_versions())["versions"]
+    assert marker["author"]["name"] == "root"
+    assert read_audit_log(bucket)[0]["target"] == f"{bucket.name}/a"
+
+
+def begin_deleting(store, bucket, monkeypatch):
+    """Return a pause after the permission check of the file "a", and a list for the response."""
+    pauses = pause_once(monkeypatch, Coordinator, "delete")
+    line = f"DELETE /v1/buckets/{bucket.name}/objects"
+    responses = store.begin_sending(request(bucket.token, line, {"keys": ["a"]}), port=API_PORT)
+    store.cluster.until(lambda: pauses, "the delete is authorized")
+    return pauses[0], responses
+
+
+def test_a_guest_does_not_delete_what_the_owner_has_just_written(store, monkeypatch):
+    owner, guest = store.share_bucket()
+    guest.s3.put("a", b"guest")
+    pause, responses = begin_deleting(store, guest, monkeypatch)
+    owner.s3.put("a", b"owner")
+    pause.callback(None)
+    store.cluster.until(lambda: responses, "the delete ends")
+    assert (responses[0].status, owner.get("a").body) == (403, b"owner")
+
+
+def test_nothing_is_deleted_for_a_client_that_has_left(store, monkeypatch):
+    bucket = store.add_bucket()
+    bucket.put("a", b"content")
+    pause, responses = begin_deleting(store, bucket, monkeypatch)
+    with monkeypatch.context() as patch:
+        patch.setattr(ResponseChannel, "has_client_left", lambda *_: True)
+        pause.callback(None)
+        store.cluster.until(lambda: responses, "the delete ends")
+    assert (responses[0].status, bucket.get("a").body) == (400, b"content")
+
+
+@pytest.mark.parametrize(
+    ("kind", "client"),
+    [
+        pytest.param(kind, client, marks=() if client in ("prefix", "guest") else pytest.mark.long)
+        for kind in (*KINDS, "locked")
+        for client in CLIENTS
+        if client != "guest" or kind in ("latest", "versioned")
+    ],
+)
+def test_a_list_and_its_retry_have_the_effects_of_single_deletes(store, kind, client):
+    assert play(store, kind, client, delete_together) == play(store, kind, client, delete_singly)

@@ -138,7 +138,7 @@ async def delete_objects(store: S3Store, call: S3Call) -> HttpResponse:
     objects = [_ListedObject(store, call, source, bypass) for source in object_elements]
     outcomes = await delete_listed_files(call.request, call.bucket, objects)
     for outcome in outcomes:
-        if isinstance(outcome, DynamoError) and status_and_code_of(outcome)[0] in (503, 507):
+        if isinstance(outcome, DynamoError) and status_and_code_of(outcome)[0] in (500, 503, 507):
             raise outcome
     elements = [
         listed_object.render(outcome)

@@ -12,7 +12,7 @@ from typing import Annotated
 import attrs
 import msgspec
 
-from dynamo.errors import AccessDenied, BadRequest
+from dynamo.errors import AccessDenied, BadRequest, DynamoError
 from dynamo.http.errors import HttpResponse, ProblemDocument, describe_problem, json_response
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import FILE_DELETE, describe
@@ -105,15 +105,18 @@ class BulkDeleteApi:
         request.foreground = True
         files = [_ListedFile(request, self.coordinator, name, key, options) for key in keys]
         errors = await delete_listed_files(request, name, files)
-        if errors[0] is not None and all(isinstance(error, AccessDenied) for error in errors):
-            raise errors[0]
-        outcomes = _DeletedFilesJson([], [])
-        for key, error in zip(keys, errors, strict=True):
-            if error is None:
-                outcomes.deleted.append(key)
-            else:
-                outcomes.failed.append(_FailedDeleteJson(key, describe_problem(error)))
-        return json_response(outcomes)
+        return json_response(_describe_outcomes(dict(zip(keys, errors, strict=True))))
+
+
+def _describe_outcomes(errors: dict[str, DynamoError | None]) -> _DeletedFilesJson:
+    """Raise `AccessDenied` instead if that is the outcome of every file."""
+    denials = [error for error in errors.values() if isinstance(error, AccessDenied)]
+    if len(denials) == len(errors):
+        raise denials[0]
+    return _DeletedFilesJson(
+        [key for key, error in errors.items() if error is None],
+        [_FailedDeleteJson(key, describe_problem(error)) for key, error in errors.items() if error],
+    )
 
 
 def _check_keys(keys: list[str]) -> list[str]:
