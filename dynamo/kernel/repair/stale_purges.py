@@ -2,10 +2,11 @@
 
 A restore may be meant to undo the purge of a bucket. A member that was not restored spreads that
 purge again. Its state looks like that of a purge which this node has missed while it was down, but
-either of two facts tells them apart:
+each of these facts tells them apart:
 
-- A peer has seen a later state of this directory. Only the first processes after a restore learn
-  that, and it concerns the buckets that are deleted by then.
+- A peer has seen a later state of this directory. So that it has, a node sends each purge to all
+  members. Only the first processes after a restore learn this, for the buckets deleted by then.
+- This node has missed the deletion, and another member has been restored since.
 - The bucket was deleted before a start of this node, and a majority did not know of it afterwards.
   Without a restore, every majority would.
 
@@ -21,8 +22,13 @@ from dynamo.kernel.membership.cluster_clock import AgreedClock
 from dynamo.kernel.membership.directory_history import Rollback
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.quorum.counting import majority
+from dynamo.kernel.replica.fan_out import query_members
+from dynamo.kernel.storage.buckets.index import has_records
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.wire.peer_messages import BucketMerge
+
+REPLY_TIMEOUT_S = 1.0
 
 KNOWN_DELETIONS_ROW = b"known deletions"
 """The `meta` key for `KnownDeletions`."""
@@ -49,6 +55,7 @@ class StalePurgeGuard:
     _started_at: float = attrs.field(init=False)
     _has_asked_majority: bool = attrs.field(default=False, init=False)
     _has_noted_restore: bool = attrs.field(default=False, init=False)
+    _announced_ids: set[bytes] = attrs.field(factory=set, init=False)
 
     def __attrs_post_init__(self) -> None:
         self._started_at = self._clock.clock.seconds()
@@ -69,20 +76,27 @@ class StalePurgeGuard:
 
     async def update(self) -> None:
         """Judge the buckets that are deleted now, and store the result. Raises `StorageFault`."""
+        await self._announce_purges()
         if self._awaits_handshake():
             return
         table = self._records.buckets
         now_ms = self._clock.wall_ms()
+        started_ms = now_ms - round((self._clock.clock.seconds() - self._started_at) * 1000)
         is_restored = self._has_new_restore()
+        hellos = self._view.peers.hello_responses()
+        peer_restored_ms = max((hello.started * 1000 for hello in hellos if hello.lost), default=0)
         has_majority = self._has_merged_majority()
         until_ms = self._known.complete_until_ms
         if has_majority and table.live and (not self._has_asked_majority or now_ms < until_ms):
-            until_ms = now_ms - round((self._clock.clock.seconds() - self._started_at) * 1000)
+            until_ms = started_ms
         verdicts = {}
         for bucket_id in (*table.retained, *table.purged.uncleaned):
+            deleted_ms = self._deleted_at_ms(bucket_id)
+            is_missed = bucket_id not in self._known.is_stale and deleted_ms < started_ms
+            predates_restore = is_restored or (is_missed and deleted_ms < peer_restored_ms)
             has_grace = bucket_id in table.retained and table.retained[bucket_id].until_ms > now_ms
-            is_stale = not has_grace and (is_restored or self.is_stale(bucket_id))
-            if is_stale or self._deleted_at_ms(bucket_id) < until_ms:
+            is_stale = not has_grace and (predates_restore or self.is_stale(bucket_id))
+            if is_stale or deleted_ms < max(until_ms, started_ms):
                 verdicts[bucket_id] = is_stale
         if (known := KnownDeletions(until_ms, verdicts)) != self._known:
             fact = KNOWN_DELETIONS_ROW, msgspec.msgpack.encode(known)
@@ -90,6 +104,22 @@ class StalePurgeGuard:
             self._known = known
         self._has_asked_majority |= has_majority
         self._has_noted_restore |= is_restored
+
+    async def _announce_purges(self) -> None:
+        """Send a new purge of files to the members, and ask them whether they were restored."""
+        view = self._view
+        table = self._records.buckets
+        new_names = [
+            name
+            for bucket_id, name in table.purged.uncleaned.items()
+            if bucket_id not in self._announced_ids and has_records(table.engine.view(), bucket_id)
+        ]
+        self._announced_ids = set(table.purged.uncleaned)
+        if new_names:
+            peers = filter(view.is_healthy, view.peers.by_name)
+            op = BucketMerge((table.get(new_names[0]),))
+            await query_members(view, self._clock.clock, peers, op, REPLY_TIMEOUT_S)
+            await view.refresh()
 
     def _deleted_at_ms(self, bucket_id: bytes) -> int:
         """Return the time of the last deletion under the name of a deleted bucket."""

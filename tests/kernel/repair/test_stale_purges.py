@@ -99,6 +99,31 @@ def test_nodes_that_meet_the_purge_before_they_serve_keep_the_files(restored):
     assert list_aside(fleet, 1) == set(FILES)
 
 
+@pytest.mark.parametrize(("is_cut_off", "machines"), [(False, [2]), (True, [1, 2])])
+def test_a_node_that_has_not_coordinated_the_purge_keeps_the_files(
+    is_cut_off, machines, monkeypatch
+):
+    """Without anti-entropy, as on a quiet cluster, it may not have talked to the late node."""
+    fleet = fill_bucket()
+    for name in fleet.world.names:
+        fleet.world.node(name).background.runner.pause("antientropy")
+    fleet.world.run_for(5)
+    # The nodes are idle. A restart after the snapshots would make them talk.
+    monkeypatch.setattr(type(fleet.world.hosts["n1"].drive), "_check_closed", lambda _: None)
+    snapshots = {n: fleet.world.hosts[f"n{n}"].drive.snapshot() for n in (1, 2)}
+    if is_cut_off:
+        fleet.isolate(2, 5, 3)
+    call(fleet, PURGE)
+    fleet.world.run_for(4)
+    fleet.kill(*ALL)
+    for machine, snapshot in snapshots.items():
+        fleet.restore(machine, snapshot)
+    fleet.world.run_for(2)
+    start(fleet, 3, *machines)
+    assert (fleet.view(2).identity.lost is None) == is_cut_off
+    assert list_aside(fleet, 2) == set(FILES)
+
+
 def test_nodes_that_no_longer_look_restored_keep_the_files():
     fleet = fill_bucket()
     undo(fleet, PURGE)
