@@ -155,6 +155,7 @@ class NoGossip:
     by_name: dict[str, Any] = attrs.field(factory=dict)
     revision: int = 0
     secrets: Any = None
+    access: Any = None
 
     def update_description(self, **changes: Any) -> None: ...
 
