@@ -160,8 +160,8 @@ MUTANTS = (
         (
             Edit(
                 f"{LISTING}:collect_page",
-                "return Page(objects=tuple(objects), prefixes=tuple(prefixes), next=last_key)",
-                "return Page(objects=tuple(objects[:-1]), prefixes=tuple(prefixes), next=last_key)",
+                "return _make_page(scan, objects, prefixes, last_key)",
+                "return _make_page(scan, objects[:-1], prefixes, last_key)",
             ),
         ),
     ),

@@ -80,8 +80,7 @@ class BackgroundTasks:
         buckets = coordinator.buckets
         self.gate = HandoverGate(view, records, hold, coordinator.extensions.coded)
         context = RepairContext(view, records, replica.tree_responder)
-        # Poll often enough to meet the anti-entropy interval.
-        poll_s = min(1.0, interval / 4)
+        poll_s = min(1.0, interval / 4)  # Often enough to meet the anti-entropy interval.
 
         # Replica convergence and tombstone garbage collection.
         isolated = IsolatedFiles(view, records, cluster.agreed_clock, buckets, self.gate)
