@@ -54,7 +54,7 @@ def resolve_path(
     if path.is_folder:
         if not recursive:
             raise needs_recursive_error(path, verb)
-        if path.key and not _has_files(client, path):
+        if not _has_files(client, path) and path.key:
             raise not_found_error(path)
         return {path: None}
     folder = Probe(_has_files, client, path) if recursive else None

@@ -201,6 +201,7 @@ def test_a_lost_race_is_no_failure_without_clobbering(box):
 
 def test_a_key_that_may_not_read_the_target_does_not_list_it(box):
     box.prepare(f"GET {LISTING}/a", DENIED)
+    box.prepare("GET /v1/access", Reply(200, {"key": {"rights": [{}], "policy": None}}))
     run(box, "cp ./in/a box/a")
     assert [seen.path for seen in box.requests("GET", LISTING)] == [f"{LISTING}/a"]
 

@@ -38,8 +38,7 @@ class CopyJob(Job):
         plan, options, exclusions = self._plan, self._options, self._plan.sources.exclusions
         self._uploader = uploader
         exclusions.check_patterns(plan.items, warns=False)
-        if plan.targets and plan.targets.may_look:  # Each refusal would count in the metrics.
-            self._check_forgotten_slash()
+        self._check_forgotten_slash()
         self._confirm_sibling_overwrite()
         with ExitStack() as scope:
             if plan.targets and (options.no_clobber or options.dry_run):

@@ -63,11 +63,6 @@ class TargetFiles:
             return True
         return bool(page.get("next")) and self.bucket.get("conflicts") != "latest"
 
-    @property
-    def may_look(self) -> bool:
-        """False if the key was refused a look at the named targets."""
-        return bool(self._named_files) and not self._is_refused
-
     def find(self, path: StoredPath) -> StoredFile | None:
         """Return a file that is shown to exist. None does not prove that there is none."""
         if path in self._named_files:
@@ -80,9 +75,13 @@ class TargetFiles:
         if retries:
             return has_folder(self._client, self._scope)
         query = urlencode({"prefix": self._scope.as_folder().key, "limit": 1}, quote_via=quote)
+        is_refused = self._named_files and self._is_refused
         try:
+            key = is_refused and self._client.get_once("/v1/access").json().get("key")
+            if key and key["rights"] and not key.get("policy"):
+                return False  # Only a policy can allow listing without reading. Spare the 403.
             response = self._client.get_once(f"{self._scope.bucket_url}/objects?{query}")
-        except NetworkError:
+        except (NetworkError, Failure):
             return False
         return response.status == 200 and bool(response.json()["objects"])
 

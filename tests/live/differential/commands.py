@@ -130,7 +130,7 @@ def _observe(node: Node, probe: str, output: str) -> Any:
     return describe(node.send(request))
 
 
-LOAD_COUNTERS = ("stalls", "probes_failed", "refutations")
+LOAD_COUNTERS = ("stalls", "probes_failed", "refutations", "overflow")
 """Gossip counters that exist only once a busy machine has delayed the node."""
 
 
