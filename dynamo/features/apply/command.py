@@ -211,7 +211,8 @@ class _Run:
         for warning in plan.warnings:
             self.warnings.setdefault(warning, False)
         # To stop halfway would leave keys without their permissions.
-        if self.strict and not self.has_sent_step and (plan.warnings or plan.skipped_keys):
+        has_warning = any(warning.fails_strict for warning in plan.warnings)
+        if self.strict and not self.has_sent_step and (has_warning or plan.skipped_keys):
             message = "--strict refuses a run with warnings. Correct the file, or omit --strict."
             plan.blockers.append(Note(WHOLE_FILE, message))
         return plan

@@ -89,6 +89,12 @@ def test_strict_run_accepts_a_file_that_names_everything(app) -> None:
     assert app.apply(text, "--strict").output == "The cluster matches the file.\n"
 
 
+def test_strict_run_only_warns_of_an_origin_that_no_browser_sends(app) -> None:
+    rule = "{AllowedOrigins: [https://a.test, https://a.test/], AllowedMethods: [GET]}"
+    result = app.apply(bucket(f"conflicts: latest, cors: [{rule}]"), "--strict")
+    assert "No browser sends the origin 'https://a.test/'" in result.stderr
+
+
 def test_json_has_whole_lifecycle_rules_and_their_summary_apart(app) -> None:
     app.apply(bucket(EXPIRY % 90))
     (change,) = json.loads(app.apply(bucket(EXPIRY % 9), "--json").stdout)["changes"]

@@ -221,7 +221,8 @@ def _review_steps(bucket: Entry, state: State, steps: list[Step]) -> Iterator[No
         name = _FILE_NAMES.get(warning.setting, warning.setting)
         if name == "lifecycle" and name not in bucket.settings:
             name = "keep_old"
-        yield Note(bucket.line_of(name), warning.message)
+        is_unused_origin = (warning.kind, warning.setting) == ("no_effect", "cors")
+        yield Note(bucket.line_of(name), warning.message, fails_strict=not is_unused_origin)
 
 
 def _review_omissions(bucket: Entry, current: Json, result: Json) -> Iterator[Note]:

@@ -67,6 +67,8 @@ class Note(NamedTuple):
     line: int
     message: str
     needs_force: bool = False
+    fails_strict: bool = True
+    """False for a warning about files that `--strict` has accepted in an earlier release."""
 
 
 class RetentionChange(NamedTuple):
