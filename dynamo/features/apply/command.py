@@ -254,5 +254,5 @@ class _Run:
     def _format(self, notes: Iterable[Note]) -> list[str]:
         return [
             escape_control_chars(text if line == WHOLE_FILE else f"{self.label}:{line}: {text}")
-            for line, text, _ in dict.fromkeys(notes)
+            for line, text, *_ in dict.fromkeys(notes)
         ]
