@@ -161,7 +161,7 @@ def test_rm_deletes_files_and_folders(store: ScriptedNode) -> None:
     ("args", "status"),
     [
         (["photos/nix"], 3),
-        (["photos/a", "photos/nix"], 3),
+        (["photos/a", "photos/dir"], 2),
         (["photos/dir/"], 2),
         (["photos/dir"], 2),
         (["photos/"], 2),
@@ -174,6 +174,13 @@ def test_rm_deletes_nothing_if_a_name_is_wrong(
     store.fill({"a": b"", "dir/b": b""})
     assert run_command("rm", *args, url=store.url).exit_code == status
     assert store.requests("DELETE") == []
+
+
+def test_a_repeated_rm_reports_a_deleted_file_and_deletes_the_others(store: ScriptedNode) -> None:
+    store.fill({"b": b"", "c": b""})
+    result = run_command("rm", "photos/a", "photos/b", url=store.url)
+    assert (result.exit_code, sorted(store.files())) == (3, ["c"])
+    assert "photos/a" in result.stderr
 
 
 @pytest.mark.parametrize(
