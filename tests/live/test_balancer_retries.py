@@ -43,7 +43,7 @@ class Handler(BaseHTTPRequestHandler):
         if fault == "silence":
             self.server.silenced.release()
             self.server.released.wait(START_S)
-        if fault != "close":
+        if fault != "close" and "crash" not in self.path:
             with suppress(OSError):
                 self.send_response_only(503 if fault == "503" or "busy" in self.path else 200)
                 self.send_header("Content-Length", "0")
@@ -142,6 +142,15 @@ async def test_an_administrative_change_skips_a_stopped_node_but_is_sent_only_on
             line = f"{route}?{fault}"
             assert scene.send(REST, line, fault).getresponse().status == status, line
             assert len(scene.attempts[line]) == 1
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_web_page_can_read_that_all_nodes_have_failed(scene):
+    await scene.start()
+    for port, line in ((REST, "PUT /v1/buckets/b/objects/crash"), (S3, "PUT /b/crash")):
+        response = scene.send(port, line, headers={"Origin": "https://app.example"}).getresponse()
+        assert response.status == 502
+        assert response.headers.get_all(ALLOWED) == ["https://app.example"]
 
 
 @pytest_twisted.ensureDeferred

@@ -46,6 +46,7 @@ from dynamo.rest.v1.file_writes import (
     stored_file_response,
 )
 from dynamo.rest.write_headers import CONTEXT_HEADERS, SUPPORTED_ON_DELETE
+from dynamo.text.cache_control import is_stored_cache_control
 
 _BODY_BYTES_MAX = 16 * 1024
 _COPY_QUERY: ParameterTypes = {**WRITE_OPTIONS, **KEEPALIVE}
@@ -208,7 +209,7 @@ def _with_headers(upload: Upload, body: _CopySource) -> Upload:
     # The pattern of these fields lets a final line break pass.
     if body.content_type:
         upload = replace(upload, content_type=body.content_type.strip())
-    if body.cache_control:
+    if body.cache_control and is_stored_cache_control(body.cache_control.strip()):
         header = {HTTP_HEADER_PREFIX + "cache-control": body.cache_control.strip()}
         upload = replace(upload, meta={**upload.meta, **header})
     return upload

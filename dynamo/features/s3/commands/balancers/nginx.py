@@ -23,12 +23,13 @@ def render_config(upstreams: Upstreams) -> str:
         **_render_shared_sections("dynamo", [node.api for node in upstreams.nodes], upstreams),
     }
     if addresses := [node.s3 for node in upstreams.nodes if node.s3]:
-        config += _S3 % _render_shared_sections("dynamo_s3", addresses, upstreams, _S3_ON_FAILURE)
+        on_failure = "$dynamo_s3_after_failure"
+        config += _S3 % _render_shared_sections("dynamo_s3", addresses, upstreams, on_failure)
     return config
 
 
 def _render_shared_sections(
-    name: str, addresses: list[str], upstreams: Upstreams, on_failure: str = ""
+    name: str, addresses: list[str], upstreams: Upstreams, on_failure: str = "@failed"
 ) -> dict[str, str]:
     """Return the parts that the REST and S3 ports have in common."""
     tls_name = upstreams.tls_name
@@ -184,7 +185,8 @@ _SERVER = """\
         proxy_pass %(url)s;
         proxy_next_upstream_timeout %(two_responses_s)s;
         error_page 425 504 = @backlog;
-        error_page 429 = @overloaded;%(on_failure)s
+        error_page 429 = @overloaded;
+        error_page 502 = %(on_failure)s;
     }
 
     location @upload {
@@ -193,11 +195,19 @@ _SERVER = """\
         proxy_pass %(url)s;
         proxy_next_upstream_timeout %(two_responses_s)s;
         error_page 425 504 = $dynamo_after_timeout;
-        error_page 429 = @overloaded;%(on_failure)s
+        error_page 429 = @overloaded;
+        error_page 502 = %(on_failure)s;
     }
 
+    # nginx's own errors hold no secret, so any web page may read them.
     location @timed_out {
+        add_header Access-Control-Allow-Origin $http_origin always;
         return 504;
+    }
+
+    location @failed {
+        add_header Access-Control-Allow-Origin $http_origin always;
+        return 502;
     }
 
     location @backlog {
@@ -205,7 +215,8 @@ _SERVER = """\
         proxy_pass %(url)s;
         proxy_send_timeout %(backlog_s)s;
         proxy_read_timeout %(backlog_s)s;
-        error_page 429 = @overloaded;%(on_failure)s
+        error_page 429 = @overloaded;
+        error_page 502 = %(on_failure)s;
     }
 
     location @slow {
@@ -213,7 +224,8 @@ _SERVER = """\
         proxy_pass %(url)s;
         proxy_send_timeout %(backlog_s)s;
         proxy_read_timeout %(backlog_s)s;
-        error_page 429 = @overloaded;%(on_failure)s
+        error_page 429 = @overloaded;
+        error_page 502 = %(on_failure)s;
     }"""
 
 _REFUSAL_HEADERS = """\
@@ -282,18 +294,12 @@ server {
         return 503 '{"status":"Failure","error":"overloaded","detail":"%(overloaded)s"}';
     }
 
-    location @failed {
-        return 502;
-    }
-
     location / {
         set $dynamo_overload_status 429;
         try_files "" $dynamo_location;
     }
 }
 """
-
-_S3_ON_FAILURE = "\n        error_page 502 = $dynamo_s3_after_failure;"
 
 _S3 = """
 # The S3 port.
@@ -329,13 +335,9 @@ server {
         types {}
         default_type application/xml;
         add_header Retry-After 1 always;
-        add_header Access-Control-Allow-Origin $http_origin always;  # this text is no secret
+        add_header Access-Control-Allow-Origin $http_origin always;
         return 503 '<Error><Code>SlowDown</Code><Message>Too few nodes are available. \
 Try again in a moment.</Message></Error>';
-    }
-
-    location @failed {
-        return 502;
     }
 
     location / {
