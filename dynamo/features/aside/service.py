@@ -124,7 +124,7 @@ def _undecided_problem(host: str, summary: str) -> Problem:
             Remedy("List them.", f"dynamo aside list {host}"),
             Remedy(
                 "Put them back, or some with --prefix. This replaces no newer content, but deleted "
-                "files may return.",
+                "files may return. If their bucket was purged, create it again first.",
                 f"dynamo aside restore {host}",
             ),
             Remedy("Or save them for inspection.", f"dynamo aside export {host} set-aside-{host}"),

@@ -148,18 +148,46 @@ def test_a_standby_follows_a_file_whose_whole_history_was_erased(old, new, condi
     assert len(new.s3.history()) == 2
 
 
+def follow_advice(site, message):
+    advice = message.partition(" run: dynamo ")[2].splitlines()[0]
+    if "--as NAME" in message:
+        site.run(f"restore dir {BUCKET} --as copy")
+    result = CliRunner().invoke(root, advice.replace("NAME", "copy").split(), obj=site)
+    assert result.exit_code == 0, result.output
+
+
 @pytest.mark.parametrize("options", ["", "--overwrite --yes"])
 def test_the_advice_for_hidden_files_does_not_need_their_history(old, options):
-    old.s3.put("k", b"saved")
+    for key in ("k", "same"):
+        old.s3.put(key, b"saved")
     old.run("make dir")
     old.s3.put("k", b"replacement")
     old.s3.keep_versions()
     old.s3.put("k", b"later")
     message = old.run(f"restore dir {options}", 1).stderr
-    advice = message.partition("--as NAME, and then run: dynamo ")[2].splitlines()[0]
-    old.run(f"restore dir {BUCKET} --as copy")
-    result = CliRunner().invoke(root, advice.replace("NAME", "copy").split(), obj=old)
-    assert (result.exit_code, old.s3.contents()) == (0, {"k": b"saved"})
+    version_count = len(old.s3.history())
+    follow_advice(old, message)
+    assert old.s3.contents() == {"k": b"saved", "same": b"saved"}
+    assert len(old.s3.history()) == version_count + 1
+
+
+def test_the_advice_undoes_a_delete_before_the_snapshot_and_rewrites_no_other_file(old, new):
+    old.s3.keep_versions()
+    for key in ("k", "other"):
+        old.s3.put(key, b"first")
+    old.run("make dir")
+    new.run("restore dir")
+    new.s3.ask("DELETE", f"/{BUCKET}/k")
+    old.s3.cluster.pass_time(60)
+    new.s3.cluster.pass_time(60)
+    old.s3.put("added", b"first")
+    old.run("make dir")
+    follow_advice(new, new.run("restore dir", 1).stderr)
+    assert new.s3.contents() == old.s3.contents()
+    old.s3.put("other", b"second")
+    old.run("make dir")
+    new.run("restore dir")
+    assert new.s3.contents() == old.s3.contents()
 
 
 def test_a_file_that_was_moved_away_does_not_return(old):

@@ -34,6 +34,7 @@ from dynamo.features.backup.rules.visibility import (
     has_later_version,
 )
 from dynamo.features.lifecycle.rules import LIFECYCLE
+from dynamo.kernel.model.dates import date_ms_of
 from dynamo.kernel.model.formats.versions import VERSIONING
 from dynamo.text.phrases import format_count, render_names
 from dynamo.text.timestamps import timestamp
@@ -292,28 +293,35 @@ class RestoreRun:
     ) -> None:
         """`has_history` tells whether `dynamo restore` will find the saved versions."""
         prefix = self.options.prefix
-        has_hidden = False
+        snapshot_ms = self.snapshots.selected.time_ms
+        hidden_key = ""
         cluster_records = self._list_records(target) if target else ()
         records = self.snapshots.list_records(state.indexes, prefix)
-        for key, obstacle in find_obstacles(
+        for file, current, obstacle in find_obstacles(
             records, cluster_records, lifecycle, self.cluster.now_ms
         ):
             category, reason = _OBSTACLES[obstacle]
-            self.progress.count(category, line=f"{name}/{key}: {reason}")
-            has_hidden |= category == "hidden"
-        if has_hidden:
+            path = f"{name}/{file.key}"
+            # On a standby, what hides a file may predate the snapshot, so `--as-of` would keep it.
+            is_earlier = date_ms_of(current.as_version()) <= snapshot_ms
+            if category == "hidden" and has_history and is_earlier:
+                command = f"dynamo restore {quote(path)} --version {file.version_id}"
+                reason += f" To make the saved version current, run: {command}"
+            elif category == "hidden":
+                hidden_key = file.key
+            self.progress.count(category, line=f"{path}: {reason}")
+        if hidden_key:
             path = f"{name}/{prefix}"
-            if prefix and not prefix.endswith("/") and key != prefix:
+            if prefix and not prefix.endswith("/") and hidden_key != prefix:
                 path = path.rpartition("/")[0] + "/"
             if has_history:
-                as_of = timestamp(self.snapshots.selected.time_ms)
-                advice = f"run: dynamo restore {quote(path)} --as-of {as_of}"
+                advice = f"run: dynamo restore {quote(path)} --as-of {timestamp(snapshot_ms)}"
             else:
                 key_path = path.partition("/")[2]
                 source = f"NAME/{key_path}." if path.endswith("/") else f"NAME/{key_path}"
                 advice = (
                     "restore them with --as NAME, and then run: "
-                    f"dynamo mv -r {quote(source)} {quote(path)}"
+                    f"dynamo cp -r --skip-unchanged {quote(source)} {quote(path)}"
                 )
             warn(f"To make the saved versions in {path} current, {advice}")
 

@@ -133,8 +133,8 @@ def _is_replaced(current: CurrentFile, history: list[CurrentFile]) -> bool:
 
 def find_obstacles(
     saved: Iterable[SavedRecord], existing: Iterable[SavedRecord], lifecycle: str, now_ms: int
-) -> Iterator[tuple[str, Obstacle]]:
-    """Yield the saved files that are hidden by a newer version or expired by a lifecycle rule.
+) -> Iterator[tuple[CurrentFile, CurrentFile, Obstacle]]:
+    """Yield the saved and the current version of each file that is hidden or has expired.
 
     Both listings are sorted by key. In a dry run, the cluster's listing lacks the restored files.
     """
@@ -146,9 +146,9 @@ def find_obstacles(
             current = cluster_file
         # Different content under the same version id is reported when the record is uploaded.
         if current.version_id != file.version_id and current.content != file.content:
-            yield file.key, "marker" if current.is_deleted else "version"
+            yield file, current, "marker" if current.is_deleted else "version"
         elif lifecycle and _is_expired(current, lifecycle, now_ms):
-            yield file.key, "lifecycle"
+            yield file, current, "lifecycle"
 
 
 def _pair_files(
