@@ -100,7 +100,8 @@ def try_of(request: bytes, number: int) -> list[tuple[bytes, bytes]]:
 
 def test_invariants_and_guarantees_cover_each_other() -> None:
     page = (Path(__file__).parents[2] / "docs/reference/consistency.md").read_text()
-    promises = set(re.findall(r"^\| \*\*(.+?)\*\* \|", page, re.MULTILINE))
+    guarantees = page.partition("## Assumptions and exceptions")[0]
+    promises = set(re.findall(r"^\| \*\*(.+?)\*\* \|", guarantees, re.MULTILINE))
     assert promises == {about.promise for about in INVARIANTS.values()}
 
 

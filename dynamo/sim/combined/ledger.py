@@ -18,18 +18,18 @@ WRITE_META = "write"
 class Excuse(Enum):
     """Why one write or setting is exempt from a check, quoted from `consistency.md`."""
 
-    LAST_COPY_LOST = "All disks with a write fail before it is re-replicated"
-    LAST_COPY_CORRUPT = "The file is lost, but remains listed."
+    LAST_COPY_LOST = "All disks with a write fail or are emptied before it is re-replicated"
+    LAST_COPY_CORRUPT = "The file stays listed."
     CONFIRMED_COPY_LOST = "A replica counts toward W even if its disk fails during the request."
-    REMOVED_WHILE_DOWN = "Data stored only on that node is lost."
+    REMOVED_WHILE_DOWN = "A node or disk is removed while down."
     DELETED_ON_ADVICE = "a client deletes it"
-    DELETE_LOST = "A deleted file may reappear if no node has its tombstone or journal entry"
-    DELETE_ON_LATE_DISK = "if a newer disk returns after the restored cluster has purged it"
-    JOURNAL_EXPIRED = "may reappear if its delete has left the purge journal"
-    KEPT_BY_OPERATOR = "The deleted files among them reappear."
-    MAJORITY_LOST = "A setting or revocation is lost if only they had stored it."
-    OPEN_DOWNLOAD = "They retain its chunks for five minutes, even if the file is deleted."
-    CORRUPT_ROW = "Until it restarts, the node may report wrong totals and retain unused chunks."
+    DELETE_LOST = "A deleted file returns if no node has its tombstone or journal entry"
+    DELETE_ON_LATE_DISK = "if a newer disk returns after the purge"
+    JOURNAL_EXPIRED = "Files return whose deletes have left the purge journal."
+    KEPT_BY_OPERATOR = "or those kept with `keep_records`, include deleted ones"
+    MAJORITY_LOST = "Settings and revocations that only they had are lost."
+    OPEN_DOWNLOAD = "Owners keep the chunks of a download for five minutes if they miss its end."
+    CORRUPT_ROW = "may report wrong totals and keep unused chunks until it restarts"
 
 
 @attrs.define(eq=False)
