@@ -70,7 +70,7 @@ def test_a_program_that_sends_the_default_back_does_not_store_it(store, agent):
     for value in (answer.headers["cache-control"], f"{DEFAULT_CACHE_CONTROL},"):
         store.visit("PUT", f"{FILES}/rest", b"x", Authorization=BEARER, Cache_Control=value)
         store.s3("PUT", "/box/s3", b"x", OWNER, Cache_Control=value)
-        source = {"key": "rest", "cache_control": value}
-        assert store.rest("POST", "/v1/buckets/box/copy/copied", source).status == 200
+        source = {"bucket": "box", "key": "rest", "cache_control": value or None}
+        assert store.rest("POST", "/v1/buckets/box/copy/copied", source, token=OWNER).status == 200
         for key in ("rest", "s3", "copied"):
             assert (store.stored(key).body, marks(store.stored(key))) == (b"x", UNMARKED)
