@@ -71,6 +71,6 @@ def _delete_together(
     outcomes: Outcomes = dict.fromkeys(result["deleted"])
     for file in result["failed"]:
         error = file["error"]
-        answer = response._replace(status=error["status"], body=json.dumps(error).encode())
-        outcomes[file["key"]] = client.make_failure(answer)
+        file_response = response._replace(status=error["status"], body=json.dumps(error).encode())
+        outcomes[file["key"]] = client.make_failure(file_response)
     return outcomes

@@ -96,7 +96,8 @@ class _DownloadReader(RawIOBase):
             return
         try:
             with specific_errors():
-                self._block, self._block_offset = self._read_block(), self._position
+                self._block = self._read_block()
+                self._block_offset = self._position
                 if self._block_end == self._size:
                     next(self._blocks, None)  # This verifies the digest, and frees the connection.
         except FileReplaced:

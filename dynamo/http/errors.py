@@ -118,9 +118,12 @@ def error_message(error: BaseException) -> str:
 def describe_problem(error: BaseException) -> ProblemDocument:
     status = error_status(error)
     if status is None or not isinstance(error, DynamoError):
-        status, code, detail = 500, DynamoError.code, UNEXPECTED_DETAIL
+        status = 500
+        code = DynamoError.code
+        detail = UNEXPECTED_DETAIL
     else:
-        code, detail = error.code, error_message(error) or HTTPStatus(status).description
+        code = error.code
+        detail = error_message(error) or HTTPStatus(status).description
     problem = ProblemDocument(PROBLEM_TYPE + code, HTTPStatus(status).phrase, status, detail, code)
     problem.subject = error.subject if isinstance(error, DynamoError) else ""
     return problem
@@ -130,10 +133,12 @@ def error_response(error: BaseException, path: bytes, node: str = "") -> HttpRes
     """Return the response for an error, in the format of the API that `path` belongs to."""
     problem = describe_problem(error)
     if is_under_v1(path):
-        media_type, body = PROBLEM_JSON, msgspec.json.encode(problem)
+        media_type = PROBLEM_JSON
+        body = msgspec.json.encode(problem)
     else:
         failure = FailureJson("Failure", problem.code, problem.detail, node or msgspec.UNSET)
-        media_type, body = JSON, msgspec.json.encode(failure)
+        media_type = JSON
+        body = msgspec.json.encode(failure)
     headers = [(b"Content-Type", media_type), *error_headers(error, problem.status)]
     return HttpResponse(problem.status, headers, body, error)
 

@@ -9,13 +9,13 @@ from dynamo.errors import DynamoError
 from dynamo.http.errors import HttpResponse, error_message
 from dynamo.http.request_head import RequestHead
 
-_ASKS_FOR_PAGE = re.compile(rb"text/html(?!, image/gif|.*json)")
+_PAGE_ACCEPT = re.compile(rb"text/html(?!, image/gif|.*json)")
 """Matches the Accept header of a browser's navigation, but not the default of Java's client."""
 
 _FILE_PATH = re.compile(rb"/v1/buckets/[^/]+/objects/.")
 _LINK_QUERY = re.compile(rb"X-Amz-(Algorithm|Credential|Signature)=|AWSAccessKeyId=")
 
-_ASK_SENDER = "Ask the person who sent it for a new link."
+_NEW_LINK_ADVICE = "Ask the person who sent it for a new link."
 _EXPIRED_CODES = ("link_expired", "session_expired", "key_expired")
 
 _HEADERS = (
@@ -45,7 +45,7 @@ details { margin-top: 2rem; font-size: .875rem; overflow-wrap: anywhere; }
 
 def is_link_in_browser(head: RequestHead) -> bool:
     """Return True if a browser opens a presigned URL, or a file's URL without credentials."""
-    if head.method != b"GET" or not _ASKS_FOR_PAGE.match(head.fields.get(b"accept", b"")):
+    if head.method != b"GET" or not _PAGE_ACCEPT.match(head.fields.get(b"accept", b"")):
         return False
     is_anonymous = b"authorization" not in head.fields
     return bool(_LINK_QUERY.search(head.query) or (is_anonymous and _FILE_PATH.match(head.path)))
@@ -55,13 +55,17 @@ def render_link_page(response: HttpResponse, error: BaseException) -> HttpRespon
     """Return `response` with a page as its body."""
     status = response.status
     if isinstance(error, DynamoError) and error.code in _EXPIRED_CODES:
-        title, advice = "This link has expired", _ASK_SENDER
+        title = "This link has expired"
+        advice = _NEW_LINK_ADVICE
     elif status == 404:
-        title, advice = "This file was not found", f"It may have been deleted. {_ASK_SENDER}"
+        title = "This file was not found"
+        advice = f"It may have been deleted. {_NEW_LINK_ADVICE}"
     elif status == 429 or status >= 500:
-        title, advice = "This file is not available right now", "Try again in a moment."
+        title = "This file is not available right now"
+        advice = "Try again in a moment."
     else:
-        title, advice = "This link does not work", f"It may be incomplete or revoked. {_ASK_SENDER}"
+        title = "This link does not work"
+        advice = f"It may be incomplete or revoked. {_NEW_LINK_ADVICE}"
     detail = escape(error_message(error))
     page = _PAGE % {"title": title, "advice": advice, "status": status, "detail": detail}
     headers = [header for header in response.headers if header[0] != b"Content-Type"]

@@ -235,11 +235,11 @@ class Credentials:
         self, signature: FormSignature, session_token: str, age_s: float
     ) -> Principal:
         """Authenticate a POST upload that began `age_s` ago, or raise `AccessDenied`."""
-        began_at = self.wall_clock() - age_s
+        started_at = self.wall_clock() - age_s
         if self._is_session(signature.key_id):
-            candidates = [self.open_session(signature.key_id, session_token, began_at)]
+            candidates = [self.open_session(signature.key_id, session_token, started_at)]
         else:
-            secrets = self.keys.secrets_of(signature.key_id, began_at)
+            secrets = self.keys.secrets_of(signature.key_id, started_at)
             candidates = [Principal("key", signature.key_id, secret=secret) for secret in secrets]
         for client in candidates:
             if hmac.compare_digest(signature.compute(client.secret), signature.value):

@@ -90,7 +90,7 @@ class AuditingSender(ChangeSender, Protocol):
     queue. It sends states and not events, and its deletes wait for earlier writes."""
 
     async def send(self, changes: Sequence[Change], permits: DeletePermits | None = None) -> None:
-        """Deliver changes, but delete a file or version only if `permits.ask` allows it."""
+        """Deliver changes, but delete a file or version only if `permits.request` allows it."""
 
     @property
     def audit_at(self) -> float:

@@ -472,8 +472,8 @@ class DeliveryWorker:
         while not self._is_stopped:
             backlog = self._backlog
             has_caught_up = bool(backlog.position) and self._unread_ms is None
-            has_room = len(backlog) < self._retry_capacity() // 2
-            if self._order.needs_audit or (self._progress.has_more_refused and has_room):
+            has_capacity = len(backlog) < self._retry_capacity() // 2
+            if self._order.needs_audit or (self._progress.has_more_refused and has_capacity):
                 sender.request_fast_round()
             is_due = self._clock.seconds() >= sender.audit_at
             pause_s = AUDIT_DUE_POLL_S if is_due else AUDIT_POLL_S

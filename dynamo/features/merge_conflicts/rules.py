@@ -62,7 +62,7 @@ def describe_conflict(bucket: Bucket) -> Problem | None:
     conflict = read_conflict(bucket.properties)
     if conflict is None or not (differences := list_open_differences(bucket.properties)):
         return None
-    says = (
+    description = (
         f"Two clusters have merged, and their settings of bucket {bucket.name!r} differ: "
         f"{'; '.join(map(_describe_difference, differences))}."
     )
@@ -72,7 +72,7 @@ def describe_conflict(bucket: Bucket) -> Problem | None:
     )
     remedies = [Remedy("Compare the settings.", _format_command(bucket.name))]
     if lost := [right for right in younger if right not in current]:
-        says += f" The merge has revoked {_describe_grants(lost)}."
+        description += f" The merge has revoked {_describe_grants(lost)}."
         remedies.append(_offer_grant(lost[0], bucket.name))
     times = [f"which created the bucket at {timestamp(ms)}" for ms in conflict.created_ms]
     choices = [
@@ -88,7 +88,7 @@ def describe_conflict(bucket: Bucket) -> Problem | None:
         "merge_conflict",
         "note" if all(map(_is_minor, differences)) else "warn",
         bucket.name,
-        says,
+        description,
         "Until you choose, the bucket has settings that are safe for the files of both. Rules that "
         "are now unset expire, publish and send nothing. Your choice applies to all its files.",
         tuple(remedies),

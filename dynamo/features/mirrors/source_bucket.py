@@ -60,7 +60,7 @@ class FileToSync:
 
     def may_delete(self) -> bool:
         """Return False if a delete must wait for earlier writes. The file is then sent again."""
-        return self.permits is None or self.permits.ask(self.key)
+        return self.permits is None or self.permits.request(self.key)
 
 
 @attrs.frozen

@@ -86,7 +86,8 @@ class _DeleteOperation:
         precondition = self.precondition
         guard = self.call.access.write_guard(self.call.bucket, self.key)
         condition = with_guard(None if precondition is None else precondition.check_version, guard)
-        request, coordinator = self.call.request, self.store.coordinator
+        request = self.call.request
+        coordinator = self.store.coordinator
         try:
             write_result = await delete_file(
                 request, coordinator, self.call.bucket, self.key, STRICT, condition
@@ -164,7 +165,9 @@ class _ListedObject:
         self.key = child_text(source, "Key") or ""
 
     async def delete(self) -> DeletionResult:
-        call, key, version_id = self._call, self.key, self.version_id
+        call = self._call
+        key = self.key
+        version_id = self.version_id
         action = "DeleteObjectVersion" if version_id else "DeleteObject"
         await call.access.load_file_owner(call.bucket, check_object_key(key))
         etags = normalize_etags((child_text(self._source, "ETag") or "").encode())

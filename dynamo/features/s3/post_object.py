@@ -81,8 +81,8 @@ async def post_object(store: S3Store, call: S3Call) -> HttpResponse:
     policy = _authenticate(call, fields)
     body: ByteSource = file
     if policy is not None:
-        began_at = store.coordinator.wall_ms() / 1000 - request.age_s
-        policy.check({**fields, "bucket": call.bucket}, began_at)
+        started_at = store.coordinator.wall_ms() / 1000 - request.age_s
+        policy.check({**fields, "bucket": call.bucket}, started_at)
         body = _limit_size(file, *policy.size_range())
     forwarded_headers = {
         name: request.head.fields[name]

@@ -53,7 +53,7 @@ class StalePurgeGuard:
     _clock: AgreedClock
     _known: KnownDeletions = attrs.field(factory=KnownDeletions, init=False)
     _started_at: float = attrs.field(init=False)
-    _has_asked_majority: bool = attrs.field(default=False, init=False)
+    _has_seen_majority: bool = attrs.field(default=False, init=False)
     _has_noted_restore: bool = attrs.field(default=False, init=False)
     _announced_ids: set[bytes] = attrs.field(factory=set, init=False)
 
@@ -87,7 +87,7 @@ class StalePurgeGuard:
         peer_restored_ms = max((hello.started * 1000 for hello in hellos if hello.lost), default=0)
         has_majority = self._has_merged_majority()
         until_ms = self._known.complete_until_ms
-        if has_majority and table.live and (not self._has_asked_majority or now_ms < until_ms):
+        if has_majority and table.live and (not self._has_seen_majority or now_ms < until_ms):
             until_ms = started_ms
         verdicts = {}
         for bucket_id in (*table.retained, *table.purged.uncleaned):
@@ -102,7 +102,7 @@ class StalePurgeGuard:
             fact = KNOWN_DELETIONS_ROW, msgspec.msgpack.encode(known)
             await self._records.submit(lambda txn, _: write_fact(txn, *fact), frees_space=True)
             self._known = known
-        self._has_asked_majority |= has_majority
+        self._has_seen_majority |= has_majority
         self._has_noted_restore |= is_restored
 
     async def _announce_purges(self) -> None:

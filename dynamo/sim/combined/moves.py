@@ -166,7 +166,7 @@ class MoveClient:
         self._requests += requests
         for request, write in zip(requests, writes, strict=True):
             self._expect_copy(request, write)
-        await gatherResults([Deferred.fromCoroutine(self._send(each, 1)) for each in requests])
+        await gatherResults([Deferred.fromCoroutine(self._send(move, 1)) for move in requests])
 
     async def _replace(self) -> None:
         await self._replace_upload(self._cluster.pick_host(), self._add_small_write())

@@ -52,7 +52,7 @@ class Model:
             self.backlog.fail(changes, now, is_down=True, capacity=100)
         else:
             self.target |= self.source.intersection(keys)
-            self.target -= {key for key in keys if key not in self.source and permits.ask(key)}
+            self.target -= {key for key in keys if key not in self.source and permits.request(key)}
             self.backlog.succeed(changes)
         self.order.end_attempt(permits, changes, keys if fails else (), is_down=fails)
 

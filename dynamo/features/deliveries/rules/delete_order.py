@@ -44,7 +44,7 @@ class DeletePermits:
     has_reached_target: bool = False
     """Set by the sender once the target has responded to a probe."""
 
-    def ask(self, key: str) -> bool:
+    def request(self, key: str) -> bool:
         """Return True if the file or its versions may be deleted now. Otherwise note the key."""
         if key not in self.granted:
             self.denied.add(key)
@@ -207,7 +207,8 @@ class DeleteOrder:
             self._backlog.add_deletes([change])
         elif key in self._held:
             held = self._held[key]
-            held.change, held.page = change, min(page, held.page)
+            held.change = change
+            held.page = min(page, held.page)
         elif change.order == MISSED:
             self._audited[key] = change
         else:
