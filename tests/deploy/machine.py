@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import resource
+import shutil
 import signal
 import subprocess
 import time
@@ -85,7 +86,7 @@ esac
 """
 
 _RUNTIME = """#!/bin/sh
-exec /usr/bin/crun --cgroup-manager=disabled "$@"
+exec {crun} --cgroup-manager=disabled "$@"
 """
 """A build through Docker's API ignores the setting that turns cgroups off."""
 
@@ -128,7 +129,7 @@ class Machine:
             ("storage.conf", _STORAGE_CONF.format(folder=self.folder, shared=shared)),
             ("containers.conf", _CONTAINERS_CONF.format(folder=self.folder, open_files=open_files)),
             ("bin/docker", _DOCKER),
-            ("bin/crun", _RUNTIME),
+            ("bin/crun", _RUNTIME.format(crun=quote(_find_crun()))),
         ):
             (self.folder / name).write_text(text)
         for program in (self.folder / "bin").iterdir():
@@ -209,6 +210,13 @@ class Machine:
         for process in self._processes:
             process.send_signal(signal.SIGKILL)
             process.wait()
+
+
+def _find_crun() -> str:
+    """Search the PATH, as for Podman. An older crun in /usr/bin may reject its containers."""
+    path = shutil.which("crun", path=f"{os.environ['PATH']}:/usr/sbin")
+    assert path is not None, "crun is not installed"
+    return path
 
 
 def _make_environment(folder: Path) -> dict[str, str]:
