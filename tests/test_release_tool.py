@@ -149,6 +149,14 @@ def test_the_packaged_chart_names_the_image_of_its_release(root: Path, prefix: s
     )
 
 
+def test_a_registry_with_capitals_is_refused(root: Path, monkeypatch) -> None:
+    addresses.check_registry("registry.test:5000/team")
+    monkeypatch.setenv("REGISTRY", "registry.test:5000/Team")
+    with pytest.raises(ReleaseError, match=r"lower case\. Make it registry\.test:5000/team\."):
+        build.build_release(root, ["v1.2.0"])
+    assert not (root / "dist").exists()
+
+
 @pytest.mark.long
 def test_the_metadata_links_to_files_of_the_repository(root: Path) -> None:
     url = "https://git.test/team/store"

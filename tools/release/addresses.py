@@ -5,7 +5,13 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from tools.release.project import CHART, read, read_version, search
+from tools.release.project import CHART, ReleaseError, read, read_version, search
+
+
+def check_registry(registry: str) -> None:
+    """Refuse a name that `docker tag` would refuse only after all tests have run."""
+    if registry != registry.lower():
+        raise ReleaseError(f"REGISTRY must be in lower case. Make it {registry.lower()}.")
 
 
 def pin_chart_image(sources: Path, registry: str) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tools.release.addresses import link_to_repository, pin_chart_image
+from tools.release.addresses import check_registry, link_to_repository, pin_chart_image
 from tools.release.checklist import find_problems
 from tools.release.project import CHART, ReleaseError, read, read_version, run, search
 from tools.release.smoke import check_installation
@@ -97,13 +97,15 @@ def write_checksums(folder: Path) -> None:
 def build_release(root: Path, tags: Sequence[str]) -> None:
     """Replace `dist` with the files of the release. After a failure it does not exist."""
     shutil.rmtree(root / "dist", ignore_errors=True)
+    registry = os.environ.get("REGISTRY", "")
+    check_registry(registry)
     if problems := list(find_problems(root, tags)):
         raise ReleaseError("\n".join(problems))
     with TemporaryDirectory(prefix="dynamo-release-") as scratch:
         sources = Path(scratch, "sources")
         output = Path(scratch, "dist")
         copy_tracked_files(root, sources)
-        pin_chart_image(sources, os.environ.get("REGISTRY", ""))
+        pin_chart_image(sources, registry)
         if url := os.environ.get("REPOSITORY_URL"):
             link_to_repository(sources, url.rstrip("/"))
         wheel = build_packages(sources, output)
