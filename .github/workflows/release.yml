@@ -21,7 +21,7 @@ jobs:
     timeout-minutes: 30
     steps:
       - &checkout
-        uses: actions/checkout@v4
+        uses: actions/checkout@v6
         with:
           fetch-depth: 0 # This includes the tags of other releases.
           persist-credentials: false
@@ -34,17 +34,15 @@ jobs:
             echo "::error::$GITHUB_REF_NAME is already published. Release a new version."
             exit 1
           fi
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      - uses: mamba-org/setup-micromamba@v2
       - &helm
-        name: Install Helm
-        run: |
-          micromamba create --yes --prefix "$RUNNER_TEMP/helm" --channel conda-forge kubernetes-helm=4.2.0
-          echo "$RUNNER_TEMP/helm/bin" >> "$GITHUB_PATH"
+        uses: azure/setup-helm@v5
+        with:
+          version: v4.3.0 # Before 4.2.4, some registries refuse the first push of a chart.
       - run: make release TAG="$GITHUB_REF_NAME"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: dist
           path: dist
@@ -72,7 +70,7 @@ jobs:
             --label "org.opencontainers.image.source=$REPOSITORY_URL" .
           python3 -m tools.release.smoke "dynamo-node:$ARCH"
           docker save --output image.tar "dynamo-node:$ARCH"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: image-${{ matrix.arch }}
           path: image.tar
@@ -86,14 +84,13 @@ jobs:
     timeout-minutes: 30
     steps:
       - *checkout
-      - uses: mamba-org/setup-micromamba@v2
       - *helm
       - &dist
-        uses: actions/download-artifact@v4
+        uses: actions/download-artifact@v8
         with:
           name: dist
           path: dist
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           pattern: image-*
       - name: Push the image and the chart

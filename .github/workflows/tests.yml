@@ -31,18 +31,18 @@ jobs:
       CONSTRAINTS: ${{ matrix.dependencies == 'pinned' && 'constraints.txt' || '/dev/null' }}
     steps:
       - &checkout
-        uses: actions/checkout@v4
+        uses: actions/checkout@v6
         with:
           fetch-depth: 0 # The upgrade tests run earlier releases.
       - &python
-        uses: actions/setup-python@v5
+        uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       # Some tests mount file systems, which requires root.
       - run: sudo env "PATH=$PATH" "CONSTRAINTS=$CONSTRAINTS" .ci/run ${{ matrix.stage }}
       - if: ${{ !cancelled() }}
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.dependencies }}-${{ matrix.stage }}
           path: build/ci/${{ matrix.stage }}.*
@@ -59,7 +59,7 @@ jobs:
     steps:
       - *checkout
       - *python
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: sudo env "PATH=$PATH" .ci/weekly ${{ matrix.job }}
 
   census:
@@ -70,8 +70,8 @@ jobs:
     steps:
       - *checkout
       - *python
-      - uses: mamba-org/setup-micromamba@v2
-      - uses: actions/download-artifact@v4
+      - uses: mamba-org/setup-micromamba@v3
+      - uses: actions/download-artifact@v8
         with:
           pattern: pinned-*
           merge-multiple: true
