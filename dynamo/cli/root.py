@@ -138,12 +138,12 @@ def root(ctx: click.Context, node: str | None) -> None:
     """Use and administer a dynamo cluster.
 
     \b
-        dynamo demo                  try a cluster on this machine
-        dynamo login URL             or use an existing one
-        dynamo bucket make photos    create a bucket
-        dynamo cp cat.jpg photos/    store a file
-        dynamo ls photos             list the files
-        dynamo cp --help             learn more about a command
+        dynamo demo                      try a cluster on this machine
+        dynamo login URL                 or use an existing one
+        dynamo bucket make photos --s3   create a bucket
+        dynamo cp cat.jpg photos/        store a file
+        dynamo ls photos                 list the files
+        dynamo cp --help                 learn more about a command
 
     Files are named BUCKET/KEY, such as photos/2026/cat.jpg. The command connects to the node given
     by --node, DYNAMO_NODE or `dynamo login`, or else to the local node. If that node is down, it

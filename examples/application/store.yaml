@@ -7,6 +7,7 @@ buckets:
         - AllowedOrigins: ["http://localhost:8080", "http://127.0.0.1:8080"]
           AllowedMethods: [GET, PUT]
           AllowedHeaders: ["*"]
+          ExposeHeaders: [ETag, Accept-Ranges, Content-Range, Content-Disposition]
     # Files are deleted after 30 days.
     lifecycle:
       Rules:

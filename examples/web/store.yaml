@@ -10,7 +10,7 @@ buckets:
           AllowedMethods: [GET, PUT]
           AllowedHeaders: [content-type, range]
           # Scripts can read only these headers and a few basic ones.
-          ExposeHeaders: [ETag, Content-Range]
+          ExposeHeaders: [ETag, Accept-Ranges, Content-Range, Content-Disposition]
 keys:
   # This key can use the files of one bucket, but cannot change its settings.
   web:
