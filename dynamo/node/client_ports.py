@@ -9,7 +9,6 @@ from typing import Any
 from dynamo.config import Address, Config
 from dynamo.config.client_certificates import issue_chain
 from dynamo.features.access.rest_cors import RestCorsPolicy
-from dynamo.features.s3.access.cors import S3RefusalCors
 from dynamo.features.s3.error_responses import describe_api_port_error, describe_error
 from dynamo.features.secret_rotation.member import MemberSecrets
 from dynamo.features.website.hosts import WebsiteHostResolver
@@ -60,6 +59,8 @@ def build_client_ports(
     for _, site in sites:
         site.describe_authenticated_error = partial(describe_api_port_error, node=node)
     if listen.s3 is not None and s3 is not None:
+        from dynamo.features.s3.access.cors import S3RefusalCors  # Slow to import.
+
         s3_site = make_site([s3], s3_guard, inherited_access, describe_error)
         s3_site.refusal_cors = S3RefusalCors(kernel.storage.buckets, site_hosts(kernel).names)
         sites.append((listen.s3, s3_site))
