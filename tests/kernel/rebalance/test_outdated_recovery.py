@@ -64,10 +64,15 @@ class RestoredFleet(MachineFleet):
         self.await_tombstone_purge(self.members)
 
     def copy_disk(self, machine):
-        snapshot = self.snapshot(machine)
-        self.start(machine)
+        return self.copy_disks(machine)[machine]
+
+    def copy_disks(self, *machines):
+        """Copy them at one instant, so that no copy has seen a later state of another."""
+        snapshots = {machine: self.snapshot(machine) for machine in machines}
+        for machine in machines:
+            self.start(machine)
         self.world.run_for(3)
-        return snapshot
+        return snapshots
 
     def roll_back_n3(self):
         """Leave n3 stopped, with files whose tombstones are purged. Return their paths."""
@@ -301,7 +306,7 @@ def test_a_new_disk_is_no_witness_although_its_actor_and_generations_repeat():
 def test_a_node_that_a_restore_has_missed_erases_no_restored_file(restarts, clock_lag_s):
     fleet = RestoredFleet()
     paths = fleet.write("f")
-    snapshots = {machine: fleet.copy_disk(machine) for machine in (1, 2)}
+    snapshots = fleet.copy_disks(1, 2)
     fleet.purge(paths)
     fleet.kill(*ALL)
     for machine, snapshot in snapshots.items():
@@ -330,7 +335,7 @@ def test_a_missed_nodes_undelete_overrides_only_an_unconfirmed_deletion(is_confi
         monkeypatch.setattr(Bucket, "as_confirmed", lambda state: state)
     fleet = RestoredFleet()
     paths = fleet.write("f")
-    snapshots = {machine: fleet.copy_disk(machine) for machine in (1, 2)}
+    snapshots = fleet.copy_disks(1, 2)
     with capturedLogs() as events:
         call(fleet, 1, "DELETE", "/v1/buckets/b")
         call(fleet, 1, "POST", "/v1/deleted-buckets/b/undelete")
