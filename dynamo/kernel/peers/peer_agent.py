@@ -211,8 +211,8 @@ class PeerConnection(Protocol):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         if self in self._peer.idle:
             self._peer.idle.remove(self)
-        if reason.check(ConnectionLost):
-            # The peer probably restarted, so its other connections are dead too.
+        if reason.check(ConnectionLost) or self._response is not None:
+            # The peer probably restarted, or closed its other connections too.
             for connection in list(self._peer.idle):
                 connection.close()
         self._fail(reason)

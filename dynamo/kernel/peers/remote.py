@@ -14,7 +14,7 @@ from urllib.parse import quote
 
 import msgspec
 from twisted.internet.defer import Deferred, fail
-from twisted.internet.error import ConnectionLost
+from twisted.internet.error import ConnectionDone, ConnectionLost
 
 from dynamo.errors import (
     Corrupt,
@@ -202,14 +202,14 @@ class RemoteReplica:
     async def _request_with_retry(
         self, method: str, path: str, body: Body, timeout: float | None = None, *, cost: float
     ) -> tuple[int, bytes]:
-        """Send an idempotent request, and retry once if the connection was reset.
+        """Send an idempotent request, and retry once if the connection was closed or reset.
 
-        A pooled connection to a peer that lost power looks open until it is used.
+        A pooled connection looks open if the peer has lost power, or has closed it a moment ago.
         """
         try:
             return await self._link.request(method, path, body, timeout, cost=cost)
         except PeerUnreachable as fault:
-            if not isinstance(fault.__cause__, ConnectionLost):
+            if not isinstance(fault.__cause__, ConnectionLost | ConnectionDone):
                 raise
             with suppress(PeerUnreachable):
                 return await self._link.request(method, path, body, timeout, cost=cost)

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.error import ConnectionLost
+from twisted.internet.error import ConnectionDone, ConnectionLost
 from twisted.internet.task import Clock as PlainClock
 from twisted.web.http_headers import Headers
 
@@ -41,6 +41,7 @@ class Peer:
         self.slow: list[Deferred[Any]] | None = None
         """If this is a list, the disk answers when the test fires its Deferreds."""
         self.resets = 0
+        self.reset_error: type[Exception] = ConnectionLost
         clock = Clock()
         self.budget = MemoryBudget(clock, memory)
         app = peer_api(self, Signer(secrets)).app
@@ -64,7 +65,7 @@ class Peer:
         self.paths.append("/" + url.to_text().split("/", 3)[3])
         if self.resets:
             self.resets -= 1
-            raise ConnectionLost
+            raise self.reset_error
         body = data if isinstance(data, bytes) else b"".join(data.pieces)
         fields = (given["headers"] or Headers()).getAllRawHeaders()
         headers = {name.decode(): values[0] for name, values in fields}
@@ -98,9 +99,11 @@ def test_a_request_has_a_limit(count: int, size: int) -> None:
 
 
 @pytest.mark.parametrize(("resets", "outcome"), [(1, None), (2, PeerUnreachable)])
-def test_chunks_are_sent_once_more_after_a_reset(resets: int, outcome: object) -> None:
+@pytest.mark.parametrize("error", [ConnectionLost, ConnectionDone])
+def test_chunks_are_sent_once_more_after_a_reset_or_close(resets, outcome, error) -> None:
     peer = Peer()
     peer.resets = resets
+    peer.reset_error = error
     assert peer.send((b"a", 1), (b"b", 1)) == [outcome] * 2
 
 

@@ -117,14 +117,15 @@ def test_a_connection_that_the_peer_closes_is_not_used_again(peers: Peers, last:
     assert len(peers.wires) == 2
 
 
-def test_a_restarted_peer_breaks_one_request_and_not_one_for_each_connection(peers: Peers) -> None:
-    """After a power cut, the peer has told nobody that its old connections are gone."""
+@pytest.mark.parametrize("error", [ConnectionLost, ConnectionDone])
+def test_a_peer_that_has_dropped_its_connections_breaks_only_one_request(peers, error) -> None:
+    """After a power cut it has told nobody, and after a new secret the news is on its way."""
     for _ in range(5):
         peers.ask()
     for wire in peers.wires:
         wire.protocol.dataReceived(ANSWER)
     failed = peers.ask()
-    peers.wires[4].end(ConnectionLost())
+    peers.wires[4].end(error())
     failed.addErrback(lambda _: None)
     peers.ask()
     assert len(peers.wires) == 6
