@@ -39,6 +39,17 @@ def test_rm_keeps_named_files_below_an_excluded_folder(box):
     assert len(box.files("box")) == len(FILES)
 
 
+def test_a_pattern_for_the_contents_of_a_folder_does_not_match_its_marker(box):
+    put(box, "in/sub/", b"")
+    names = outcomes(box, "mv -r box/in box/out --exclude 'sub/*'")
+    assert [name for name in names if name.startswith("sub/")] == ["sub/"]
+
+
+def test_cp_leaves_out_a_file_with_the_name_of_an_excluded_source_folder(box):
+    put(box, "in/sub", b"page")
+    assert outcomes(box, "cp -r box/in/sub box/in/a box/out/ --exclude sub/") == {"a": "copied"}
+
+
 @pytest.mark.parametrize("line", ["cp ./in box/out", "mv box/in box/out", "rm -y box/in"])
 def test_foreign_syntax_changes_nothing(box, line):
     assert "Patterns have only" in run(box, rf"{line} -r --exclude '\*.tmp'", 2).stderr
@@ -147,6 +158,13 @@ def test_a_dry_run_foresees_names_that_a_disk_cannot_hold(box):
     for option in ("--dry-run", "", ""):
         results = outcomes(box, f"cp -r box/in ./out {option}", 1)
         assert {name for name in results if results[name] == "failed"} == {"a/b", "n" * 300}
+
+
+def test_a_file_with_siblings_does_not_keep_its_folder_from_a_download(box):
+    write_siblings(box, "in/sub", b"1", b"2")
+    expected = dict.fromkeys(FILES, "copied") | {"sub": "failed"}
+    assert outcomes(box, "cp -r box/in ./out --dry-run", 1) == expected
+    assert outcomes(box, "cp -r box/in ./out", 1) == expected
 
 
 def test_a_download_removes_only_abandoned_partial_files(box):

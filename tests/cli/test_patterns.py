@@ -65,6 +65,12 @@ def test_a_name_does_not_match_the_directories_above_local_folders():
     assert not is_excluded(Exclusions([".*"], 2), "../../f", None)
 
 
+@pytest.mark.parametrize("source", ["/logs/2026/jan", ["logs", "2026/jan/"]])
+@pytest.mark.parametrize("pattern", ["log*", "[!j]*", "l*/"])
+def test_the_wildcards_of_a_name_match_nothing_above_folders(source, pattern):
+    assert not is_excluded(Exclusions([pattern], 2), source, "journal")
+
+
 @pytest.mark.parametrize(
     "pattern", [r"\*.tmp", "[[:digit:]]*", "{{.*}}", "{1..3}", "@(a|b)", "!keep", "- *.o", "^a"]
 )

@@ -33,7 +33,7 @@ class _Rule(NamedTuple):
     is_name: bool = False
     """If True, no wildcard matches a slash."""
 
-    def matches(self, name: str) -> bool:
+    def matches(self, name: str, is_local: bool) -> bool:
         path = self.prefix + name
         glob = self.glob.removesuffix("/")
         matches_files = glob == self.glob
@@ -44,8 +44,8 @@ class _Rule(NamedTuple):
             return any(fnmatchcase(each, glob) for each in names)
         if not self.glob.startswith("/"):
             glob = f"*/{glob if _SUBFOLDER.match(glob) else glob.removeprefix('*/')}"
-        # A final star that matches a folder also matches all that lies in it.
-        may_end_here = matches_files and (glob.endswith("*") or not path.endswith("/"))
+        # A directory need not be read if a final star matches all that lies in it.
+        may_end_here = matches_files and (not path.endswith("/") or (is_local and glob[-1] == "*"))
         return fnmatchcase(f"/{path}", f"{glob}/*") or (
             may_end_here and fnmatchcase(f"/{path}", glob)
         )
@@ -78,8 +78,8 @@ class Exclusions:
         is_local = isinstance(source, str)
         if is_folder and (name in (".", "..") or not self._has_several_sources):
             return False
-        rules = self._list_rules(parent, is_local, True, not (is_local and is_folder))
-        return self._apply(rules, f"{name}/" if is_folder else name)
+        rules = self._list_rules(parent, is_local, True, not is_folder)
+        return self._apply(rules, f"{name}/" if is_folder else name, is_local)
 
     def covers(self, folder: StoredPath | str, name: str) -> bool:
         """Return True if a path below a source is excluded. That of a folder ends in a slash."""
@@ -87,7 +87,7 @@ class Exclusions:
             return False
         is_local = isinstance(folder, str)
         rules = self._list_rules(_spell(folder), is_local, self._has_several_sources, False)
-        return self._apply(rules, name)
+        return self._apply(rules, name, is_local)
 
     def check_patterns(self, files: Iterable[object], *, warns: bool) -> None:
         """List `files` until each pattern has matched. Refuse, or warn of, those that do not."""
@@ -103,15 +103,18 @@ class Exclusions:
         for pattern in sorted(self.unused_patterns) if warns else ():
             warn(_describe_unused(pattern))
 
-    def _apply(self, rules: set[tuple[str, _Rule]], name: str) -> bool:
-        matching_patterns = {pattern for pattern, rule in rules if rule.matches(name)}
+    def _apply(self, rules: set[tuple[str, _Rule]], name: str, is_local: bool) -> bool:
+        matching_patterns = {pattern for pattern, rule in rules if rule.matches(name, is_local)}
         self.unused_patterns -= matching_patterns
         return bool(matching_patterns)
 
     def _make_rules(
-        self, folder: str, is_local: bool, is_whole: bool, has_names_above: bool
+        self, folder: str, is_local: bool, is_whole: bool, is_named_file: bool
     ) -> set[tuple[str, _Rule]]:
-        """With `is_whole`, paths also match within `folder`, and with `has_names_above` names."""
+        """With `is_whole`, paths also match within `folder`. So do names above a named file.
+
+        Above a folder, a name counts only in the store, and only if it is spelled out.
+        """
         above = "".join(f"{name}/" for name in folder.split("/") if name not in ("", ".", ".."))
         rules = set()
         for pattern, alternatives in self._alternatives.items():
@@ -119,7 +122,9 @@ class Exclusions:
                 for glob in _list_globs(text[1:] if text.startswith("./") else text):
                     is_name = bool(_NAME.fullmatch(glob))
                     rules.add((pattern, _Rule(glob, "", is_name)))
-                    if glob[0] != "/" and (has_names_above if is_name else is_whole):
+                    is_spelled_out = not is_local and text.removesuffix("/") in folder.split("/")
+                    is_above = is_named_file or is_spelled_out or not is_name
+                    if glob[0] != "/" and is_whole and is_above:
                         rules.add((pattern, _Rule(glob, above, is_name)))
                 for prefix, rest in _split_off_folder(text, folder, is_local, is_whole):
                     rules |= {(pattern, _Rule(glob, prefix)) for glob in _list_globs(rest)}

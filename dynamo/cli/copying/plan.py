@@ -177,7 +177,8 @@ class Plan:
                 is_parent = name.startswith(f"{file}/") and not file.endswith("/")
                 if is_parent and not is_dir(os.path.join(self.folder, file), if_unknown=False):
                     fault = "A file has the name of its folder. Copy the folder separately."
-            files.append(name)
+            if item.file and item.file.etag:  # Any other file fails, and leaves its name free.
+                files.append(name)
             yield item._replace(fault=fault) if fault else item
 
     def _check_overlap(self, source: CopyPath, target: StoredPath) -> str:

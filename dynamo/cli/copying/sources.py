@@ -46,9 +46,11 @@ class Sources:
         """An interrupted run may have moved or deleted these."""
 
         for argument in arguments:
+            is_excluded = False
             try:
                 for source in self._resolve(argument, verb, recursive):
-                    is_excluded = exclusions.covers_source(source.path, is_folder=source.is_folder)
+                    is_excluded &= verb == "copy"  # To cp, a name that is both means the folder.
+                    is_excluded |= exclusions.covers_source(source.path, is_folder=source.is_folder)
                     (self.excluded if is_excluded else self.included).append(source)
             except Failure as failure:
                 if failure.exit_code != EXIT_NOT_FOUND or len(arguments) == 1:
