@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import json
 import re
 import shutil
-import subprocess
-import sys
 from collections.abc import Iterator
 from itertools import product
 from pathlib import Path
@@ -16,7 +13,7 @@ from urllib.parse import quote
 import attrs
 
 from tests.live.differential.callers import list_callers
-from tests.live.differential.node import ADMIN_TOKEN, SEED, ClientRequest, Node, api_request
+from tests.live.differential.node import SEED, ClientRequest, Node, RunCommand, api_request
 from tests.live.differential.operations import BUCKET
 from tests.live.differential.outcomes import Facts, Outcome
 
@@ -88,34 +85,22 @@ def run_file_commands(node: Node) -> dict[str, Outcome]:
     (node.folder / "tree").mkdir()
     (node.folder / "tree" / "new").write_text("new")
     outcomes = {}
-    with subprocess.Popen(
-        [sys.executable, "-P", Path(__file__).with_name("command_loop.py")],
-        env=node.environment,
-        cwd=node.folder,
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        text=True,
-    ) as loop:
+    with node.start_commands(node.folder) as run:
         for number, (name, caller) in enumerate(list_callers(_FOLDERS)):
             bucket = Bucket(node, f"case-{number}")
             bucket.create(random.choice(("siblings", "latest", "versioned")))
-            for command, outcome in _run_commands(loop, bucket, caller.admit(node, bucket.name)):
+            for command, outcome in _run_commands(run, bucket, caller.admit(node, bucket.name)):
                 outcomes[f"{command} as {name}"] = outcome
     return outcomes
 
 
-def _run_commands(
-    loop: subprocess.Popen[str], bucket: Bucket, key: str
-) -> Iterator[tuple[str, Outcome]]:
-    variables = {"DYNAMO_ADMIN_TOKEN" if key == ADMIN_TOKEN else "DYNAMO_KEY": key}
+def _run_commands(run: RunCommand, bucket: Bucket, key: str) -> Iterator[tuple[str, Outcome]]:
     etags = bucket.list_etags()
     for template, path in product(_COMMANDS, _PATHS):
         command = template.replace("PATH", f"{BUCKET}/{path}")
         if command == _RACE:
             continue
-        arguments = command.replace(BUCKET, bucket.name).split()
-        print(json.dumps([arguments, variables]), file=loop.stdin, flush=True)
-        status, output, errors = json.loads(loop.stdout.readline())
+        status, output, errors = run(command.replace(BUCKET, bucket.name).split(), key)
         facts = bucket.undo_changes(etags) | _remove_downloads(bucket.node.folder / "out")
         facts["printed"] = _find_names(output)
         result = "0 with a warning" if status == 0 and "Warning:" in errors else status

@@ -6,9 +6,11 @@ import base64
 import hashlib
 import json
 import os
+import subprocess
+import sys
 import time
-from collections.abc import Mapping
-from contextlib import closing
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
@@ -25,6 +27,9 @@ SECRET = "secret-of-the-root-key"
 ROOT_KEY = f"{KEY_ID}.{SECRET}"
 HOST = "localhost"
 SEED = int(os.environ.get("DIFFERENTIAL_SEED", "1"))
+
+RunCommand = Callable[[Sequence[str], str], tuple[int, str, str]]
+"""Takes arguments and a key. Returns the exit status, the output and the error output."""
 
 
 @attrs.frozen
@@ -101,6 +106,26 @@ class Node:
             "HOME": str(self.folder),
             "DYNAMO_NODE": self.process.url,
         }
+
+    @contextmanager
+    def start_commands(self, folder: Path, **variables: str) -> Iterator[RunCommand]:
+        """Start one interpreter for many commands of this build, which run in `folder`."""
+
+        def run(arguments: Sequence[str], key: str) -> tuple[int, str, str]:
+            credentials = {"DYNAMO_ADMIN_TOKEN" if key == ADMIN_TOKEN else "DYNAMO_KEY": key}
+            print(json.dumps([arguments, credentials]), file=loop.stdin, flush=True)
+            return tuple(json.loads(loop.stdout.readline()))
+
+        folder.mkdir(exist_ok=True)
+        with subprocess.Popen(
+            [sys.executable, "-P", Path(__file__).with_name("command_loop.py")],
+            env=self.environment | variables,
+            cwd=folder,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        ) as loop:
+            yield run
 
 
 def _authenticate(request: ClientRequest, key: str) -> tuple[str, Mapping[str, str]]:

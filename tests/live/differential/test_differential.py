@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import tomllib
+from functools import partial
 from pathlib import Path
 
 import attrs
@@ -12,10 +13,12 @@ import pytest
 import pytest_twisted
 from twisted.internet.threads import deferToThread
 
+from tests.live.differential import corrections
 from tests.live.differential.commands import run_commands
 from tests.live.differential.file_commands import run_file_commands
+from tests.live.differential.jobs import run_jobs
 from tests.live.differential.logins import run_claims, run_tokens
-from tests.live.differential.node import Node
+from tests.live.differential.node import SEED, Node
 from tests.live.differential.outcomes import (
     AT_LIMIT,
     Outcome,
@@ -26,10 +29,11 @@ from tests.live.differential.outcomes import (
 from tests.live.differential.packages import read_packages
 from tests.live.differential.policies import run_policies
 from tests.live.differential.requests import run_requests
+from tests.live.differential.restores import run_restores
 from tests.live.differential.settings import run_settings
 from tests.live.test_upgrade_storage import running
 from tests.support.processes import ASK_S, ROOT, Cluster, gather
-from tests.support.random_seeds import repetition
+from tests.support.random_seeds import limit_seeds, repetition
 from tests.support.releases import RECENT, RELEASES, run_python
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -147,6 +151,39 @@ async def test_results_are_identical(kind, builds, tmp_path_factory):
     else:
         outcomes = {name: read_packages(builds[name]) for name in (COMPARED[-1], CANDIDATE)}
     check(kind, outcomes, find_differences)
+
+
+def list_seeds(count, in_ci):
+    """Each `DIFFERENTIAL_SEED` has its own range."""
+    return limit_seeds(range((SEED - 1) * count + 1, SEED * count + 1), in_ci)
+
+
+async def check_seeded(run, listed, builds, tmp_path_factory):
+    release = COMPARED[-1]
+    outcomes = await run_on_nodes(run, release, builds, tmp_path_factory)
+    permitted = listed if release == corrections.RELEASE else ()
+    if found := [*corrections.find_uncorrected(outcomes[release], outcomes[CANDIDATE], permitted)]:
+        pytest.fail("\n".join(found), pytrace=False)
+    return outcomes[release]
+
+
+@pytest.mark.parametrize("seed", list_seeds(40, in_ci=4))
+@pytest_twisted.ensureDeferred
+async def test_seeded_jobs_keep_their_results(seed, builds, tmp_path_factory):
+    run = partial(run_jobs, seed)
+    old = await check_seeded(run, corrections.JOB_CORRECTIONS, builds, tmp_path_factory)
+    assert {each.succeeded for each in old.values() if each.facts} == {True, False}
+
+
+@pytest.mark.parametrize("seed", list_seeds(6, in_ci=1))
+@pytest_twisted.ensureDeferred
+async def test_seeded_restores_keep_their_results(seed, builds, tmp_path_factory):
+    run = partial(run_restores, seed)
+    await check_seeded(run, corrections.RESTORE_CORRECTIONS, builds, tmp_path_factory)
+
+
+def test_the_corrections_are_those_of_the_last_release():
+    assert RECENT[-1].name == corrections.RELEASE, "Remove the corrections of the earlier release."
 
 
 def test_each_exception_names_a_compared_release_and_a_wrong_result():
