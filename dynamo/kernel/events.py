@@ -126,6 +126,6 @@ def purged_bucket_set_aside(bucket: str, node: str) -> Notice:
     message = (
         f"The bucket {bucket} was purged before snapshots were restored, and a node that was not "
         f"restored has spread that purge. {node} has set its files of the bucket aside. To get "
-        f"them back, create the bucket again, and run `dynamo aside restore {node}`."
+        f"them back, create the bucket if it is missing, and run `dynamo aside restore {node}`."
     )
     return Notice("bucket_set_aside", node, message, level="warn", own=True, summary=message)

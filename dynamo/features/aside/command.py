@@ -26,7 +26,7 @@ from dynamo.client.failure import EXIT_DENIED, EXIT_USAGE, Failure
 from dynamo.client.node_client import BLOCK_BYTES, NodeAnswer, NodeClient, read_all
 from dynamo.client.paging import paginate
 from dynamo.runtime.paths import exists, has_entries
-from dynamo.text.phrases import escape_control_chars, format_count, render_size
+from dynamo.text.phrases import escape_control_chars, format_count, render_names, render_size
 from dynamo.text.timestamps import timestamp
 
 if TYPE_CHECKING:
@@ -78,8 +78,9 @@ def list_set_aside(session: Session, name: str, prefix: str) -> None:
 @command.command()
 @_node_argument
 @_prefix_option
+@with_yes_option
 @with_cluster
-def restore(session: Session, name: str, prefix: str) -> None:
+def restore(session: Session, name: str, prefix: str, yes: bool) -> None:
     """Put the set-aside files of a node back into their buckets.
 
     They keep their version ids, times, metadata, locks and encryption. A file is skipped, and stays
@@ -88,6 +89,13 @@ def restore(session: Session, name: str, prefix: str) -> None:
     The exit status is 0 only if all files were restored or skipped.
     """
     node = _SetAsideFileLister(session, name)
+    if buckets := {file["bucket"] for file in node.list_files(prefix) if file.get("is_purged")}:
+        confirm(
+            f"These buckets were purged: {escape_control_chars(render_names(sorted(buckets)))}. "
+            "Their files go into the current bucket of the same name, and get its permissions, "
+            "even if it is public. Check it with `dynamo bucket show`. Continue?",
+            yes,
+        )
     counts = Counter(restored=0, superseded=0, failed=0)
     with ProgressBar(session.timing) as bar:
         for member, files in groupby(node.list_files(prefix), itemgetter("member")):

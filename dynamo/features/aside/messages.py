@@ -29,6 +29,9 @@ class AsideEntry(msgspec.Struct, frozen=True):
     fault: str
     """Why it cannot be exported, or "" if no reason is known."""
 
+    is_purged: bool = False
+    """True if its bucket was purged. A restore puts it into the current bucket of that name."""
+
 
 class AsidePage(msgspec.Struct, frozen=True):
     """A page of a member's set-aside files, with the totals of all pages."""

@@ -124,7 +124,7 @@ def _undecided_problem(host: str, summary: str) -> Problem:
             Remedy("List them.", f"dynamo aside list {host}"),
             Remedy(
                 "Put them back, or some with --prefix. This replaces no newer content, but deleted "
-                "files may return. If their bucket was purged, create it again first.",
+                "files may return. If their bucket is missing, create it first.",
                 f"dynamo aside restore {host}",
             ),
             Remedy("Or save them for inspection.", f"dynamo aside export {host} set-aside-{host}"),
@@ -173,4 +173,5 @@ def _make_entry(view: View, file_id: bytes, file: SetAsideFile) -> messages.Asid
         content_type=file.version.content_type,
         meta=visible_meta(file.version.meta),
         fault=unexportable_reason(file),
+        is_purged=bool(file.purged_name),
     )

@@ -83,7 +83,8 @@ class BackgroundTasks:
         poll_s = min(1.0, interval / 4)  # Often enough to meet the anti-entropy interval.
 
         # Replica convergence and tombstone garbage collection.
-        isolated = IsolatedFiles(view, records, cluster.agreed_clock, buckets, self.gate)
+        guard = StalePurgeGuard(view, records, cluster.agreed_clock)
+        isolated = IsolatedFiles(view, records, cluster.agreed_clock, buckets, self.gate, guard)
         self.hinted_handoff = HintedHandoff(
             view, records, isolated, node_state, clock, env.journal.publish, self.gate
         )
@@ -93,7 +94,6 @@ class BackgroundTasks:
         )
         self.index_maintenance = IndexMaintenance(records, poll_s)
         expiry = RetainedBucketPurger(buckets, records, storage.disk.health)
-        guard = StalePurgeGuard(view, records, cluster.agreed_clock)
         self.bucket_cleanup = PurgedBucketCleaner(records, isolated, expiry, guard)
         self.purge_rounds = PurgeRounds(view, clock, Random(rng.randbytes(16)), hold, view.peers)
         self.tombstone_collector = TombstoneCollector(

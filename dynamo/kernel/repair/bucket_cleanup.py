@@ -95,12 +95,14 @@ class PurgedBucketCleaner(Task):
         if not self._queue or not self.records.in_flight.has_passed(self._queue[0].barrier):
             return False
         bucket = self._queue[0]
+        if bucket.is_purged and self.guard.is_undecided:
+            return False
         if self._scan_cursor is not None and not bucket.is_scanned:
             return await self._move_isolated_files(bucket)
         if not bucket.is_purged or bucket.bucket_id not in self.records.buckets.purged:
             self._advance_queue()
             return True
-        return not self.guard.is_undecided and await self._free_batch(bucket)
+        return await self._free_batch(bucket)
 
     async def _free_batch(self, bucket: DeletedBucket) -> bool:
         """Free or set aside some records of a purged bucket. Return True if work remains."""

@@ -2,6 +2,8 @@
 
 `dynamo.kernel.model.isolated_writes` selects the files. The check runs when a bucket is deleted,
 before it is freed, and before one of its hints is dropped. The bucket is recreated if necessary.
+
+After a stale purge nothing moves: the successor may be an unrelated bucket, with other permissions.
 """
 
 from __future__ import annotations
@@ -22,10 +24,12 @@ from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.reconciliation import import_cutoff_ms
 from dynamo.kernel.model.record import Record, RecordId
+from dynamo.kernel.repair.stale_purges import StalePurgeGuard
 from dynamo.kernel.replica.transfer import FetchChunk, TransferThrottle
 from dynamo.kernel.storage.records import record_rows, row_keys
 from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.storage.records.set_aside import keep_versions
 from dynamo.kernel.wire.peer_messages import Merge, Read
 from dynamo.log import make_logger
 
@@ -49,6 +53,7 @@ class IsolatedFiles:
     clock: AgreedClock
     bucket_changes: BucketCoordinator
     gate: HandoverGate
+    guard: StalePurgeGuard
     fragments: FragmentSource | None = None
 
     async def save(
@@ -59,6 +64,9 @@ class IsolatedFiles:
         `missed` is True if the record has a hint. Raises `DynamoError` if a live owner rejects it,
         or if there is no quorum to recreate the bucket.
         """
+        if bucket_id in self.records.buckets.purged and await self.guard.judge(bucket_id):
+            await self._set_aside(bucket_id, key, record)
+            return
         bucket = self._current_bucket(bucket_id)
         now_ms = self.clock.wall_ms()
         is_needed = partial(isolated_writes.needs_bucket, key, record, now_ms=now_ms)
@@ -137,6 +145,13 @@ class IsolatedFiles:
         if not had_successor and self._current_bucket(bucket_id).exists:
             return b""
         return last_key
+
+    async def _set_aside(self, bucket_id: bytes, key: bytes, record: Record) -> None:
+        name = self._current_bucket(bucket_id).name
+        await self.records.submit(
+            lambda txn, _: keep_versions(txn, RECORDS, bucket_id, key, record.versions, name),
+            frees_space=True,
+        )
 
     def _is_late_delete(self, bucket_id: bytes, record: Record) -> bool:
         """Return True if a file was deleted after its retained bucket. Its tombstone must move too,

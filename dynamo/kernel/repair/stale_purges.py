@@ -18,6 +18,7 @@ from __future__ import annotations
 import attrs
 import msgspec
 
+from dynamo.errors import NotReady
 from dynamo.kernel.membership.cluster_clock import AgreedClock
 from dynamo.kernel.membership.directory_history import Rollback
 from dynamo.kernel.membership.membership import Membership
@@ -46,7 +47,7 @@ class KnownDeletions(msgspec.Struct, frozen=True, array_like=True):
 
 @attrs.define(eq=False, repr=False)
 class StalePurgeGuard:
-    """The part of `PurgedBucketCleaner` that decides whether to free or to set aside."""
+    """Decides whether the files of a purged bucket are freed or set aside."""
 
     _view: Membership
     _records: RecordStore
@@ -73,6 +74,13 @@ class StalePurgeGuard:
         # A time in the future comes from a clock that has since been corrected.
         is_unexpected = self._deleted_at_ms(bucket_id) < until_ms <= self._clock.wall_ms()
         return self._known.is_stale.get(bucket_id, is_unexpected)
+
+    async def judge(self, bucket_id: bytes) -> bool:
+        """Like `is_stale`, with the latest facts. Raises `NotReady` if some are still missing."""
+        await self.update()
+        if self.is_undecided:
+            raise NotReady("It is not yet known whether this node was restored.")
+        return self.is_stale(bucket_id)
 
     async def update(self) -> None:
         """Judge the buckets that are deleted now, and store the result. Raises `StorageFault`."""

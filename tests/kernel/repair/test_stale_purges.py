@@ -40,11 +40,12 @@ def fill_bucket(*requests):
     return fleet
 
 
-def undo(fleet, line, restored=(1, 2)):
+def undo(fleet, line, restored=(1, 2), then=lambda: None):
     """Take snapshots, send a request, stop all nodes, and restore some."""
     snapshots = {machine: fleet.snapshot(machine) for machine in restored}
     start(fleet, *restored)
     call(fleet, line)
+    then()
     fleet.world.run_for(3)
     fleet.kill(*ALL)
     for machine, snapshot in snapshots.items():
@@ -89,6 +90,18 @@ def test_the_files_of_a_restored_bucket_survive_a_late_node_and_can_be_put_back(
     call(fleet, PURGE)
     assert list_aside(fleet, 1) == set()
     assert len(list_warnings(fleet, 1)) == 1
+
+
+def test_no_file_moves_into_a_bucket_that_the_late_node_has_created_under_that_name():
+    fleet = fill_bucket()
+    undo(fleet, PURGE, then=lambda: fleet.create_bucket(1, "b"))
+    start(fleet, 1, 2)
+    fleet.put(1, "b/new", b"written since")
+    start(fleet, 3)
+    assert list_aside(fleet, 1) == list_aside(fleet, 2) == {*FILES, "new"}
+    assert fleet.get(3, "b/new").status == 404
+    files = call(fleet, "GET /v1/aside")["files"]
+    assert [file["is_purged"] for file in files] == [True] * (len(FILES) + 1)
 
 
 @pytest.mark.parametrize("restored", [(1,), (1, 2)])
