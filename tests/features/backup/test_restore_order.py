@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 from click.testing import CliRunner
 
@@ -149,11 +151,14 @@ def test_a_standby_follows_a_file_whose_whole_history_was_erased(old, new, condi
 
 
 def follow_advice(site, message):
-    advice = message.partition(" run: dynamo ")[2].splitlines()[0]
+    commands = re.findall(" run: dynamo (.+)", message)
+    if "before the commands above" in message:
+        commands.reverse()
     if "--as NAME" in message:
         site.run(f"restore dir {BUCKET} --as copy")
-    result = CliRunner().invoke(root, advice.replace("NAME", "copy").split(), obj=site)
-    assert result.exit_code == 0, result.output
+    for command in commands:
+        result = CliRunner().invoke(root, command.replace("NAME", "copy").split(), obj=site)
+        assert result.exit_code == 0, result.output
 
 
 @pytest.mark.parametrize("options", ["", "--overwrite --yes"])
@@ -171,20 +176,30 @@ def test_the_advice_for_hidden_files_does_not_need_their_history(old, options):
     assert len(old.s3.history()) == version_count + 1
 
 
-def test_the_advice_undoes_a_delete_before_the_snapshot_and_rewrites_no_other_file(old, new):
+def test_the_advice_for_a_changed_standby_makes_it_follow_its_source_again(old, new):
     old.s3.keep_versions()
-    for key in ("k", "other"):
+    for key in ("k", "before", "both", "after", "other"):
         old.s3.put(key, b"first")
     old.run("make dir")
     new.run("restore dir")
     new.s3.ask("DELETE", f"/{BUCKET}/k")
+    for key in ("before", "both"):
+        new.s3.put(key, b"own")
     old.s3.cluster.pass_time(60)
     new.s3.cluster.pass_time(60)
     old.s3.put("added", b"first")
     old.run("make dir")
+    new.s3.cluster.pass_time(60)
+    for key in ("both", "after"):
+        new.s3.put(key, b"later")
     follow_advice(new, new.run("restore dir", 1).stderr)
     assert new.s3.contents() == old.s3.contents()
-    old.s3.put("other", b"second")
+    old.s3.cluster.pass_time(600)
+    new.s3.cluster.pass_time(600)
+    for key in ("k", "both", "other"):
+        old.s3.put(key, b"second")
+    for key in ("before", "after"):
+        old.s3.ask("DELETE", f"/{BUCKET}/{key}")
     old.run("make dir")
     new.run("restore dir")
     assert new.s3.contents() == old.s3.contents()

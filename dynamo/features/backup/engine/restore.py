@@ -34,7 +34,6 @@ from dynamo.features.backup.rules.visibility import (
     has_later_version,
 )
 from dynamo.features.lifecycle.rules import LIFECYCLE
-from dynamo.kernel.model.dates import date_ms_of
 from dynamo.kernel.model.formats.versions import VERSIONING
 from dynamo.text.phrases import format_count, render_names
 from dynamo.text.timestamps import timestamp
@@ -294,17 +293,17 @@ class RestoreRun:
         """`has_history` tells whether `dynamo restore` will find the saved versions."""
         prefix = self.options.prefix
         snapshot_ms = self.snapshots.selected.time_ms
-        hidden_key = ""
+        hidden_key = order = ""
         cluster_records = self._list_records(target) if target else ()
         records = self.snapshots.list_records(state.indexes, prefix)
-        for file, current, obstacle in find_obstacles(
+        for file, obstacle, hidden_ms in find_obstacles(
             records, cluster_records, lifecycle, self.cluster.now_ms
         ):
             category, reason = _OBSTACLES[obstacle]
             path = f"{name}/{file.key}"
             # On a standby, what hides a file may predate the snapshot, so `--as-of` would keep it.
-            is_earlier = date_ms_of(current.as_version()) <= snapshot_ms
-            if category == "hidden" and has_history and is_earlier:
+            if has_history and hidden_ms <= snapshot_ms:
+                order = "before the commands above, "
                 command = f"dynamo restore {quote(path)} --version {file.version_id}"
                 reason += f" To make the saved version current, run: {command}"
             elif category == "hidden":
@@ -323,7 +322,7 @@ class RestoreRun:
                     "restore them with --as NAME, and then run: "
                     f"dynamo cp -r --skip-unchanged {quote(source)} {quote(path)}"
                 )
-            warn(f"To make the saved versions in {path} current, {advice}")
+            warn(f"To make the saved versions in {path} current, {order}{advice}")
 
     def _finish_bucket(
         self, desired: SavedBucket, target: SavedBucket, *, is_recorded: bool

@@ -7,6 +7,7 @@ that it had replaced it. That is how an interrupted restore continues, and a los
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from math import inf
 from typing import Literal, Protocol
 
 import attrs
@@ -107,9 +108,19 @@ def _is_protected(current: CurrentFile, history: list[CurrentFile], use: BucketU
         return (use == "original" and would_delete) or not _is_replaced(current, history)
     if would_delete and any(map(use.was_restored, markers)):
         return True
+    if _repeats_saved_version(current, history):
+        return False
     is_later = date_ms_of(current.as_version()) > use.restored_ms
     may_be_own = would_delete and is_later and not _is_in_history(current, history)
     return (may_be_own or not _is_replaced(current, history)) and not use.was_saved(current)
+
+
+def _repeats_saved_version(current: CurrentFile, history: list[CurrentFile]) -> bool:
+    """Return True if `current` has the content that the source had then, as after `restore`."""
+    previous = next((file for file in reversed(history) if file.rank < current.rank), None)
+    if previous is None or previous.is_deleted or current.is_deleted:
+        return False
+    return previous.content == current.content
 
 
 def _is_in_history(current: CurrentFile, history: list[CurrentFile]) -> bool:
@@ -133,35 +144,43 @@ def _is_replaced(current: CurrentFile, history: list[CurrentFile]) -> bool:
 
 def find_obstacles(
     saved: Iterable[SavedRecord], existing: Iterable[SavedRecord], lifecycle: str, now_ms: int
-) -> Iterator[tuple[CurrentFile, CurrentFile, Obstacle]]:
-    """Yield the saved and the current version of each file that is hidden or has expired.
+) -> Iterator[tuple[CurrentFile, Obstacle, float]]:
+    """Yield each saved file that is hidden or has expired, and since when it has a newer version.
 
     Both listings are sorted by key. In a dry run, the cluster's listing lacks the restored files.
     """
-    for history, cluster_file in _pair_files(saved, existing):
+    for history, cluster_history in _pair_histories(saved, existing):
         file = current = history[-1]
         if file.is_deleted:
             continue
-        if cluster_file is not None and cluster_file.rank >= file.rank:
-            current = cluster_file
+        if cluster_history and cluster_history[-1].rank >= file.rank:
+            current = cluster_history[-1]
         # Different content under the same version id is reported when the record is uploaded.
         if current.version_id != file.version_id and current.content != file.content:
-            yield file, current, "marker" if current.is_deleted else "version"
+            dates = (date_ms_of(f.as_version()) for f in cluster_history if f.rank > file.rank)
+            yield file, "marker" if current.is_deleted else "version", min(dates, default=inf)
         elif lifecycle and _is_expired(current, lifecycle, now_ms):
-            yield file, current, "lifecycle"
+            yield file, "lifecycle", inf
 
 
 def _pair_files(
     saved: Iterable[SavedRecord], existing: Iterable[SavedRecord]
 ) -> Iterator[tuple[list[CurrentFile], CurrentFile | None]]:
     """Yield the history of each saved file, and its current version in the cluster."""
-    cluster_files = current_versions(existing)
-    cluster_file = next(cluster_files, None)
+    for history, cluster_history in _pair_histories(saved, existing):
+        yield history, cluster_history[-1] if cluster_history else None
+
+
+def _pair_histories(
+    saved: Iterable[SavedRecord], existing: Iterable[SavedRecord]
+) -> Iterator[tuple[list[CurrentFile], list[CurrentFile]]]:
+    cluster_histories = list_histories(existing)
+    versions = next(cluster_histories, [])
     for history in list_histories(saved):
         key = history[0].key
-        while cluster_file is not None and cluster_file.key < key:
-            cluster_file = next(cluster_files, None)
-        yield history, cluster_file if cluster_file and cluster_file.key == key else None
+        while versions and versions[0].key < key:
+            versions = next(cluster_histories, [])
+        yield history, versions if versions and versions[0].key == key else []
 
 
 def _is_expired(file: CurrentFile, lifecycle: str, now_ms: int) -> bool:
