@@ -366,11 +366,19 @@ class S3SyncBatch:
         by_label: dict[str, SourceVersion],
         listing: Sequence[ListingEntry],
     ) -> None:
-        for label in plan.added:
-            if label == MARKER:
+        is_served = bool(listing) and not listing[-1].is_marker
+        try:
+            for label in plan.added:
+                if label == MARKER:
+                    await self._target.request("DELETE", key)
+                elif not await self._add_version(by_label[label]):
+                    return  # The plan is outdated, and might delete what it has not added again.
+                is_served = label != MARKER
+        except DeliveryFailed:
+            # A refused version must not keep a deleted file visible. A marker erases nothing.
+            if is_served and label != MARKER and plan.added[-1] == MARKER:
                 await self._target.request("DELETE", key)
-            elif not await self._add_version(by_label[label]):
-                return  # The plan is outdated, and might delete what it has not added again.
+            raise
         for index in plan.removed:
             await self._target.request(
                 "DELETE", key, {"versionId": listing[index].id}, accept=(404,)

@@ -135,6 +135,29 @@ def test_a_write_that_always_fails_is_reported_and_blocks_no_delete(monkeypatch,
     )
 
 
+def test_a_refused_version_does_not_keep_its_deleted_file_visible(monkeypatch):
+    monkeypatch.setattr(replicator, "RESOURCE", "unknown")
+    here, there, _ = mirror_files(has_versions=True)
+    request = RemoteBucketClient.request
+
+    async def refuse(client, method, *args, **more):
+        if method == "PUT":
+            raise DeliveryFailed("The target is full.")
+        return await request(client, method, *args, **more)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(RemoteBucketClient, "request", refuse)
+        here.put("a/0", b"second")
+        here.ask("DELETE", f"/{BUCKET}/a/0")
+        here.cluster.pass_time(30)
+        assert list_keys(there) == ["a/1", "a/2"]
+        assert len(there.history()) == len(NAMES) + 1
+        assert here.deliveries()[0]["refused_keys"] == ["a/0"]
+    here.cluster.pass_time(120)
+    settle(here)
+    assert (list_keys(there), len(there.history())) == (["a/1", "a/2"], len(here.history()))
+
+
 @pytest.fixture
 def small_pages(monkeypatch):
     for module in ("s3_client.listing", "paired_listing"):
