@@ -10,6 +10,7 @@ import pytest
 from dynamo.features.aside import service
 from dynamo.kernel.model.formats.fragments import content_id
 from dynamo.kernel.model.receipts import FragmentReceipt
+from dynamo.kernel.repair.stale_purges import StalePurgeGuard
 from dynamo.kernel.storage.records import set_aside
 from dynamo.kernel.storage.records.record_rows import mark_erasure_coded
 from tests.features.aside.conftest import ENCRYPTED, LARGE
@@ -148,3 +149,18 @@ def test_bad_requests_are_refused(store, tmp_path) -> None:
     result, _ = store.export(tmp_path / "out")
     assert result.exit_code == 1
     assert "n2 is down" in result.stderr
+
+
+def test_the_files_of_a_purged_bucket_enter_a_new_one_only_with_consent(store, monkeypatch) -> None:
+    store.put("private", b"text")
+    store.cluster.pass_time(1)
+    with monkeypatch.context() as patch:
+        patch.setattr(StalePurgeGuard, "is_stale", lambda *_: True)
+        assert store.api("DELETE", f"/v1/buckets/{BUCKET}?purge=true")[0] < 300
+        store.cluster.pass_time(10)
+    store.make_bucket()
+    result = store.dynamo("aside", "restore", "n2")
+    assert (result.exit_code, store.get("private").status) == (2, 404)
+    assert "get its permissions" in result.stderr
+    assert store.dynamo("aside", "restore", "n2", "--yes").exit_code == 0
+    assert store.get("private").body == b"text"
