@@ -52,13 +52,16 @@ def test_patterns_in_the_only_source(source, patterns, excluded):
 @pytest.mark.parametrize("source_count", [1, 2])
 @pytest.mark.parametrize("file", ["./docs/legal/2026/will", ["docs", "legal/2026/will"]])
 def test_a_named_file_is_matched_by_its_whole_path(file, source_count):
-    for pattern in ("docs/legal/*", "legal/*", "docs/legal", "legal/", "leg*", "d*/will", "/will"):
+    for pattern in ("docs/legal/*", "legal/*", "docs/legal", "legal/", "d*/will", "/will"):
         assert is_excluded(Exclusions([pattern], source_count), file, None), pattern
     for pattern in (".*", "will/", "/legal", "docs/2026"):
         assert not is_excluded(Exclusions([pattern], source_count), file, None), pattern
 
 
-def test_a_name_does_not_match_the_directories_above_local_folders():
+def test_a_name_does_not_match_the_directories_above_local_sources():
+    for pattern in ("leg*", "legal", "[!w]*"):
+        assert is_excluded(Exclusions([pattern], 2), ["docs", "legal/will"], None)
+        assert not is_excluded(Exclusions([pattern], 2), "/docs/legal/will", None)
     assert not is_excluded(Exclusions(["tmp"], 2), "/var/tmp/a", "f")
     assert is_excluded(Exclusions(["/var/tmp"], 2), "/var/tmp/a", "f")
     assert is_excluded(Exclusions(["tmp"], 2), ["box", "tmp/a/"], "f")

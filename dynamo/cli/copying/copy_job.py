@@ -35,9 +35,10 @@ _IF_ABSENT = {"If-None-Match": "*"}
 
 class CopyJob(Job):
     def run(self, uploader: Uploader) -> None:
-        plan, options, exclusions = self._plan, self._options, self._plan.sources.exclusions
+        plan = self._plan
+        options = self._options
         self._uploader = uploader
-        exclusions.check_patterns(plan.items, warns=False)
+        plan.sources.exclusions.check_patterns(plan.items, warns=False)
         self._check_forgotten_slash()
         self._confirm_sibling_overwrite()
         with ExitStack() as scope:
@@ -47,7 +48,7 @@ class CopyJob(Job):
                 self._folder = DownloadDirectory(plan.folder, replaces=not options.no_clobber)
                 scope.callback(self._folder.close)
             self._process_all()
-        if exclusions.has_matched and not self._report.counts.total():
+        if plan.sources.exclusions.has_matched and not self._report.counts.total():
             warn("--exclude leaves out every file.")
         self._report.finish()
 

@@ -41,7 +41,7 @@ class _Rule(NamedTuple):
             names = path.split("/")[: None if matches_files else -1]
             if glob.startswith("/"):
                 return bool(names) and fnmatchcase(names[0], glob[1:])
-            return any(fnmatchcase(each, glob) for each in names)
+            return any(fnmatchcase(part, glob) for part in names)
         if not self.glob.startswith("/"):
             glob = f"*/{glob if _SUBFOLDER.match(glob) else glob.removeprefix('*/')}"
         # A directory need not be read if a final star matches all that lies in it.
@@ -111,9 +111,9 @@ class Exclusions:
     def _make_rules(
         self, folder: str, is_local: bool, is_whole: bool, is_named_file: bool
     ) -> set[tuple[str, _Rule]]:
-        """With `is_whole`, paths also match within `folder`. So do names above a named file.
+        """With `is_whole`, paths also match within `folder`. Above a named file, so does `name/`.
 
-        Above a folder, a name counts only in the store, and only if it is spelled out.
+        In the store, so does any name above a named file, and one without wildcards above a folder.
         """
         above = "".join(f"{name}/" for name in folder.split("/") if name not in ("", ".", ".."))
         rules = set()
@@ -123,8 +123,8 @@ class Exclusions:
                     is_name = bool(_NAME.fullmatch(glob))
                     rules.add((pattern, _Rule(glob, "", is_name)))
                     is_spelled_out = not is_local and text.removesuffix("/") in folder.split("/")
-                    is_above = is_named_file or is_spelled_out or not is_name
-                    if glob[0] != "/" and is_whole and is_above:
+                    is_above = is_named_file and (glob.endswith("/") or not is_local)
+                    if glob[0] != "/" and is_whole and (is_above or is_spelled_out or not is_name):
                         rules.add((pattern, _Rule(glob, above, is_name)))
                 for prefix, rest in _split_off_folder(text, folder, is_local, is_whole):
                     rules |= {(pattern, _Rule(glob, prefix)) for glob in _list_globs(rest)}
@@ -141,7 +141,8 @@ def _split_off_folder(
     locate = os.path.realpath if is_local else str
     location = f"{locate(folder)}/"
     for count in range(1 if names[0] else 2, len(names) + is_whole):
-        head, rest = names[:count], "/" + "/".join(names[count:])
+        head = names[:count]
+        rest = "/" + "/".join(names[count:])
         start = f"{locate('/'.join(head))}/"
         if location == start or (is_whole and location.startswith(start)):
             yield location.removeprefix(start), rest
@@ -166,8 +167,7 @@ def _expand_braces(pattern: str) -> set[str]:
     texts = [pattern]
     for text in texts:
         if group := _BRACES.search(text):
-            start, end = text[: group.start()], text[group.end() :]
-            texts += (start + choice + end for choice in group[1].split(","))
+            texts += (text.replace(group[0], choice, 1) for choice in group[1].split(","))
         if len(texts) > ALTERNATIVES_MAX:
             raise Failure("A pattern has too many alternatives in braces. Split it.", EXIT_USAGE)
     return {text for text in texts if text.strip("./") and not _BRACES.search(text)}

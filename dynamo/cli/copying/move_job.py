@@ -70,7 +70,9 @@ class MoveJob(Job):
                 confirm(f"Replace the existing file {self._target}?", yes=False)
 
     def _handle(self, item: Item, on_progress: ProgressCallback) -> Result | None:
-        source, target, file = item.source, item.target, item.file or StoredFile()
+        source = item.source
+        target = item.target
+        file = item.file or StoredFile()
         assert isinstance(source, StoredPath)
         assert isinstance(target, StoredPath)
         is_dry = self._options.dry_run
@@ -137,7 +139,8 @@ class MoveJob(Job):
             return "A file is copied before it is deleted. Free or add disk space, then move again."
         if "bucket_full" in codes:
             return self._advise_on_quota(remaining_bytes)
-        if any(failure.is_temporary or failure.is_outcome_unknown for failure in failures):
+        is_repeatable = any(f.is_temporary or f.is_outcome_unknown for f in failures)
+        if is_repeatable and "missing_chunks" not in codes:
             return _REPEAT_ADVICE
         return "Resolve the errors above, then move again." if len(failures) > 1 else ""
 

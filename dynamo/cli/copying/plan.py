@@ -85,7 +85,9 @@ class Plan:
         self.target = target = target if isinstance(target, str) else resolve_target_dots(target)
         if isinstance(target, str) and any(isinstance(path, str) for path in paths):
             _refuse("Both paths are local. A path in the store contains a slash, such as photos/.")
-        self.client, self.options, self.verb = client, options, verb
+        self.client = client
+        self.options = options
+        self.verb = verb
         self.sources = Sources(client, paths, options.patterns, verb, recursive=options.recursive)
         self.is_single_file = self.sources.is_single_file
         self.keeps_names = _is_container(target, len(paths) == 1 and not self.is_single_file)
@@ -97,8 +99,9 @@ class Plan:
         for name, count in Counter(map(_base_name, paths)).items():
             if verb == "copy" and name and count > 1:
                 _refuse(f"Several sources are called {name}. Copy them to different folders.")
-        self.folder, self._name = target if isinstance(target, str) else "", ""
+        self.folder = target if isinstance(target, str) else ""
         """The local folder that receives the files, if the target is on this machine."""
+        self._name = ""
         if self.folder and self.is_single_file and not self.keeps_names:
             # Replace the target of a symbolic link, not the link itself.
             self.folder, self._name = os.path.split(os.path.realpath(self.folder))
@@ -153,7 +156,8 @@ class Plan:
                     yield item
 
     def _list_source(self, source: Source) -> Iterator[Item]:
-        path, root = source.path, self.find_target(source.path, source.is_folder)
+        path = source.path
+        root = self.find_target(source.path, source.is_folder)
         if not source.is_folder:
             has_folder = isinstance(path, StoredPath) and path.as_folder() in self._source_paths
             fault = "A folder has the same name. Copy the file separately under another name."

@@ -35,6 +35,7 @@ class TargetFiles:
         self._roots = roots
         self._scope = roots[0] if len(roots) == 1 else target
         self._may_skip = may_skip
+        self._quorum: dict[str, Any] = MAJORITY_READ if may_skip else {}
         self._cursor = ListingCursor(self._fetch_page)
         reads_first = len(roots) == 1 and not (self._scope.is_folder or may_skip)
         self._ways = ["read", "list"] if reads_first else ["list", "read"]
@@ -124,13 +125,10 @@ class TargetFiles:
                 warn("Your key may not list the target, so only files that it may read are found.")
         elif self._may_skip:
             warn(f"The existing files of the target are unknown. {failure.message}")
-            self._ways, self.failure = [], failure
+            self._ways = []
+            self.failure = failure
         elif not self._ways or any(root.is_folder for root in self._roots):
             self.failure = failure
-
-    @property
-    def _quorum(self) -> dict[str, Any]:
-        return MAJORITY_READ if self._may_skip else {}
 
     def _fetch_page(self, start_after: str) -> Any:
         query = {"prefix": self._scope.key, "start_after": start_after, **self._quorum}

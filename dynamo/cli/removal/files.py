@@ -80,14 +80,14 @@ class Removal:
 
     def _remove_files(self) -> None:
         """Ask everything first, so that "no" changes nothing, and files written meanwhile stay."""
-        jobs, yes = self._options.jobs, self._options.yes
+        jobs = self._options.jobs
         for path, file in self._files.items():
             if file.has_siblings:
-                confirm_or_warn(f"This deletes all siblings of {path}.", yes)
+                confirm_or_warn(f"This deletes all siblings of {path}.", self._options.yes)
         folders = [folder for folder, files in self._folders.items() if any(files)]
         for folder in folders:
-            if (mirror_note := describe_affected_mirrors(self._client, folder)) or not yes:
-                self._confirm(folder, mirror_note)
+            if (note := describe_affected_mirrors(self._client, folder)) or not self._options.yes:
+                self._confirm(folder, note)
         # An unconfirmed file is the likeliest to be refused, which then stops the command.
         for path, file in sorted(self._files.items(), key=lambda item: item[1].is_confirmed):
             self._remove_file(path, is_confirmed=file.is_confirmed)

@@ -27,12 +27,12 @@ from dynamo.text.phrases import escape_control_chars
 def remove_version(
     session: Session, file: StoredPath, options: JobOptions, bypass_governance: bool
 ) -> None:
-    version, dry_run, yes = options.version or "", options.dry_run, options.yes
+    version = options.version or ""
     client = session.client()
     noun = "sibling" if is_sibling_id(version) else "version"
     label = f"{noun} {escape_control_chars(version)} of {file}"
     lookup = Probe(partial(_has_version, version), client, file)
-    if lookup.refusal and dry_run:
+    if lookup.refusal and options.dry_run:
         raise lookup.refusal
     if lookup.refusal:
         warn(f"Your key may not list {noun}s, so it is unknown whether {label} exists.")
@@ -41,16 +41,16 @@ def remove_version(
             f"There is no {label}. `dynamo versions {shlex.quote(str(file))}` lists the ids.",
             EXIT_NOT_FOUND,
         )
-    if version == "null" and _has_siblings(client, file, yes):
+    if version == "null" and _has_siblings(client, file, options.yes):
         warn(
             f"This deletes all siblings of {file}. To delete one, use its id from the column "
             "SIBLING of `dynamo versions`."
         )
         label += " with all its siblings"
-    if dry_run:
+    if options.dry_run:
         click.echo(f"Would delete {label}. Nothing was changed.", err=True)
     else:
-        confirm(f"Delete {label} for good?", yes)
+        confirm(f"Delete {label} for good?", options.yes)
         if is_sibling_id(version):
             _remove_sibling(client, file, version)
         else:

@@ -151,7 +151,7 @@ def whole_path(change: Change) -> bool:
         return any(
             fnmatchcase(f"/{path}/", f"*/{pattern.removeprefix('./').strip('/')}/*")
             for pattern in job.patterns
-            if is_named_file or "/" in pattern or pattern.isalpha()
+            if "/" in pattern or (not path.startswith(".") and (is_named_file or pattern.isalpha()))
         )
 
     return _concerns_excluded(change, is_protected)
