@@ -9,6 +9,7 @@ from click.testing import CliRunner
 
 from dynamo.cli.root import root
 from dynamo.features.backup import catalog
+from dynamo.features.backup.engine.restore import RestoreRun
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.requests import STRICT, PutRequest, Upload
 from dynamo.kernel.coordinator.version_import import VersionImport
@@ -90,6 +91,27 @@ def test_a_write_on_a_standby_stops_the_refresh_of_no_other_file(old, new, any_c
     write_probe(new)
     new.run("restore dir")
     assert new.s3.contents() == {"k": b"first", "rewritten": b"second", "probe": b"ok"}
+
+
+def test_a_standby_that_an_earlier_release_has_refreshed_in_part_catches_up(old, new, monkeypatch):
+    old.s3.keep_versions()
+    for key in ("changed", "deleted"):
+        old.s3.put(key, b"first")
+    old.run("make dir")
+    finish = RestoreRun._finish_bucket
+    with monkeypatch.context() as patch:
+        patch.setattr(RestoreRun, "_finish_bucket", lambda *a, **_: finish(*a, is_recorded=False))
+        new.run("restore dir")
+    old.s3.ask("DELETE", f"/{BUCKET}/deleted")
+    old.s3.put("changed", b"second")
+    old.run("make dir")
+    write_probe(new)
+    new.run(f"restore dir {BUCKET}/changed")
+    new.run("restore dir", 1)
+    old.s3.cluster.pass_time(60)
+    old.run("make dir")
+    new.run("restore dir")
+    assert new.s3.contents() == {"changed": b"second", "probe": b"ok"}
 
 
 @pytest.mark.parametrize("has_new_snapshot", [False, True])
@@ -178,8 +200,8 @@ def test_the_advice_for_hidden_files_does_not_need_their_history(old, options):
 
 def test_the_advice_for_a_changed_standby_makes_it_follow_its_source_again(old, new):
     old.s3.keep_versions()
-    for key in ("k", "before", "both", "after", "other"):
-        old.s3.put(key, b"first")
+    for key in ("before", "both", "after", "other", "k"):
+        first = old.s3.put(key, b"first")
     old.run("make dir")
     new.run("restore dir")
     new.s3.ask("DELETE", f"/{BUCKET}/k")
@@ -200,6 +222,7 @@ def test_the_advice_for_a_changed_standby_makes_it_follow_its_source_again(old, 
         old.s3.put(key, b"second")
     for key in ("before", "after"):
         old.s3.ask("DELETE", f"/{BUCKET}/{key}")
+    erase(old.s3, first)
     old.run("make dir")
     new.run("restore dir")
     assert new.s3.contents() == old.s3.contents()

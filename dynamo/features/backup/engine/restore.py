@@ -277,6 +277,8 @@ class RestoreRun:
             print_message(f"{desired.name} has lifecycle rules, which may delete old files again.")
         if counts["failed"] == counts_before["failed"]:
             is_whole = not options.prefix and counts["damaged"] == counts_before["damaged"]
+            # Without an earlier record, the files that differ may only have been left out before.
+            is_whole &= bool(target.restored_ms) or counts["differs"] == counts_before["differs"]
             is_copy = not self.access.is_saved_bucket(state.bucket, target)
             is_recorded = is_whole and (is_new or is_copy) and bool(target.document(VERSIONING))
             self._finish_bucket(desired, target, is_recorded=is_recorded)

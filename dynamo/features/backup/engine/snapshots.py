@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
-from itertools import chain, takewhile
+from itertools import takewhile
 
 import attrs
 from msgspec.structs import replace
@@ -140,8 +140,11 @@ class SnapshotBrowser:
         }
 
     def has_version(self, indexes: Indexes, file: CurrentFile) -> bool:
-        records = takewhile(lambda r: r.key == file.key, self.list_records(indexes, file.key))
-        return any(saved.rank == file.rank for saved in chain(*list_histories(records)))
+        return any(saved.rank == file.rank for saved in self.read_history(indexes, file.key))
+
+    def read_history(self, indexes: Indexes, key: str) -> list[CurrentFile]:
+        records = takewhile(lambda record: record.key == key, self.list_records(indexes, key))
+        return next(list_histories(records), [])
 
     def _list_nearest_first(self, bucket: str) -> Iterable[tuple[int, Indexes]]:
         candidates = ((time_ms, indexes) for time_ms, (_, indexes) in self._buckets[bucket].items())
@@ -241,6 +244,10 @@ class EarlierRestores:
             return self.snapshots.has_version(indexes, file)
         is_repeated = self.restored_ms >= self.snapshots.selected.time_ms
         return is_repeated or date_ms_of(file.as_version()) <= self.restored_ms
+
+    def read_restored(self, key: str) -> list[CurrentFile]:
+        indexes = self.earlier_indexes.get(self.restored_ms)
+        return [] if indexes is None else self.snapshots.read_history(indexes, key)
 
     def was_saved(self, file: CurrentFile) -> bool:
         all_indexes = reversed(self.earlier_indexes.values())

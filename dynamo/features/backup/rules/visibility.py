@@ -32,6 +32,9 @@ class CopyOrigin(Protocol):
     def was_restored(self, file: CurrentFile) -> bool:
         """Return True if that snapshot has this version or delete marker."""
 
+    def read_restored(self, key: str) -> list[CurrentFile]:
+        """Return a file's history in that snapshot, unless it has been pruned."""
+
     def was_saved(self, file: CurrentFile) -> bool:
         """Return True if any snapshot before the selected one has this version."""
 
@@ -108,16 +111,17 @@ def _is_protected(current: CurrentFile, history: list[CurrentFile], use: BucketU
         return (use == "original" and would_delete) or not _is_replaced(current, history)
     if would_delete and any(map(use.was_restored, markers)):
         return True
-    if _repeats_saved_version(current, history):
-        return False
     is_later = date_ms_of(current.as_version()) > use.restored_ms
     may_be_own = would_delete and is_later and not _is_in_history(current, history)
-    return (may_be_own or not _is_replaced(current, history)) and not use.was_saved(current)
+    if (_is_replaced(current, history) and not may_be_own) or use.was_saved(current):
+        return False
+    return not _repeats_saved_version(current, [*use.read_restored(current.key), *history])
 
 
 def _repeats_saved_version(current: CurrentFile, history: list[CurrentFile]) -> bool:
     """Return True if `current` has the content that the source had then, as after `restore`."""
-    previous = next((file for file in reversed(history) if file.rank < current.rank), None)
+    earlier_files = (file for file in history if file.rank < current.rank)
+    previous = max(earlier_files, key=lambda file: file.rank, default=None)
     if previous is None or previous.is_deleted or current.is_deleted:
         return False
     return previous.content == current.content
