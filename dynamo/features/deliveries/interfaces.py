@@ -34,6 +34,9 @@ class FileFailure(NamedTuple):
     refused_bytes: int | None
     """Size of the file that the target rejected, or None if the failure was local."""
 
+    is_damaged: bool = False
+    """True if the source cannot read its content."""
+
 
 class FilesFailed(DeliveryFailed):
     """A partial failure: these files failed, and the rest of the batch was delivered."""

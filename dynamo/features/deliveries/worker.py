@@ -380,6 +380,7 @@ class DeliveryWorker:
         failed_keys: Collection[str] = ()
         if isinstance(error, FilesFailed):
             failed_keys = error.files
+            permits.damaged = {key for key, file in error.files.items() if file.is_damaged}
         elif error is not None:
             failed_keys = {change.key for change in changes}
         sent_count = len(changes) - len({*failed_keys, *permits.denied})

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Literal, NamedTuple
 
-from dynamo.errors import DynamoError
+from dynamo.errors import DynamoError, MissingChunks
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.backlog import SMALL_BYTES
 from dynamo.features.mirrors.rules.last_copies import Risk, Ruling, TargetCopy
@@ -37,6 +37,9 @@ class Mismatch(NamedTuple):
 
     is_hidden: bool = False
     """True if a version that the target retains hides the source's current one there."""
+
+    is_damaged: bool = False
+    """True if the source cannot read its content."""
 
 
 def merge_mismatches(first: Mismatch | None, second: Mismatch) -> Mismatch:
@@ -93,5 +96,11 @@ def is_outage(error: DynamoError, size: int) -> bool:
 
 
 def mismatch_from_error(error: DynamoError, size: int) -> Mismatch:
+    if isinstance(error, MissingChunks):
+        reason = (
+            "The source cannot read this file. If it was renamed, the target may have the last "
+            "copy under the old name. Save that copy, and then upload or delete the file."
+        )
+        return Mismatch("failed", reason=reason, is_damaged=True)
     is_refusal = isinstance(error, DeliveryFailed)
     return Mismatch("failed", reason=str(error), refused_bytes=size if is_refusal else None)

@@ -211,7 +211,7 @@ class MirrorSender:
             for change in changes
         ]
         failures = {
-            key: FileFailure(mismatch.reason, mismatch.refused_bytes)
+            key: FileFailure(mismatch.reason, mismatch.refused_bytes, mismatch.is_damaged)
             for key, mismatch in (await self._sync_files(files, "follow")).items()
             if mismatch.difference == "failed"
         }

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from blake3 import blake3
 
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.mirrors import replicator
 from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucketClient
+from tests.support.cluster import body_of
 from tests.support.s3 import BUCKET
 from tests.support.sites import make_sites, settle
 
@@ -156,6 +158,23 @@ def test_a_refused_version_does_not_keep_its_deleted_file_visible(monkeypatch):
     here.cluster.pass_time(120)
     settle(here)
     assert (list_keys(there), len(there.history())) == (["a/1", "a/2"], len(here.history()))
+
+
+def test_renaming_a_corrupt_file_does_not_erase_its_last_intact_copy(protocol):
+    here, there = make_sites(1, 1)
+    content = body_of(300_000)
+    here.put("a/0", content)
+    here.mirror_to(there)
+    settle(here)
+    here.cluster.up[0].rot(blake3(content).digest())
+    here.call("POST", f"/v1/buckets/{BUCKET}/move/b/0", {"bucket": BUCKET, "key": "a/0"})
+    here.cluster.pass_time(60)
+    (status,) = here.deliveries()
+    assert there.get("a/0").body == content
+    assert "The source cannot read this file" in status["last_error"]
+    here.put("b/0", content)
+    here.cluster.pass_time(30)
+    assert list_keys(there) == ["b/0"]
 
 
 @pytest.fixture

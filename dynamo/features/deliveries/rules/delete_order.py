@@ -8,6 +8,9 @@ the order of writes, so a delete goes through three steps:
    before it. That page is the delete's *barrier*.
 3. The changes up to the barrier are delivered. The delete returns to the backlog, with a permit.
 
+A write that the source cannot read is not rejected: the target may have its only intact copy under
+the old name. Deletes wait until it is repaired or deleted, or until too many are held.
+
 Later writes are on later pages, so they do not delay it. Permits are not checkpointed: after a
 restart, each delete begins again.
 """
@@ -40,6 +43,9 @@ class DeletePermits:
 
     granted: frozenset[str] = frozenset()
     denied: set[str] = attrs.field(factory=set)
+
+    damaged: set[str] = attrs.field(factory=set)
+    """The files that have failed because the source cannot read them."""
 
     has_reached_target: bool = False
     """Set by the sender once the target has responded to a probe."""
@@ -75,6 +81,8 @@ class DeleteOrder:
         flight. It may turn out to be a delete."""
         self._attempts: dict[DeletePermits, dict[str, float]] = {}
         """The same for the changes in flight."""
+        self._damaged: dict[str, float] = {}
+        """The same for the writes from the feed that the source cannot read."""
         self._held: dict[str, _HeldDelete] = {}
         """In the order in which they were held, which is also that of their barriers."""
         self._audited: dict[str, Change] = {}
@@ -174,6 +182,10 @@ class DeleteOrder:
                 self._forget(key)
                 self._failures = 0
                 self._is_on_trial &= key not in permits.granted
+            if key in permits.damaged and change.order != MISSED:
+                self._damaged.setdefault(key, pages[key])
+            if key not in failures or key not in self._backlog:
+                self._damaged.pop(key, None)
             if key not in self._backlog:
                 self._writes.pop(key, None)
             elif key in failures and not self._backlog.is_refused(key):
@@ -242,7 +254,7 @@ class DeleteOrder:
         if is_overflowing and first.barrier == inf:
             # No further page fits, so the older half waits only for what has been read.
             self._set_barriers(self._next_page - 1, [*self._held.values()][len(self) // 2])
-        tables = (self._writes, *self._attempts.values())
+        tables = (self._writes, {} if is_overflowing else self._damaged, *self._attempts.values())
         page = min(min(pages.values(), default=inf) for pages in tables)
         if first.barrier >= page:
             return
