@@ -99,7 +99,8 @@ def mismatch_from_error(error: DynamoError, size: int) -> Mismatch:
     if isinstance(error, MissingChunks):
         reason = (
             "The source cannot read this file. If it was renamed, the target may have the last "
-            "copy under the old name. Save that copy, and then upload or delete the file."
+            "copy under the old name, so deletes wait. Save that copy, and then upload or delete "
+            "the file."
         )
         return Mismatch("failed", reason=reason, is_damaged=True)
     is_refusal = isinstance(error, DeliveryFailed)

@@ -160,8 +160,11 @@ def test_a_refused_version_does_not_keep_its_deleted_file_visible(monkeypatch):
     assert (list_keys(there), len(there.history())) == (["a/1", "a/2"], len(here.history()))
 
 
-def test_renaming_a_corrupt_file_does_not_erase_its_last_intact_copy(protocol):
+@pytest.mark.parametrize("has_versions", [False, True])
+def test_renaming_a_corrupt_file_does_not_erase_its_last_intact_copy(protocol, has_versions):
     here, there = make_sites(1, 1)
+    if has_versions:
+        here.keep_versions()
     content = body_of(300_000)
     here.put("a/0", content)
     here.mirror_to(there)
@@ -172,9 +175,12 @@ def test_renaming_a_corrupt_file_does_not_erase_its_last_intact_copy(protocol):
     (status,) = here.deliveries()
     assert there.get("a/0").body == content
     assert "The source cannot read this file" in status["last_error"]
-    here.put("b/0", content)
+    if has_versions:
+        here.ask("DELETE", f"/{BUCKET}/b/0")
+    else:
+        here.put("b/0", content)
     here.cluster.pass_time(30)
-    assert list_keys(there) == ["b/0"]
+    assert list_keys(there) == list_keys(here)
 
 
 @pytest.fixture

@@ -184,7 +184,7 @@ class DeleteOrder:
                 self._is_on_trial &= key not in permits.granted
             if key in permits.damaged and change.order != MISSED:
                 self._damaged.setdefault(key, pages[key])
-            if key not in failures or key not in self._backlog:
+            if key not in failures or key not in self._backlog or change.event == "deleted":
                 self._damaged.pop(key, None)
             if key not in self._backlog:
                 self._writes.pop(key, None)
