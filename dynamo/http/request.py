@@ -197,7 +197,8 @@ class Request(WebRequest):
     @property
     def age_s(self) -> float:
         """The time since the request began, here or at a trusted proxy that buffered its body."""
-        proxy_s = 0.0 if self.head.length == 0 else self.source.buffered_s
+        may_be_buffered = self.head.length != 0 and b"x-forwarded-for" in self._received_fields
+        proxy_s = self.source.buffered_s if may_be_buffered else 0.0
         return float(self.site.reactor.seconds() - self.started) + proxy_s
 
     def header(self, name: bytes) -> str | None:
