@@ -350,20 +350,20 @@ async def test_after_a_refused_connection_the_request_was_certainly_not_sent(pai
 
 
 @pytest.mark.parametrize(
-    "says",
+    ("says", "attempts"),
     [
-        None,
-        b"",
-        b"noise\r\n\r\n",
-        b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nshort",
-        b"HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n",
+        (None, 1),
+        (b"", 2),
+        (b"noise\r\n\r\n", 1),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nshort", 2),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n", 1),
     ],
 )
 @pytest_twisted.ensureDeferred
 async def test_a_peer_that_gives_no_complete_response_is_unreachable(
-    pair: Pair, says: bytes | None
+    pair: Pair, says: bytes | None, attempts: int
 ) -> None:
-    """The error comes within the timeout.
+    """The error comes within the timeout. After a closed connection, the request is sent once more.
 
     The peer may have executed the request, so `sent` is True.
     """
@@ -371,7 +371,7 @@ async def test_a_peer_that_gives_no_complete_response_is_unreachable(
     with pytest.raises(PeerUnreachable) as caught:
         await far.call(peer_messages.BucketRead("b"))
     assert caught.value.sent is True
-    assert pair.heard == [False]
+    assert pair.heard == [False] * attempts
     if says is None:
         assert "did not respond within 2.5 s" in caught.value.detail
 
