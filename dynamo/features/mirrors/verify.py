@@ -1,7 +1,8 @@
 """Compares a bucket with its mirror target page by page, and optionally repairs the target.
 
 A repair makes two passes. The first only copies, so that the target has the new name of a renamed
-file before the second deletes the old one.
+file before the second deletes the old one. If the source cannot read a file, the second deletes
+nothing either.
 """
 
 from __future__ import annotations
@@ -23,8 +24,11 @@ from dynamo.kernel.wire.protocol import COPIES_BEFORE_REPAIR
 Depth = Literal["listing", "headers", "content"]
 """Verification depth. Each level includes the previous ones."""
 
-_COPYING = "\0"
-"""Begins the cursors of a repair's first pass. No key contains it."""
+_COPYING = "\0copying "
+"""Marks the cursors of a repair's first pass. No key contains a NUL."""
+
+_DAMAGED = "\0damaged "
+"""Begins the cursors of a repair that has found a file that the source cannot read."""
 
 _INVALID_KEY = Mismatch(
     "extra", reason="This name is invalid on the source. Delete it on the target."
@@ -46,6 +50,8 @@ async def verify_page(
     replicator: Replicator, after: str, depth: Depth, *, repairs: bool
 ) -> VerificationPage:
     """Compare the next page of source and target files. Raise `BadRequest` for a bad cursor."""
+    damage_mark = _DAMAGED if repairs and after.startswith(_DAMAGED) else ""
+    after = after.removeprefix(damage_mark)
     is_copying = repairs and (not after or after.startswith(_COPYING))
     after = check_prefix(after.removeprefix(_COPYING) if is_copying else after)
     page = await read_paired_page(replicator, after)
@@ -55,12 +61,16 @@ async def verify_page(
     # An older node would reject the cursor.
     if is_copying and replicator.coordinator.view.protocol.all_support(COPIES_BEFORE_REPAIR):
         copied = await _copy_files(replicator, page, guard)
+        if any(mismatch.is_damaged for mismatch in copied.values()):
+            damage_mark = _DAMAGED
+        copied = {key: mismatch for key, mismatch in copied.items() if mismatch.is_repaired}
         if page.next is not None:
-            return VerificationPage(0, copied, 0, _COPYING + page.next)
+            return VerificationPage(0, copied, 0, damage_mark + _COPYING + page.next)
         page = await read_paired_page(replicator, "")
     is_quick = depth == "listing" and not repairs
+    permits = DeletePermits() if damage_mark else None
     files = [
-        pair.make_file(key, is_missed=True)
+        attrs.evolve(pair.make_file(key, is_missed=True), permits=permits)
         for key, pair in page.files.items()
         if depth != "listing" or pair.may_differ(guard, replicator.target.wall_ms())
     ]
@@ -74,20 +84,19 @@ async def verify_page(
     for key, repair in copied.items():
         mismatches[key] = merge_mismatches(mismatches.get(key), repair)
     mismatches |= dict.fromkeys(page.invalid_keys, _INVALID_KEY)
-    return VerificationPage(
-        len(page.files) + len(page.invalid_keys), mismatches, comparer.unread, page.next
-    )
+    cursor = None if page.next is None else damage_mark + page.next
+    file_count = len(page.files) + len(page.invalid_keys)
+    return VerificationPage(file_count, mismatches, comparer.unread, cursor)
 
 
 async def _copy_files(
     replicator: Replicator, page: PairedListingPage, guard: OverwriteGuard
 ) -> dict[str, Mismatch]:
-    """Send what the target lacks of a page, and return the repairs. Delete nothing."""
+    """Send what the target lacks of a page, and return the differences. Delete nothing."""
     permits = DeletePermits()
     files = [
         attrs.evolve(pair.make_file(key, is_missed=True), permits=permits)
         for key, pair in page.files.items()
         if pair.source_versions and pair.may_differ(guard, replicator.target.wall_ms())
     ]
-    mismatches = await replicator.sync_files(files, "repair", guard)
-    return {key: mismatch for key, mismatch in mismatches.items() if mismatch.is_repaired}
+    return await replicator.sync_files(files, "repair", guard)

@@ -212,3 +212,21 @@ def test_a_repair_copies_all_pages_before_it_deletes(protocol, small_pages):
         repaired += [each["key"] for each in page["differences"] if each["mended"]]
         assert {key[-1] for key in list_keys(there)} == set(NAMES)
     assert (file_count, sorted(repaired)) == (6, ["0/0", "0/1", "0/2", "a/0"])
+
+
+@pytest.mark.parametrize("new_name", ["0/9", "z/9"])
+def test_a_repair_keeps_the_last_intact_copy_of_a_renamed_file(protocol, small_pages, new_name):
+    here, there, mirror = mirror_files()
+    content = body_of(300_000)
+    here.put("a/9", content)
+    settle(here)
+    here.cluster.up[0].rot(blake3(content).digest())
+    here.call("POST", f"/v1/buckets/{BUCKET}/move/{new_name}", {"bucket": BUCKET, "key": "a/9"})
+    path = f"/v1/buckets/{BUCKET}/mirrors/{mirror}/verify"
+    after, differences = "", []
+    while after is not None:
+        page = here.call("POST", path, {"after": after, "repair": True})
+        after = page["next"]
+        differences += [(each["key"], each["difference"]) for each in page["differences"]]
+    assert differences == [(new_name, "failed")]
+    assert there.get("a/9").body == content
