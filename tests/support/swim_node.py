@@ -53,6 +53,11 @@ class Node:
     stalled: float = 0.0
 
 
+def count_pending_updates(swim: SwimMachine) -> int:
+    """Return the number of updates that still have to be gossiped."""
+    return len(swim._disseminator.rumours)
+
+
 def check_invariants(node: Node, now: float) -> None:
     """Check what must hold after each call on a machine.
 
@@ -61,7 +66,7 @@ def check_invariants(node: Node, now: float) -> None:
     """
     swim = node.swim
     assert swim.me.liveness in (Liveness.ALIVE, Liveness.LEFT), "believes itself dead"
-    assert swim.pending_updates <= QUEUE_MAX
+    assert count_pending_updates(swim) <= QUEUE_MAX
     assert swim.wake_at >= now, "an alarm was set in the past"
     members = swim.members()
     if members == node.checked:

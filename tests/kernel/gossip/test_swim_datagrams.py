@@ -46,6 +46,7 @@ from dynamo.kernel.gossip.swim.messages import (
 )
 from tests.support.examples import examples
 from tests.support.swim_machine import Bed, origin, record, sent
+from tests.support.swim_node import count_pending_updates
 
 OF = origin(record("b", 3))
 MESSAGES: list[Message] = [
@@ -326,12 +327,12 @@ def test_pings_from_elsewhere_use_up_no_updates() -> None:
     """With a secret, an attacker can still send an old ping again."""
     bed = Bed().know(*[record(f"m{i}") for i in range(5)])
     old = Ping(origin(record("m1")), 1, "me", bed.swim.me.identity)
-    waiting = bed.swim.pending_updates
+    waiting = count_pending_updates(bed.swim)
     assert waiting > 0
     for _ in range(100):
         ((where, answer),) = sent(bed.receive(old, "attacker:1"), Ack)
         assert (where, answer.updates) == ("attacker:1", ())
-    assert bed.swim.pending_updates == waiting
+    assert count_pending_updates(bed.swim) == waiting
 
 
 def test_a_long_message_has_less_space_for_updates() -> None:

@@ -201,7 +201,7 @@ class TestTimers:
         timers.set(("a", ""), 5.0)
         timers.set(("a", ""), 3.0)
         timers.set_earlier(("a", ""), 4.0)
-        assert (timers.next_at, len(timers)) == (3.0, 1)
+        assert (timers.next_at, len(timers._deadlines)) == (3.0, 1)
         timers.set_earlier(("a", ""), 2.0)
         assert timers.pop_due(1.9) is None
         assert timers.pop_due(2.0) == ("a", "")

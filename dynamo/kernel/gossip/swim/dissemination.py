@@ -67,7 +67,7 @@ class Disseminator:
         for entry in targets:
             self.send_updates(entry)
         if self.rumours:
-            local.timers.set((self._gossip,), local.now + local.settings.gossip_interval)
+            local.schedule((self._gossip,), local.settings.gossip_interval)
 
     def send_updates(self, entry: MemberEntry) -> None:
         """Send queued updates to a member, preceded by its own status if it is suspect or dead."""

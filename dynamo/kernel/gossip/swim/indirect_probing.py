@@ -50,10 +50,9 @@ class ProbeRelay:
         self._relays[number] = RelayedProbe(message, sender)
         timeout = min(max(message.patience_ms, 1), TIMEOUT_MS_MAX) / 1000
         if local.settings.lifeguard:
-            nack_at = local.now + timeout * local.settings.nack_share
-            local.timers.set((self._send_nack, number), nack_at)
+            local.schedule((self._send_nack, number), timeout * local.settings.nack_share)
         # Outlive the timeout, so that a late ack is still forwarded.
-        local.timers.set((self._expire, number), local.now + 2 * timeout)
+        local.schedule((self._expire, number), 2 * timeout)
         ping = Ping(local.origin, number, message.target, message.identity)
         self._disseminator.send(message.address, ping, self._table.get(message.target))
 

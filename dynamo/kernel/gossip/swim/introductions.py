@@ -132,17 +132,12 @@ class MemberVerifier:
         record = update.member
         local_record = self._find_record(update.member.name)
         if local_record is not None:
-            is_same_node = (record.identity, record.address) == (
-                local_record.identity,
-                local_record.address,
-            )
+            has_same_identity = record.identity == local_record.identity
+            has_same_address = record.address == local_record.address
+            is_same_node = has_same_identity and has_same_address
             if local_record is self._local.me:
                 # Only another process that runs elsewhere can take the name from this one.
-                is_this_node = (
-                    record.identity == local_record.identity
-                    or record.address == local_record.address
-                )
-                is_same_node = is_this_node or not record.is_running
+                is_same_node = has_same_identity or has_same_address or not record.is_running
             # Without a newer incarnation, a record can only worsen the liveness, which any known
             # member may report.
             if record.claim <= local_record.claim:
@@ -194,7 +189,9 @@ class MemberVerifier:
         ):
             self._streams.add(number)
             self._local.effects.append(ProbeByStream(challenge.member, number))
-            self._schedule_retry(number, self._local.settings.probe_interval)
+            self._local.schedule(
+                (self._retry_challenge, number), self._local.settings.probe_interval
+            )
         else:
             self._drop_challenge(number)
 
@@ -227,10 +224,7 @@ class MemberVerifier:
         member = challenge.member
         ping = Ping(self._local.origin, number, member.name, member.identity)
         self._disseminator.send(member.address, ping)
-        self._schedule_retry(number, self._local.settings.probe_timeout)
-
-    def _schedule_retry(self, number: int, seconds: float) -> None:
-        self._local.timers.set((self._retry_challenge, number), self._local.now + seconds)
+        self._local.schedule((self._retry_challenge, number), self._local.settings.probe_timeout)
 
     def _accept_record(self, number: int) -> None:
         challenge = self._challenges[number]

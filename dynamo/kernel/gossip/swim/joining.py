@@ -34,7 +34,6 @@ from dynamo.kernel.gossip.swim.member_table import MemberEntry, MemberTable
 from dynamo.kernel.gossip.swim.messages import State
 from dynamo.kernel.gossip.swim.probing import Prober
 from dynamo.kernel.gossip.swim.refutation import Refutation
-from dynamo.kernel.gossip.swim.remembered import RememberedMembers
 from dynamo.kernel.gossip.swim.state import MachineState
 from dynamo.kernel.hosts import host_of, is_first, process_index_of
 
@@ -56,6 +55,23 @@ def exchange_interval_scale(member_count: int) -> int:
     grows more slowly than the cluster.
     """
     return max(1, (member_count - 1).bit_length() - 4)
+
+
+class RememberedMembers:
+    """The valid persisted records of all members other than `me`, classified for startup.
+
+    A stored failure may be long over, so every member is presumed up unless it announced a
+    shutdown. Gossip and the peer table both start from this classification.
+    """
+
+    def __init__(self, me: str, records: Iterable[MemberRecord]) -> None:
+        peers = [member for member in records if member.name != me and not validation_error(member)]
+        self.presumed_up = [member for member in peers if member.liveness is not Liveness.LEFT]
+        """Members that serve as seeds, and that get a handshake before this node is ready."""
+        self.presumed_down = [member for member in peers if member.liveness is Liveness.LEFT]
+        """Members that were stopped or have left the ring. Startup does not wait for them."""
+        self.possibly_restarted = [member for member in self.presumed_down if not member.has_left]
+        """Stopped members, which requests still try until gossip has had time to report them."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -100,9 +116,7 @@ class Joiner:
         if local.has_claimed_name:
             self._refutation.claim_name()
         if self._table.remembered:
-            local.timers.set(
-                (self._restore_persisted_members,), local.now + local.settings.remembered_timeout
-            )
+            local.schedule((self._restore_persisted_members,), local.settings.remembered_timeout)
         self._bootstrap_if_alone()
         if not self.joined:
             self._attempt_join()
@@ -110,10 +124,8 @@ class Joiner:
             self.contact_merge_seeds()
         # Nodes that start together should not exchange their states in step.
         jitter = local.rng.uniform(0.5, 1)
-        local.timers.set(
-            (self._start_exchange,), local.now + jitter * local.settings.exchange_interval
-        )
-        local.timers.set((self._reconnect,), local.now + jitter * local.settings.reconnect_interval)
+        local.schedule((self._start_exchange,), jitter * local.settings.exchange_interval)
+        local.schedule((self._reconnect,), jitter * local.settings.reconnect_interval)
 
     def update_seeds(self, seeds: Iterable[str], is_complete: bool) -> None:
         """Replace the seed list, and contact a few of the new seeds immediately."""
@@ -167,9 +179,7 @@ class Joiner:
         addresses.pop(local.me.address, None)
         for address in local.rng.sample(list(addresses), min(SEEDS_AT_ONCE, len(addresses))):
             local.effects.append(StartPushPull(address))
-        local.timers.set(
-            (self._attempt_join,), local.now + self._join_delay_s * local.rng.uniform(0.75, 1)
-        )
+        local.schedule((self._attempt_join,), self._join_delay_s * local.rng.uniform(0.75, 1))
         # No backoff while this node's name is contested, or if the seed is the local primary.
         if not self._refutation.is_contested and is_first(local.me.name):
             self._join_delay_s = backoff(
@@ -244,18 +254,16 @@ class Joiner:
             # number.
             scale = max(scale, 2 * running_count // self._table.count_running_hosts(local.me.name))
         interval_s = local.settings.exchange_interval * scale
-        local.timers.set(
-            (self._start_exchange,), local.now + interval_s * local.rng.uniform(0.9, 1.1)
-        )
+        local.schedule((self._start_exchange,), interval_s * local.rng.uniform(0.9, 1.1))
         for entry in self._table.sample(1, lambda e: e.member.liveness is Liveness.ALIVE):
             self._push_pull(entry)
 
     def _reconnect(self) -> None:
         """Contact one dead or stopped member or unresponsive seed, in round-robin order."""
         local = self._local
-        local.timers.set((self._reconnect,), local.now + local.settings.reconnect_interval)
+        local.schedule((self._reconnect,), local.settings.reconnect_interval)
         down_members = {e.member.name: e for e in self._table if self._should_reconnect(e.member)}
-        seeds = [seed for seed, name in self._seeds.items() if self._is_seed_down(seed, name)]
+        seeds = [seed for seed, name in self._seeds.items() if self._is_down(name)]
         candidates = [*down_members, *seeds]
         if not candidates:
             return
@@ -309,7 +317,7 @@ class Joiner:
         may_return = not member.is_running and not member.has_left
         return may_return and member.address != self._local.me.address
 
-    def _is_seed_down(self, seed: str, name: str) -> bool:
+    def _is_down(self, name: str) -> bool:
         entry = self._table.get(name)
         return entry is None or not entry.member.is_running
 

@@ -39,7 +39,7 @@ from dynamo.kernel.gossip.swim.effects import (
 )
 from dynamo.kernel.gossip.swim.indirect_probing import ProbeRelay
 from dynamo.kernel.gossip.swim.introductions import MemberVerifier
-from dynamo.kernel.gossip.swim.joining import Joiner
+from dynamo.kernel.gossip.swim.joining import Joiner, RememberedMembers
 from dynamo.kernel.gossip.swim.lineages import LineageAllowlist
 from dynamo.kernel.gossip.swim.liveness_rules import LivenessRules
 from dynamo.kernel.gossip.swim.member import (
@@ -62,7 +62,6 @@ from dynamo.kernel.gossip.swim.messages import (
 )
 from dynamo.kernel.gossip.swim.probing import ProbeOutcome, Prober
 from dynamo.kernel.gossip.swim.refutation import Refutation
-from dynamo.kernel.gossip.swim.remembered import RememberedMembers
 from dynamo.kernel.gossip.swim.reminders import ReminderSender
 from dynamo.kernel.gossip.swim.settings import GossipSettings
 from dynamo.kernel.gossip.swim.state import NEVER, LocalHealthScore, MachineState
@@ -138,11 +137,6 @@ class SwimMachine:
         return reminders.TRANSMISSIONS_MAX * reminders.retransmit_interval_s(self._local.settings)
 
     @property
-    def pending_updates(self) -> int:
-        """The number of updates that still have to be gossiped."""
-        return len(self._disseminator.rumours)
-
-    @property
     def counters(self) -> dict[str, int]:
         """Event counters for metrics."""
         return {**self._local.counts, "rumours_dropped": self._disseminator.rumours.dropped}
@@ -186,7 +180,7 @@ class SwimMachine:
         self._local.now = now
         self._started = True
         self._prober.start()
-        self._local.timers.set((self._reap,), now + self._local.settings.tombstone_seconds / 8)
+        self._local.schedule((self._reap,), self._local.settings.tombstone_seconds / 8)
         self._joiner.start(seeds, self.remembered, is_complete)
         return self._leave_call()
 
@@ -430,6 +424,5 @@ class SwimMachine:
             self._joiner.sync_with_sender(origin, sender)
 
     def _reap(self) -> None:
-        local = self._local
-        local.timers.set((self._reap,), local.now + local.settings.tombstone_seconds / 8)
+        self._local.schedule((self._reap,), self._local.settings.tombstone_seconds / 8)
         self._liveness.reap()

@@ -74,7 +74,7 @@ class Prober:
     def start(self) -> None:
         """Schedule the first probe with jitter, to desynchronize nodes that start together."""
         delay_s = self._local.rng.uniform(0, self._local.settings.probe_interval)
-        self._local.timers.set((self.probe_next,), self._local.now + delay_s)
+        self._local.schedule((self.probe_next,), delay_s)
 
     def probe_next(self) -> None:
         """Probe the next member in the probe order, and schedule the probe after it."""
@@ -84,7 +84,7 @@ class Prober:
             interval *= max(
                 SECONDARY_SLOWDOWN_MIN, 1 + len(self._table.running_on_same_host(local.me.name))
             )
-        local.timers.set((self.probe_next,), local.now + local.awareness.scale(interval))
+        local.schedule((self.probe_next,), local.awareness.scale(interval))
         # A primary process continues until it has probed a member on another host.
         watches_hosts = (
             is_first(local.me.name) and self._table.count_running_hosts(local.me.name) > 1
@@ -105,12 +105,8 @@ class Prober:
         self._probes[number] = Probe(member, number, local.now)
         entry.probed_at = local.now
         scale = local.awareness.scale
-        local.timers.set(
-            (self._probe_indirectly, number), local.now + scale(local.settings.probe_timeout)
-        )
-        local.timers.set(
-            (self._fail_probe, number), local.now + scale(local.settings.probe_deadline)
-        )
+        local.schedule((self._probe_indirectly, number), scale(local.settings.probe_timeout))
+        local.schedule((self._fail_probe, number), scale(local.settings.probe_deadline))
         self.ping(entry, number)
 
     def ping(self, entry: MemberEntry, number: int = 0) -> None:

@@ -121,9 +121,7 @@ class Refutation:
             self.is_contested = True
             if local.timers.due_at((self._stop_on_name_conflict,)) == NEVER:
                 local.effects.append(OperatorNotice("name_contended", record.name, record.address))
-                local.timers.set(
-                    (self._stop_on_name_conflict,), local.now + local.settings.name_conflict_timeout
-                )
+                local.schedule((self._stop_on_name_conflict,), local.settings.name_conflict_timeout)
 
     def _announce_claim(self) -> None:
         self.is_contested = False

@@ -100,8 +100,8 @@ class ReminderSender:
                 self._disseminator.send_updates(entry)
             reminder.transmissions += 1
             self._send(entry, number)
-            retransmit_at = self._local.now + retransmit_interval_s(self._local.settings)
-            self._local.timers.set((self._retransmit, number), retransmit_at)
+            interval_s = retransmit_interval_s(self._local.settings)
+            self._local.schedule((self._retransmit, number), interval_s)
 
     def handle_ack(self, origin: MemberId, number: int) -> bool:
         """Handle an ack. Return False if it answers no reminder."""

@@ -38,9 +38,6 @@ class TimerHeap:
         self._heap: list[tuple[float, int, TimerKey]] = []
         self._serial = 0
 
-    def __len__(self) -> int:
-        return len(self._deadlines)
-
     def due_at(self, key: TimerKey) -> float:
         return self._deadlines.get(key, NEVER)
 
@@ -154,6 +151,9 @@ class MachineState:
     def is_stopping(self) -> bool:
         """True once this node has announced its shutdown."""
         return self.me.liveness is Liveness.LEFT
+
+    def schedule(self, key: TimerKey, delay_s: float) -> None:
+        self.timers.set(key, self.now + delay_s)
 
     def raise_incarnation(self, incarnation: int, liveness: Liveness | None = None) -> None:
         """Adopt a higher incarnation, which is persisted before it is sent."""
