@@ -52,7 +52,6 @@ tests/kernel/test_worked_examples.py checks both outcomes.
 from __future__ import annotations
 
 from enum import Enum, auto
-from typing import Protocol
 
 import attrs
 from msgspec.structs import replace
@@ -131,13 +130,6 @@ class DirectoryHistory:
         is_explained = self.was_evicted and self.rollback is Rollback.NONE
         has_served = self.served_at_ms > wall_ms_of(missed_round.stamp)
         return (has_served or missed_round.is_inherited) and not is_explained
-
-
-class HistorySource(Protocol):
-    """`ReadinessTracker` implements it."""
-
-    @property
-    def history(self) -> DirectoryHistory: ...
 
 
 def read_history(identity: NodeIdentity, *, is_reset: bool, was_evicted: bool) -> DirectoryHistory:

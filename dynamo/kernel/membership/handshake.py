@@ -273,15 +273,10 @@ class Handshakes:
     def _record_success(self, peer: PeerState, hello: NodeInfo) -> float | None:
         """Record a successful handshake. Return the delay until the next one, or None."""
         suspect_s = peer.suspected_until - self._clock.seconds()
-        is_clear = suspect_s <= 0 and peer.member.liveness is Liveness.ALIVE
-        self._peers.apply(
-            peer,
-            *(
-                (HealthObservation.HANDSHAKE_DONE, HealthObservation.CLEARED)
-                if is_clear
-                else (HealthObservation.HANDSHAKE_DONE,)
-            ),
-        )
+        observations = [HealthObservation.HANDSHAKE_DONE]
+        if suspect_s <= 0 and peer.member.liveness is Liveness.ALIVE:
+            observations.append(HealthObservation.CLEARED)
+        self._peers.apply(peer, *observations)
         if hello.hints.get(self._peers.name, 0) or peer.is_missing_actor:
             return POLL_S
         if self._local_info.is_join_only and not hello.layout:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Protocol
+from typing import Protocol
 
 from twisted.internet.defer import Deferred
 
@@ -81,14 +81,11 @@ class NodeLayoutHost:
             disks_digest = digest_disks(view.identity.disks.entries)
             if (invited_count, disks_digest) != (me.invited_process_count, me.disks_digest):
                 meta = with_disks_digest(with_invited_count(me.meta, invited_count), disks_digest)
-                self.update_description(meta=meta)
+                view.update_description(meta=meta)
             reason = self.process_shortfall_reason()
             if reason and reason != self._logged_shortfall:
                 log.warn("{why}", why=reason)
             self._logged_shortfall = reason
-
-    def update_description(self, **changes: Any) -> None:
-        self._view.update_description(**changes)
 
     def layout_changed(self, out: bool, has_handed_over: bool) -> None:
         view = self._view

@@ -72,7 +72,7 @@ class RollbackDetector:
     """True if the later state preceded this process, so that this directory is the outdated one."""
 
     def renew_epoch_if_reset(
-        self, hellos: Iterable[NodeInfo], *, has_silent_peer: bool = False
+        self, hellos: Sequence[NodeInfo], *, has_silent_peer: bool = False
     ) -> Deferred[None] | None:
         """Start a new actor epoch if a rollback is confirmed or cannot be ruled out.
 
@@ -83,11 +83,7 @@ class RollbackDetector:
             return None
         initial_origin = self._initial_origin
         histories = [hello.seen.get(initial_origin.name, ()) for hello in hellos]
-        earlier_origins = [
-            origin
-            for history in histories
-            for origin in earlier_process_watermarks(initial_origin, history)
-        ]
+        earlier_origins = [origin for hello in hellos for origin in self._list_earlier(hello)]
         is_confirmed = any(was_rolled_back(initial_origin, history) for history in histories)
         self.is_reset = was_rolled_back(initial_origin, earlier_origins)
         if lost_state := find_lost_state(initial_origin, earlier_origins):
@@ -102,9 +98,7 @@ class RollbackDetector:
 
     def has_seen_later_state(self, hello: NodeInfo) -> bool:
         """Return True if a peer has met a state of this very directory that was rolled back."""
-        origin = self._initial_origin
-        watermarks = earlier_process_watermarks(origin, hello.seen.get(origin.name, ()))
-        return find_lost_state(origin, watermarks) is not None
+        return find_lost_state(self._initial_origin, self._list_earlier(hello)) is not None
 
     def has_lost_sole_tombstones(self, hellos: Sequence[NodeInfo]) -> bool:
         """Return True if the rollback has undone deletes of which no other member has a record.
@@ -112,17 +106,19 @@ class RollbackDetector:
         Only a peer that has been running since the lost state can report that. Otherwise it may
         have been restored too, and its snapshot is just newer.
         """
-        origin = self._initial_origin
-        lost_state = find_lost_state(
-            origin,
-            (
-                watermark
-                for hello in hellos
-                for watermark in earlier_process_watermarks(origin, hello.seen.get(origin.name, ()))
-                if watermark.boot in hello.testimony.boots
-            ),
+        watermarks = (
+            watermark
+            for hello in hellos
+            for watermark in self._list_earlier(hello)
+            if watermark.boot in hello.testimony.boots
         )
+        lost_state = find_lost_state(self._initial_origin, watermarks)
         return lost_state is not None and lost_state.has_sole_tombstones
+
+    def _list_earlier(self, hello: NodeInfo) -> Iterable[MessageOrigin]:
+        """Return what a peer has seen of this node's earlier processes."""
+        origin = self._initial_origin
+        return earlier_process_watermarks(origin, hello.seen.get(origin.name, ()))
 
     def renew_epoch_as_precaution(self) -> None:
         """Start a new actor epoch, because only members that are down could report a rollback.

@@ -36,7 +36,7 @@ from dynamo.kernel.background.task import Task
 from dynamo.kernel.handover.gate import HandoverGate
 from dynamo.kernel.handover.owners import list_cleanup_owners
 from dynamo.kernel.handover.verification import CopyVerifier, VerifiedCopy
-from dynamo.kernel.membership.directory_history import HistorySource
+from dynamo.kernel.membership.readiness import ReadinessTracker
 from dynamo.kernel.merkle import LEAVES_MAX, fingerprint
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.rebalance.blocked_files import describe_file
@@ -99,8 +99,7 @@ class Cleanup(Task):
     node_state: NodeState
     clock: IReactorTime
     gate: HandoverGate
-
-    directory: HistorySource
+    directory: ReadinessTracker
 
     dropped: int = 0
     """Records deleted by this process."""

@@ -20,6 +20,7 @@ from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.rebalance.blocked_files import advise_unblocking, describe_file
 from dynamo.kernel.repair.hinted_handoff import BATCH, BATCH_BYTES
 from dynamo.kernel.repair.partition_sync import RepairContext
+from dynamo.kernel.replica.read_dependencies import may_be_up
 from dynamo.kernel.replica.transfer import ChunkUnavailable, TransferThrottle, deliver_record
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.row_codec import Hint
@@ -78,7 +79,7 @@ class HintTransfer:
             return False
         if not self._recipients:
             self._recipients = frozenset(
-                n for n in self._pending_recipients(pending_ring) if self._is_healthy(n)
+                filter(self.context.view.is_healthy, self._pending_recipients(pending_ring))
             )
             self._last_error = ""
             if not self._recipients:
@@ -109,12 +110,8 @@ class HintTransfer:
 
     def _pending_recipients(self, pending_ring: Ring) -> list[str]:
         """Return the pending ring's members that may be up and still need hinted records."""
-        view = self.context.view
         names = [m.name for m in pending_ring.members if m.name not in self._completed_members]
-        return [n for n in names if self._is_healthy(n) or view.is_suspected(n)]
-
-    def _is_healthy(self, name: str) -> bool:
-        return name == self.context.view.name or self.context.view.is_healthy(name)
+        return [name for name in names if may_be_up(self.context.view, name)]
 
     def _next_batch(self) -> list[tuple[bytes, Hint]]:
         """Return the next hints of the pass with their rows, or nothing at its end."""
@@ -187,7 +184,7 @@ class HintTransfer:
         merkle_index = self.context.records.merkle_index
         partition = pending_ring.partition(merge.bucket_id, merge.key)
         owners = pending_ring.owners(partition, merkle_index.copies_of(merge.bucket_id))
-        is_leaving = all(member.name != view.name for member in pending_ring.members)
+        is_leaving = not pending_ring.has_member(view.name)
         verifier = self.gate.begin(self.pace, is_departure=True)
         for name in filter(self._recipients.__contains__, owners):
             if is_leaving:

@@ -28,7 +28,7 @@ from dynamo.kernel.rebalance.hint_transfer import HintTransfer
 from dynamo.kernel.rebalance.owner_restarts import OwnerRestarts
 from dynamo.kernel.rebalance.partition_pull import PartitionPuller
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
-from dynamo.kernel.replica.read_dependencies import ReadDependencies
+from dynamo.kernel.replica.read_dependencies import ReadDependencies, may_be_up
 from dynamo.kernel.ring.layout.data_requirements import (
     DrainProgress,
     Moving,
@@ -275,11 +275,6 @@ class OwnershipTransfer(Task):
         is_behind = self.layouts.acked_layout(name) < self._layout.version
         return is_behind and self.layouts.is_awaited(name)
 
-    def _is_up(self, name: str) -> bool:
-        """Return True unless the member is down or unreachable. A suspect counts as up."""
-        view = self.puller.context.view
-        return name == view.name or view.is_healthy(name) or view.is_suspected(name)
-
     async def _transfer_batch(self, pending_ring: Ring) -> bool:
         """Copy some partitions or a few hints. Return True if there is more to do now."""
         state = self.puller.state
@@ -341,7 +336,7 @@ class OwnershipTransfer(Task):
         state = self.puller.state
         view = self.puller.context.view
         copy_counts = self.puller.context.copy_counts()
-        live_members = tuple([m.name for m in view.ring.members if self._is_up(m.name)])
+        live_members = tuple([m.name for m in view.ring.members if may_be_up(view, m.name)])
         inputs = (copy_counts, live_members, len(self.puller.incomplete_sources))
         if self._plan_inputs == inputs:
             return

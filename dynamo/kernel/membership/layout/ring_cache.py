@@ -36,16 +36,13 @@ class RingCache:
         for members in filter(None, (layout.members, layout.second_members)):
             if members not in self._rings:
                 start_build = partial(self._in_thread, partial(self._build, members))
-                self._store_ring(members, await self._building.run(members, start_build))
+                self._rings[members] = await self._building.run(members, start_build)
 
     def get(self, members: tuple[RingMember, ...]) -> Ring:
         """Return the ring of these members. If it was not prepared, build it now."""
         ring = self._rings.get(members) or self._build(members)
-        self._store_ring(members, ring)
+        self._rings[members] = ring
         return ring
 
     def _build(self, members: tuple[RingMember, ...]) -> Ring:
         return Ring(members, self._empty_ring.partitions, self._empty_ring.copies)
-
-    def _store_ring(self, members: tuple[RingMember, ...], ring: Ring) -> None:
-        self._rings[members] = ring

@@ -86,6 +86,9 @@ log = make_logger()
 class MemberView(ClusterView, ProgressSource, Protocol):
     """What the layout service needs to know of the members. `Membership` implements it."""
 
+    def update_description(self, **changes: Any) -> None:
+        """Update fields of this node's member record, and gossip the change."""
+
 
 class LayoutHost(Protocol):
     """What the layout service needs of its own node. `NodeLayoutHost` implements it."""
@@ -106,9 +109,6 @@ class LayoutHost(Protocol):
 
     def invite_processes(self) -> None:
         """Announce by gossip how many of this host's processes may join."""
-
-    def update_description(self, **changes: Any) -> None:
-        """Update fields of this node's member record, and gossip the change."""
 
     def layout_changed(self, out: bool, has_handed_over: bool) -> None:
         """Called after this node adopts a layout.
@@ -503,10 +503,12 @@ class LayoutService:
             Deferred.fromCoroutine(self._try_change(self.adopt(self._own_decision)))
         build_layout = None if self._busy or not self._host.may_propose() else self._next_proposal()
         if build_layout is not None:
-            proposal = Deferred.fromCoroutine(
-                self._try_change(self.propose(build_layout, PROPOSE_TIMEOUT_S))
+            version = self.layout.version
+            proposal = self.propose(
+                lambda base: build_layout(base) if base.version == version else None,
+                PROPOSE_TIMEOUT_S,
             )
-            proposal.addBoth(self._on_proposal_done)
+            Deferred.fromCoroutine(self._try_change(proposal)).addBoth(self._on_proposal_done)
 
     @property
     def _is_ring_stable(self) -> bool:
@@ -537,7 +539,7 @@ class LayoutService:
             role = Role.ACTIVE  # Otherwise another joiner would add it, unchecked or incomplete.
         # A removed member says that it leaves. Otherwise others would add it again.
         role = Role.LEAVING if self._layout_store.has_left else role
-        self._host.update_description(
+        self._view.update_description(
             layout=self.acked_layout(self.me.name),
             synced=self.synced,
             role=role,
@@ -545,7 +547,7 @@ class LayoutService:
         )
 
     def _next_proposal(self) -> LayoutBuilder | None:
-        """Return the change that this node has to propose now, or None."""
+        """Return the change that this node has to propose under the present version, or None."""
         layout = self.layout
         me = self.me
         if not is_first(me.name):
@@ -564,21 +566,17 @@ class LayoutService:
             may_propose = self._check_join_turn(layout) and (
                 layout.has_member(me.name) or self._host.was_reached_over_tcp()
             )
-            return (lambda base: self._with_own_host(base, layout.version)) if may_propose else None
+            return self._with_own_host if may_propose else None
         lost_members = self._host.processes.lost_members()
-        if (
-            lost_members
-            and layout.stage == "coming"
-            and self._without_lost_disks(layout, layout.version)
-        ):
-            return lambda base: self._without_lost_disks(base, layout.version)
+        if lost_members and layout.stage == "coming" and self._without_lost_disks(layout):
+            return self._without_lost_disks
         if any(self.progress.can_drop_old_ring(layout, name) for name in lost_members):
-            return lambda base: base.finish() if base.version == layout.version else None
+            return Layout.finish
         is_steady = layout.stage == "steady"
         if is_steady and (retired_members := self._host.processes.retired_members(layout)):
             return lambda base: base.forget_evicted(retired_members) if base == layout else None
         if self._should_renew(layout):
-            return lambda base: base.renew() if base.version == layout.version else None
+            return Layout.renew
         if is_steady or (
             self.hold
             and self.hold.is_active()
@@ -587,7 +585,7 @@ class LayoutService:
             return None
         if not self.progress.can_advance(layout) or not self._check_stage_turn():
             return None
-        return lambda base: self._next_stage_layout(base, layout.version)
+        return self._next_stage_layout
 
     def _should_renew(self, layout: Layout) -> bool:
         """Return True if this node may have forgotten a vote. See `Layout.renew`."""
@@ -595,21 +593,21 @@ class LayoutService:
         has_lost_votes = self._layout_store.votes_lost_until > layout.version
         return is_voter and has_lost_votes and self.progress.can_agree(layout)
 
-    def _bootstrap(self, founders: Sequence[RingMember], base: Layout) -> Layout | None:
+    def _bootstrap(self, founders: Sequence[RingMember], base: Layout) -> Layout:
         # If two separately bootstrapped clusters meet, the one that began with more hosts wins.
         birth = (count_hosts(founders) - 1 << BIRTH_BITS) + self._bootstrap_birth
-        return None if base.version else base.bootstrap(founders, birth, self._bootstrap_key)
+        return base.bootstrap(founders, birth, self._bootstrap_key)
 
-    def _next_stage_layout(self, base: Layout, version: int) -> Layout | None:
+    def _next_stage_layout(self, base: Layout) -> Layout | None:
         """Return the layout for the next stage, or None if a member is no longer ready for it."""
-        if base.version != version or not self.progress.can_advance(base):
+        if not self.progress.can_advance(base):
             return None
         return base.switch_reads() if base.stage == "coming" else base.finish()
 
-    def _with_own_host(self, base: Layout, version: int) -> Layout | None:
+    def _with_own_host(self, base: Layout) -> Layout | None:
         """Return a layout that applies this host's configuration and adds all joining hosts."""
         processes = self._host.processes
-        if base.version != version or not (own_members := processes.approved_members(base)):
+        if not (own_members := processes.approved_members(base)):
             return None
         members = base.next_members
         for host_members in (own_members, *processes.joiners(base)):
@@ -619,13 +617,10 @@ class LayoutService:
             return layout
         return replace(layout, returning=())  # Older acceptors would store another value.
 
-    def _without_lost_disks(self, base: Layout, version: int) -> Layout | None:
+    def _without_lost_disks(self, base: Layout) -> Layout | None:
         """Return a layout that stops waiting for disks that failed while they were being
         drained."""
-        lost_members = self._host.processes.lost_members()
-        return (
-            base.change(base.next_members, lost=lost_members) if base.version == version else None
-        )
+        return base.change(base.next_members, lost=self._host.processes.lost_members())
 
     def _check_join_turn(self, layout: Layout) -> bool:
         """Return True if it is this node's turn to propose its join.
