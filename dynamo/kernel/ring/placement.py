@@ -47,9 +47,6 @@ class PartitionOwners(NamedTuple):
     shares: list[float]
     """The target number of replicas on each node."""
 
-    loads: list[int]
-    """The actual number of replicas on each node."""
-
 
 def place_partitions(
     names: Sequence[str],
@@ -64,7 +61,7 @@ def place_partitions(
     are at least 1.
     """
     if not names:
-        return PartitionOwners([()] * partitions, [array("I")] * partitions, [], [])
+        return PartitionOwners([()] * partitions, [array("I")] * partitions, [])
     copies = min(copies, len(names))
     spread = spread_over_zones(zones, copies)
     shares = target_replica_shares(weights, spread, partitions, copies)
@@ -78,7 +75,7 @@ def place_partitions(
         if assignment.assign_owners():
             owners = _order_owners(assignment)
             orders = [array("I", map(itemgetter(1), ranking)) for ranking in assignment.rankings]
-            return PartitionOwners(owners, orders, shares, assignment.load)
+            return PartitionOwners(owners, orders, shares)
         # The rankings were too short, so rank more nodes.
         per_copy *= 2
 

@@ -25,9 +25,6 @@ trees."""
 class ComparisonResult:
     """The result of the last Merkle comparison of a partition with one peer."""
 
-    compared_at: float
-    """Time of the comparison."""
-
     equal_at: float | None = None
     """Time when the pair was last equal, None if it never was."""
 
@@ -55,10 +52,8 @@ class MerkleComparisonHistory:
 
         One mismatch may be an in-flight write. Two in a row count as a differing key.
         """
-        comparison = self._pairs.get(pair)
-        if comparison is None:
-            comparison = self._pairs[pair] = ComparisonResult(compared_at)
-        comparison.compared_at = self._last_compared_at[pair[0]] = compared_at
+        comparison = self._pairs.setdefault(pair, ComparisonResult())
+        self._last_compared_at[pair[0]] = compared_at
         if is_equal:
             self.version += comparison.equal_at is None
             comparison.equal_at = compared_at
