@@ -29,7 +29,7 @@ from dynamo.kernel.storage.buckets.merge_job import (
     MergeOutcome,
 )
 from dynamo.kernel.storage.buckets.purged import PurgedBucketIndex
-from dynamo.kernel.storage.disk.engine import Engine, Transaction, View, prefix_upper_bound
+from dynamo.kernel.storage.disk.engine import Engine, Transaction, View, scan_prefix
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.facts import read_fact, write_fact
@@ -157,9 +157,7 @@ class BucketTable:
     def load(self, incarnation: int = 0) -> None:
         """Load the resident states, given the stored SWIM incarnation. Corrupt ones are skipped."""
         self._loader.load(incarnation, self)
-        rows = self.engine.view().scan(
-            "meta", REREPLICATION_PREFIX, prefix_upper_bound(REREPLICATION_PREFIX)
-        )
+        rows = scan_prefix(self.engine.view(), "meta", REREPLICATION_PREFIX)
         self.previous_copies = {
             row[len(REREPLICATION_PREFIX) :]: int.from_bytes(copies) for row, copies in rows
         }

@@ -24,7 +24,7 @@ from dynamo.kernel.model.record import Context, Record, Version
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.layout.paxos import AcceptorState
 from dynamo.kernel.storage import row_summaries
-from dynamo.kernel.storage.disk.engine import View
+from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.standing import Standing
 
@@ -199,6 +199,9 @@ class RowCodec(Generic[T]):
         """Return a row's value, or None if it is missing. Raises `Corrupt`."""
         data = view.get(self._table, row)
         return None if data is None else self.decode(row, data)
+
+    def write(self, txn: Transaction, row: bytes, value: T) -> None:
+        txn.put(self._table, row, self.encode(row, value))
 
 
 class RecordCodec(RowCodec[Record]):

@@ -13,7 +13,7 @@ from typing import NamedTuple
 import attrs
 
 from dynamo.kernel.merkle import MASK
-from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
+from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound, scan_prefix
 from dynamo.kernel.storage.row_codec import RowCodec
 
 TABLE = "bucket_index"
@@ -51,7 +51,7 @@ class HashTree:
     def split_range(self, view: View, prefix: str) -> dict[str, RangeDigestSum]:
         """Return the non-empty ranges on the next level, by prefix. A leaf has none."""
         start = self.sum_tag + bytes([len(prefix) + 1]) + prefix.encode()
-        rows = view.scan(TABLE, start, prefix_upper_bound(start))
+        rows = scan_prefix(view, TABLE, start)
         return {
             row[2:].decode(): RangeDigestSum(*_SUM_CODEC.decode(row, data)) for row, data in rows
         }
@@ -82,7 +82,7 @@ class HashTree:
                 row = self._sum_row(prefix)
                 range_sum = self.read_sum(txn, prefix).plus(change)
                 if range_sum.items:
-                    txn.put(TABLE, row, _SUM_CODEC.encode(row, (range_sum.items, range_sum.digest)))
+                    _SUM_CODEC.write(txn, row, (range_sum.items, range_sum.digest))
                 else:
                     txn.delete(TABLE, row)
                 if prefix:

@@ -23,7 +23,7 @@ from dynamo.kernel.model.formats.entries import bucket_id_of_permission, permiss
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.storage.buckets.digests import digest_state
 from dynamo.kernel.storage.buckets.hash_tree import TABLE, HashTree, RangeDigestSum
-from dynamo.kernel.storage.disk.engine import Engine, Transaction, View, prefix_upper_bound
+from dynamo.kernel.storage.disk.engine import Engine, Transaction, View, scan_prefix
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.row_codec import STATE, RowCodec
 
@@ -74,7 +74,7 @@ def is_valid(engine: Engine, incarnation: int) -> bool:
 def renew_header(txn: Transaction, old_incarnation: int, incarnation: int) -> None:
     """Keep a valid index valid while the stored incarnation changes."""
     if _HEADER_CODEC.decode_intact(_HEADER, txn.get(TABLE, _HEADER)) == old_incarnation:
-        txn.put(TABLE, _HEADER, _HEADER_CODEC.encode(_HEADER, incarnation))
+        _HEADER_CODEC.write(txn, _HEADER, incarnation)
     else:
         invalidate(txn)
 
@@ -95,8 +95,7 @@ def rebuild(engine: Engine, incarnation: int) -> None:
         start = range_start
         while start:
             start = _index_batch(engine, start, stop)
-    header = _HEADER_CODEC.encode(_HEADER, incarnation)
-    sole_outcome(engine.commit([lambda txn: txn.put(TABLE, _HEADER, header)]))
+    sole_outcome(engine.commit([lambda txn: _HEADER_CODEC.write(txn, _HEADER, incarnation)]))
 
 
 def _index_batch(engine: Engine, start: bytes, stop: bytes | None) -> bytes:
@@ -155,8 +154,7 @@ def has_records(view: View, bucket_id: bytes) -> bool:
 
 def scan_permissions(view: View, bucket_id: bytes) -> Iterator[Bucket]:
     """Yield the intact permission entries of a bucket, with tombstones."""
-    prefix = permissions_prefix(bucket_id).encode()
-    for row, data in view.scan("buckets", prefix, prefix_upper_bound(prefix)):
+    for row, data in scan_prefix(view, "buckets", permissions_prefix(bucket_id).encode()):
         if state := STATE.decode_intact(row, data):
             yield state
 
@@ -165,12 +163,13 @@ def scan_permissions(view: View, bucket_id: bytes) -> Iterator[Bucket]:
 
 
 def list_resident_names(view: View) -> list[str]:
-    return sorted(_NAME_CODEC.decode(*row) for row in _scan_tag(view, _RESIDENT))
+    return sorted(_NAME_CODEC.decode(*row) for row in scan_prefix(view, TABLE, _RESIDENT))
 
 
 def read_uncleaned_buckets(view: View) -> dict[bytes, str]:
     """Return the names of the purged buckets that may still have records, by bucket id."""
-    return {row[1:]: _NAME_CODEC.decode(row, data) for row, data in _scan_tag(view, _UNCLEANED)}
+    rows = scan_prefix(view, TABLE, _UNCLEANED)
+    return {row[1:]: _NAME_CODEC.decode(row, data) for row, data in rows}
 
 
 def mark_cleaned(txn: Transaction, bucket_id: bytes) -> None:
@@ -204,10 +203,6 @@ def list_by_day(view: View, prefix: str) -> list[str]:
     return names
 
 
-def _scan_tag(view: View, tag: bytes) -> Iterator[tuple[bytes, bytes]]:
-    return view.scan(TABLE, tag, prefix_upper_bound(tag))
-
-
 @attrs.define
 class IndexWriter:
     """Updates the index in a transaction. Call `flush` last. Raises `Corrupt`."""
@@ -234,9 +229,9 @@ class IndexWriter:
         """Record the generations that a change purges, and return their ids."""
         bucket_ids = list_purged_ids(old, new)
         for bucket_id in bucket_ids:
-            self._put_name(_PURGED + bucket_id, new.name)
+            _NAME_CODEC.write(self._txn, _PURGED + bucket_id, new.name)
             if bucket_id in old.stored_buckets() or has_records(self._txn, bucket_id):
-                self._put_name(_UNCLEANED + bucket_id, new.name)
+                _NAME_CODEC.write(self._txn, _UNCLEANED + bucket_id, new.name)
         return bucket_ids
 
     def put(self, state: Bucket) -> None:
@@ -264,10 +259,9 @@ class IndexWriter:
             return
         if old_item is not None:
             txn.delete(TABLE, self._count_item(position, old_item, -1))
-        txn.put(TABLE, row, _ITEM_CODEC.encode(row, new_item))
-        self._put_name(
-            self._count_item(position, new_item, 1), new_item.name if new_item.day is None else ""
-        )
+        _ITEM_CODEC.write(txn, row, new_item)
+        residence_row = self._count_item(position, new_item, 1)
+        _NAME_CODEC.write(txn, residence_row, new_item.name if new_item.day is None else "")
 
     def _count_item(self, position: bytes, state: IndexedState, sign: int) -> bytes:
         """Add an item to the sums, or subtract it. Return the row that marks its residence."""
@@ -283,6 +277,3 @@ class IndexWriter:
         changes = self._changes[tree]
         leaf = tree.leaf_of(position)
         changes[leaf] = change.plus(changes.get(leaf, RangeDigestSum()))
-
-    def _put_name(self, row: bytes, name: str) -> None:
-        self._txn.put(TABLE, row, _NAME_CODEC.encode(row, name))

@@ -111,7 +111,7 @@ class BucketMergeJob:
             update_retention_barrier(txn, row, new.retains_deleted_data)
         if new == old and (data is None or stored_state is not None):
             return None
-        txn.put("buckets", row, STATE.encode(row, new))
+        STATE.write(txn, row, new)
         self._begin_rereplication(txn, old, new, outcome.previous_copies)
         self._record_purges(txn, old, new, outcome)
         if new.overrides_later_deletion(old):

@@ -252,6 +252,10 @@ class Engine(Protocol):
     def close(self) -> None: ...
 
 
+def scan_prefix(view: View, table: str, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
+    return view.scan(table, prefix, prefix_upper_bound(prefix))
+
+
 def prefix_upper_bound(prefix: bytes) -> bytes | None:
     """Return the smallest byte string above all that begin with `prefix`, or None."""
     stripped = prefix.rstrip(b"\xff")

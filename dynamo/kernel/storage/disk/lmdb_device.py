@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any
 
@@ -18,16 +17,6 @@ from dynamo.kernel.storage.row_codec import RowSeal
 
 FOLIO_BYTES = 2 << 20
 """The largest unit of the page cache, which only evicts whole units."""
-
-
-def find_mapping(data: memoryview) -> range:
-    """Return the addresses of the memory map that contains `data`. Empty if they are unknown."""
-    with suppress(OSError), open("/proc/self/maps", "rb") as maps:
-        for span, _, offset, *_ in map(bytes.split, maps):
-            addresses = range(*(int(bound, 16) for bound in span.split(b"-")))
-            if address_of(data) in addresses and not int(offset, 16):
-                return addresses
-    return range(0)
 
 
 @attrs.define(eq=False, repr=False, slots=False)

@@ -19,9 +19,8 @@ import lmdb
 
 from dynamo.kernel.storage.disk.engine import TABLES
 from dynamo.kernel.storage.disk.files import disk_space
-from dynamo.kernel.storage.disk.lmdb_device import find_mapping
 from dynamo.kernel.storage.disk.lmdb_pages import LmdbPageAccessor
-from dynamo.kernel.storage.disk.loaded_values import ValueAddressCache
+from dynamo.kernel.storage.disk.loaded_values import ValueAddressCache, find_mapping
 
 DATA_FILE = "data.mdb"
 LOCK_FILE = "lock.mdb"

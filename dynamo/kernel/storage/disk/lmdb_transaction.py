@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator
-from typing import Any, Protocol
+from typing import Any
 
 import lmdb
 
 from dynamo.errors import StorageFault
+from dynamo.kernel.storage.disk.lmdb_opening import OpenFile
 from dynamo.kernel.storage.disk.transaction import JournaledTransaction
 
 DAMAGE_ERRORS = (
@@ -30,13 +31,6 @@ COPIED_BYTES_MAX = 72 * 1024
 
 ReadFault = Callable[[lmdb.Error], StorageFault]
 """Reports a read error, and translates it to a `StorageFault`."""
-
-
-class OpenTables(Protocol):
-    """A `dynamo.kernel.storage.disk.lmdb_opening.OpenFile`."""
-
-    @property
-    def dbs(self) -> dict[str, Any]: ...
 
 
 class _LmdbLookupMixin:
@@ -61,11 +55,9 @@ class _LmdbLookupMixin:
 class LmdbView(_LmdbLookupMixin):
     """A snapshot of the last commit, closed when its last reference is dropped."""
 
-    def __init__(
-        self, txn: Any, data: OpenTables, opened_commit: int, read_fault: ReadFault
-    ) -> None:
+    def __init__(self, txn: Any, data: OpenFile, opened_commit: int, read_fault: ReadFault) -> None:
         super().__init__(txn, data.dbs, read_fault)
-        self._data: OpenTables | None = data
+        self._data: OpenFile | None = data
         """Keeps the file open after a compaction has replaced it."""
         self.opened_commit = opened_commit
         """The number of the last commit when the view was opened."""

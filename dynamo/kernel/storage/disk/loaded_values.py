@@ -10,6 +10,7 @@ from __future__ import annotations
 import ctypes
 import mmap
 from array import array
+from contextlib import suppress
 
 PAGES_MAX = 32
 """Values with more pages than this are not tracked."""
@@ -58,6 +59,16 @@ def address_of(data: memoryview) -> int:
 def page_of(data: memoryview) -> int:
     """Return the address of the page in which `data` begins."""
     return address_of(data) & ~_PAGE_OFFSET_MASK
+
+
+def find_mapping(data: memoryview) -> range:
+    """Return the addresses of the memory map that contains `data`. Empty if they are unknown."""
+    with suppress(OSError), open("/proc/self/maps", "rb") as maps:
+        for span, _, offset, *_ in map(bytes.split, maps):
+            addresses = range(*(int(bound, 16) for bound in span.split(b"-")))
+            if address_of(data) in addresses and not int(offset, 16):
+                return addresses
+    return range(0)
 
 
 def unmap_pages(addresses: range) -> None:

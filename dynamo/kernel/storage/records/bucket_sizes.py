@@ -14,7 +14,7 @@ from typing import NamedTuple
 from dynamo.kernel.model.formats.deliveries import CHECKPOINT_PREFIX
 from dynamo.kernel.model.formats.versions import VERSION_PREFIX
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
+from dynamo.kernel.storage.disk.engine import Transaction, View, scan_prefix
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 
 
@@ -58,7 +58,7 @@ def read_totals(view: View) -> tuple[int, int]:
 
 def read_sizes(view: View) -> dict[bytes, BucketSize]:
     """Return this node's usage by bucket id."""
-    rows = [row for row, _ in view.scan("meta", SIZE_PREFIX, prefix_upper_bound(SIZE_PREFIX))]
+    rows = [row for row, _ in scan_prefix(view, "meta", SIZE_PREFIX)]
     return {row.removeprefix(SIZE_PREFIX): _read_size(view, row) for row in rows}
 
 

@@ -20,7 +20,7 @@ from operator import attrgetter
 from dynamo.errors import Corrupt, MissingChunks
 from dynamo.kernel.model.record import Record, Version
 from dynamo.kernel.storage.disk.chunks import DIGEST_BYTES, Chunks
-from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
+from dynamo.kernel.storage.disk.engine import Transaction, View, scan_prefix
 from dynamo.kernel.storage.facts import write_fact
 from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.records.commit_effects import ChunkLists, CommitEffects
@@ -211,7 +211,7 @@ def has_pending_list(view: View, list_number: int) -> bool:
 
 
 def pending_list_numbers(view: View) -> list[int]:
-    rows = view.scan("meta", PENDING_PREFIX, prefix_upper_bound(PENDING_PREFIX))
+    rows = scan_prefix(view, "meta", PENDING_PREFIX)
     return [_NUMBER.unpack(row.removeprefix(PENDING_PREFIX))[0] for row, _ in rows]
 
 

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 import attrs
 
 from dynamo.errors import Corrupt
-from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
+from dynamo.kernel.storage.disk.engine import Transaction, View, scan_prefix
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.records import bucket_sizes, hints
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
@@ -39,7 +39,7 @@ class CommitWatermarkStore:
 
     def load(self, view: View) -> None:
         """Load the stored commit numbers of peers, skipping corrupt rows."""
-        for row, data in view.scan("meta", WATERMARK_PREFIX, prefix_upper_bound(WATERMARK_PREFIX)):
+        for row, data in scan_prefix(view, "meta", WATERMARK_PREFIX):
             try:
                 self.sightings.record_message(WATERMARK.decode(row, data))
             except Corrupt as error:

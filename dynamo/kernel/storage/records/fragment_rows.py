@@ -69,7 +69,7 @@ def put_fragment(txn: Transaction, effects: CommitEffects, row: bytes, fragment:
     if read_intact_row(txn, row) is None:
         delete_fragment(txn, effects, row)
         raise_format_version(txn, CODED_FILES)
-        txn.put(FRAGMENTS, row, FRAGMENT.encode(row, fragment))
+        FRAGMENT.write(txn, row, fragment)
         update_references(txn, effects, EMPTY, fragment.as_record())
 
 
@@ -78,7 +78,7 @@ def add_dots(txn: Transaction, row: bytes, dots: Dots) -> None:
     if fragment := read_intact_row(txn, row):
         all_dots = tuple(join_contexts(dict(fragment.dots), dict(dots)).items())
         if all_dots != fragment.dots:
-            txn.put(FRAGMENTS, row, FRAGMENT.encode(row, replace(fragment, dots=all_dots)))
+            FRAGMENT.write(txn, row, replace(fragment, dots=all_dots))
 
 
 def delete_fragment(txn: Transaction, effects: CommitEffects, row: bytes) -> int:

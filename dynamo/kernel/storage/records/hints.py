@@ -14,7 +14,7 @@ from itertools import islice
 from dynamo.kernel.model.receipts import (
     Receipt,
 )
-from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
+from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound, scan_prefix
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.records import actor_epochs, record_rows
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
@@ -50,8 +50,7 @@ class HintStore:
         """Hints that this coordinator failed to store on any node since startup."""
         self.finished_backlogs = 0
         """How often this process has delivered the last hint of a backlog."""
-        rows = view.scan("meta", TARGET_PREFIX, prefix_upper_bound(TARGET_PREFIX))
-        for target, name in parse_target_names(rows).items():
+        for target, name in parse_target_names(scan_prefix(view, "meta", TARGET_PREFIX)).items():
             if count := _count_hints(view, target):
                 self.counts[name] = count
 
@@ -120,7 +119,7 @@ def _count_hints(view: View, target: bytes, change: int = 0) -> int:
     """Return a target's stored number of hints plus `change`. If none is stored, count the rows."""
     if stored_count := read_optional_fact(view, COUNT_PREFIX + target):
         return max(int.from_bytes(stored_count) + change, 0)
-    return sum(1 for _ in view.scan(HINTS, target, prefix_upper_bound(target)))
+    return sum(1 for _ in scan_prefix(view, HINTS, target))
 
 
 def parse_target_names(meta_rows: Iterable[tuple[bytes, bytes]]) -> dict[bytes, str]:
@@ -166,7 +165,7 @@ def delete_hints(
 
 def list_target_ids(view: View, exclude: str = "") -> list[bytes]:
     """Return the ids of all targets that ever had a hint here, except the one named `exclude`."""
-    rows = view.scan("meta", TARGET_PREFIX, prefix_upper_bound(TARGET_PREFIX))
+    rows = scan_prefix(view, "meta", TARGET_PREFIX)
     return [key[len(TARGET_PREFIX) :] for key, name in rows if name != exclude.encode()]
 
 
@@ -185,13 +184,8 @@ def repair_hints(
         if data is None or HINT.decode_intact(row, data):
             continue
         if key is not None:
-            txn.put(
-                HINTS,
-                row,
-                HINT.encode(
-                    row, Hint(RESTORED_SEQUENCE, row[_BUCKET_ID_OFFSET:_KEY_HASH_OFFSET], key)
-                ),
-            )
+            bucket_id = row[_BUCKET_ID_OFFSET:_KEY_HASH_OFFSET]
+            HINT.write(txn, row, Hint(RESTORED_SEQUENCE, bucket_id, key))
             continue
         txn.delete(HINTS, row)
         if name := txn.get("meta", TARGET_PREFIX + row[:_BUCKET_ID_OFFSET]):

@@ -203,4 +203,4 @@ def _with_gap(coverage: JournalCoverage, generation: int, stamp: int | None) -> 
 
 
 def _write_header(txn: Transaction, header: JournalHeader) -> None:
-    txn.put(PURGES, _HEADER, _HEADER_ROW.encode(_HEADER, header))
+    _HEADER_ROW.write(txn, _HEADER, header)

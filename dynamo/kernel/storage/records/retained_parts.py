@@ -19,7 +19,7 @@ import msgspec
 from dynamo.errors import Corrupt
 from dynamo.kernel.model.formats.upload_names import UPLOAD_META, is_joined_part, parse_upload_key
 from dynamo.kernel.model.record import Record, RecordId, Version
-from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
+from dynamo.kernel.storage.disk.engine import Transaction, View, scan_prefix
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.records import chunk_references
 from dynamo.kernel.storage.records.chunk_references import UPLOAD_PREFIX
@@ -76,7 +76,7 @@ def release_lists(list_numbers: Sequence[int], txn: Transaction, effects: Commit
 
 def read_retained_lists(view: View) -> Iterator[tuple[CompletedUpload, int]]:
     """Yield the pending lists that wait for an object. One with a corrupt row is left out."""
-    for row, _ in view.scan("meta", UPLOAD_PREFIX, prefix_upper_bound(UPLOAD_PREFIX)):
+    for row, _ in scan_prefix(view, "meta", UPLOAD_PREFIX):
         if data := read_optional_fact(view, row):
             upload = msgspec.msgpack.decode(data, type=CompletedUpload)
             yield upload, int.from_bytes(row.removeprefix(UPLOAD_PREFIX))

@@ -29,7 +29,7 @@ from dynamo.kernel.model.receipts import (
     AsideReceipt,
 )
 from dynamo.kernel.model.record import Record, Version, make_draft
-from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
+from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound, scan_prefix
 from dynamo.kernel.storage.records import actor_epochs, bodies, row_keys, superseded_contents
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_rows import CORRUPT_BYTES_MAX, StoredRecord, delete_record
@@ -136,17 +136,17 @@ def _add_file(txn: Transaction, file: SetAsideFile) -> None:
     digest = blake2b(msgspec.msgpack.encode(file), digest_size=_HASH_BYTES).digest()
     row = _FILE + file.bucket_id + file.key[:KEY_BYTES] + b"\0" + digest
     is_new = txn.get(ASIDE, row) is None
-    txn.put(ASIDE, row, FILE_ROW.encode(row, file))
+    FILE_ROW.write(txn, row, file)
     _put_derived_rows(txn, row, file, is_new)
 
 
 def _put_derived_rows(txn: Transaction, row: bytes, file: SetAsideFile, is_new: bool) -> None:
     """Write the rows that follow from a file's row."""
     for digest in sorted(Record({}, (file.version,)).chunk_digests()):
-        _put_text(txn, _CHUNK + digest, "")
+        _TEXT_ROW.write(txn, _CHUNK + digest, "")
     if txn.get(ASIDE, _NAME + file.bucket_id) is None:
         name = file.purged_name or _find_bucket_name(txn, file.bucket_id)
-        _put_text(txn, _NAME + file.bucket_id, name)
+        _TEXT_ROW.write(txn, _NAME + file.bucket_id, name)
     if is_new:
         old_totals = read_totals(txn)
         new_totals = SetAsideTotals(
@@ -155,16 +155,8 @@ def _put_derived_rows(txn: Transaction, row: bytes, file: SetAsideFile, is_new: 
             row[-8:].hex(),
             old_totals.superseded + (txn.get(ASIDE, _SUPERSEDED + row[1:]) is not None),
         )
-        _put_totals(txn, new_totals)
+        _TOTALS_ROW.write(txn, _TOTALS, new_totals)
     update_downgrade_barrier(txn)
-
-
-def _put_totals(txn: Transaction, totals: SetAsideTotals) -> None:
-    txn.put(ASIDE, _TOTALS, _TOTALS_ROW.encode(_TOTALS, totals))
-
-
-def _put_text(txn: Transaction, row: bytes, text: str) -> None:
-    txn.put(ASIDE, row, _TEXT_ROW.encode(row, text))
 
 
 def _find_bucket_name(view: View, bucket_id: bytes) -> str:
@@ -229,7 +221,7 @@ def remove_file(
         old_totals.stamp,
         max(old_totals.superseded - was_superseded, 0),
     )
-    _put_totals(txn, new_totals)
+    _TOTALS_ROW.write(txn, _TOTALS, new_totals)
     if not has_files(txn):
         discard_rows(txn, effects)
     return _release_fragments(txn, file)
@@ -247,9 +239,10 @@ def mark_superseded(txn: Transaction, file_id: bytes) -> None:
     """Record that a file was not restored, because its name was written or deleted later."""
     row = _SUPERSEDED + file_id
     if txn.get(ASIDE, _FILE + file_id) is not None and txn.get(ASIDE, row) is None:
-        _put_text(txn, row, "")
+        _TEXT_ROW.write(txn, row, "")
         totals = read_totals(txn)
-        _put_totals(txn, msgspec.structs.replace(totals, superseded=totals.superseded + 1))
+        new_totals = msgspec.structs.replace(totals, superseded=totals.superseded + 1)
+        _TOTALS_ROW.write(txn, _TOTALS, new_totals)
 
 
 # Reads.
@@ -268,7 +261,7 @@ def has_files(view: View, bucket_id: bytes = b"") -> bool:
 def needs_fragments(view: View, bucket_id: bytes, key: bytes, content: bytes) -> bool:
     """Return True if a set-aside file is, or may be, erasure-coded with this content id."""
     prefix = _FILE + bucket_id + key[:KEY_BYTES] + b"\0"
-    for count, (row, data) in enumerate(view.scan(ASIDE, prefix, prefix_upper_bound(prefix))):
+    for count, (row, data) in enumerate(scan_prefix(view, ASIDE, prefix)):
         if count >= SEARCH_ROWS_MAX:
             return True
         if len(row) == len(prefix) + _HASH_BYTES:

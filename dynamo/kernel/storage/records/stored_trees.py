@@ -15,7 +15,7 @@ import attrs
 
 from dynamo.errors import Corrupt
 from dynamo.kernel.merkle import HASH_BYTES, MASK, TreeShape
-from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
+from dynamo.kernel.storage.disk.engine import Transaction, View, scan_prefix
 from dynamo.kernel.storage.row_codec import RowCodec
 
 TREES = "trees"
@@ -76,7 +76,7 @@ def read_bucket_copies_and_keys(view: View, bucket_id: bytes) -> tuple[int, int]
 
 def read_copies_by_bucket(view: View) -> dict[bytes, int]:
     """Return the replication factor under which each bucket is stored. Raises `Corrupt`."""
-    rows = view.scan(TREES, _BUCKET, prefix_upper_bound(_BUCKET))
+    rows = scan_prefix(view, TREES, _BUCKET)
     return {row[1:]: _PAIR_CODEC.decode(row, data)[0] for row, data in rows}
 
 
@@ -118,7 +118,7 @@ def replace_all(txn: Transaction, sums: MerkleLeafSums, default_copies: int) -> 
     for row in list(txn.keys(TREES, b"")):
         txn.delete(TREES, row)
     _add_sums(txn, sums)
-    txn.put(TREES, HEADER, _PAIR_CODEC.encode(HEADER, (sums.shape.partitions, default_copies)))
+    _PAIR_CODEC.write(txn, HEADER, (sums.shape.partitions, default_copies))
 
 
 def invalidate(txn: Transaction) -> None:
@@ -129,7 +129,7 @@ def _add_sums(txn: Transaction, sums: MerkleLeafSums) -> None:
     for bucket_id, (copies, key_count) in sums.buckets.items():
         row = _BUCKET + bucket_id
         if key_count:
-            txn.put(TREES, row, _PAIR_CODEC.encode(row, (copies, key_count)))
+            _PAIR_CODEC.write(txn, row, (copies, key_count))
         else:
             txn.delete(TREES, row)
     for tree_id, deltas in sums.leaves.items():
@@ -140,7 +140,7 @@ def _add_sums(txn: Transaction, sums: MerkleLeafSums) -> None:
             for leaf, delta in deltas.items():
                 _add_to_leaf(leaves, leaf, delta)
         if leaves:
-            txn.put(TREES, row, _LEAVES_CODEC.encode(row, leaves))
+            _LEAVES_CODEC.write(txn, row, leaves)
         else:
             txn.delete(TREES, row)
 

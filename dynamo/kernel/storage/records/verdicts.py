@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from hashlib import blake2b
 
 from dynamo.kernel.model.record import RecordId
-from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
+from dynamo.kernel.storage.disk.engine import Transaction, View, scan_prefix
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.records.row_keys import BASE_BYTES
 
@@ -31,7 +31,7 @@ def put_verdict(txn: Transaction, table: str, bucket_id: bytes, key: bytes, verd
 
 
 def list_corrupt(view: View) -> Iterator[RecordId]:
-    for row, _ in view.scan("meta", PREFIX, prefix_upper_bound(PREFIX)):
+    for row, _ in scan_prefix(view, "meta", PREFIX):
         if full_key := read_optional_fact(view, row)[1:]:
             yield full_key[:BASE_BYTES], full_key[BASE_BYTES:]
 

@@ -75,6 +75,8 @@ NAMES_MAX = 100_000
 
 FULL_RANGE = UnreadableRange(b"", None, "")
 
+RowHandler = Callable[[Transaction, bytes, bytes], None]
+
 
 @attrs.define
 class RebuildOutcome:
@@ -144,25 +146,17 @@ class StoreRebuilder:
                 self._buckets |= {bucket.bucket_id: bucket, **bucket.stored_buckets()}
                 if bucket.retains_deleted_data:
                     self.retaining_names.append(row)
-        self._commit_in_batches(self._scan_table(PLACES), self._reconcile_index_entry)
+        self._visit_rows(PLACES, self._reconcile_index_entry)
         is_index_lost = bool(self.gaps[PLACES] or self.gaps[CHANGES])
         if is_index_lost and self.gaps["records"]:
-            self._commit_in_batches(
-                self._scan_table(bodies.BODIES, BODY_ROWS), self._detect_loss_from_body, BODY_ROWS
-            )
+            self._visit_rows(bodies.BODIES, self._detect_loss_from_body, BODY_ROWS)
         self._index_table("records")
         self._targets = list(hints.parse_target_names(self.meta.items()))
-        self._commit_in_batches(self._scan_table(hints.HINTS), self._drop_orphaned_hint)
+        self._visit_rows(hints.HINTS, self._drop_orphaned_hint)
         self._index_table(HELD)
-        self._commit_in_batches(
-            self._scan_table(fragment_rows.FRAGMENTS, BODY_ROWS),
-            _count_fragment_references,
-            BODY_ROWS,
-        )
+        self._visit_rows(fragment_rows.FRAGMENTS, _count_fragment_references, BODY_ROWS)
         sole_outcome(self.engine.commit([frees_space(set_aside.delete_totals)]))
-        self._commit_in_batches(
-            self._scan_table(set_aside.ASIDE, BODY_ROWS), set_aside.restore_row, BODY_ROWS
-        )
+        self._visit_rows(set_aside.ASIDE, set_aside.restore_row, BODY_ROWS)
         self.outcome.has_unknown_losses = self._is_behind or (
             is_index_lost and bool(self.gaps["records"])
         )
@@ -241,7 +235,7 @@ class StoreRebuilder:
             merged_bucket = (
                 bucket if existing_data is None else STATE.decode(row, existing_data).merge(bucket)
             )
-            txn.put("buckets", row, STATE.encode(row, merged_bucket))
+            STATE.write(txn, row, merged_bucket)
 
     def _reconcile_index_entry(self, txn: Transaction, index_key: bytes, data: bytes) -> None:
         """Reconcile a key index entry with its record, which may be missing."""
@@ -308,7 +302,7 @@ class StoreRebuilder:
         for row, data in self._scan_table(table):
             if not data:
                 self._ranges.add(row)
-        self._commit_in_batches(self._scan_table(table), partial(self._index_record, table))
+        self._visit_rows(table, partial(self._index_record, table))
 
     def _index_record(self, table: str, txn: Transaction, row: bytes, data: bytes) -> None:
         """Validate a record, and add it to the indexes, reference counts and sizes."""
@@ -393,10 +387,13 @@ class StoreRebuilder:
             yield from rows
             start = rows[-1][0] + b"\x00"
 
+    def _visit_rows(self, table: str, handle_row: RowHandler, batch_rows: int = BATCH_ROWS) -> None:
+        self._commit_in_batches(self._scan_table(table, batch_rows), handle_row, batch_rows)
+
     def _commit_in_batches(
         self,
         rows: Iterable[tuple[bytes, bytes]],
-        handle_row: Callable[[Transaction, bytes, bytes], None],
+        handle_row: RowHandler,
         batch_rows: int = BATCH_ROWS,
     ) -> None:
         """Call `handle_row` for each row, in commits of `batch_rows` rows."""

@@ -282,10 +282,9 @@ class NodeState:
 
     def save_actors(self) -> Deferred[None]:
         """Persist each member's last known actor, which it requests after losing its disk."""
-        return self._save_fact(ACTORS_KEY, ACTORS.encode(dict(sorted(self.actors.items()))))
-
-    def _save_fact(self, key: bytes, value: bytes) -> Deferred[None]:
-        return self.committer.submit(frees_space(lambda txn: self._write_fact(txn, key, value)))
+        data = ACTORS.encode(dict(sorted(self.actors.items())))
+        job = frees_space(lambda txn: self._write_fact(txn, ACTORS_KEY, data))
+        return self.committer.submit(job)
 
     def _write_fact(self, txn: Transaction, key: bytes, value: bytes) -> None:
         raise_format_version(txn, BASE_FORMAT)

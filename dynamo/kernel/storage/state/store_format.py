@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from dynamo.errors import Corrupt, StorageFault
+from dynamo.errors import StorageFault
 from dynamo.kernel.storage.disk.chunk_files import HAS_ZSTD
-from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
+from dynamo.kernel.storage.disk.engine import Transaction, View, scan_prefix
 from dynamo.kernel.storage.row_codec import META, ROW_FORMAT
 
 FORMATS = {
@@ -110,7 +110,7 @@ def update_retention_barrier(txn: Transaction, name: bytes, is_retaining: bool) 
         txn.put("meta", RETENTION_BARRIER, ROW_FORMAT)
         return
     txn.delete("meta", RETAINING_PREFIX + name)
-    if not any(txn.scan("meta", RETAINING_PREFIX, prefix_upper_bound(RETAINING_PREFIX))):
+    if not any(scan_prefix(txn, "meta", RETAINING_PREFIX)):
         txn.delete("meta", RETENTION_BARRIER)
 
 
@@ -127,7 +127,7 @@ def check_format(version: int, facts: Iterable[tuple[bytes, bytes]]) -> None:
     identity_rows = list(facts)
     if version in FORMATS or not (version or identity_rows):
         return
-    if version or all(_has_valid_checksum(*fact) for fact in identity_rows):
+    if version or META.are_intact(identity_rows):
         format_name = f"format {version}" if version else "an unknown format"
         raise StorageFault(
             "The data directory was written by a later release, use that one. The store has "
@@ -142,16 +142,4 @@ def check_format(version: int, facts: Iterable[tuple[bytes, bytes]]) -> None:
 
 
 def _list_format_rows(view: View) -> list[bytes]:
-    return [
-        row
-        for row, _ in view.scan("meta", PREFIX, prefix_upper_bound(PREFIX))
-        if row not in _BARRIERS
-    ]
-
-
-def _has_valid_checksum(row: bytes, data: bytes) -> bool:
-    try:
-        META.unseal(row, data)
-    except Corrupt:
-        return False
-    return True
+    return [row for row, _ in scan_prefix(view, "meta", PREFIX) if row not in _BARRIERS]
