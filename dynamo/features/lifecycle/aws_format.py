@@ -288,47 +288,13 @@ def _read_date(text: str) -> int:
 
 
 def rule_element(rule: LifecycleRule) -> str:
-    elements = [
-        element("ID", rule.id),
-        element("Status", "Enabled" if rule.is_enabled else "Disabled"),
-    ]
-    conditions = _filter_elements(rule.filter)
-    if rule.filter.form == "And":
-        elements.append(element("Filter", None, element("And", None, *conditions)))
-    elif rule.filter.form == "Filter":
-        elements.append(element("Filter", None, *conditions))
-    else:
-        elements += conditions
-    if rule.days is not None:
-        elements.append(element("Expiration", None, element("Days", rule.days)))
-    if rule.date_ms is not None:
-        elements.append(element("Expiration", None, element("Date", timestamp(rule.date_ms))))
-    if rule.removes_markers is not None:
-        marker_element = element("ExpiredObjectDeleteMarker", rule.removes_markers)
-        elements.append(element("Expiration", None, marker_element))
-    if rule.noncurrent_days is not None or rule.noncurrent_kept is not None:
-        limits = _optional_elements(
-            NoncurrentDays=None if rule.is_count_only else rule.noncurrent_days,
-            NewerNoncurrentVersions=rule.noncurrent_kept,
-        )
-        elements.append(element("NoncurrentVersionExpiration", None, *limits))
-    if rule.abort_days is not None:
-        days = element("DaysAfterInitiation", rule.abort_days)
-        elements.append(element("AbortIncompleteMultipartUpload", None, days))
-    return element("Rule", None, *elements)
+    return _format_xml("Rule", _rule_json(rule))
 
 
-def _filter_elements(rule_filter: Filter) -> list[str]:
-    elements = _optional_elements(Prefix=rule_filter.prefix)
-    elements += [
-        element("Tag", None, element("Key", name), element("Value", value))
-        for name, value in rule_filter.tags
-    ]
-    return elements + _optional_elements(
-        ObjectSizeGreaterThan=rule_filter.larger_than, ObjectSizeLessThan=rule_filter.smaller_than
-    )
-
-
-def _optional_elements(**values: object) -> list[str]:
-    """Return an element for each value that is not None."""
-    return [element(name, value) for name, value in _without_none(**values).items()]
+def _format_xml(tag: str, value: object) -> str:
+    """Convert a part of the JSON form to XML; the inverse of `_element_from_json`."""
+    if isinstance(value, list):
+        return "".join(_format_xml(_LIST_ITEMS[tag], item) for item in value)
+    if isinstance(value, dict):
+        return element(tag, None, *(_format_xml(name, child) for name, child in value.items()))
+    return element(tag, value)

@@ -91,7 +91,7 @@ class LifecycleRule(msgspec.Struct, frozen=True, omit_defaults=True):
     the minimum on which restores rely. Earlier releases ignore this field, and act the same."""
 
 
-_decode = msgspec.json.Decoder(tuple[LifecycleRule, ...]).decode
+_decode_cached = ParseCache(msgspec.json.Decoder(tuple[LifecycleRule, ...]).decode)
 
 
 def encode_rules(rules: Sequence[LifecycleRule]) -> str:
@@ -100,11 +100,6 @@ def encode_rules(rules: Sequence[LifecycleRule]) -> str:
 
 def decode_rules(text: str) -> tuple[LifecycleRule, ...]:
     return _decode_cached(text) if text else ()
-
-
-@ParseCache
-def _decode_cached(text: str) -> tuple[LifecycleRule, ...]:
-    return _decode(text)
 
 
 def add_days(start_ms: int, days: int, day_ms: int = DAY_MS) -> int:

@@ -31,7 +31,6 @@ from dynamo.rest.object_response import http_date
 _BYTES_MAX = 1024 * 1024
 _XML_ITEMS_PER_RULE = 100
 """XML tags and attributes allowed per rule, enough for ten object tags."""
-_ABORT_HEADERS = (b"X-Amz-Abort-Date", b"X-Amz-Abort-Rule-Id")
 
 _TRANSITION_SIZE = "transition size"
 _TRANSITION_SIZES = ("all_storage_classes_128K", "varies_by_storage_class")
@@ -96,9 +95,10 @@ class ExpiryHeaderHooks:
 
     def abort_headers(self, properties: BucketProperties, key: str, initiated_ms: int) -> Headers:
         abort = abort_time_of(decode_rules(properties.document(LIFECYCLE)), key, initiated_ms)
-        return (
-            [] if abort is None else list(zip(_ABORT_HEADERS, _header_values(*abort), strict=True))
-        )
+        if abort is None:
+            return []
+        date, rule_id = _header_values(*abort)
+        return [(b"X-Amz-Abort-Date", date), (b"X-Amz-Abort-Rule-Id", rule_id)]
 
 
 def _header_values(time_ms: int, rule_id: str) -> tuple[bytes, bytes]:

@@ -72,21 +72,17 @@ def describe_rules(
     """Return the `old_versions`, the `expiry` and the `other_rules` of a bucket."""
     rules = decode_rules(properties.document(LIFECYCLE))
     noncurrent_rule = _find_noncurrent_rule(rules)
-    return (
-        None
-        if noncurrent_rule is None
-        else KeptVersions(noncurrent_rule.noncurrent_days, noncurrent_rule.noncurrent_kept),
-        [
-            ExpiryRule(rule.days or 0, rule.filter.prefix or "")
-            for rule in rules
-            if _is_simple_expiry_rule(rule)
-        ],
-        [
-            rule.id
-            for rule in rules
-            if rule is not noncurrent_rule and not _is_simple_expiry_rule(rule)
-        ],
-    )
+    old_versions = None
+    expiry = []
+    other_ids = []
+    for rule in rules:
+        if rule is noncurrent_rule:
+            old_versions = KeptVersions(rule.noncurrent_days, rule.noncurrent_kept)
+        elif _is_simple_expiry_rule(rule):
+            expiry.append(ExpiryRule(rule.days or 0, rule.filter.prefix or ""))
+        else:
+            other_ids.append(rule.id)
+    return old_versions, expiry, other_ids
 
 
 def change_rules(
@@ -117,10 +113,9 @@ def change_rules(
             rule for rule in rules if not _is_simple_expiry_rule(rule) or _expiry_of(rule) in expiry
         ]
         existing_expiries = [_expiry_of(rule) for rule in rules if _is_simple_expiry_rule(rule)]
-        for expiry_rule in (
-            expiry_rule for expiry_rule in expiry if expiry_rule not in existing_expiries
-        ):
-            rules.append(_new_rule("expiry", rules, expiry_rule.prefix, days=expiry_rule.days))
+        for expiry_rule in expiry:
+            if expiry_rule not in existing_expiries:
+                rules.append(_new_rule("expiry", rules, expiry_rule.prefix, days=expiry_rule.days))
     _check_rule_count(rules)
     return {LIFECYCLE: encode_rules(rules) if rules else ""}
 

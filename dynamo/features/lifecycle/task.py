@@ -185,9 +185,8 @@ class LifecycleTask(Task):
             return False
         current_bucket = live_buckets.get(scan.bucket.bucket_id)
         if current_bucket is None or current_bucket.properties != scan.bucket.properties:
-            self._current_scan = (
-                None  # The scan resumes from its cursor, unless the rules have changed.
-            )
+            # The scan resumes from its cursor, unless the rules have changed.
+            self._current_scan = None
         else:
             await self._advance_scan(scan)
         return True
@@ -227,9 +226,11 @@ class LifecycleTask(Task):
         candidates, uploads = self._find_due_expirations(scan, page, corrupt_keys)
         for candidate in candidates:
             if not scan.has_given_up(candidate.key):
-                await self._try_expiration(
-                    scan, candidate.key, self._expire(bucket.name, candidate)
-                )
+                if candidate.version_id:
+                    expiration = self._expiry.expire_noncurrent(bucket.name, *candidate)
+                else:
+                    expiration = self._expiry.expire_current(bucket.name, candidate.key)
+                await self._try_expiration(scan, candidate.key, expiration)
         for upload in uploads:
             await self._try_expiration(
                 scan, upload[0], self._expiry.abort_upload(bucket.name, *upload)
@@ -251,11 +252,6 @@ class LifecycleTask(Task):
                 lambda txn, _: write_cursor(txn, bucket_id, cursor), frees_space=True
             )
             (self._stored_ids.discard if cursor is None else self._stored_ids.add)(bucket_id)
-
-    def _expire(self, bucket_name: str, candidate: _ExpiryCandidate) -> Awaitable[None]:
-        if candidate.version_id:
-            return self._expiry.expire_noncurrent(bucket_name, *candidate)
-        return self._expiry.expire_current(bucket_name, candidate.key)
 
     async def _try_expiration(
         self, scan: _BucketScan, key: str, expiration: Awaitable[None]
