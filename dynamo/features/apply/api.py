@@ -6,7 +6,6 @@ from collections.abc import Iterator
 
 import attrs
 import msgspec
-from twisted.internet.task import deferLater
 
 from dynamo.errors import CallersFault
 from dynamo.features.access.keys import AccessKeyManager
@@ -27,7 +26,7 @@ from dynamo.kernel.model.formats.settings import SETTINGS, label_of
 from dynamo.ops.capacity.plans import SpacePlanner
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
-from dynamo.runtime.steps import map_in_steps
+from dynamo.runtime.steps import map_in_steps, yield_to_reactor
 
 _STEPS_PER_TURN = 50
 
@@ -110,7 +109,7 @@ class ApplyApi:
             except CallersFault as error:
                 refusals.append(_StepRefusalJson(index, str(error), error.subject))
             if (index + 1) % _STEPS_PER_TURN == 0:
-                await deferLater(self.coordinator.clock, 0)  # type: ignore[arg-type]
+                await yield_to_reactor(self.coordinator.clock)
         shortage = await self.space.check_replication(rehearsal.list_replication_factors())
         return json_response(_StepRefusalsJson(refusals, [shortage] if shortage else msgspec.UNSET))
 

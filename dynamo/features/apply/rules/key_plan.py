@@ -51,7 +51,8 @@ class KeyPlanner:
         line = key.source.line
         if key.is_revoked:
             if exists:
-                plan.steps.append(_make_step(Phase.REVOCATIONS, key, [Change("revoke")], "DELETE"))
+                path = make_path("keys", key.name)
+                plan.steps.append(Step(Phase.REVOCATIONS, key, [Change("revoke")], "DELETE", path))
             return
         for grant in key.grants:
             is_known = grant.bucket in self.new_buckets or grant.bucket in self.state.buckets
@@ -133,8 +134,8 @@ class KeyPlanner:
         elif existing:
             phase = Phase.EXTENSIONS if is_extended else Phase.REVOCATIONS
             changes = [describe_change("expires", old_expiry, new_expiry)]
-            body = {"expires": new_expiry}
-            plan.steps.append(_make_step(phase, key, changes, "PUT", "expiry", body=body))
+            path = make_path("keys", key.name, "expiry")
+            plan.steps.append(Step(phase, key, changes, "PUT", path, {"expires": new_expiry}))
 
     def _plan_grants(self, plan: Plan, key: Entry, existing: Json) -> None:
         old_grants = dict.fromkeys(list_grants(existing))
@@ -212,22 +213,9 @@ def _review_policy(key: Entry, existing: Json) -> Iterator[Note]:
             yield Note(line, warning.message)
 
 
-def _make_step(
-    phase: Phase,
-    key: Entry,
-    changes: list[Change],
-    method: str,
-    *segments: str,
-    body: Json | None = None,
-    probe: Json | None = None,
-) -> Step:
-    path = make_path("keys", key.name, *segments)
-    return Step(phase, key, changes, method, path, body, probe)
-
-
 def _set_policy(phase: Phase, key: Entry, changes: list[Change], policy: Json | None) -> Step:
-    method = "PUT" if policy else "DELETE"
-    return _make_step(phase, key, changes, method, "policy", body=policy, probe=_probe(policy))
+    path = make_path("keys", key.name, "policy")
+    return Step(phase, key, changes, "PUT" if policy else "DELETE", path, policy, _probe(policy))
 
 
 def _probe(policy: Json | None) -> Json | None:
