@@ -5,7 +5,7 @@ from __future__ import annotations
 from dynamo.config import Config
 from dynamo.features.access.service import AccessControl
 from dynamo.features.encryption.service import Encryption
-from dynamo.features.feed.rules.changes import Feed
+from dynamo.features.feed.reader import FeedReader
 from dynamo.features.identity.service import IdentityService
 from dynamo.features.identity.sts import SecurityTokenService
 from dynamo.features.lifecycle import s3_operations as lifecycle
@@ -31,7 +31,7 @@ def build_s3(
     access: AccessControl,
     identity: IdentityService,
     encryption: Encryption,
-    feed: Feed,
+    feed: FeedReader,
     webhooks: WebhookRegistry,
     readiness: ReadinessCheck,
 ) -> ApiRoutes:

@@ -313,15 +313,12 @@ def _receive_file(
         raise client.make_failure(read_all(response))
     digest = blake3()
     remaining_bytes = file["size"]
-    try:
-        # A node aborts the response at a lost chunk. A retry would take the node for dead.
-        with suppress(OSError):
-            while remaining_bytes >= 0 and (block := response.read(BLOCK_BYTES)):
-                sink.write(block)
-                digest.update(block)
-                remaining_bytes -= len(block)
-    finally:
-        response.close()
+    # A node aborts the response at a lost chunk. A retry would take the node for dead.
+    with closing(response), suppress(OSError):
+        while remaining_bytes >= 0 and (block := response.read(BLOCK_BYTES)):
+            sink.write(block)
+            digest.update(block)
+            remaining_bytes -= len(block)
     if remaining_bytes:
         raise Failure("The download broke off. If that happens again, a part of the file is lost.")
     has_digest = len(file["etag"]) == 64 and "-" not in file["etag"] and not file["is_internal"]

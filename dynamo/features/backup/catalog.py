@@ -39,7 +39,7 @@ from dynamo.features.backup.rules.restoring import ACTIVE_DOCUMENTS, RESTORING
 from dynamo.features.backup.table_reader import read_table
 from dynamo.features.encryption.rules.sealing import SEALING_KEY_BYTES
 from dynamo.features.encryption.sealing_keys import SealingKeyring
-from dynamo.features.feed.rules.changes import Feed
+from dynamo.features.feed.reader import FeedReader
 from dynamo.features.feed.rules.subscriptions import NOTIFICATION, REPLICATION
 from dynamo.features.identity.rules.trust import IDENTITY_PREFIXES
 from dynamo.features.mirrors.rules.configuration import MirrorRule, Remote, replace_mirrors
@@ -82,7 +82,7 @@ _PROPERTIES = [f for f in fields(BucketProperties) if f.name not in ("documents"
 class CatalogService:
     coordinator: Coordinator
     sealing: SealingKeyring
-    feed: Feed
+    feed: FeedReader
     cluster: str
     requires_keys: bool
     redundancy: RedundancyService
@@ -96,8 +96,7 @@ class CatalogService:
         coordinator.replicas.require_joined()
         await coordinator.buckets.register.merge_majority(self._deadline())
         table = coordinator.buckets.table
-        export = await read_table(table, coordinator.clock, request)
-        states = export.states
+        states, segments = await read_table(table, coordinator.clock, request)
         buckets = [state for state in states if state.exists and not state.is_system_entry]
         live_entries = [state for state in states if state.exists and state.is_system_entry]
         entries = _group_entries_by_bucket(live_entries)
@@ -112,11 +111,7 @@ class CatalogService:
                 saved_bucket = replace(saved_bucket, versions=versions, size=total.bytes)
             saved_buckets.append(saved_bucket)
         # Skip deleted buckets' entries: another cluster may reuse their ids.
-        entries = {
-            bucket_id: entries[bucket_id]
-            for bucket_id in entries
-            if table.deleted_name(bucket_id) is None
-        }
+        groups = [entries[owner_id] for owner_id in entries if table.deleted_name(owner_id) is None]
         contents = {state.name: state.properties.entry for state in live_entries}
         sealing_keys = [
             self.sealing.unwrap(content)
@@ -130,11 +125,11 @@ class CatalogService:
             births=tuple(dict.fromkeys(births)),
             now_ms=coordinator.wall_ms(),
             buckets=tuple(saved_buckets),
-            entries=tuple(entry for group in entries.values() for entry in group),
+            entries=tuple(entry for group in groups for entry in group),
             first_key=contents.get(FIRST_KEY_ENTRY, b"").decode(),
             sealing_keys=tuple(dict.fromkeys(sealing_keys)),
             permissions=read_permissions(states, table, requires_keys=self.requires_keys),
-            segments=export.segments,
+            segments=segments,
             is_merging=await self.redundancy.has_unfinished_merge(),
         )
 

@@ -71,19 +71,10 @@ def delivery_readings(deliveries: DeliveryService) -> Iterator[Gauge]:
         }
         return Gauge(name, values, _LABELS)
 
-    schedulers = deliveries.schedulers.items()
-    yield Gauge(
-        "delivered_changes",
-        {target: scheduler.sent for target, scheduler in schedulers},
-        _LABELS,
-        counter=True,
-    )
-    yield Gauge(
-        "delivery_failures",
-        {target: scheduler.failed for target, scheduler in schedulers},
-        _LABELS,
-        counter=True,
-    )
+    sent = {target: scheduler.sent for target, scheduler in deliveries.schedulers.items()}
+    failed = {target: scheduler.failed for target, scheduler in deliveries.schedulers.items()}
+    yield Gauge("delivered_changes", sent, _LABELS, counter=True)
+    yield Gauge("delivery_failures", failed, _LABELS, counter=True)
     yield make_gauge("delivery_waiting_changes", sum, "waiting")
     yield make_gauge("delivery_refused_files", sum, "refused")
     yield make_gauge("delivery_behind_seconds", max, "behind_s")

@@ -32,7 +32,8 @@ from dynamo.features.deliveries.worker import (
     TargetScheduler,
     delivery_identity_fields,
 )
-from dynamo.features.feed.rules.changes import PAGE_MAX, Feed
+from dynamo.features.feed.reader import FeedReader
+from dynamo.features.feed.rules.changes import PAGE_MAX
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.replica.fan_out import query_members
@@ -79,7 +80,7 @@ class DeliveryService:
     def __init__(
         self,
         coordinator: Coordinator,
-        feed: Feed,
+        feed: FeedReader,
         http: HttpClientFactory,
         kinds: Iterable[TargetKind],
         keep_s: float,

@@ -28,7 +28,8 @@ from dynamo.features.deliveries.progress import DeliveryCheckpointStore, Deliver
 from dynamo.features.deliveries.rules.backlog import PAUSE_MAX_S, Backlog
 from dynamo.features.deliveries.rules.delete_order import DeleteOrder, DeletePermits
 from dynamo.features.deliveries.rules.deliveries import EXAMPLE_KEYS_MAX, Delivery, DeliveryStatus
-from dynamo.features.feed.rules.changes import EVERYTHING, Change, ChangePage, Feed, PositionExpired
+from dynamo.features.feed.reader import FeedReader
+from dynamo.features.feed.rules.changes import EVERYTHING, Change, ChangePage, PositionExpired
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Semaphore
 
@@ -77,7 +78,7 @@ log = make_logger()
 class DeliveryWorkerContext:
     """State shared by all delivery workers of a member."""
 
-    feed: Feed
+    feed: FeedReader
     clock: IReactorTime
     keep_s: float
     """The change feed's retention, after which a position expires."""
@@ -204,11 +205,9 @@ class DeliveryWorker:
         del fields["position"], fields["since_ms"], fields["skips_before_ms"], fields["refused"]
         now_ms = self._wall_ms()
         is_unreadable = bool(self._feed_failure[0])
-        if (
-            blocker := self._feed_failure
-            if is_unreadable
-            else max(self._probe_failure, self._audit_failure)
-        )[0]:
+        target_failure = max(self._probe_failure, self._audit_failure)
+        blocker = self._feed_failure if is_unreadable else target_failure
+        if blocker[0]:
             fields["failing_since_ms"], fields["last_error"] = blocker
             fields["last_error_ms"] = now_ms
         held_times = [change.time_ms for change in self._order.changes]

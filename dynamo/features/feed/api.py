@@ -9,7 +9,8 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from dynamo.errors import AccessDenied, BadRequest
-from dynamo.features.feed.rules.changes import PAGE_MAX, Change, Feed, PositionExpired
+from dynamo.features.feed.reader import FeedReader
+from dynamo.features.feed.rules.changes import PAGE_MAX, Change, PositionExpired
 from dynamo.features.versioning.api import decode_bucket_name
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
@@ -70,7 +71,7 @@ class _ChangePage(msgspec.Struct):
 
 @attrs.define(eq=False, repr=False)
 class ChangesApi:
-    feed: Feed
+    feed: FeedReader
 
     app = ApiRoutes()
 

@@ -117,9 +117,7 @@ class FileLookup:
         self, file: bytes, copies: Mapping[str, FileCopy], owners: PreferenceList, latest: bool
     ) -> FileLookupResult | None:
         """Derive a file's state from its replicas. Return None if a read repair is needed first."""
-        intact_copies = {
-            name: copy.records for name, copy in copies.items() if copy.records is not None
-        }
+        intact_copies = _select_intact(copies)
         merged_records = next(iter(intact_copies.values()), FileRecords())
         up_to_date_members = [
             name for name, records in intact_copies.items() if records == merged_records
@@ -178,9 +176,7 @@ class FileLookup:
         if not owners.majorities.is_met(copies.keys()):
             self.blocked_reason = _explain_blockage(copies, owners)
             return None
-        intact_copies = {
-            name: copy.records for name, copy in copies.items() if copy.records is not None
-        }
+        intact_copies = _select_intact(copies)
         merged_records = merge_records([*intact_copies.values()], latest=quorum.keeps_latest)
         coordinator = self.coordinator
         records_by_member = {n: r.by_key(file) for n, r in intact_copies.items()}
@@ -197,14 +193,17 @@ class FileLookup:
         except DynamoError as error:
             corrupt_members = copies.keys() - intact_copies.keys()
             if not owners.majorities.is_met(set(owners.all_owners) - corrupt_members):
-                return FileLookupResult(
-                    None, copies
-                )  # A repair or later write logs the file again.
+                # A repair or later write logs the file again.
+                return FileLookupResult(None, copies)
             self.blocked_reason = _explain_blockage(copies, owners) or str(error)
             return None
         if newest is None:
             return FileLookupResult(merged_records.state("", None), copies)
         return FileLookupResult(merged_records.state(newest.id, newest.version.strip()), copies)
+
+
+def _select_intact(copies: Mapping[str, FileCopy]) -> dict[str, FileRecords]:
+    return {name: copy.records for name, copy in copies.items() if copy.records is not None}
 
 
 def _explain_blockage(copies: Mapping[str, FileCopy], owners: PreferenceList) -> str:

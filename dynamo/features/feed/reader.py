@@ -91,6 +91,8 @@ class _PageResult:
 
 @attrs.define(eq=False, repr=False)
 class FeedReader:
+    """Read access to the change feeds of all buckets."""
+
     coordinator: Coordinator
     keep_ms: int
     """The feed's retention: how long a position stays valid."""
@@ -112,6 +114,14 @@ class FeedReader:
         prefix: str = "",
         with_minor: bool = False,
     ) -> ChangePage:
+        """Return the changes after a position, waiting up to `wait_s` for the first.
+
+        `after=None` starts at the current position. Positions are valid on every node, but only
+        with the same `prefix` and `with_minor`.
+
+        Raises `NoSuchBucket`, `BadRequest` (malformed position), `PositionExpired` and
+        `Unavailable`.
+        """
         scope = Scope(prefix.encode(), with_minor)
         started_at = self._clock.seconds()
         resume_position = (

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Literal
 
 import attrs
@@ -149,6 +150,11 @@ class _VerifiedPage(msgspec.Struct):
     """The value to pass as `after` to get the next page, or null on the last page."""
 
 
+_describe_change = partial(
+    describe, "Mirrors", needs="PutReplicationConfiguration", balancing="once"
+)
+
+
 @attrs.define(eq=False, repr=False)
 class MirrorsApi:
     mirrors: Mirrors
@@ -170,13 +176,8 @@ class MirrorsApi:
         return json_response(_Mirrors(mirrors))
 
     @app.route("/v1/buckets/<bucket>/mirrors", methods=["POST"])
-    @describe(
-        "Mirrors",
-        needs="PutReplicationConfiguration",
-        balancing="once",
-        body=_NewMirror,
-        responses={200: _AddedMirror},
-        errors=(REMOTE_FAILED, SettingsFull),
+    @_describe_change(
+        body=_NewMirror, responses={200: _AddedMirror}, errors=(REMOTE_FAILED, SettingsFull)
     )
     async def add_mirror(self, request: Request, bucket: str) -> HttpResponse:
         """Create or update a mirror, and rescan all files."""
@@ -197,24 +198,18 @@ class MirrorsApi:
         capabilities = await mirrors.probe_route(source, route, remote)
 
         def edit(old_rule: MirrorRule | None, now_ms: int) -> MirrorRule:
-            new_rule = MirrorRule(
-                id=make_mirror_id(route),
-                remote=remote_name,
-                bucket=target_bucket,
-                prefix=params.prefix,
-                site=capabilities.site,
-            )
-            # An existing mirror keeps its id, which an S3 replication rule may have set.
-            new_rule = (
-                new_rule
-                if old_rule is None
-                else replace(old_rule.with_rescan(now_ms), is_enabled=True)
-            )
-            return (
-                new_rule
-                if params.deletes is UNSET
-                else new_rule.with_deletes(_DELETES[params.deletes])
-            )
+            if old_rule is None:
+                rule = MirrorRule(
+                    id=make_mirror_id(route),
+                    remote=remote_name,
+                    bucket=target_bucket,
+                    prefix=params.prefix,
+                    site=capabilities.site,
+                )
+            else:
+                # An existing mirror keeps its id, which an S3 replication rule may have set.
+                rule = replace(old_rule.with_rescan(now_ms), is_enabled=True)
+            return rule if params.deletes is UNSET else rule.with_deletes(_DELETES[params.deletes])
 
         fields = await self._update_mirror(request, source, route, edit)
         loses_versions = bool(versioning_of(source.properties)) and not capabilities.has_versions
@@ -227,10 +222,7 @@ class MirrorsApi:
         return json_response(_AddedMirror(**fields, loses_versions=loses_versions, limits=limits))
 
     @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>", methods=["DELETE"])
-    @describe(
-        "Mirrors",
-        needs="PutReplicationConfiguration",
-        balancing="once",
+    @_describe_change(
         path=_ID_PARAMETER,
         responses={204: ResponseSpec(description="The mirror was removed.")},
         errors=(_NO_MIRROR,),
@@ -259,14 +251,8 @@ class MirrorsApi:
         return HttpResponse(204, [])
 
     @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>/resume", methods=["POST"])
-    @describe(
-        "Mirrors",
-        needs="PutReplicationConfiguration",
-        balancing="once",
-        path=_ID_PARAMETER,
-        body=_Resumption,
-        responses={200: _Mirror},
-        errors=(_NO_MIRROR,),
+    @_describe_change(
+        path=_ID_PARAMETER, body=_Resumption, responses={200: _Mirror}, errors=(_NO_MIRROR,)
     )
     async def resume_mirror(self, request: Request, bucket: str, mirror_id: str) -> HttpResponse:
         """Rescan all files of a mirror, and optionally resolve its conflicts."""
@@ -303,10 +289,7 @@ class MirrorsApi:
         )
 
     @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>/verify", methods=["POST"])
-    @describe(
-        "Mirrors",
-        needs="PutReplicationConfiguration",
-        balancing="once",
+    @_describe_change(
         path=_ID_PARAMETER,
         body=_Verification,
         responses={200: _VerifiedPage},

@@ -35,9 +35,9 @@ class ListingEntryPair:
     keeps_etags: bool = False
     """True if the target is a cluster, whose copies have the ETag of their source."""
 
-    def make_file(self, key: str, *, is_missed: bool = False) -> FileToSync:
+    def make_file(self, key: str) -> FileToSync:
         version_ids = frozenset(entry.id or NULL for entry in self.target_entries)
-        return FileToSync(key, target_versions=version_ids, is_missed=is_missed)
+        return FileToSync(key, target_versions=version_ids, is_missed=True)
 
     def may_differ(self, guard: OverwriteGuard, now_ms: int) -> bool:
         """Return True if the listings suggest a difference that the audit must examine."""

@@ -14,7 +14,7 @@ from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.encryption.service import key_kind
 from dynamo.features.mirrors.rules.last_copies import TargetCopy
-from dynamo.features.mirrors.s3_client.labels import read_label, read_source_bucket_id
+from dynamo.features.mirrors.s3_client.labels import read_label_ids
 from dynamo.features.mirrors.s3_client.listing import ListingEntry
 from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucketClient, read_etag
 from dynamo.features.mirrors.source_bucket import SourceBucketReader, SourceVersion
@@ -30,7 +30,7 @@ _NULL_LABEL = re.compile(r"([0-9a-f]{1,16})-.*")
 def copy_from_head(head: TargetResponse, sender: str) -> TargetCopy:
     """Parse a HEAD response. `sender` is the id that this source bucket writes on its copies."""
     copy = TargetCopy(read_etag(head), 0, read_time_ms(head, b"last-modified"), is_ours=False)
-    return _with_label(copy, (read_label(head), read_source_bucket_id(head)), sender)
+    return _with_label(copy, read_label_ids(head), sender)
 
 
 def copy_from_listing_entry(entry: ListingEntry, label: tuple[str, str], sender: str) -> TargetCopy:

@@ -117,29 +117,24 @@ class OfferReceiver:
 
     async def _handle_offer(self, offer: Offer) -> Reply:
         # Prevent tombstone purging between the read and the write.
-        in_flight = self.coordinator.replicas.in_flight
-        epoch = in_flight.enter()
-        try:
-            check_offer(offer, self.coordinator.wall_ms())
-            for action in required_s3_actions(offer):
-                self.access.require(action, self.bucket.name, offer.key, scope="unread")
-            is_version = offer.version_id != NULL or DELETE_MARKER in offer.meta
-            if is_version and not versioning_of(self.bucket.properties):
-                raise bad_offer("The target bucket is unversioned.")
-            if not supports_object_lock(self.bucket.properties):
-                offer = replace(
-                    offer, notes=tuple(note for note in offer.notes if note.name not in LOCKS)
-                )
-            reply = await self._apply_offer(offer)
-            if offer.content_id and reply.verdict != "wants" and not self.request.is_trial:
-                await self._abort_uploads(offer)
-            return reply
-        except DynamoError as error:
-            return Reply(
-                "refused", reason=str(error), is_unavailable=isinstance(error, Unavailable)
-            )
-        finally:
-            in_flight.leave(epoch)
+        with self.coordinator.replicas.in_flight.track():
+            try:
+                check_offer(offer, self.coordinator.wall_ms())
+                for action in required_s3_actions(offer):
+                    self.access.require(action, self.bucket.name, offer.key, scope="unread")
+                is_version = offer.version_id != NULL or DELETE_MARKER in offer.meta
+                if is_version and not versioning_of(self.bucket.properties):
+                    raise bad_offer("The target bucket is unversioned.")
+                if not supports_object_lock(self.bucket.properties):
+                    notes = tuple(note for note in offer.notes if note.name not in LOCKS)
+                    offer = replace(offer, notes=notes)
+                reply = await self._apply_offer(offer)
+                if offer.content_id and reply.verdict != "wants" and not self.request.is_trial:
+                    await self._abort_uploads(offer)
+                return reply
+            except DynamoError as error:
+                is_unavailable = isinstance(error, Unavailable)
+                return Reply("refused", reason=str(error), is_unavailable=is_unavailable)
 
     async def _apply_offer(self, offer: Offer) -> Reply:
         read_result = await self.coordinator.get(
@@ -220,9 +215,8 @@ class OfferReceiver:
         meta = dict(offer.meta)
         meta.pop(RESTORED, None)  # The content is stored again, so it counts towards the quota.
         sender = decode_author(self.access.author()) or Author(MIRROR)
-        meta[AUTHOR_META] = encode_author(
-            MIRROR, sender.key, sender.name
-        )  # Ignore the claimed author.
+        # Ignore the claimed author.
+        meta[AUTHOR_META] = encode_author(MIRROR, sender.key, sender.name)
         notes = make_attributes(offer, self.request.site, stamp, self._next_stamp())
         if not offer.is_deleted:
             await self._require_quota(offer)

@@ -245,22 +245,15 @@ class Replicator:
                 is_two_way=capabilities.greeting is not None and capabilities.greeting.has_mirrors,
             )
             source = self._open_source(rule_guard, sends=task in ("follow", "repair"))
+            job = source, rule_guard, task, comparer
+            greeting = capabilities.greeting
             sync: ClusterSyncBatch | S3SyncBatch
-            if capabilities.greeting is None:
-                arguments = source, self._uploader, self._labels, self.copies_versions(capabilities)
-                sync = S3SyncBatch(*arguments, rule_guard, task, comparer, on_uploaded)
+            if greeting is None:
+                with_versions = self.copies_versions(capabilities)
+                sync = S3SyncBatch(*job, self._uploader, self._labels, with_versions, on_uploaded)
             else:
                 site = make_site_id(self.coordinator, self.bucket)
-                sync = ClusterSyncBatch(
-                    source,
-                    self.target,
-                    self.encryption,
-                    site,
-                    capabilities.greeting,
-                    rule_guard,
-                    task,
-                    comparer,
-                )
+                sync = ClusterSyncBatch(*job, self.target, self.encryption, site, greeting)
             try:
                 mismatches |= await sync.sync_files(rule_files)
             except DeliveryFailed:

@@ -63,6 +63,8 @@ log = make_logger()
 
 @attrs.define(eq=False, repr=False)
 class MirrorSender:
+    batched_bytes_max = BODY_BYTES_MAX
+
     replicator: Replicator
     audit_at: float = -inf
 
@@ -90,10 +92,6 @@ class MirrorSender:
     @property
     def batch_max(self) -> int:
         return self.replicator.batch_max
-
-    @property
-    def batched_bytes_max(self) -> int:
-        return BODY_BYTES_MAX
 
     def is_wanted(self, change: Change) -> bool:
         """Accept every change: even after a delete, older versions may need replicating."""
@@ -372,7 +370,7 @@ class MirrorSender:
         conflicts = self._findings.held
         cursor = self._findings.cursor
         files = [
-            pair.make_file(key, is_missed=True)
+            pair.make_file(key)
             for key, pair in page.files.items()
             if key in conflicts or pair.may_differ(guard, self.replicator.target.wall_ms())
             if key in conflicts or not is_waiting(key) or (pair.target_entries and guard.spots)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from hashlib import blake2b
+from typing import ClassVar
 
 import attrs
 import msgspec
@@ -40,6 +41,8 @@ REPLICATORS_MAX = 64
 class Mirrors:
     """The `TargetKind` that replicates buckets to remote stores."""
 
+    kind: ClassVar[Kind] = "copy"
+
     coordinator: Coordinator
     encryption: Encryption
     http: HttpClientFactory
@@ -51,10 +54,6 @@ class Mirrors:
 
     def __attrs_post_init__(self) -> None:
         self.remotes = RemoteRegistry(self.coordinator.buckets, self.encryption.sealing)
-
-    @property
-    def kind(self) -> Kind:
-        return "copy"
 
     @property
     def concurrency_limits(self) -> Mapping[str, int]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing
 from typing import Literal
 
 import attrs
@@ -57,6 +58,10 @@ class FileToSync:
     """True if an audit has found that the copy differs."""
 
     permits: DeletePermits | None = None
+
+    @property
+    def reported_stamp(self) -> int:
+        return 0 if self.reported_version is None else self.reported_version.stamp
 
     def may_delete(self) -> bool:
         """Return False if a delete must wait for earlier writes. The file is then sent again."""
@@ -116,19 +121,11 @@ class SourceBucketReader:
                     raise DeliveryFailed(f"The file has more than {VERSIONS_MAX} versions.")
             return originals
 
-        in_flight = self.coordinator.replicas.in_flight
+        replicas = self.coordinator.replicas
         bucket_id = self.bucket.bucket_id
-        epoch = in_flight.enter()
-        try:
-            originals = await self.coordinator.replicas.scan_file(
-                bucket_id, quorum, file.key, FETCH_KEYS, collect
-            )
-        finally:
-            in_flight.leave(epoch)
-        if not any(
-            original.version.stamp >= _stamp_or_zero(file.reported_version)
-            for original in originals
-        ):
+        with replicas.in_flight.track():
+            originals = await replicas.scan_file(bucket_id, quorum, file.key, FETCH_KEYS, collect)
+        if not any(original.version.stamp >= file.reported_stamp for original in originals):
             self._defer_if_recent(file)
         if originals:
             await self.raise_watermark(max(original.summary.stamp or 0 for original in originals))
@@ -147,7 +144,7 @@ class SourceBucketReader:
             reported_version is None
             or record.context.get(reported_version.actor, 0) >= reported_version.counter
         )
-        if not is_known and record.newest_stamp() < _stamp_or_zero(reported_version):
+        if not is_known and record.newest_stamp() < file.reported_stamp:
             self._defer_if_recent(file)
         original = attrs.evolve(
             self._describe_record(file, version_id, record), read_result=read_result
@@ -206,11 +203,9 @@ class SourceBucketReader:
             version = msgspec.structs.replace(version, meta=meta)
         pieces = self.coordinator.stream(original.read_result, version, start, stop)
         assert isinstance(pieces, AsyncGenerator)
-        try:
+        async with aclosing(pieces):
             async for piece in pieces:
                 yield piece
-        finally:
-            await pieces.aclose()
 
 
 def _visible_version(record: Record) -> Version:
@@ -221,7 +216,3 @@ def _visible_version(record: Record) -> Version:
             "Too few replicas of the file are readable. The target copy is unchanged."
         )
     return versions[0] if versions else ABSENT
-
-
-def _stamp_or_zero(version: Version | None) -> int:
-    return 0 if version is None else version.stamp

@@ -99,15 +99,15 @@ class ClusterSyncBatch:
     """Replicates or compares one batch of files using the native protocol."""
 
     source: SourceBucketReader
+    guard: OverwriteGuard
+    task: SyncTask
+    comparer: ContentComparer | None
     target: RemoteBucketClient
     encryption: Encryption
     site: str
     """The globally unique id of the source bucket."""
 
     greeting: Greeting
-    guard: OverwriteGuard
-    task: SyncTask
-    comparer: ContentComparer | None = None
     _mismatches: dict[str, Mismatch] = attrs.field(factory=dict)
     _current_ranks: dict[str, Rank] = attrs.field(factory=dict)
     """By key, the rank of the version or delete marker that the target should serve."""
@@ -274,14 +274,10 @@ class ClusterSyncBatch:
         if not reason:
             return None
         may_come_back = reply.has_other_notes and self.greeting.has_mirrors
-        skips_repair = self.task == "compare" or may_come_back or not self.greeting.now_ms
-        if skips_repair:
+        if self.task == "compare" or may_come_back or not self.greeting.now_ms:
             self._record_mismatch(original.key, Mismatch("different", reason=reason))
-        return (
-            None
-            if skips_repair
-            else _PendingResend(FileToSync(original.key), original, reply.stamp, is_forced=True)
-        )
+            return None
+        return _PendingResend(FileToSync(original.key), original, reply.stamp, is_forced=True)
 
     def _may_overwrite_newer(self, reply: Reply) -> bool:
         """Return True if the source's version may replace a newer one on the target."""
@@ -320,9 +316,9 @@ class ClusterSyncBatch:
             self._isolate_failure(resend.original, self._full_offer(resend)) for resend in resends
         )
         full_offers = [outcome for outcome in outcomes if outcome is not None]
-        replies = (
-            await self._send_offers([offer for _, offer in full_offers]) if full_offers else []
-        )
+        if not full_offers:
+            return
+        replies = await self._send_offers([offer for _, offer in full_offers])
         for (original, offer), reply in zip(full_offers, replies, strict=True):
             await self._isolate_failure(original, self._finish_transfer(original, offer, reply))
 

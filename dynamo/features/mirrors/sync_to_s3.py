@@ -49,7 +49,7 @@ from dynamo.features.mirrors.s3_client.labels import (
     is_copy_of,
     make_label,
     read_label,
-    read_source_bucket_id,
+    read_label_ids,
 )
 from dynamo.features.mirrors.s3_client.listing import ListingEntry
 from dynamo.features.mirrors.s3_client.remote_bucket import Headers, RemoteBucketClient, read_etag
@@ -100,16 +100,15 @@ class S3SyncBatch:
     """Replicates or compares one batch of files using plain S3 requests."""
 
     source: SourceBucketReader
+    guard: OverwriteGuard
+    task: SyncTask
+    comparer: ContentComparer | None
     uploader: Uploader
     labels: LabelCache
     copies_versions: bool
     """True if both buckets are versioned. Otherwise only the current version is copied."""
 
-    guard: OverwriteGuard
-    task: SyncTask
-    comparer: ContentComparer | None = None
-
-    on_uploaded: Callable[[str], Awaitable[None]] | None = None
+    on_uploaded: Callable[[str], Awaitable[None]] | None
     """Called with the key after each upload."""
 
     _sizes: dict[str, int] = attrs.field(factory=dict)
@@ -169,8 +168,7 @@ class S3SyncBatch:
         is_folder = key.endswith("/")
         if has_copy and is_folder:
             # Some providers answer HEAD for any non-empty prefix, and then fail preconditions.
-            entries, _ = await self._target.list_page(key, ("", ""), with_versions=False)
-            has_copy = any(entry.key == key for entry in entries)
+            has_copy = await self._target.is_listed(key)
         originals = await self.source.read_versions(file)
         original = _find_current(originals)
         mismatch: Mismatch | None = Mismatch("missing", is_due=True)
@@ -347,9 +345,8 @@ class S3SyncBatch:
                 "extra" if ruling == "go" else ruling, risk, copy, "extra"
             )
             if risk == "foreign" and originals and index > last_live_index:
-                mismatch = mismatch._replace(
-                    difference="newer", is_held=True
-                )  # A PUT would hide it.
+                # A PUT would hide it.
+                mismatch = mismatch._replace(difference="newer", is_held=True)
             if risk and index + 1 < len(copies) and copies[index + 1][0] == MARKER:
                 marker = copies[index + 1][1]
                 if index + 2 < len(copies) and copy.stamp:
@@ -440,11 +437,7 @@ class S3SyncBatch:
         label = self.labels.get((entry.key, entry.id))
         if label is None:
             head = await self._target.request("HEAD", entry.key, {"versionId": entry.id})
-            label = (
-                (FOREIGN, "")
-                if read_label(head) == MARKER
-                else (read_label(head), read_source_bucket_id(head))
-            )
+            label = (FOREIGN, "") if read_label(head) == MARKER else read_label_ids(head)
             self._cache_label(entry.key, entry.id, label)
         return label[0], copy_from_listing_entry(entry, label, self.source.sender)
 

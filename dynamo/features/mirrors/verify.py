@@ -70,7 +70,7 @@ async def verify_page(
     is_quick = depth == "listing" and not repairs
     permits = DeletePermits() if damage_mark else None
     files = [
-        attrs.evolve(pair.make_file(key, is_missed=True), permits=permits)
+        attrs.evolve(pair.make_file(key), permits=permits)
         for key, pair in page.files.items()
         if depth != "listing" or pair.may_differ(guard, replicator.target.wall_ms())
     ]
@@ -95,7 +95,7 @@ async def _copy_files(
     """Send what the target lacks of a page, and return the differences. Delete nothing."""
     permits = DeletePermits()
     files = [
-        attrs.evolve(pair.make_file(key, is_missed=True), permits=permits)
+        attrs.evolve(pair.make_file(key), permits=permits)
         for key, pair in page.files.items()
         if pair.source_versions and pair.may_differ(guard, replicator.target.wall_ms())
     ]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any
 
 import click
@@ -16,11 +16,9 @@ from dynamo.cli_support.session import Session, confirm, with_cluster, with_yes_
 from dynamo.cli_support.terminal import print_table
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.login import read_ca
-from dynamo.client.node_client import NodeClient, quote_segment
-from dynamo.features.deliveries.status_table import print_deliveries
+from dynamo.client.node_client import quote_segment
+from dynamo.features.deliveries.status_table import Json, fetch_deliveries, print_deliveries
 from dynamo.text.phrases import escape_control_chars, render_names
-
-Json = Mapping[str, Any]
 
 _VARIABLES = {"token": "DYNAMO_WEBHOOK_TOKEN", "secret": "DYNAMO_WEBHOOK_SECRET"}
 _EVENT_LABELS = {"s3:ObjectCreated:*": "created", "s3:ObjectRemoved:*": "deleted"}
@@ -99,7 +97,7 @@ def add(
 def list_webhooks(session: Session, bucket: str) -> None:
     """List webhooks and their delivery lag. Omitting BUCKET requires the admin token."""
     client = session.client()
-    states = _fetch_delivery_states(client, bucket)
+    states = fetch_deliveries(client, bucket, "webhook")
     rules = [
         {"bucket": name, **rule}
         for name in sorted({state["bucket"] for state in states})
@@ -155,8 +153,8 @@ def remove(session: Session, bucket: str, name: str, yes: bool) -> None:
             f"{render_names(used_names)}. Name one."
         )
     name = name or used_names[0]
-    states = (state for state in _fetch_delivery_states(client, bucket) if state["target"] == name)
-    if any(state["state"] != "current" for state in states):
+    states = fetch_deliveries(client, bucket, "webhook")
+    if any(state["target"] == name and state["state"] != "current" for state in states):
         confirm(f"Any undelivered events for {name} will be discarded. Remove the webhook?", yes)
     response = client.request("DELETE", f"{_rules_path(bucket)}/{quote_segment(name)}")
     session.report_result(
@@ -195,9 +193,8 @@ def forget(session: Session, name: str, yes: bool) -> None:
         for webhook in client.request("GET", "/v1/webhooks").json()["webhooks"]
     ):
         raise Failure(f"There is no webhook {escape_control_chars(name)}.", EXIT_NOT_FOUND)
-    if buckets := sorted(
-        {state["bucket"] for state in _fetch_delivery_states(client, "") if state["target"] == name}
-    ):
+    states = fetch_deliveries(client, "", "webhook")
+    if buckets := sorted({state["bucket"] for state in states if state["target"] == name}):
         confirm(
             f"Event delivery for {escape_control_chars(render_names(buckets))} will stop. "
             "Delete the webhook?",
@@ -208,12 +205,3 @@ def forget(session: Session, name: str, yes: bool) -> None:
 
 def _rules_path(bucket: str) -> str:
     return f"/v1/buckets/{quote_segment(bucket)}/webhooks"
-
-
-def _fetch_delivery_states(client: NodeClient, bucket: str) -> list[Json]:
-    path = f"/v1/buckets/{quote_segment(bucket)}/deliveries" if bucket else "/v1/deliveries"
-    return [
-        delivery
-        for delivery in client.request("GET", path).json()["deliveries"]
-        if delivery["kind"] == "webhook"
-    ]

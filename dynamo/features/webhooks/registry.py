@@ -66,22 +66,19 @@ class WebhookRegistry:
     def all(self) -> Mapping[str, AllowedWebhook]:
         """Return the webhooks by name, without those that this node cannot decrypt."""
         if self._cache is None:
-            webhooks = {
-                name: self._decrypt_webhook(name, content)
-                for name, content in self._entries.items()
-            }
             self._cache = {
-                name: webhook for name, webhook in webhooks.items() if webhook is not None
+                name: webhook
+                for name, content in self._entries.items()
+                if (webhook := self._decrypt_webhook(name, content)) is not None
             }
             self._cache |= {
                 name: AllowedWebhook(webhook) for name, webhook in self.configured.items()
             }
         return self._cache
 
-    def is_allowed(self, name: str, bucket: Bucket) -> bool:
-        """Return True if a webhook exists, and this bucket may use it."""
-        webhook = self.all().get(name)
-        return webhook is not None and webhook.is_allowed_for(bucket)
+    def list_allowed(self, bucket: Bucket) -> list[str]:
+        """Return the names of the webhooks that a bucket may use, sorted."""
+        return sorted(name for name, hook in self.all().items() if hook.is_allowed_for(bucket))
 
     def _decrypt_webhook(self, name: str, content: bytes) -> AllowedWebhook | None:
         with suppress(NotReady, msgspec.MsgspecError):

@@ -10,7 +10,7 @@ import attrs
 import msgspec
 
 from dynamo.errors import SettingsFull
-from dynamo.features.feed.rules.changes import Feed
+from dynamo.features.feed.reader import FeedReader
 from dynamo.features.feed.rules.subscriptions import NOTIFICATION
 from dynamo.features.webhooks.registry import WebhookRegistry
 from dynamo.features.webhooks.rules.notification import (
@@ -76,7 +76,7 @@ class _RulesJson(msgspec.Struct):
 class WebhookRulesApi:
     registry: WebhookRegistry
     coordinator: Coordinator
-    feed: Feed
+    feed: FeedReader
     random_bytes: Callable[[int], bytes]
 
     app = ApiRoutes()
@@ -103,7 +103,7 @@ class WebhookRulesApi:
         """Add a notification rule. A new webhook receives all changes made after the response."""
         params = await read_json(request, _NewRuleJson)
         source = await self.coordinator.find_bucket(decode_bucket(bucket))
-        if not self.registry.is_allowed(params.webhook, source):
+        if params.webhook not in self.registry.list_allowed(source):
             raise bad_webhook(
                 f"There is no webhook {params.webhook[:100]!r} that this bucket may use. Specify "
                 "an http:// or https:// URL, or ask an operator to run `dynamo webhook allow`."
@@ -173,22 +173,16 @@ class WebhookRulesApi:
         return await editor.change_documents(edit_document)
 
     def _describe_rules(self, bucket: Bucket) -> HttpResponse:
-        webhooks = {
-            name: registration
-            for name, registration in sorted(self.registry.all().items())
-            if registration.is_allowed_for(bucket)
-        }
-        addresses = {
-            name: parse_url(registration.webhook.url).origin
-            for name, registration in webhooks.items()
-        }
+        webhooks = self.registry.all()
+        names = self.registry.list_allowed(bucket)
+        addresses = {name: parse_url(webhooks[name].webhook.url).origin for name in names}
         rules = [
             _RuleJson(
                 rule.target, addresses.get(rule.target), *_rule_identity(rule)[1:], rule.events
             )
             for rule in Notification.decode(bucket.properties.document(NOTIFICATION)).rules
         ]
-        return json_response(_RulesJson(rules, [*webhooks]))
+        return json_response(_RulesJson(rules, names))
 
 
 def _encode_filter(text: str) -> str:

@@ -10,7 +10,7 @@ from xml.etree import ElementTree
 
 import attrs
 
-from dynamo.features.feed.rules.changes import Feed
+from dynamo.features.feed.reader import FeedReader
 from dynamo.features.feed.rules.subscriptions import NOTIFICATION
 from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
 from dynamo.features.s3.call import S3Call
@@ -64,7 +64,7 @@ class NotificationOperations:
     """Implements `?notification`, and records which S3 operation created each file."""
 
     webhooks: WebhookRegistry
-    feed: Feed
+    feed: FeedReader
 
     @property
     def operations(self) -> Operations:
@@ -90,15 +90,9 @@ class NotificationOperations:
             _reject_expiry_only_rules(rules, call.bucket)
         position = ""
         if rules:
-            used_names = Notification.decode(
-                call.known_bucket.properties.document(NOTIFICATION)
-            ).starts
-            allowed_names = (
-                name
-                for name in self.webhooks.all()
-                if self.webhooks.is_allowed(name, call.known_bucket)
-            )
-            _require_webhooks(rules, {*allowed_names, *used_names})
+            bucket = call.known_bucket
+            used_names = Notification.decode(bucket.properties.document(NOTIFICATION)).starts
+            _require_webhooks(rules, {*self.webhooks.list_allowed(bucket), *used_names})
             position = (await self.feed.read(call.bucket, None)).next
         start = WebhookStart(store.new_id()[:8], position, store.coordinator.wall_ms())
 

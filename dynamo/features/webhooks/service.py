@@ -8,7 +8,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from hashlib import blake2b
 from math import inf
+from typing import ClassVar
 
+import attrs
 import msgspec
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
@@ -34,18 +36,17 @@ _RECEIVER_ERRORS = frozenset((401, 403, 404, 405, 408, 429, 502, 503, 504))
 """HTTP statuses that indicate a problem with the receiver rather than with one event."""
 
 _OVERLOADED = frozenset((429, 503, 504))
+UPLOADS_MAX = 10_000
 
 
+@attrs.define(eq=False, repr=False)
 class WebhookFeedConsumer:
-    kind: Kind = "webhook"
+    kind: ClassVar[Kind] = "webhook"
 
-    def __init__(
-        self, registry: WebhookRegistry, http: HttpClientFactory, wall_ms: Callable[[], int]
-    ) -> None:
-        self.registry = registry
-        self._http = http
-        self._wall_ms = wall_ms
-        self._receivers: dict[str, WebhookClient] = {}
+    registry: WebhookRegistry
+    _http: HttpClientFactory
+    _wall_ms: Callable[[], int]
+    _receivers: dict[str, WebhookClient] = attrs.field(factory=dict)
 
     @property
     def concurrency_limits(self) -> Mapping[str, int]:
@@ -95,7 +96,7 @@ class WebhookClient:
         self, webhook: Webhook, http: HttpClientFactory, wall_ms: Callable[[], int]
     ) -> None:
         self.webhook = webhook
-        self.uploads = ReportedUploadCache()
+        self.uploads = ReportedUploadCache(UPLOADS_MAX)
         self.client = http.make_client(webhook.url, ca=webhook.ca, timeout_s=webhook.timeout)
         self._clock = http.reactor
         self._wall_ms = wall_ms

@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
-from dynamo.features.backup.engine.progress import print_message
+from dynamo.features.backup.engine.progress import warn
 from dynamo.features.backup.engine.prune import describe_missing_snapshots
 from dynamo.features.backup.engine.repository import (
     BackupRepository,
@@ -37,9 +37,9 @@ def read_passphrase(is_new: bool) -> str:
         is_new
     )
     if _is_weak(passphrase):
-        print_message(
-            f"Warning: This passphrase is weak. {_PASSPHRASE_ADVICE} To change it, start a backup "
-            "in a new directory."
+        warn(
+            f"This passphrase is weak. {_PASSPHRASE_ADVICE} To change it, start a backup in a new "
+            "directory."
         )
     return passphrase
 
@@ -70,7 +70,7 @@ def require_snapshots(repo: BackupRepository) -> list[int]:
             raise Failure(
                 f"{describe_missing_snapshots(repo, missing_times)} None is left.", EXIT_NOT_FOUND
             )
-        print_message(f"Warning: {describe_missing_snapshots(repo, missing_times)}")
+        warn(describe_missing_snapshots(repo, missing_times))
     if snapshot_times:
         return snapshot_times
     raise Failure(

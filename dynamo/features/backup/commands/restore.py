@@ -26,19 +26,20 @@ from dynamo.features.backup.commands.arguments import (
     require_snapshots,
     with_folder,
 )
+from dynamo.features.backup.engine.bucket_restore import RestoreOptions
 from dynamo.features.backup.engine.cluster_client import BackupClient
 from dynamo.features.backup.engine.progress import (
     format_counts,
     format_snapshot_time,
     print_message,
+    warn,
 )
 from dynamo.features.backup.engine.repository import (
     BackupFileDamaged,
     BackupRepository,
     open_to_read,
 )
-from dynamo.features.backup.engine.restore import RestoreOptions, RestoreRun
-from dynamo.features.backup.engine.restore_access import warn
+from dynamo.features.backup.engine.restore import RestoreRun
 from dynamo.features.backup.engine.revocations import read_full_catalog
 from dynamo.features.backup.engine.snapshots import SnapshotBrowser
 from dynamo.features.backup.rules.snapshots import BackupState
@@ -237,9 +238,7 @@ def _find_future_snapshots(
     """
     future_ms = (now + CLOCK_SKEW_S) * 1000
     if last_ms <= future_ms < times[-1]:
-        print_message(
-            "Warning: Some snapshots are dated in the future. `dynamo backup ls` lists them."
-        )
+        warn("Some snapshots are dated in the future. `dynamo backup ls` lists them.")
         for time_ms in (snapshot_ms for snapshot_ms in times if snapshot_ms > future_ms):
             with suppress(BackupFileDamaged):
                 if repo.read_snapshot(time_ms).catalog.now_ms <= last_ms:

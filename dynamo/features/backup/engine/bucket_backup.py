@@ -28,7 +28,7 @@ from dynamo.features.backup.rules.manifest import (
     SavedVersion,
     StoredPiece,
 )
-from dynamo.features.backup.rules.protocol import RECORDS_MAX, ContentWanted, RecordsWanted
+from dynamo.features.backup.rules.protocol import RECORDS_MAX, ContentWanted
 from dynamo.features.backup.rules.snapshots import (
     PageEntry,
     has_key_in_range,
@@ -198,11 +198,7 @@ class BucketSaver:
         """Read these records from the cluster, and save their chunks."""
         saved_records: list[SavedRecord] = []
         for start in range(0, len(records), RECORDS_MAX):
-            names = [
-                (record.key, record.version_id) for record in records[start : start + RECORDS_MAX]
-            ]
-            request = RecordsWanted(self.bucket.name, self.bucket.id, names)
-            batch = self.client.send("records", request, list[SavedRecord])
+            batch = self.client.read_records(self.bucket, records[start : start + RECORDS_MAX])
             self.progress.advance(sum(v.size for r in batch for v in r.versions if not v.chunks))
             saved_records += map(self._download_record, batch)
         return saved_records

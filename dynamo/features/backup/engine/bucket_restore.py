@@ -22,7 +22,6 @@ from dynamo.features.backup.engine import check, pages
 from dynamo.features.backup.engine.cluster_client import ATTEMPTS, THREADS, BackupClient
 from dynamo.features.backup.engine.progress import MESSAGES_MAX, BackupProgress, format_record
 from dynamo.features.backup.engine.repository import BackupFileDamaged
-from dynamo.features.backup.engine.restore_verification import find_unreadable
 from dynamo.features.backup.engine.snapshots import SnapshotBrowser
 from dynamo.features.backup.permissions.anonymous import make_version_private
 from dynamo.features.backup.permissions.settings import acl_of, restrict_acl
@@ -39,11 +38,14 @@ from dynamo.features.backup.rules.protocol import (
     RecordOutcome,
     choose_segment_bytes,
 )
-from dynamo.features.backup.rules.restoring import missing_versions
+from dynamo.features.backup.rules.restoring import is_same_version, missing_versions
 from dynamo.features.backup.rules.snapshots import BucketState, PageEntry
 from dynamo.features.backup.rules.visibility import OrderConflicts
 from dynamo.kernel.model.formats.parts import PARTS_META
 from dynamo.kernel.model.size_limits import CHUNKS_MAX
+
+VERIFIED_BYTES = 16 * 1024 * 1024
+"""Bytes verified per request."""
 
 LONG_JOIN_BYTES = 10 * 1024**3
 """The file size from which a node may need longer than the usual timeout to join the segments."""
@@ -61,6 +63,24 @@ _UNREADABLE_REASON = (
 )
 
 _VersionsByName = dict[str, tuple[SavedVersion, ...]]
+
+
+@attrs.frozen(kw_only=True)
+class RestoreOptions:
+    bucket: str = ""
+    """The bucket to restore, or "" for all buckets and access keys."""
+
+    prefix: str = ""
+    new_name: str = ""
+    overwrites: bool = False
+    is_passive: bool = False
+    is_dry_run: bool = False
+    keeps_public_access: bool = False
+
+    @property
+    def is_private_copy(self) -> bool:
+        """True if anonymous access is left out. A copy may contain files that were withdrawn."""
+        return self.new_name not in ("", self.bucket) and not self.keeps_public_access
 
 
 @attrs.define(eq=False)
@@ -81,12 +101,8 @@ class BucketRestorer:
     """When restoring under a new name, the original bucket if it still exists."""
 
     conflicts: OrderConflicts
-    prefix: str
-    overwrites: bool
-    is_dry_run: bool
-    verifies: bool
-    is_private_copy: bool
-    """True if restored ACLs must not give access to anonymous clients."""
+    options: RestoreOptions
+    verifies: bool = True
 
     def upload_files(self) -> None:
         """Upload the missing files. Raise `Failure` on an error that affects all files."""
@@ -101,10 +117,11 @@ class BucketRestorer:
         for file in damaged_files:
             advice = self.snapshots.suggest_snapshot_for_range(name)
             self.progress.count("damaged", line=f"{check.describe_lost_index(name, file)} {advice}")
+        prefix = self.options.prefix
         matching_pages = (
             (after, page)
             for after, page in pages.list_pages(self.snapshots.repo, indexes)
-            if page.last >= self.prefix and after[: len(self.prefix)] <= self.prefix
+            if page.last >= prefix and after[: len(prefix)] <= prefix
         )
         run_in_threads(
             matching_pages,
@@ -122,12 +139,12 @@ class BucketRestorer:
             self.progress.count("damaged", page.versions, line)
             return
         saved_records = {
-            record.name: record for record in records if record.key.startswith(self.prefix)
+            record.name: record for record in records if record.key.startswith(self.options.prefix)
         }
         cluster_versions = self._list_versions(self.target, after, page, saved_records)
         if acl_records := {n: r for n, r in saved_records.items() if any(map(acl_of, r.versions))}:
             original_versions = self._list_versions(self.original, after, page, acl_records)
-            if self.is_private_copy:
+            if self.options.is_private_copy:
                 acl_records = {
                     n: self._make_private(r, cluster_versions.get(n, ()))
                     for n, r in acl_records.items()
@@ -206,7 +223,40 @@ class BucketRestorer:
         )
 
     def _find_unreadable(self, records: list[SavedRecord]) -> dict[str, list[int]]:
-        return find_unreadable(self.client, self.target, records) if self.target else {}
+        """Return the indexes of the versions that the cluster lists but cannot read, by key."""
+        if (bucket := self.target) is None:
+            return {}
+        repairs = {}
+        for start in range(0, len(records), RECORDS_MAX):
+            batch = records[start : start + RECORDS_MAX]
+            for saved, existing in zip(batch, self.client.read_records(bucket, batch), strict=True):
+                unreadable = [
+                    v
+                    for v in existing.versions
+                    if v.chunks and not self._is_readable(bucket, existing, v)
+                ]
+                indexes = [
+                    index
+                    for index, version in enumerate(saved.versions)
+                    if existing.problem or any(is_same_version(version, v) for v in unreadable)
+                ]
+                if indexes:
+                    repairs[saved.name] = indexes
+        return repairs
+
+    def _is_readable(self, bucket: SavedBucket, record: SavedRecord, version: SavedVersion) -> bool:
+        record_ref = bucket.name, bucket.id, record.key, record.version_id
+        is_readable = True
+        for start in range(0, version.size, VERIFIED_BYTES):
+            stop = min(start + VERIFIED_BYTES, version.size)
+            request = protocol.ContentWanted(*record_ref, version.stamp, version.etag, start, stop)
+            try:
+                is_readable &= self.client.is_readable(request)
+            except Failure as failure:
+                if failure.ends_all:
+                    raise
+                return False  # The node compares the file again before it stores anything.
+        return is_readable
 
     def _triage_record(
         self, record: SavedRecord, cluster_versions: tuple[SavedVersion, ...], is_unreadable: bool
@@ -220,13 +270,13 @@ class BucketRestorer:
             )
         missing_indexes = missing_versions(record.versions, cluster_versions)
         hides_current = not cluster_versions and self.conflicts.hides_current(record)
-        if hides_current and not self.overwrites:
+        if hides_current and not self.options.overwrites:
             self._count_outcome(record, "differs", protocol.HIDES_CURRENT_REASON)
-        elif missing_indexes is None and not self.overwrites:
+        elif missing_indexes is None and not self.options.overwrites:
             self._count_outcome(record, "differs", _DIFFERS_REASON)
         elif missing_indexes == [] and not is_unreadable:
             self._count_outcome(record, "same")
-        elif not self.is_dry_run:
+        elif not self.options.is_dry_run:
             return True
         elif missing_indexes is None:
             self._count_outcome(record, "overwritten", "The backup would replace it.")
@@ -277,9 +327,7 @@ class BucketRestorer:
         record = records[0]
         if len(records) > 1 or record.size < LONG_JOIN_BYTES:
             return False
-        names = [(record.key, record.version_id)]
-        request = protocol.RecordsWanted(self.target.name, self.target.id, names)
-        existing = self.client.send("records", request, list[SavedRecord])[0]
+        existing = self.client.read_records(self.target, records)[0]
         return missing_versions(record.versions, existing.versions) == []
 
     def _send_records(
@@ -306,8 +354,9 @@ class BucketRestorer:
 
         stamps = self.conflicts.latest_stamps
         latest_stamps = {r.key: stamps[r.key] for r in records if r.key in stamps}
+        target = self.target
         request = protocol.RecordsToRestore(
-            self.target.name, self.target.id, wire_records, self.overwrites, repairs, latest_stamps
+            target.name, target.id, wire_records, self.options.overwrites, repairs, latest_stamps
         )
         size = sum(version.size - start for version, start in spans)
         is_long = any(record.size >= LONG_JOIN_BYTES for record in records)

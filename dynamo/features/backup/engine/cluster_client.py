@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
@@ -49,11 +49,9 @@ class BackupClient:
     def close(self) -> None:
         self._client.close()
 
-    @contextmanager
-    def waiting_for_join(self) -> Iterator[BackupClient]:
-        """Yield a client with the timeout `JOIN_TIMEOUT_S`."""
-        with closing(BackupClient(self._session, JOIN_TIMEOUT_S)) as client:
-            yield client
+    def waiting_for_join(self) -> closing[BackupClient]:
+        """Open a client with the timeout `JOIN_TIMEOUT_S`."""
+        return closing(BackupClient(self._session, JOIN_TIMEOUT_S))
 
     def pause(self, attempts: int) -> None:
         """Back off after `attempts` failed attempts."""
@@ -100,6 +98,15 @@ class BackupClient:
             listing = self.send("listing", request, protocol.ListedRecords)
             yield from listing.records
             start = listing.next
+
+    def read_records(self, bucket: SavedBucket, records: list[SavedRecord]) -> list[SavedRecord]:
+        """Return the cluster's records of the same names, with their inline content."""
+        names = [(record.key, record.version_id) for record in records]
+        request = protocol.RecordsWanted(bucket.name, bucket.id, names)
+        return list(self.send("records", request, list[SavedRecord]))
+
+    def restore_entries(self, request: protocol.EntriesToRestore) -> list[protocol.Outcome]:
+        return list(self.send("entries", request, list[protocol.Outcome]))
 
     def is_readable(self, request: protocol.ContentWanted) -> bool:
         """Return True if the cluster can read a range of a version."""

@@ -193,8 +193,7 @@ class BackupRun:
 
     def _partial_state(self, base: BucketState) -> BucketState:
         """Combine the pages saved so far with the previous snapshot's pages for the other keys."""
-        indexes = () if self._saver is None else self._saver.write_indexes()
-        if not indexes or self._saver is None:
+        if self._saver is None or not (indexes := self._saver.write_indexes()):
             return base
         return BucketState(self._saver.bucket, tuple(dict.fromkeys((*indexes, *base.indexes))))
 

@@ -29,7 +29,6 @@ _RECORDS_DECODER = msgspec.msgpack.Decoder(list[SavedRecord])
 class SavedTotals(NamedTuple):
     versions: int = 0
     size: int = 0
-    gaps: int = 0
 
 
 def read_index(repo: BackupRepository, index: StoredPiece) -> list[PageEntry]:
@@ -69,14 +68,13 @@ def separate_damaged_indexes(
 
 
 def sum_totals(repo: BackupRepository, buckets: Iterable[BucketState]) -> SavedTotals:
-    """Total the versions, bytes and unreadable records of these buckets. Skip damaged indexes."""
-    versions = size = gaps = 0
+    """Total the versions and bytes of these buckets. Skip damaged indexes."""
+    versions = size = 0
     for bucket in buckets:
         for _, page in list_pages(repo, separate_damaged_indexes(repo, bucket.indexes)[0]):
             versions = versions + page.versions
             size = size + page.size
-            gaps = gaps + page.gaps
-    return SavedTotals(versions, size, gaps)
+    return SavedTotals(versions, size)
 
 
 def is_complete(repo: BackupRepository, snapshot: BackupState) -> bool:

@@ -67,12 +67,17 @@ class WarningCollector:
         """Print a warning, unless it is a repetition."""
         if message not in self.messages:
             self.messages.append(message)
-            print_message(f"Warning: {message}")
+            warn(message)
 
 
 def print_message(message: str) -> None:
     """Print untrusted text to stderr, escaping control characters."""
     click.echo(escape_control_chars(message), err=True)
+
+
+def warn(message: str) -> None:
+    """Print a warning, escaping control characters in untrusted names."""
+    print_message(f"Warning: {message}")
 
 
 def format_record(bucket: str, record: SavedRecord) -> str:
@@ -88,11 +93,7 @@ def format_snapshot_time(time_ms: int, now: float) -> str:
 def format_counts(counts: Counter[str], **nouns: str) -> str:
     """Format nonzero counters, as in "2 files and 1 bucket"."""
     return render_names(
-        [
-            format_count(counts[category], noun)
-            for category, noun in nouns.items()
-            if counts[category]
-        ]
+        [format_count(counts[name], noun) for name, noun in nouns.items() if counts[name]]
     )
 
 

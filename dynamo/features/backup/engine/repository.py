@@ -309,9 +309,8 @@ def _as_only_writer(path: Path) -> Iterator[None]:
                 )
                 raise Failure(message, EXIT_TEMPFAIL)
             for name in _list_directory(path / TEMPORARY):
-                if re.fullmatch("[0-9a-f]{16}", name) or is_leftover_temp_file(
-                    name
-                ):  # Both naming schemes.
+                # Both naming schemes.
+                if re.fullmatch("[0-9a-f]{16}", name) or is_leftover_temp_file(name):
                     (path / TEMPORARY / name).unlink()
         yield
 

@@ -15,10 +15,10 @@ from dynamo.cli_support.terminal import ProgressBar
 from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.backup.engine import pages
-from dynamo.features.backup.engine.bucket_restore import BucketRestorer
+from dynamo.features.backup.engine.bucket_restore import BucketRestorer, RestoreOptions
 from dynamo.features.backup.engine.cluster_client import BackupClient
-from dynamo.features.backup.engine.progress import BackupProgress, print_message
-from dynamo.features.backup.engine.restore_access import AccessRestorer, warn
+from dynamo.features.backup.engine.progress import BackupProgress, print_message, warn
+from dynamo.features.backup.engine.restore_access import AccessRestorer
 from dynamo.features.backup.engine.snapshots import EarlierRestores, SnapshotBrowser
 from dynamo.features.backup.permissions.settings import with_settings
 from dynamo.features.backup.rules import protocol, restoring
@@ -48,24 +48,6 @@ _OBSTACLES = {
 }
 
 
-@attrs.frozen(kw_only=True)
-class RestoreOptions:
-    bucket: str = ""
-    """The bucket to restore, or "" for all buckets and access keys."""
-
-    prefix: str = ""
-    new_name: str = ""
-    overwrites: bool = False
-    is_passive: bool = False
-    is_dry_run: bool = False
-    keeps_public_access: bool = False
-
-    @property
-    def is_private_copy(self) -> bool:
-        """True if anonymous access is left out. A copy may contain files that were withdrawn."""
-        return self.new_name not in ("", self.bucket) and not self.keeps_public_access
-
-
 @attrs.define(eq=False)
 class RestoreRun:
     """Restores a snapshot into a cluster."""
@@ -82,42 +64,30 @@ class RestoreRun:
 
     def __attrs_post_init__(self) -> None:
         self._cluster_buckets = {bucket.name: bucket for bucket in self.cluster.buckets}
-        self.access = AccessRestorer(
-            self.client,
-            self.snapshots.history,
-            self.cluster,
-            is_full_restore=not self.options.bucket,
-            is_dry_run=self.options.is_dry_run,
-        )
+        history = self.snapshots.history
+        self.access = AccessRestorer(self.client, history, self.cluster, self.options)
 
-    def list_new_buckets(self) -> list[SavedBucket]:
-        """Return the buckets that the restore has to create."""
-        return [
-            desired for _, desired in self._select_buckets() if self._find_existing(desired) is None
-        ]
+    def list_new_buckets(self) -> list[tuple[BucketState, SavedBucket]]:
+        """Return (saved state, destination) for each bucket that the restore has to create."""
+        return [pair for pair in self._select_buckets() if self._find_existing(pair[1]) is None]
 
     def list_empty_name_clashes(self) -> list[str]:
         """Return the empty buckets that have the name of a saved one, and must be replaced."""
         return [
             desired.name
-            for desired in self.list_new_buckets()
+            for _, desired in self.list_new_buckets()
             if (existing := self._cluster_buckets.get(desired.name))
             if next(self.client.list_records(existing, "", None), None) is None
         ]
 
     def list_id_collisions(self) -> list[str]:
         """Return the cluster's access keys that would gain access by sharing a saved key's id."""
-        new_states = (
-            state
-            for state, desired in self._select_buckets()
-            if self._find_existing(desired) is None
-        )
-        return sorted(
-            {key for state in new_states for key in self.access.list_id_collisions(state.bucket)}
-        )
+        buckets = (state.bucket for state, _ in self.list_new_buckets())
+        return sorted({key for bucket in buckets for key in self.access.list_id_collisions(bucket)})
 
     def count_overwritten(self) -> int:
         """Print the files that `--overwrite` would replace, and return their number."""
+        dry_run = attrs.evolve(self.options, is_dry_run=True)
         with ProgressBar(self.client.timing, in_bytes=True) as bar:
             self.progress = BackupProgress(bar)
             for state, desired in self._select_buckets():
@@ -125,7 +95,7 @@ class RestoreRun:
                     with self._report_failures(desired.name):
                         _require_compatible(desired, target)
                         restorer = self._make_restorer(state, target)
-                        attrs.evolve(restorer, is_dry_run=True, verifies=False).upload_files()
+                        attrs.evolve(restorer, options=dry_run, verifies=False).upload_files()
         return self.progress.counts["overwritten"]
 
     def run(self, empty_buckets: Sequence[str]) -> Counter[str]:
@@ -166,9 +136,7 @@ class RestoreRun:
     def _find_existing(self, bucket: SavedBucket) -> SavedBucket | None:
         """Return the cluster's bucket with the same name and creation time, or None."""
         existing = self._cluster_buckets.get(bucket.name)
-        return (
-            existing if existing is not None and existing.created_ms == bucket.created_ms else None
-        )
+        return existing if existing and existing.created_ms == bucket.created_ms else None
 
     def _select_buckets(self) -> list[tuple[BucketState, SavedBucket]]:
         """Return (saved state, destination bucket) for each bucket to restore."""
@@ -193,18 +161,7 @@ class RestoreRun:
             use = self._find_use(state, target)
             conflicts = find_order_conflicts(saved_records, self._list_records(target), use)
         return BucketRestorer(
-            self.client,
-            self.snapshots,
-            self.progress,
-            state,
-            target,
-            original,
-            conflicts,
-            prefix=options.prefix,
-            overwrites=options.overwrites,
-            is_dry_run=options.is_dry_run,
-            verifies=True,
-            is_private_copy=options.is_private_copy,
+            self.client, self.snapshots, self.progress, state, target, original, conflicts, options
         )
 
     def _find_use(self, state: BucketState, target: SavedBucket) -> BucketUse:

@@ -7,7 +7,6 @@ from functools import partial, reduce
 
 from msgspec.structs import replace
 
-from dynamo.cli_support import session
 from dynamo.client.failure import Failure
 from dynamo.features.access.rules.entries import (
     ALL_BUCKETS,
@@ -17,8 +16,9 @@ from dynamo.features.access.rules.entries import (
     key_id_of,
     parse_grant_entry_name,
 )
+from dynamo.features.backup.engine.bucket_restore import RestoreOptions
 from dynamo.features.backup.engine.cluster_client import BackupClient
-from dynamo.features.backup.engine.progress import BackupProgress, print_message
+from dynamo.features.backup.engine.progress import BackupProgress, print_message, warn
 from dynamo.features.backup.permissions import anonymous, settings
 from dynamo.features.backup.permissions.grants import GrantPlan, GrantPlanner, GrantScope
 from dynamo.features.backup.permissions.history import (
@@ -40,7 +40,7 @@ from dynamo.features.backup.rules.manifest import Catalog, SavedBucket, SavedEnt
 from dynamo.features.backup.rules.protocol import ENTRIES_MAX, EntriesToRestore, OfBucket, Outcome
 from dynamo.features.identity.rules.trust import IDENTITY_PREFIXES, LOGOUTS_MAX
 from dynamo.kernel.model.formats.entries import BOOTSTRAP_PREFIX, TRUST_PREFIX
-from dynamo.text.phrases import escape_control_chars, render_names
+from dynamo.text.phrases import render_names
 
 _GRANT_OUTCOMES = {
     "removed": "is revoked, because the backup records its revocation.",
@@ -66,11 +66,6 @@ _KEY_FIELDS = {
 }
 
 
-def warn(message: str) -> None:
-    """Print a warning, escaping control characters in untrusted names."""
-    session.warn(escape_control_chars(message))
-
-
 class AccessRestorer:
     """Restores access keys, grants and bucket access settings.
 
@@ -85,15 +80,13 @@ class AccessRestorer:
         client: BackupClient,
         history: PermissionHistory,
         cluster: Catalog,
-        *,
-        is_full_restore: bool,
-        is_dry_run: bool,
+        options: RestoreOptions,
     ) -> None:
         self._client = client
         self._history = history
         self._cluster = PermissionIndex(cluster)
-        self._is_full_restore = is_full_restore
-        self._is_dry_run = is_dry_run
+        self._is_full_restore = is_full_restore = not options.bucket
+        self._is_dry_run = options.is_dry_run
         self._keys: dict[str, KeyRestorePlan] = {}
         for key_id, key in history.keys.items():
             existing = self._cluster.entries[b""].get(key_entry_name(key_id))
@@ -143,11 +136,11 @@ class AccessRestorer:
         """
         if not self._is_dry_run:
             for key in self._history.sealing_keys:
-                self._client.send("entries", EntriesToRestore(sealing_keys=(key,)), list[Outcome])
+                self._client.restore_entries(EntriesToRestore(sealing_keys=(key,)))
             for birth in sorted(self._history.births):
                 if self._cluster.permissions.sources.get(birth, 0) < self._history.until_ms:
                     request = EntriesToRestore(source=(birth, self._history.until_ms))
-                    self._client.send("entries", request, list[Outcome])
+                    self._client.restore_entries(request)
             self._restore_logouts()
         self._apply_changes(self._grants.plan_revoked_key_grants())
         trust = TrustRestorePlanner(self._history, self._cluster, self._keys)
@@ -181,7 +174,7 @@ class AccessRestorer:
         ]
         for start in range(0, len(logouts), ENTRIES_MAX):
             request = EntriesToRestore(logouts=tuple(logouts[start : start + ENTRIES_MAX]))
-            if not self._client.send("entries", request, list[Outcome]):
+            if not self._client.restore_entries(request):
                 warn("The logouts of `dynamo issuer logout` are not restored before release 0.7.")
                 return
 
@@ -227,8 +220,7 @@ class AccessRestorer:
             return
         known_tokens = self._cluster.permissions.former_tokens
         for digest in sorted(self._history.former_tokens.difference(known_tokens)):
-            request = EntriesToRestore(former_token=digest)
-            if "differs" in self._client.send("entries", request, list[Outcome]):
+            if "differs" in self._client.restore_entries(EntriesToRestore(former_token=digest)):
                 self._report_failure(
                     "The cluster uses an admin token that the backup records as replaced. Replace "
                     "it again with `dynamo token rotate`."
@@ -261,16 +253,12 @@ class AccessRestorer:
                 self._report_failure(f"{subject} could not be updated. {reason}")
         return is_accepted
 
-    def _send_changes(self, changes: tuple[EntryChange, ...]) -> Iterator[Outcome]:
+    def _send_changes(self, changes: tuple[EntryChange, ...]) -> Iterable[Outcome]:
         if self._is_dry_run:
-            for _ in changes:
-                yield "restored"
-        elif self._cluster.catalog.permissions is not None:
-            yield from self._client.send(
-                "entries", EntriesToRestore(changes=changes), list[Outcome]
-            )
-        else:
-            yield from map(self._send_to_old_node, changes)
+            return ["restored" for _ in changes]
+        if self._cluster.catalog.permissions is None:
+            return map(self._send_to_old_node, changes)
+        return self._client.restore_entries(EntriesToRestore(changes=changes))
 
     def _send_to_old_node(self, change: EntryChange) -> Outcome:
         """Apply a permission change on a release 0.4 node, which can only create new entries."""
@@ -287,10 +275,7 @@ class AccessRestorer:
         if desired.content and decode_key(desired.content).policy:
             return "differs"
         entry = SavedEntry(rebind_entry_name(desired.name, desired.bucket_id), desired.content)
-        outcome: Outcome = self._client.send("entries", EntriesToRestore((entry,)), list[Outcome])[
-            0
-        ]
-        return outcome
+        return self._client.restore_entries(EntriesToRestore((entry,)))[0]
 
     def _apply_grants(self, plans: Sequence[GrantPlan], scope: str) -> None:
         conflicting_keys = {
@@ -349,7 +334,7 @@ class AccessRestorer:
             elif not self._is_dry_run:
                 latest_entry = SavedEntry(name, history.targets.get(name, entry).content)
                 request = EntriesToRestore((latest_entry,), of=bucket)
-                differs = "differs" in self._client.send("entries", request, list[Outcome])
+                differs = "differs" in self._client.restore_entries(request)
                 if (differs or latest_entry != entry) and not name.startswith(BOOTSTRAP_PREFIX):
                     warn(
                         f"{_describe_entry(name)} keeps a change that was made after the snapshot."
@@ -473,7 +458,7 @@ class AccessRestorer:
         if change is not None:
             if not self._is_dry_run:
                 request = EntriesToRestore(of=OfBucket(name, target.id), access=change)
-                self._client.send("entries", request, list[Outcome])
+                self._client.restore_entries(request)
             for difference in _compare_settings(current_settings, change.wanted):
                 warn(f"{name} gets newer access settings: {difference}")
             current_settings = change.wanted

@@ -71,17 +71,15 @@ def read_permissions(
         ),
         tuple(s.name.removeprefix(FORMER_ADMIN) for s in states if s.name.startswith(FORMER_ADMIN)),
         requires_keys,
-        {
-            int(state.name.removeprefix(RESTORED_PREFIX)): int(state.properties.entry)
-            for state in states
-            if state.exists and state.name.startswith(RESTORED_PREFIX)
-        },
-        {
-            state.name.removeprefix(LOGOUT_PREFIX): int(state.properties.entry)
-            for state in states
-            if state.exists and state.name.startswith(LOGOUT_PREFIX)
-        },
+        {int(birth): time_ms for birth, time_ms in _read_times(states, RESTORED_PREFIX)},
+        dict(_read_times(states, LOGOUT_PREFIX)),
     )
+
+
+def _read_times(states: Sequence[Bucket], prefix: str) -> Iterator[tuple[str, int]]:
+    for state in states:
+        if state.exists and state.name.startswith(prefix):
+            yield state.name.removeprefix(prefix), int(state.properties.entry)
 
 
 def _describe_entries(

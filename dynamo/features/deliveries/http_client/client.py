@@ -7,6 +7,7 @@ cookies and decompression are disabled, and slow targets time out (`limits`).
 from __future__ import annotations
 
 from collections.abc import AsyncIterable, Iterable, Mapping
+from functools import cached_property
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -93,7 +94,6 @@ class TargetClient:
         self._pool = pool
         self._timeout_s = timeout_s
         self._tls_creator = TlsConnectionCreator(url.host, ca) if url.scheme == "https" else None
-        self._connector: TargetConnector | None = None
 
     async def request(
         self,
@@ -114,7 +114,7 @@ class TargetClient:
         `response_timeout_s` overrides the response timeout. `requests_ahead` is how many requests
         the target may serve first.
         """
-        connector = self._find_connector()
+        connector = self._connector
         fields = _make_headers(connector, headers)
         limits = RequestLimits(
             self._timeout_s,
@@ -128,7 +128,7 @@ class TargetClient:
             exchange = LimitedRequest(connector.clock, limits)
             producer = exchange.make_producer(body, size) if size else None
             try:
-                response = await self._send(connector, exchange, method, path, fields, producer)
+                response = await self._send(exchange, method, path, fields, producer)
                 break
             except ConnectionClosedEarly:
                 # The target may have closed an idle connection just as it was reused.
@@ -143,13 +143,13 @@ class TargetClient:
 
     async def _send(
         self,
-        connector: TargetConnector,
         exchange: LimitedRequest,
         method: bytes,
         path: bytes,
         headers: Headers,
         producer: IBodyProducer | None,
     ) -> TargetResponse:
+        connector = self._connector
         endpoint = _Endpoint(connector, exchange, path)
         if connector.forward_proxy is None:
             agent = Agent.usingEndpointFactory(connector.clock, endpoint, self._pool)
@@ -173,17 +173,14 @@ class TargetClient:
     def close_idle(self) -> None:
         self._pool.closeCachedConnections()
 
-    def _find_connector(self) -> TargetConnector:
-        if self._connector is None:
-            http = self._http
-            try:
-                proxy = find_proxy(http.proxies, self.url)
-            except ValueError as error:
-                raise DeliveryFailed(str(error), is_down=True) from None
-            self._connector = TargetConnector(
-                http.tcp, http.reactor, self.url, self._tls_creator, proxy
-            )
-        return self._connector
+    @cached_property
+    def _connector(self) -> TargetConnector:
+        http = self._http
+        try:
+            proxy = find_proxy(http.proxies, self.url)
+        except ValueError as error:
+            raise DeliveryFailed(str(error), is_down=True) from None
+        return TargetConnector(http.tcp, http.reactor, self.url, self._tls_creator, proxy)
 
 
 def _make_headers(connector: TargetConnector, headers: Mapping[bytes, bytes]) -> Headers:

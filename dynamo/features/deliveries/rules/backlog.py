@@ -198,9 +198,8 @@ class Backlog:
         """Queue a feed page's changes. `position` is the position after that page."""
         pages = self._pages
         while len(pages) > 1 and not pages[-1].outstanding:
-            finished_page = (
-                pages.pop()
-            )  # Merge finished pages, so they do not pile up behind a slow file.
+            # Merge finished pages, so they do not pile up behind a slow file.
+            finished_page = pages.pop()
             pages[-1].next = finished_page.next
             pages[-1].since_ms = finished_page.since_ms
         page = _PendingFeedPage(position, since_ms, 1)

@@ -1,8 +1,8 @@
-"""The change feed's interface for consumers."""
+"""The changes and pages that consumers get from the change feed."""
 
 from __future__ import annotations
 
-from typing import Literal, Protocol
+from typing import Literal
 
 import msgspec
 
@@ -85,26 +85,3 @@ class ChangePage(msgspec.Struct, frozen=True):
     def has_reached(self, time_ms: float) -> bool:
         """Return True if no change is unread from before `time_ms`, which precedes this read."""
         return self.is_complete or (self.since_ms >= time_ms and not self.is_scanning)
-
-
-class Feed(Protocol):
-    """Read access to the change feeds of all buckets."""
-
-    async def read(
-        self,
-        bucket: str,
-        after: str | None,
-        *,
-        wait_s: float = 0.0,
-        limit: int = PAGE_MAX,
-        prefix: str = "",
-        with_minor: bool = False,
-    ) -> ChangePage:
-        """Return the changes after a position, waiting up to `wait_s` for the first.
-
-        `after=None` starts at the current position. Positions are valid on every node, but only
-        with the same `prefix` and `with_minor`.
-
-        Raises `NoSuchBucket`, `BadRequest` (malformed position), `PositionExpired` and
-        `Unavailable`.
-        """

@@ -105,10 +105,9 @@ class PageBuilder:
         self._departed_offsets = {tag: n for tag, n in position.read.items() if tag not in tags}
         """Log offsets of members that have left, kept until everything else is read."""
         drained_members = {name for name, log in self.logs.items() if log.is_at_end}
-        has_all_entries = drained_members >= members and not (
+        self._has_all_entries = drained_members >= members and not (
             is_ahead or self._scanned_members or self._departed_offsets
         )
-        self._has_all_entries = has_all_entries
         self.holders: defaultdict[bytes, set[str]] = defaultdict(set)
         """For each file, the members that logged it or returned it in the full scan."""
         self._written_files: set[bytes] = set()
@@ -358,14 +357,10 @@ class PageBuilder:
         }
         times_ms = [now_ms]
         for name, log in self.logs.items():
-            offsets[tag_of(name)] = (
-                self._offset_before(first_unread[name]) if name in first_unread else log.last
-            )
-            if name in first_unread or not log.is_at_end:
-                times_ms.append(
-                    (first_unread[name].offset if name in first_unread else log.last)
-                    // OFFSETS_PER_MS
-                )
+            item = first_unread.get(name)
+            offsets[tag_of(name)] = log.last if item is None else self._offset_before(item)
+            if item is not None or not log.is_at_end:
+                times_ms.append((log.last if item is None else item.offset) // OFFSETS_PER_MS)
         return offsets, min(times_ms)
 
     def _compute_watermark(self, now_ms: int) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Any
 
 import click
@@ -19,6 +19,8 @@ from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.node_client import NodeClient, quote_segment
 from dynamo.features.deliveries.rules.names import make_target_name
 from dynamo.features.deliveries.status_table import (
+    Json,
+    fetch_deliveries,
     format_refused,
     has_only_refused,
     print_deliveries,
@@ -38,8 +40,6 @@ from dynamo.features.mirrors.commands.verify_report import (
     run_verification,
 )
 from dynamo.text.phrases import escape_control_chars, format_count, render_duration, render_names
-
-Json = Mapping[str, Any]
 
 ADD_TIMEOUT_S = 300.0
 """Request timeout for adding a mirror, which probes the target."""
@@ -101,7 +101,7 @@ def add(
     remote = match[1]
     target_bucket = match[3] or source.bucket
     if match[2]:
-        client.request("GET", f"/v1/buckets/{quote_segment(source.bucket)}")
+        client.request("GET", source.bucket_url)
         remote_body = {**make_remote_body(remote, **options), "prefix": source.key}
         remote = _add_remote(client, remote_body, f"{source.bucket}/{target_bucket}")
     elif any(value is not None for value in options.values()):
@@ -111,9 +111,7 @@ def add(
     body: dict[str, Any] = {"remote": remote, "bucket": target_bucket, "prefix": source.key}
     old_mirrors = {mirror["id"]: mirror for mirror in _read_mirrors(client, source.bucket)}
     body |= {"deletes": _DELETES[deletes]} if deletes else {}
-    response = client.request(
-        "POST", f"/v1/buckets/{quote_segment(source.bucket)}/mirrors", body=body
-    )
+    response = client.request("POST", f"{source.bucket_url}/mirrors", body=body)
     new_mirror = response.json()
     message = f"{escape_control_chars(place)} is now copied to {new_mirror['url']}."
     message += f" {_DELETE_MESSAGES[_format_delete_policy(new_mirror)]}"
@@ -294,7 +292,7 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
             reasons = [
                 _wait_reason(mirror, states.get(_delivery_key(mirror))) for mirror in mirrors
             ]
-            reason = next(filter(None, reasons), "")
+            reason = escape_control_chars(next(filter(None, reasons), ""))
             now = timing.now()
             busy_at = now if reason else busy_at
             if now - busy_at >= QUIET_PERIOD_S:
@@ -363,13 +361,8 @@ def _sample_differences(client: NodeClient, mirror: Json) -> list[Json]:
 
 def _describe_target_only(mirror: Json, differences: list[Json]) -> str:
     """Return a sentence, with a leading space, about files that exist only on the target."""
-    if not (
-        keys := [
-            difference["key"]
-            for difference in differences
-            if difference["difference"] in ("extra", "kept")
-        ]
-    ):
+    keys = [each["key"] for each in differences if each["difference"] in ("extra", "kept")]
+    if not keys:
         return ""
     command = _format_command("resume", mirror, "--fetch")
     return escape_control_chars(
@@ -382,26 +375,19 @@ def _wait_reason(mirror: Json, state: Json | None) -> str:
     """Describe a mirror's pending work, or return "". Raise `Failure` if it needs an operator."""
     subject = f"The mirror of {mirror['bucket']} to {mirror['url']}"
     if state is None or state["state"] in ("unknown", "unserved"):
-        return escape_control_chars(f"{subject} is not running.")
+        return f"{subject} is not running."
     if state.get("held") and not state["failing_since_ms"]:
         raise Failure(escape_control_chars(f"{subject} needs a decision. {state['last_error']}"))
     if has_only_refused(state):
         count, examples = format_refused(state)
-        raise Failure(
-            escape_control_chars(
-                f"{subject} cannot copy {count}: {examples}. {state['last_error']}"
-            )
-        )
+        message = f"{subject} cannot copy {count}: {examples}. {state['last_error']}"
+        raise Failure(escape_control_chars(message))
     if state["state"] == "failing":
-        return escape_control_chars(f"{subject} is failing: {state['last_error']}")
+        return f"{subject} is failing: {state['last_error']}"
     if state["state"] == "sending" and not (state["waiting"] or state["has_more"]):
-        return escape_control_chars(f"{subject} is comparing source and target.")
+        return f"{subject} is comparing source and target."
     file_count = "at least " * state["has_more"] + format_count(state["waiting"], "file")
-    return (
-        ""
-        if state["state"] == "current"
-        else escape_control_chars(f"{subject} has {file_count} to copy.")
-    )
+    return "" if state["state"] == "current" else f"{subject} has {file_count} to copy."
 
 
 def _read_mirrors(client: NodeClient, bucket: str) -> list[Json]:
@@ -437,10 +423,7 @@ def _read_states(client: NodeClient, mirrors: list[Json]) -> dict[tuple[str, str
     return {
         (bucket, delivery["id"]): delivery
         for bucket in dict.fromkeys(mirror["bucket"] for mirror in mirrors)
-        for delivery in client.request(
-            "GET", f"/v1/buckets/{quote_segment(bucket)}/deliveries"
-        ).json()["deliveries"]
-        if delivery["kind"] == "copy"
+        for delivery in fetch_deliveries(client, bucket, "copy")
     }
 
 

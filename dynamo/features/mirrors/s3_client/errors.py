@@ -72,9 +72,8 @@ class StoreRefused(DeliveryFailed):
         self.region = _find_region(response, self.store_message)
         message = f"The target returned {response.status} {self.store_code}".strip()
         message += f": {self.store_message.rstrip('.')}." if self.store_message else "."
-        is_busy = (
-            "cap exceeded" in self.store_message
-        )  # Backblaze B2's message for an exhausted quota.
+        # Backblaze B2's message for an exhausted quota.
+        is_busy = "cap exceeded" in self.store_message
         is_busy |= status in (401, 429, 502, 503, 504, 507) or 300 <= status < 400
         # Garage mentions a bad signature only in the message, not in the code.
         self.is_signature_error = (

@@ -39,17 +39,15 @@ def encode_label(original: SourceVersion) -> bytes:
 
 def read_label(head: TargetResponse) -> str:
     """Return the source version's id from a target's HEAD response, or ""."""
-    return _read_label_header(head).partition(".")[0]
+    return read_label_ids(head)[0]
 
 
-def read_source_bucket_id(head: TargetResponse) -> str:
-    """Return the source bucket's id from a target's HEAD response, or ""."""
-    return _read_label_header(head).partition(".")[2]
-
-
-def _read_label_header(head: TargetResponse) -> str:
+def read_label_ids(head: TargetResponse) -> tuple[str, str]:
+    """Return the ids of the source version and of the source bucket. Each may be ""."""
     directive = _DIRECTIVE.search(head.headers.get(_CACHE_CONTROL, b""))
-    return head.headers.get(LABEL, directive[1] if directive else b"").decode("latin-1")
+    label = head.headers.get(LABEL, directive[1] if directive else b"").decode("latin-1")
+    version_id, _, bucket_id = label.partition(".")
+    return version_id, bucket_id
 
 
 def decoded_headers(head: TargetResponse) -> dict[str, str]:

@@ -21,14 +21,6 @@ class ListingEntry(NamedTuple):
     size: int = 0
 
 
-class TargetListingPage(NamedTuple):
-    """One listing response. It may be empty even if more pages follow."""
-
-    entries: list[ListingEntry]
-    next: dict[str, str] | None
-    """Query parameters for the next page, or None on the last page."""
-
-
 def make_listing_query(prefix: str, *, with_versions: bool) -> dict[str, str]:
     """Return the query parameters common to all pages of a listing."""
     type_query = {"versions": ""} if with_versions else {"list-type": "2"}
@@ -45,7 +37,10 @@ def make_start_query(key: str, version_id: str, *, with_versions: bool) -> dict[
     }
 
 
-def parse_listing(root: Element, *, with_versions: bool) -> TargetListingPage:
+def parse_listing(
+    root: Element, *, with_versions: bool
+) -> tuple[list[ListingEntry], dict[str, str] | None]:
+    """Return a page, and the query for the next one or None. An empty page need not be the last."""
     decode = unquote_plus if root.findtext("EncodingType") == "url" else str
     entries = [
         ListingEntry(
@@ -61,14 +56,12 @@ def parse_listing(root: Element, *, with_versions: bool) -> TargetListingPage:
         if element.tag in ("Contents", "Version", "DeleteMarker")
     ]
     if root.findtext("IsTruncated") != "true":
-        return TargetListingPage(entries, None)
+        return entries, None
     if with_versions:
         key, version_id = (root.findtext(f"Next{name}Marker", "") for name in ("Key", "VersionId"))
-        return TargetListingPage(
-            entries, make_start_query(decode(key), version_id, with_versions=True)
-        )
+        return entries, make_start_query(decode(key), version_id, with_versions=True)
     if token := root.findtext("NextContinuationToken"):
-        return TargetListingPage(entries, {"continuation-token": token})
+        return entries, {"continuation-token": token}
     # Providers that support only ListObjects v1 ignore `start-after`.
     marker = decode(root.findtext("NextMarker", "")) or (entries[-1].key if entries else "")
-    return TargetListingPage(entries, {"marker": marker})
+    return entries, {"marker": marker}
