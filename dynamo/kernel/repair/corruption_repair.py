@@ -10,8 +10,9 @@ restart. If no owner is left, a copy on any present or future owner still counts
 proves that it is the same record.
 
 Local reads of a record fail until it is repaired. If no owner has it, it stays corrupt until a
-client overwrites or deletes it. Each attempt first reads the device, which may only have misread
-the data. Failed repairs are persisted, so that a restart does not hide them.
+client overwrites or deletes it, even before that verdict. Each attempt first reads the device,
+which may only have misread the data. Failed repairs are persisted, so that a restart does not hide
+them.
 """
 
 from __future__ import annotations
@@ -282,8 +283,7 @@ class CorruptionRepair(Task):
         if len(lost_peers) == len(peers):
             tally = await self._find_originals(bucket_id, key, waiting_peers)
             if not tally.records:
-                await self._rows.store_verdict(bucket_id, key, verdicts.UNRECOVERABLE)
-                self._unrecoverable[bucket_id, key] = self.clock.seconds() + UNRECOVERABLE_RETRY_S
+                await self._give_up_record(bucket_id, key)
                 return True
         reply_count = len(tally.counted_nodes())
         try:
@@ -298,6 +298,16 @@ class CorruptionRepair(Task):
         self.repaired += 1
         log.info("The record of {key} is repaired", key=repr(key))
         return True
+
+    async def _give_up_record(self, bucket_id: bytes, key: bytes) -> None:
+        if await self._rows.store_verdict(bucket_id, key, verdicts.UNRECOVERABLE):
+            self._unrecoverable[bucket_id, key] = self.clock.seconds() + UNRECOVERABLE_RETRY_S
+        else:
+            log.warn(
+                "No other owner can supply the corrupt record of {key}. It is replaced by the "
+                "writes that this node has received since. Check the content of that file.",
+                key=repr(key),
+            )
 
     async def _find_originals(
         self, bucket_id: bytes, key: bytes, waiting_peers: Sequence[str]

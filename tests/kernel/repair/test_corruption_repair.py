@@ -278,6 +278,18 @@ def test_a_record_that_is_corrupt_everywhere_is_not_reported_as_missing() -> Non
     assert cluster.bodies("n2", "k", r=3) == [b"new"]
 
 
+def test_a_write_that_only_corrupt_rows_have_received_is_not_lost() -> None:
+    cluster = stored(b"old")
+    for name in ("n1", "n2"):
+        cluster.nodes[name].damage("k")
+    cluster.put("n3", "k", b"new", options={"w": 3})
+    cluster.nodes["n3"].damage("k")
+    assert all(unread(cluster, name) for name in cluster.names)
+    for _ in range(2):
+        cluster.mend()
+    assert [cluster.bodies(name, "k", r=3) for name in cluster.names] == [[b"new"]] * 3
+
+
 def test_a_repair_in_an_lww_bucket_keeps_the_newest_version() -> None:
     cluster = stored(b"old", conflicts="latest")
     cluster.pass_time(1)

@@ -24,7 +24,7 @@ from dynamo.kernel.storage.records import (
 from dynamo.kernel.storage.records.chunk_references import require_chunks
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_jobs import MergeRequest
-from dynamo.kernel.storage.records.record_rows import TABLES, restore_row
+from dynamo.kernel.storage.records.record_rows import RECORDS, TABLES, restore_row
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.row_codec import RECORD_ROWS, SCRUB_POSITION, ScrubPosition
 from dynamo.kernel.storage.row_summaries import needs_row_summary
@@ -122,7 +122,8 @@ class CorruptRowRepairer:
     ) -> Deferred[bool]:
         """Store `verdict` for a key's corrupt rows, and clear it for the others.
 
-        Fires with True if the key needs repair. A client may overwrite an `UNRECOVERABLE` row.
+        Fires with True if the key needs repair. A client may overwrite an `UNRECOVERABLE` row. If
+        one already has, its write replaces the row now.
         """
 
         def store_row_verdict(txn: Transaction, effects: CommitEffects, table: str) -> bool:
@@ -131,6 +132,10 @@ class CorruptRowRepairer:
             old_verdict = verdicts.read_verdict(txn, table, bucket_id, key)
             if stored.is_unmarked and not old_verdict:
                 effects.corrupt_rows.append((table, bucket_id, key))
+            is_given_up = stored.is_corrupt and verdict == verdicts.UNRECOVERABLE
+            if is_given_up and table == RECORDS and stored.record.has_history():
+                restore_row(txn, effects, table, bucket_id, key, stored, stored.record)
+                return False
             if not stored.is_corrupt:
                 verdicts.put_verdict(txn, table, bucket_id, key, verdicts.INTACT)
             elif old_verdict not in (verdict, verdicts.UNRECOVERABLE):
