@@ -5,8 +5,6 @@ from __future__ import annotations
 from functools import partial
 from random import Random
 
-from twisted.internet.defer import Deferred
-
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.extension_points import ExtensionPoints
@@ -60,7 +58,7 @@ def build_coordinator(
     )
     buckets = _build_bucket_coordinator(settings, env, storage, cluster, rng, stamps)
     issuer = DotIssuer(replication, replica.reserver)
-    replica.local.handlers[Reserve] = lambda op: Deferred.fromCoroutine(issuer.reserve(op))
+    replica.local.handlers[Reserve] = issuer.reserve
     replica.local.handlers.update(buckets.handlers())
     replicas = Replicas(buckets, writer, rng)
     size_limit = min(limits.max_object_bytes, BODY_BYTES_MAX)

@@ -9,14 +9,13 @@ that the next process does not sweep the chunks that have already arrived.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import islice
 from math import inf
 from typing import Any
 
 import attrs
-from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from dynamo.errors import MissingChunks
@@ -74,11 +73,8 @@ class ChunkLeaseHandler:
             self._uploaded_at = self.clock.seconds()
         self._schedule_expiry()
 
-    def handlers(self) -> dict[type[AnyRequest], Callable[[Any], Deferred[PeerReply]]]:
-        return {
-            ChunksKeep: lambda op: Deferred.fromCoroutine(self._handle_keep(op)),
-            VersionKeep: lambda op: Deferred.fromCoroutine(self._handle_version_keep(op)),
-        }
+    def handlers(self) -> dict[type[AnyRequest], Callable[[Any], Awaitable[PeerReply]]]:
+        return {ChunksKeep: self._handle_keep, VersionKeep: self._handle_version_keep}
 
     async def _handle_version_keep(self, op: VersionKeep) -> PeerReply:
         records = self.records

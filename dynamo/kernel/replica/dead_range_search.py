@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from itertools import groupby, islice
 
 import attrs
-from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.kernel.model.dead_keys import DeadRule, is_dead_file
@@ -41,10 +40,7 @@ class DeadRangeSearch:
     read_dependencies: ReadDependencies
     clock: IReactorTime
 
-    def handle(self, op: FindDeadRange) -> Deferred[DeadRangeReply]:
-        return Deferred.fromCoroutine(self._search(op))
-
-    async def _search(self, op: FindDeadRange) -> DeadRangeReply:
+    async def handle(self, op: FindDeadRange) -> DeadRangeReply:
         """Search in steps, or on a slow disk in a reader thread."""
         preloader = self.records.preloader
         # This comes first: a row that is read later can only be more complete.

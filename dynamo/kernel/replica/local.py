@@ -10,7 +10,14 @@ from functools import partial
 from typing import Any
 
 import attrs
-from twisted.internet.defer import CancelledError, Deferred, gatherResults, maybeDeferred, succeed
+from twisted.internet.defer import (
+    CancelledError,
+    Deferred,
+    ensureDeferred,
+    gatherResults,
+    maybeDeferred,
+    succeed,
+)
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
@@ -38,7 +45,7 @@ from dynamo.kernel.wire.error_codec import RETRY_REPLY, encode_error
 from dynamo.kernel.wire.message import AnyRequest, PeerReply, PeerRequest, Reply
 
 Handler = Callable[[Any], Any]
-"""A request handler. It returns the response directly or as a Deferred."""
+"""A request handler. It returns the response directly, or as a Deferred or coroutine."""
 
 Replies = list[PeerReply] | Deferred[list[PeerReply]]
 """The responses to a batch in request order, directly or as a Deferred."""
@@ -61,6 +68,7 @@ class LocalReplica:
     def __attrs_post_init__(self) -> None:
         dead_ranges = DeadRangeSearch(self._records, self._read_dependencies, self._clock)
         scans = ScanResponder(self._records, self._read_dependencies, self._clock)
+        share = self._tree_responder.share
         self.handlers: dict[type[AnyRequest], Handler] = {
             peer_messages.Read: self._handle_read,
             peer_messages.Merge: self._handle_merge,
@@ -74,8 +82,8 @@ class LocalReplica:
             peer_messages.BucketSizes: self._handle_bucket_sizes,
             peer_messages.ChunksMissing: self._handle_chunks_missing,
             peer_messages.ChunkListRead: partial(self._when_loaded, self._handle_chunk_list),
-            peer_messages.ChunksVerify: self._handle_chunks_verify,
-            peer_messages.RecordsVerify: self._handle_records_verify,
+            peer_messages.ChunksVerify: partial(handle_verify, self),
+            peer_messages.RecordsVerify: partial(verify_records, self._records, share),
             peer_messages.ChunksDiscard: self._handle_chunks_discard,
             peer_messages.Inspect: partial(self._when_loaded, self._handle_inspect),
             peer_messages.StampRead: partial(self._when_loaded, self._handle_stamp_read),
@@ -154,7 +162,7 @@ class LocalReplica:
                 reply = _error_reply(Failure())
             replies.append(reply)
             if not isinstance(reply, PeerReply):  # Most handlers are synchronous.
-                pending_replies[index] = reply
+                pending_replies[index] = ensureDeferred(reply)
         return _gather_replies(replies, pending_replies) if pending_replies else replies
 
     def read_chunk(self, digest: bytes, start: int = 0, stop: int | None = None) -> Deferred[bytes]:
@@ -279,11 +287,11 @@ class LocalReplica:
             self._headroom.claim(record_id, op.record, missing)
             raise
 
-    def _handle_merge_damaged(self, op: peer_messages.MergeDamaged) -> Deferred[PeerReply]:
+    async def _handle_merge_damaged(self, op: peer_messages.MergeDamaged) -> PeerReply:
         merge = peer_messages.Merge(op.bucket_id, op.key, op.record, op.latest)
         merge_args = (op.bucket_id, op.key, op.record, self._is_last_write_wins(merge))
-        commit = Deferred.fromCoroutine(merge_with_lost_chunks(self._records, merge_args, op.lost))
-        return commit.addCallback(self._finish_merge, merge)
+        record = await merge_with_lost_chunks(self._records, merge_args, op.lost)
+        return self._finish_merge(record, merge)
 
     def _is_last_write_wins(self, op: peer_messages.Merge) -> bool:
         """Return True if last-write-wins applies. The sender's bucket state may be stale."""
@@ -325,16 +333,7 @@ class LocalReplica:
             chunk_list = records.chunks_of(op.bucket_id, op.key, op.version, op.start, op.stop)
         return peer_messages.ChunkListReply(chunk_list)
 
-    def _handle_records_verify(self, op: peer_messages.RecordsVerify) -> Deferred[PeerReply]:
-        return Deferred.fromCoroutine(verify_records(self._records, self._tree_responder.share, op))
-
-    def _handle_chunks_verify(self, op: peer_messages.ChunksVerify) -> Deferred[PeerReply]:
-        return Deferred.fromCoroutine(handle_verify(self, op))
-
-    def _handle_chunks_missing(self, op: peer_messages.ChunksMissing) -> Deferred[PeerReply]:
-        return Deferred.fromCoroutine(self._find_missing_chunks(op))
-
-    async def _find_missing_chunks(self, op: peer_messages.ChunksMissing) -> PeerReply:
+    async def _handle_chunks_missing(self, op: peer_messages.ChunksMissing) -> PeerReply:
         records = self._records
         if op.upload:
             records.pins.renew_upload(op.upload)

@@ -16,7 +16,7 @@ docs/internals/kernel/tombstones.md.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 import attrs
@@ -60,10 +60,10 @@ class TombstonePurgeResponder:
     purged_count: int = 0
     """Tombstones deleted from this disk."""
 
-    def handlers(self) -> dict[type[AnyRequest], Callable[..., PeerReply | Deferred[PeerReply]]]:
+    def handlers(self) -> dict[type[AnyRequest], Callable[..., Awaitable[PeerReply]]]:
         return {
             control_messages.TombstoneCheck: self._check_tombstones,
-            control_messages.TombstoneDrain: self._prepare,
+            control_messages.TombstoneDrain: self._handle_drain,
             control_messages.TombstoneFence: self._handle_fence,
             control_messages.TombstonePurge: self._handle_purge,
             control_messages.JournalRead: self._read_journal,
@@ -101,10 +101,6 @@ class TombstonePurgeResponder:
             tuple(verdicts), self.standing.current.prepared, evidence, self.clock.tick()
         )
 
-    def _prepare(self, op: control_messages.TombstoneDrain) -> Deferred[PeerReply]:
-        commit = Deferred.fromCoroutine(self._store_round(op))
-        return commit.addCallback(lambda _: self._handle_drain(op))
-
     async def _store_round(self, op: control_messages.TombstoneDrain) -> None:
         if not op.generation:
             return
@@ -115,7 +111,8 @@ class TombstonePurgeResponder:
         )
         await gather_results([journal_commit, self.standing.prepare(op.generation)])
 
-    def _handle_drain(self, op: control_messages.TombstoneDrain) -> PeerReply:
+    async def _handle_drain(self, op: control_messages.TombstoneDrain) -> PeerReply:
+        await self._store_round(op)
         self._require_same_ring(op.ring, 0)
         fence = self.view.fence()
         if fence is None:
@@ -133,14 +130,15 @@ class TombstonePurgeResponder:
         reply = control_messages.TombstoneCheckReply(tuple(verdicts))
         return self.standing.record_purge(op.generation).addCallback(lambda _: reply)
 
-    def _handle_purge(self, op: control_messages.TombstonePurge) -> Deferred[PeerReply]:
+    async def _handle_purge(self, op: control_messages.TombstonePurge) -> PeerReply:
         tombstones = [
             (bucket_id, key, mark)
             for bucket_id, key, mark in op.graves[:TOMBSTONES_MAX]
             if self.records.watches.is_untouched(op.sender, op.number, (bucket_id, key))
         ]
-        commit = purge.purge_tombstones(self.records, self.node_state.actor, tombstones)
-        return commit.addCallback(self._on_purged)
+        count = await purge.purge_tombstones(self.records, self.node_state.actor, tombstones)
+        self.purged_count += count
+        return control_messages.TombstoneCheckReply((True,) * count)
 
     def _read_journal(self, op: control_messages.JournalRead) -> Deferred[PeerReply]:
         def read() -> PeerReply:
@@ -153,10 +151,6 @@ class TombstonePurgeResponder:
             return control_messages.JournalReply(coverage, rounds, next_start)
 
         return self.records.preloader.call(read)
-
-    def _on_purged(self, count: int) -> PeerReply:
-        self.purged_count += count
-        return control_messages.TombstoneCheckReply((True,) * count)
 
     def _require_same_ring(self, ring: str, key_count: int) -> None:
         if ring != ring_id(self.view):
