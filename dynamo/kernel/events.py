@@ -49,10 +49,6 @@ class Notice(msgspec.Struct, frozen=True):
 Notify = Callable[[Notice], object]
 
 
-def discard_notice(notice: Notice) -> None:
-    """Discard the event."""
-
-
 class NoticeReport(msgspec.Struct, frozen=True):
     """An event as it is published to peers."""
 

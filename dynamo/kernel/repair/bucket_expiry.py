@@ -98,7 +98,7 @@ class RetainedBucketPurger:
 
     async def _purge(self, name: str, victims: list[RetainedBucket], reason: str) -> None:
         buckets = self.buckets
-        deadline = buckets.clock.seconds() + buckets.defaults.timeout
+        deadline = buckets.make_deadline()
         for retained in await buckets.purge(await buckets.read_latest(name), victims, deadline):
             is_early = retained.until_ms > buckets.stamps.wall_ms()
             buckets.notify(bucket_purged(name, buckets.view.name, reason, is_forced=is_early))

@@ -33,7 +33,7 @@ from dynamo.kernel.coordinator.client_disconnects import require_client
 from dynamo.kernel.coordinator.older_members import FirstReleaseCompat
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.coordinator.requests import Attempt, never_disconnects, reject_replaced_retry
-from dynamo.kernel.events import Notify, bucket_deleted, bucket_made, bucket_purged, discard_notice
+from dynamo.kernel.events import Notify, bucket_deleted, bucket_made, bucket_purged
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model import retention
@@ -75,7 +75,7 @@ class BucketCoordinator:
     defaults: Defaults
     limits: BucketLimits
     rng: Random
-    notify: Notify = discard_notice
+    notify: Notify
     older_members: FirstReleaseCompat | None = None
     grace_s: float = 0.0
     """Seconds for which a deleted bucket is retained."""
@@ -105,7 +105,7 @@ class BucketCoordinator:
         `QuorumNotMet`."""
         bucket = self.table.get(name)
         if not bucket.exists:
-            bucket = await self.register.read_latest(name, self._make_deadline())
+            bucket = await self.register.read_latest(name, self.make_deadline())
         elif self.view.check_stale():
             # The bucket may have been deleted and recreated. Without a majority, use the local
             # state, as any partitioned node does.
@@ -137,7 +137,7 @@ class BucketCoordinator:
     async def read_latest(self, name: str) -> Bucket:
         """Read a bucket's metadata from a majority, even if it is deleted. Raises
         `QuorumNotMet`."""
-        return await self.register.read_latest(name, self._make_deadline())
+        return await self.register.read_latest(name, self.make_deadline())
 
     async def list_all(self) -> list[Bucket]:
         """Return the existing buckets in the local table, sorted by name."""
@@ -170,9 +170,9 @@ class BucketCoordinator:
         a new bucket. Raises `BucketExists`, `ClientLeft`, `TooManyBuckets`, `SettingsFull`,
         `QuorumNotMet`, and `ResultReplaced` for a retry whose bucket has since been deleted.
         """
-        deadline = self._make_deadline()
+        deadline = self.make_deadline()
         while True:
-            bucket = await self._read_for_change(name, deadline, client_left)
+            bucket = await self.read_for_change(name, deadline, client_left)
             if (applied_stamp := earlier_stamp(bucket, attempt)) is not None:
                 if not bucket.exists:
                     reject_replaced_retry(attempt)
@@ -193,8 +193,8 @@ class BucketCoordinator:
             intent = bucket.with_intent(stamp) if may_have_rivals else bucket
             # Use the hybrid clock, because the local wall clock may be behind.
             date_ms = wall_ms_of(stamp) if created_ms is None else created_ms
-            new_state = _record_attempt(intent.create(stamp, date_ms, properties), attempt, stamp)
-            self._check_limits(bucket, new_state)
+            new_state = record_attempt(intent.create(stamp, date_ms, properties), attempt, stamp)
+            self.check_limits(bucket, new_state)
             claim = BucketClaim(name, new_state.generation, f"{self.view.name}/{stamp}")
             node = await self.ballots.claim(name, claim)
             if node is not None and (
@@ -215,8 +215,8 @@ class BucketCoordinator:
 
         Raises `NoSuchBucket` if the entry does not exist, and `QuorumNotMet`.
         """
-        deadline = self._make_deadline()
-        bucket = await self._read_for_change(name, deadline, never_disconnects)
+        deadline = self.make_deadline()
+        bucket = await self.read_for_change(name, deadline, never_disconnects)
         if not bucket.exists:
             raise NoSuchBucket(name)
         await self._change_properties(
@@ -240,8 +240,8 @@ class BucketCoordinator:
         `edit` maps the current properties to new texts by name ("" deletes), and may raise. Also
         raises `NoSuchBucket`, `TooLarge`, `SettingsFull`, `QuorumNotMet` and `ClientLeft`.
         """
-        deadline = self._make_deadline()
-        bucket = await self._read_for_change(name, deadline, client_left)
+        deadline = self.make_deadline()
+        bucket = await self.read_for_change(name, deadline, client_left)
         if not bucket.exists:
             raise NoSuchBucket(name)
         if earlier_stamp(bucket, attempt) is not None:
@@ -255,9 +255,9 @@ class BucketCoordinator:
             check_configuration_size(properties)
             # Only the documents get the new stamp. So a node of an earlier release, which has no
             # ballot, can change other properties at the same time.
-            new_state = _record_attempt(state.change(state.stamp, properties), attempt, stamp)
+            new_state = record_attempt(state.change(state.stamp, properties), attempt, stamp)
             if CLOSING not in texts:  # Deleting a bucket must work even at the limit.
-                self._check_limits(state, new_state)
+                self.check_limits(state, new_state)
             return new_state
 
         return await self._change_by_ballot(bucket, derive, deadline, client_left)
@@ -266,8 +266,8 @@ class BucketCoordinator:
         self, name: str, edit: Callable[[BucketProperties], Settings]
     ) -> None:
         """Update properties and documents together. Raises `NoSuchBucket` and `QuorumNotMet`."""
-        deadline = self._make_deadline()
-        bucket = await self._read_for_change(name, deadline, never_disconnects)
+        deadline = self.make_deadline()
+        bucket = await self.read_for_change(name, deadline, never_disconnects)
         if not bucket.exists:
             raise NoSuchBucket(name)
 
@@ -287,7 +287,7 @@ class BucketCoordinator:
         else:
             check_generation_limit(bucket)
             new_state = bucket.create(bucket.stamp, self.stamps.wall_ms(), properties)
-        self._check_limits(bucket, new_state)
+        self.check_limits(bucket, new_state)
         return new_state
 
     async def delete(
@@ -304,8 +304,8 @@ class BucketCoordinator:
         `require` checks the current state and may raise. Also raises `ClientLeft`, `NoSuchBucket`,
         `QuorumNotMet`, and `ResultReplaced` for a retry whose bucket has since been recreated.
         """
-        deadline = self._make_deadline()
-        bucket = await self._read_for_change(name, deadline, client_left)
+        deadline = self.make_deadline()
+        bucket = await self.read_for_change(name, deadline, client_left)
         if (applied_stamp := earlier_stamp(bucket, attempt)) is not None:
             if bucket.exists:
                 reject_replaced_retry(attempt)
@@ -314,7 +314,7 @@ class BucketCoordinator:
             raise NoSuchBucket(name)
         require(bucket)
         stamp = self._next_stamp(bucket)
-        deleted_state = _record_attempt(
+        deleted_state = record_attempt(
             self._make_deletion(bucket, stamp, 0 if purge else self.grace_s), attempt, stamp
         )
         if await self.register.publish(deleted_state, deadline) == deleted_state:
@@ -395,7 +395,7 @@ class BucketCoordinator:
 
     async def restore(self, name: str, is_needed: Callable[[Bucket], bool]) -> Bucket:
         """Recreate a deleted bucket if `is_needed(state)`, and return its current state."""
-        deadline = self._make_deadline()
+        deadline = self.make_deadline()
         bucket = await self.register.read_latest(name, deadline)
         if bucket.exists or not is_needed(bucket):
             return bucket
@@ -426,10 +426,10 @@ class BucketCoordinator:
                 with suppress(BucketExists):
                     await self.create_or_update(entry, BucketProperties(entry=b""), change=False)
 
-    def _check_limits(self, bucket: Bucket, new_state: Bucket) -> None:
+    def check_limits(self, bucket: Bucket, new_state: Bucket) -> None:
         self.limits.require_capacity(self.table.live, self.table.sizes, bucket, new_state)
 
-    async def _read_for_change(
+    async def read_for_change(
         self, name: str, deadline: float, client_left: Callable[[], bool]
     ) -> Bucket:
         """Read a bucket's metadata, and raise `ClientLeft` if the client has disconnected.
@@ -471,7 +471,7 @@ class BucketCoordinator:
             changed_state = state.change(
                 state.stamp if new_properties == old_properties else stamp, new_properties
             )
-            return _record_attempt(changed_state, attempt, stamp)
+            return record_attempt(changed_state, attempt, stamp)
 
         # The secret and the policy of a key share an entry. One change must not undo the other.
         if not bucket.is_system_entry or bucket.name.startswith(ACCESS_KEY_PREFIX):
@@ -484,7 +484,7 @@ class BucketCoordinator:
     async def _change_by_ballot(
         self, bucket: Bucket, derive: DeriveState, deadline: float, client_left: Callable[[], bool]
     ) -> Bucket:
-        read = partial(self._read_for_change, bucket.name, deadline, client_left)
+        read = partial(self.read_for_change, bucket.name, deadline, client_left)
         return await self.ballots.change(bucket, derive, deadline, read)
 
     async def _guard_replication_drop(self, bucket: Bucket, properties: BucketProperties) -> None:
@@ -514,7 +514,7 @@ class BucketCoordinator:
     def _next_stamp(self, bucket: Bucket) -> int:
         return self.stamps.tick(after=bucket.last_stamp)
 
-    def _make_deadline(self) -> float:
+    def make_deadline(self) -> float:
         return self.clock.seconds() + self.defaults.timeout
 
 
@@ -533,5 +533,5 @@ def earlier_stamp(bucket: Bucket, attempt: Attempt | None) -> int | None:
     return None if attempt is None else dict(bucket.changes).get(attempt.write)
 
 
-def _record_attempt(bucket: Bucket, attempt: Attempt | None, stamp: int) -> Bucket:
+def record_attempt(bucket: Bucket, attempt: Attempt | None, stamp: int) -> Bucket:
     return bucket if attempt is None else bucket.with_idempotency_key(attempt.write, stamp)

@@ -10,7 +10,7 @@ catches up before it serves again.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from functools import reduce
 from typing import Any
 
 import attrs
@@ -27,6 +27,7 @@ from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.quorum.counting import JointQuorum, majority
 from dynamo.kernel.quorum.scatter_gather import ScatterGather
 from dynamo.kernel.replica.bucket_sync import BucketSync
+from dynamo.kernel.replica.read_dependencies import may_be_up
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.peer_messages import (
     BucketForward,
@@ -85,7 +86,7 @@ class BucketRegister:
         requests = _BucketRequests(self.clock)
         deadline = min(deadline, self._now() + READ_TIMEOUT_S)
         quorums = self._quorums()
-        live_members = [n for n in self._voters(name) if n != local_name and not self._is_down(n)]
+        live_members = self._live_voters(name)
         live_members.sort(key=self.view.is_healthy, reverse=True)
         first_count = len(live_members) if queries_all else majority(len(live_members))
         for nodes, timeout_s in (
@@ -107,11 +108,8 @@ class BucketRegister:
             raise _quorum_error("look-up", name, shortfall, requests.describe_failures())
         for reply in requests.responses.values():
             self.stamps.observe(reply.stamp)
-        states = [
-            self.table.get_committed(name),
-            *(_state_in_reply(name, r) for r in requests.responses.values()),
-        ]
-        latest_state = _merge_states(states)
+        states = [self.table.get_committed(name), *_list_replied_states(name, requests)]
+        latest_state = reduce(Bucket.merge, states)
         if any(state != latest_state for state in states):
             # The write-back may reveal a competing creation that is still in flight.
             merged_state = await self.replicate(latest_state, self._now() + READ_TIMEOUT_S)
@@ -140,11 +138,10 @@ class BucketRegister:
         requests = ScatterGather[str, None](self.clock)
         quorums = self._quorums()
         local_name = self.view.name
-        for node in self._voters(""):
-            if node != local_name and not self._is_down(node):
-                has_ranges = self.view.protocol.version_of(node) >= BUCKET_RANGES
-                sync = BucketSync(self.table, self.view.replica(node), self.clock, has_ranges)
-                requests.track(node, Deferred.fromCoroutine(sync.pull()))
+        for node in self._live_voters(""):
+            has_ranges = self.view.protocol.version_of(node) >= BUCKET_RANGES
+            sync = BucketSync(self.table, self.view.replica(node), self.clock, has_ranges)
+            requests.track(node, Deferred.fromCoroutine(sync.pull()))
         await requests.wait(
             max(deadline - self._now(), 0.0),
             lambda: quorums.is_met({local_name, *requests.responses}),
@@ -163,8 +160,8 @@ class BucketRegister:
         failure = await self._write_majority(bucket, requests, deadline)
         if failure is not None:
             raise _quorum_error("look-up", bucket.name, *failure)
-        peer_states = (_state_in_reply(bucket.name, reply) for reply in requests.responses.values())
-        return _merge_states([bucket, self.table.get(bucket.name), *peer_states])
+        peer_states = _list_replied_states(bucket.name, requests)
+        return reduce(Bucket.merge, [bucket, self.table.get(bucket.name), *peer_states])
 
     async def publish(self, bucket: Bucket, deadline: float) -> Bucket:
         """Write new bucket metadata to all members. Return it merged with a majority's states.
@@ -181,12 +178,7 @@ class BucketRegister:
             raise _quorum_error(
                 "change", bucket.name, shortfall, f"{reason}; the change may still take effect"
             )
-        merged_state = _merge_states(
-            [
-                bucket,
-                *(_state_in_reply(bucket.name, reply) for reply in requests.responses.values()),
-            ]
-        )
+        merged_state = reduce(Bucket.merge, [bucket, *_list_replied_states(bucket.name, requests)])
         await self._notify_stragglers(requests)
         return merged_state
 
@@ -244,7 +236,7 @@ class BucketRegister:
             # This process may have been stopped in the loop. Then the client has given up.
             for name in self._live_peers() if self._now() < deadline else ():
                 is_sent = name in requests.pending or name in requests.responses
-                if not is_sent and not self._is_down(name):
+                if not is_sent and may_be_up(self.view, name):
                     delay_s = RETRY_S if name in requests.errors else 0.0
                     requests.track(
                         name,
@@ -313,7 +305,7 @@ class BucketRegister:
             except StorageFault:
                 raise
             except (DynamoError, TimeoutError):
-                if self._is_down(name) or self._now() + RETRY_S >= deadline:
+                if not may_be_up(self.view, name) or self._now() + RETRY_S >= deadline:
                     raise
             await deferLater(self.clock, RETRY_S)  # type: ignore[arg-type]
             attempts = attempts + 1
@@ -339,13 +331,11 @@ class BucketRegister:
     def _now(self) -> float:
         return self.clock.seconds()
 
-    def _is_down(self, name: str) -> bool:
-        return not self.view.is_healthy(name) and not self.view.is_suspected(name)
-
-    def _voters(self, name: str) -> list[str]:
-        """Return the voting members, including those of both rings during a ring change."""
+    def _live_voters(self, name: str) -> list[str]:
+        """Return the other voting members that may be up, of both rings during a ring change."""
         second_ring_hosts = () if self.view.second_ring is None else self.view.second_ring.hosts
-        return list(dict.fromkeys([*self.ranking(name), *second_ring_hosts]))
+        voters = dict.fromkeys([*self.ranking(name), *second_ring_hosts])
+        return [node for node in voters if node != self.view.name and may_be_up(self.view, node)]
 
     def _quorums(self) -> JointQuorum:
         """Return the required quorum: a majority of the hosts in each active ring."""
@@ -360,12 +350,8 @@ def _quorum_error(
     return QuorumNotMet(f"{operation} of {describe_name(name)}", *shortfall, reason)
 
 
-def _state_in_reply(name: str, reply: BucketsReply) -> Bucket:
-    return next((state for state in reply.buckets if state.name == name), Bucket(name))
-
-
-def _merge_states(states: Iterable[Bucket]) -> Bucket:
-    merged_state, *other_states = states
-    for state in other_states:
-        merged_state = merged_state.merge(state)
-    return merged_state
+def _list_replied_states(name: str, requests: _BucketRequests) -> list[Bucket]:
+    return [
+        next((state for state in reply.buckets if state.name == name), Bucket(name))
+        for reply in requests.responses.values()
+    ]

@@ -7,8 +7,11 @@ from collections.abc import Callable
 import attrs
 
 from dynamo.errors import BucketExists, CallersFault
-from dynamo.kernel.coordinator.buckets.bucket_changes import check_generation_limit, earlier_stamp
-from dynamo.kernel.coordinator.client_disconnects import require_client
+from dynamo.kernel.coordinator.buckets.bucket_changes import (
+    check_generation_limit,
+    earlier_stamp,
+    record_attempt,
+)
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import Attempt, never_disconnects, reject_replaced_retry
 from dynamo.kernel.events import bucket_purged, bucket_undeleted
@@ -75,14 +78,8 @@ class DeletedBucketService:
             check_generation_limit(state)
             stamp = buckets.stamps.tick(after=max(state.last_stamp, retained.stamp))
             new_state = retention.undelete(state, retained, stamp)
-            buckets.limits.require_capacity(
-                buckets.table.live, buckets.table.sizes, state, new_state
-            )
-            return (
-                new_state
-                if attempt is None
-                else new_state.with_idempotency_key(attempt.write, stamp)
-            )
+            buckets.check_limits(state, new_state)
+            return record_attempt(new_state, attempt, stamp)
 
         restored_bucket = await buckets.consensus.decide(bucket, derive, deadline)
         buckets.notify(bucket_undeleted(name, buckets.view.name))
@@ -114,10 +111,8 @@ class DeletedBucketService:
         """Read a bucket's metadata from a majority, and return it with the request's deadline."""
         self.replicas.require_joined()
         buckets = self.replicas.buckets
-        deadline = buckets.clock.seconds() + buckets.defaults.timeout
-        bucket = await buckets.register.read_latest(name, deadline, queries_all=True)
-        require_client(client_left)
-        return bucket, deadline
+        deadline = buckets.make_deadline()
+        return await buckets.read_for_change(name, deadline, client_left), deadline
 
 
 def _select_retained(state: Bucket, generation: int | None) -> list[RetainedBucket]:
