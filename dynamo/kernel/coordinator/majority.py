@@ -70,8 +70,5 @@ class MajorityRequest(HedgedRequest[Any]):
         HedgedRequest.on_error(self, name, error)
         self._in_flight.leave(self._epoch)
 
-    def is_enough(self) -> bool:
-        return self.is_quorum(self.responses.keys())
-
     def is_quorum(self, names: Set[str]) -> bool:
         return self._quorum.is_met(self._counted.union(names))

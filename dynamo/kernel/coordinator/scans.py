@@ -11,9 +11,10 @@ restarts without that host.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from math import ceil, sqrt
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import attrs
 import msgspec
@@ -182,10 +183,8 @@ class Scanner:
     ) -> MergedScan:
         read_quorum = attrs.evolve(quorum, timeout=min(quorum.timeout, FETCH_TIMEOUT_S))
 
-        def read_record(key: bytes) -> Coroutine[Any, Any, Record]:
-            return self.reader.read_stripped(first_request.bucket_id, key, read_quorum)
-
-        return MergedScan(self.view, self.clock, quorum, first_request, scans, read_record, choice)
+        read = partial(self.reader.read_stripped, first_request.bucket_id, quorum=read_quorum)
+        return MergedScan(self.view, self.clock, quorum, first_request, scans, read, choice)
 
     def _initial_keys_per_node(self, quorum: QuorumOptions, request: peer_messages.Scan) -> int:
         """Return how many keys to request from each node at first."""

@@ -86,10 +86,6 @@ class ChunkSpan(NamedTuple):
     start: int
     stop: int
 
-    @classmethod
-    def for_chunk(cls, number: int, digest: bytes, size: int) -> ChunkSpan:
-        return cls(number, digest, size, 0, size)
-
 
 class ChunkSpans:
     """A lazy sequence of the `ChunkSpan`s for bytes `start` to `stop`, which `chunks` must

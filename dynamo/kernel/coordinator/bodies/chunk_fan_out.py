@@ -283,9 +283,10 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
         for name, target in self._targets.items():
             self._drop_target(name, "the upload was aborted")
             if not target.requests:
-                release_upload_pins(
-                    self._view, name, self._discarded_digests, self.upload_id, self.clock
-                )
+                self._release_pins(name, self._discarded_digests)
+
+    def _release_pins(self, name: str, digests: Sequence[bytes]) -> None:
+        release_upload_pins(self._view, name, digests, self.upload_id, self.clock)
 
     def on_response(self, request_id: _RequestId, response: None) -> None:
         target = self._targets[request_id.target]
@@ -294,8 +295,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
         if self.is_complete:
             # The target may already have the record, with chunks from another node. Nothing
             # would then release these pins.
-            unpin_args = (self._view, target.replica.name, request.digests, self.upload_id, clock)
-            clock.callLater(self._timeout, release_upload_pins, *unpin_args)
+            clock.callLater(self._timeout, self._release_pins, target.replica.name, request.digests)
         window = target.window
         window.delivered += len(request.chunks)
         window.resize(window.delivered - request.delivered, clock.seconds() - request.sent_at)
@@ -466,9 +466,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
         target.requests -= 1
         target.window.in_flight -= len(request.chunks)
         if self._discarded_digests and not target.requests:
-            release_upload_pins(
-                self._view, target.replica.name, self._discarded_digests, self.upload_id, self.clock
-            )
+            self._release_pins(target.replica.name, self._discarded_digests)
         self._release_chunks(request.chunks)
         while target.waiters and not target.requests:
             target.waiters.pop(0).callback(None)

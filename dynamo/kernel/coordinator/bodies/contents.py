@@ -17,9 +17,11 @@ from dynamo.errors import MissingChunks, QuorumNotMet, UnreadableContent
 from dynamo.kernel.coordinator.bodies.chunk_fan_out import ChunkTargets
 from dynamo.kernel.coordinator.bodies.chunk_lists import ChunkListCache, fetch_chunk_list
 from dynamo.kernel.coordinator.bodies.downloads import (
+    LISTED_CHUNKS_MAX,
     PIECE_BYTES,
     ChunkLease,
     ChunkOrigin,
+    VersionLease,
     fetch_unleased_span,
     send_spans,
 )
@@ -31,7 +33,6 @@ from dynamo.kernel.coordinator.bodies.uploads import (
     StoredBody,
     StreamedBody,
 )
-from dynamo.kernel.coordinator.bodies.version_leases import LISTED_CHUNKS_MAX, VersionLease
 from dynamo.kernel.coordinator.extension_points import Cipher, ErasureCodedReader, require_extension
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas
@@ -49,7 +50,7 @@ from dynamo.kernel.model.chunk_spans import (
 from dynamo.kernel.model.formats.encryption import encrypts_by_default
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.formats.parts import PARTS_META, Part, decode_parts, part_list_bytes
-from dynamo.kernel.model.formats.versions import record_key
+from dynamo.kernel.model.formats.versions import NULL, record_key
 from dynamo.kernel.model.record import RecordId, Version
 from dynamo.kernel.model.size_limits import CHUNKS_MAX
 from dynamo.kernel.storage.row_summaries import PAGE_CHUNKS
@@ -249,9 +250,8 @@ class FileContentService:
         """Return the chunk with the list of a version's parts, which is its last."""
         chunk_list = await self.chunk_list(read_result, version, PAST_END_OFFSET, PAST_END_OFFSET)
         chunk_number = chunk_list.first + len(chunk_list.digests) - 1
-        return ChunkSpan.for_chunk(
-            chunk_number, chunk_list.digests[-1], part_list_bytes(version.meta[PARTS_META])
-        )
+        size = part_list_bytes(version.meta[PARTS_META])
+        return ChunkSpan(chunk_number, chunk_list.digests[-1], size, 0, size)
 
     async def _fetch_parts(
         self, read_result: ReadResult, version: Version, span: ChunkSpan
@@ -398,11 +398,7 @@ class FileContentService:
 
 
 def _record_id(read_result: ReadResult) -> RecordId:
-    key = (
-        record_key(read_result.key, read_result.version_id)
-        if read_result.version_id
-        else read_result.key
-    )
+    key = record_key(read_result.key, read_result.version_id or NULL)
     return read_result.bucket_id or read_result.bucket.bucket_id, key.encode()
 
 
