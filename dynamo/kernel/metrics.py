@@ -166,12 +166,8 @@ class Metrics:
         self._commits.inc()
         self._batch_sizes.observe(jobs)
 
-    def text(self) -> bytes:
-        """Return all metrics in Prometheus' text format."""
-        return b"".join(self.iter_text())
-
     def iter_text(self) -> Iterable[bytes]:
-        """Yield the text metric by metric, so that the reactor can do other work in between."""
+        """Yield Prometheus' text format by metric, so that the reactor can work in between."""
         for metric in self._registry.collect():
             yield generate_latest(_FunctionCollector(partial(list, [metric])))
 

@@ -383,8 +383,6 @@ class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
         listen = self.listen
         advertise = self.advertise
         required_addresses = (listen.api, listen.cluster, advertise.api, advertise.cluster)
-        optional_addresses = (
-            address for address in (listen.s3, advertise.s3) if address is not None
-        )
-        hosts = (address.host for address in (*required_addresses, *optional_addresses))
+        addresses = (*required_addresses, listen.s3, advertise.s3)
+        hosts = (address.host for address in addresses if address is not None)
         return (*advertise.names, self.node.host, *hosts)

@@ -12,7 +12,7 @@ from dynamo.kernel.wire.traffic import TrafficReport
 def scraped(metrics: Metrics) -> dict[tuple[str, tuple[tuple[str, str], ...]], float]:
     return {
         (sample.name, tuple(sorted(sample.labels.items()))): sample.value
-        for family in text_string_to_metric_families(metrics.text().decode())
+        for family in text_string_to_metric_families(b"".join(metrics.iter_text()).decode())
         for sample in family.samples
     }
 

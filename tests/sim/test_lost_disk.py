@@ -361,7 +361,7 @@ def test_an_operator_sees_the_progress_of_a_disk_recovery(world: World) -> None:
     assert seen.bytes_per_second > 0
     assert seen.seconds_left is None or seen.seconds_left > 0
     assert set(told.values()) == {None}
-    assert b"dynamo_refill_partitions_left" in world.node(VICTIM).metrics.text()
+    assert b"dynamo_refill_partitions_left" in b"".join(world.node(VICTIM).metrics.iter_text())
     until_whole(world)
     finish(world, world.node("n1").view.refresh())
     assert [m.refill for m in world.node("n1").view.members()] == [None] * 5

@@ -117,7 +117,7 @@ class AdmissionControl:
             target * 2 ** (i / PER_DOUBLING)
             for i in range(-DOUBLINGS_BELOW * PER_DOUBLING, DOUBLINGS_ABOVE * PER_DOUBLING + 1)
         ]
-        self._slots = deque([self._make_slot()])
+        self._slots = deque([self._make_slot()], maxlen=SLOTS)
         self._baseline_samples: deque[tuple[int, list[int]]] = deque(maxlen=BASELINE_SAMPLES_MAX)
         self._last_quiet_second = 0
         self._last_served_second = -math.inf
@@ -220,7 +220,7 @@ class AdmissionControl:
         for _ in range(min(second - previous_second, SLOTS + 1)):
             self._sample_baseline(previous_second)
             self._adjust_share()
-            self._begin_slot()
+            self._slots.append(self._make_slot())
 
     def _sample_baseline(self, second: int) -> None:
         """Add the elapsed second to the latency baseline if background work was nearly idle."""
@@ -260,11 +260,6 @@ class AdmissionControl:
             self._share = 1.0
         elif not is_over_limit:
             self._share = min(1.0, self._share + SHARE_INCREASE)
-
-    def _begin_slot(self) -> None:
-        if len(self._slots) == SLOTS:
-            self._slots.popleft()
-        self._slots.append(self._make_slot())
 
     def _make_slot(self) -> _OneSecondStats:
         return _OneSecondStats([0] * len(self._bounds))

@@ -30,6 +30,7 @@ from dynamo.kernel.model.store_contents import (
     States,
     has_policy,
     is_named_by,
+    list_stored_buckets,
     read_entry,
     read_first_key,
 )
@@ -100,12 +101,7 @@ def list_harms(
     """
     before = merge.interim.states
     used_ids = merge.interim.used_ids
-    buckets = [
-        bucket
-        for state in before.values()
-        if not state.is_system_entry
-        for bucket in state.stored_buckets().values()
-    ]
+    buckets = list_stored_buckets(before)
     used = {b.bucket_id for b in buckets if used_ids is None or b.bucket_id in used_ids}
     if not used:
         return []

@@ -98,6 +98,12 @@ def describe_collisions(collisions: Sequence[Collision]) -> str:
     return " ".join(sentences)
 
 
+def list_stored_buckets(states: States) -> list[Bucket]:
+    """Return the existing buckets, and the deleted ones that are retained."""
+    buckets = (state for state in states.values() if not state.is_system_entry)
+    return [stored for bucket in buckets for stored in bucket.stored_buckets().values()]
+
+
 def has_policy(state: Bucket) -> bool:
     """Return True for a valid key or trust rule whose policy may name any bucket."""
     is_key = state.name.startswith(ACCESS_KEY_PREFIX)
@@ -130,12 +136,7 @@ def _list_automatic_credentials(states: States) -> set[str]:
 
 def _list_gaining_credentials(states: States, other_states: States) -> Iterator[str]:
     """Describe the credentials in `states` that would reach the other store's files."""
-    buckets = [
-        bucket
-        for state in other_states.values()
-        if not state.is_system_entry
-        for bucket in state.stored_buckets().values()
-    ]
+    buckets = list_stored_buckets(other_states)
     token = read_entry(states, ADMIN)
     other_token = read_entry(other_states, ADMIN)
     if token and token != other_token and (buckets or other_token):

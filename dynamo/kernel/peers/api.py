@@ -18,6 +18,7 @@ from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from operator import attrgetter, methodcaller
 
+import attrs
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import (
@@ -61,26 +62,18 @@ _IS_FOREGROUND = attrgetter("is_foreground")
 _HAS_CLIENT = methodcaller("has_client")
 
 
+@attrs.define(eq=False, repr=False)
 class PeerApi:
     """The routes under `/peer/`. `fences` identifies requests that their senders have abandoned."""
 
-    app = ApiRoutes()
+    _local: LocalReplica
+    _local_member: LocalMember
+    _signer: Signer
+    _wall_clock: Callable[[], float]
+    _messages: MessageDecoderTable
+    _fences: RequestFenceTable
 
-    def __init__(
-        self,
-        local: LocalReplica,
-        local_member: LocalMember,
-        signer: Signer,
-        wall_clock: Callable[[], float],
-        messages: MessageDecoderTable,
-        fences: RequestFenceTable,
-    ) -> None:
-        self._local = local
-        self._local_member = local_member
-        self._signer = signer
-        self._wall_clock = wall_clock
-        self._requests = messages.requests
-        self._fences = fences
+    app = ApiRoutes()
 
     @app.route("/peer/ops", methods=["POST"])
     def ops(self, request: Request) -> HttpResponse | Deferred[HttpResponse]:
@@ -98,7 +91,7 @@ class PeerApi:
         if body is None:
             return self._unauthorized_response()
         try:
-            origin, ops = self._requests.decode(body)
+            origin, ops = self._messages.requests.decode(body)
         except PeerProtocolError as error:
             return json_response({"error": error.code, "detail": error.detail}, 400)
         if origin is not None:

@@ -98,6 +98,3 @@ class KeyWatches:
         """Return True if the key has been monitored, and not written, throughout this purge
         round."""
         return self._watches.get(key) == (purger, round_number)
-
-    def __len__(self) -> int:
-        return len(self._watches)

@@ -17,7 +17,7 @@ them.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import islice
 from typing import Any, Protocol
 
@@ -320,10 +320,7 @@ class CorruptionRepair(Task):
         if (ring := self.view.second_ring) is not None:
             copies = self.records.merkle_index.copies_of(bucket_id)
             names.update(ring.owners(ring.partition(bucket_id, key), copies))
-        read = peer_messages.Read(bucket_id, key, True, is_background=True)
-        replies, _ = await query_members(
-            self.view, self.clock, sorted(names - {self.view.name}), read, REPLY_TIMEOUT_S
-        )
+        replies, _ = await self._query(sorted(names - {self.view.name}), bucket_id, key)
         tally = ReadTally(1)
         for name, reply in replies.items():
             if is_original(self.records.engine.view(), bucket_id, key, reply.record):
@@ -345,11 +342,8 @@ class CorruptionRepair(Task):
         corrupt_peers = []
         local_name = self.view.name
         hints = self.records.hints.counts
-        read = peer_messages.Read(bucket_id, key, True, is_background=True)
         for _ in range(2):
-            replies, errors = await query_members(
-                self.view, self.clock, names, read, REPLY_TIMEOUT_S
-            )
+            replies, errors = await self._query(names, bucket_id, key)
             for name in names:
                 if (reply := replies.get(name)) is not None:
                     # Ignore a dependency on this node's hints, which refer to the corrupt record.
@@ -375,6 +369,12 @@ class CorruptionRepair(Task):
             tally.hint_holders.update(names)
         return corrupt_peers
 
+    async def _query(
+        self, names: Iterable[str], bucket_id: bytes, key: bytes
+    ) -> tuple[dict[str, peer_messages.ReadReply], dict[str, BaseException]]:
+        read = peer_messages.Read(bucket_id, key, True, is_background=True)
+        return await query_members(self.view, self.clock, names, read, REPLY_TIMEOUT_S)
+
     async def _store_record(
         self, bucket_id: bytes, key: bytes, tally: ReadTally, latest: bool
     ) -> None:
@@ -395,10 +395,7 @@ class CorruptionRepair(Task):
 
     async def _is_current(self, bucket_id: bytes, key: bytes, tally: ReadTally) -> bool:
         """Return False if a member may have freed chunks of the record since its answer."""
-        read = peer_messages.Read(bucket_id, key, True, is_background=True)
-        replies, _ = await query_members(
-            self.view, self.clock, tally.records, read, REPLY_TIMEOUT_S
-        )
+        replies, _ = await self._query(tally.records, bucket_id, key)
         return all(
             name in replies and replies[name].record.chunk_digests() >= record.chunk_digests()
             for name, record in tally.records.items()

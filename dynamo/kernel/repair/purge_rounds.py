@@ -188,19 +188,16 @@ class PurgeRounds:
         The first wait yields the fence. The second covers requests sent before the fence, so that
         only abandoned requests are rejected.
         """
-        ring = drain.ring
         reply = await self.view.replica(name).call(drain)
         for _ in range(2):
             fence = reply.fence
-            barrier = reply.mark
+            poll = TombstoneDrain(drain.ring, reply.mark)
             polls = 0
-            reply = await self.view.replica(name).call(TombstoneDrain(ring, barrier))
-            while not reply.ended:
+            while not (reply := await self.view.replica(name).call(poll)).ended:
                 polls += 1
                 if polls > POLLS_MAX:
                     raise NotReady(f"{name} did not finish its in-flight requests in time.")
                 await deferLater(self.clock, POLL_S)  # type: ignore[arg-type]
-                reply = await self.view.replica(name).call(TombstoneDrain(ring, barrier))
         return fence
 
     async def _collect_votes(

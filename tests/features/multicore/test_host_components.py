@@ -187,7 +187,7 @@ def test_the_metrics_of_a_host_name_each_process_and_count_buckets_once() -> Non
         ]
         metrics = Metrics()
         metrics.add_gauges(lambda: gauges)
-        return metrics.text()
+        return b"".join(metrics.iter_text())
 
     text = merge_metrics_pages({"n1": page(1), "n1/2": page(2)}, "n1/2").decode()
     found = {family.name: family.samples for family in text_string_to_metric_families(text)}
