@@ -31,13 +31,12 @@ from dynamo.features.s3.multipart.errors import InvalidPart, NoSuchUpload, PartT
 from dynamo.features.s3.multipart.part_writer import PartWriter
 from dynamo.features.s3.multipart.pending import (
     PendingUpload,
-    UploadName,
     find_upload,
     iter_uploads,
     start_upload,
 )
 from dynamo.features.s3.multipart.permissions import authorize_continuation, authorize_creation
-from dynamo.features.s3.multipart.stored_parts import PARTS_MAX, find_parts, part_number
+from dynamo.features.s3.multipart.stored_parts import PARTS_MAX, UploadName, find_parts, part_number
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import (
@@ -355,7 +354,7 @@ class UploadsApi:
         """List the parts of a multipart upload."""
         name = _read_upload_name(bucket, key, read_query(request, _UPLOAD))
         await find_upload(self.coordinator, name)
-        entries = await find_parts(self.coordinator, name.bucket, name.key, name.id)
+        entries = await find_parts(self.coordinator, name)
         parts = [_StoredPart(part_number(entry), entry.size, entry.etag) for entry in entries]
         return json_response(_StoredParts(parts))
 

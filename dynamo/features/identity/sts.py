@@ -22,7 +22,7 @@ from dynamo.features.identity.rules.sts_requests import (
 from dynamo.features.identity.sessions import SessionManager, VerifiedLogin
 from dynamo.features.identity.web_identity import WebIdentityVerifier
 from dynamo.features.s3.errors import XML_DECLARATION, status_and_code_of
-from dynamo.features.s3.xml import element
+from dynamo.features.s3.xml import element, text_elements
 from dynamo.http.errors import HttpResponse, error_headers, error_status
 from dynamo.http.query import count_parameters, find_values, parse_query
 from dynamo.http.request import AuditNote, Request
@@ -177,7 +177,7 @@ class SecurityTokenService:
         credentials = await self._issue_credentials(gate, request, login, session_request)
         is_first = self._claim_first_login(login, gate.credentials.wall_clock())
         request.audit_note = AuditNote(request.operation, is_notable=is_first)
-        return credentials + _render_elements(
+        return credentials + text_elements(
             SubjectFromWebIdentityToken=login.subject,
             Provider=login.issuer,
             Audience=login.audience,
@@ -205,14 +205,14 @@ class SecurityTokenService:
         client = gate.credentials.open_session(session.id, session.token)
         request.access = EnforcedRequestAccess(gate.state, client, request)
         request.audit_note = AuditNote(request.operation)
-        credentials = _render_elements(
+        credentials = text_elements(
             AccessKeyId=session.id,
             SecretAccessKey=session.secret,
             SessionToken=session.token,
             Expiration=timestamp(session.expires_s * 1000).replace(".000Z", "Z"),
         )
         arn, user_id = _caller_identity(client)
-        user = _render_elements(Arn=arn, AssumedRoleId=user_id)
+        user = text_elements(Arn=arn, AssumedRoleId=user_id)
         return element("Credentials", None, credentials) + element("AssumedRoleUser", None, user)
 
 
@@ -264,20 +264,16 @@ def _caller_identity(client: Principal) -> tuple[str, str]:
 
 def _describe_caller(client: Principal) -> str:
     arn, user_id = _caller_identity(client)
-    return _render_elements(Arn=arn, UserId=user_id, Account=client.key_id or ROLE_ACCOUNT)
+    return text_elements(Arn=arn, UserId=user_id, Account=client.key_id or ROLE_ACCOUNT)
 
 
 def _error_response(error: DynamoError, request_id: str) -> HttpResponse:
     status, code = status_and_code_of(error)
     status, code = _ERRORS.get(error.code) or _S3_ERRORS.get(code, (status, code))
     fault = "Sender" if status < 500 else "Receiver"
-    details = element("Error", None, _render_elements(Type=fault, Code=code, Message=str(error)))
+    details = element("Error", None, text_elements(Type=fault, Code=code, Message=str(error)))
     body = _render_document("ErrorResponse", details, element("RequestId", request_id))
     return HttpResponse(status, [*_HEADERS, *error_headers(error, status)], body)
-
-
-def _render_elements(**texts: str) -> str:
-    return "".join(element(name, text) for name, text in texts.items())
 
 
 def _render_document(root: str, *children: str) -> bytes:

@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from dynamo.errors import DynamoError
 from dynamo.features.s3.multipart.assembly import find_completed_object
-from dynamo.features.s3.multipart.pending import UploadName
+from dynamo.features.s3.multipart.stored_parts import UploadName
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.handover.owners import list_all_owners
 from dynamo.kernel.model.formats.upload_names import UPLOAD_META

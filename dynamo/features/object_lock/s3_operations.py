@@ -68,8 +68,7 @@ async def get_lock(store: S3Store, call: S3Call) -> HttpResponse:
             "Object Lock configuration does not exist for this bucket",
         )
     elements = [element("ObjectLockEnabled", "Enabled")]
-    bucket = call.known_bucket
-    default = default_retention(bucket.properties)
+    default = default_retention(call.known_bucket.properties)
     if default is not None:
         period = element("Mode", default.mode), element(default.unit, default.count)
         elements.append(element("Rule", None, element("DefaultRetention", None, *period)))
@@ -82,7 +81,7 @@ async def put_lock(store: S3Store, call: S3Call) -> HttpResponse:
     root = parse_xml(await read_verified_body(store, call), "ObjectLockConfiguration", call)
     if child_text(root, "ObjectLockEnabled") != "Enabled":
         raise malformed_xml("ObjectLockEnabled must be Enabled.")
-    encoded_lock = encode_lock_config(None)
+    retention = None
     rule = root.find("Rule")
     if rule is not None:
         default = rule.find("DefaultRetention")
@@ -93,11 +92,8 @@ async def put_lock(store: S3Store, call: S3Call) -> HttpResponse:
         if len(periods) != 1:
             raise malformed_xml("A DefaultRetention has either Days or Years.")
         count = _read_count(periods[0].text or "")
-        is_days = periods[0].tag == "Days"
-        encoded_lock = encode_lock_config(
-            DefaultRetention(mode, "Days" if is_days else "Years", count)
-        )
-    await change_configuration(store, call, {LOCK: encoded_lock})
+        retention = DefaultRetention(mode, "Days" if periods[0].tag == "Days" else "Years", count)
+    await change_configuration(store, call, {LOCK: encode_lock_config(retention)})
     return HttpResponse(200, [])
 
 

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import base64
-
 from dynamo.features.access.permissions import object_permissions
 from dynamo.features.s3.call import S3Call
-from dynamo.features.s3.checksums import checksum_type, checksums_of
+from dynamo.features.s3.checksums import checksum_type, checksums_of, encode_digest
 from dynamo.features.s3.encryption import check_customer_key, encryption_headers, reject_sse_on_read
 from dynamo.features.s3.errors import invalid_argument
 from dynamo.features.s3.operations import Operations
@@ -15,7 +13,7 @@ from dynamo.features.s3.storage_classes import (
 )
 from dynamo.features.s3.store import S3Store, version_headers
 from dynamo.features.s3.stored_objects import find_authorized
-from dynamo.features.s3.xml import element, xml_response
+from dynamo.features.s3.xml import element, text_elements, xml_response
 from dynamo.http.errors import HttpResponse
 from dynamo.kernel.model.dates import date_ms_of
 from dynamo.kernel.model.formats.parts import Part, unquoted_s3_etag
@@ -57,12 +55,9 @@ async def get_object_attributes(store: S3Store, call: S3Call) -> HttpResponse:
         elements.append(element("StorageClass", storage_class_of(version.meta)))
     if "ObjectSize" in attribute_names:
         elements.append(element("ObjectSize", version.size))
-    response = xml_response("GetObjectAttributesResponse", elements)
-    last_modified = http_date(date_ms_of(version) // 1000)
-    response.headers.append((b"Last-Modified", last_modified.encode()))
-    response.headers.extend(version_headers(read_result.version_id))
-    response.headers.extend(encryption_headers(call, version))
-    return response
+    headers = [(b"Last-Modified", http_date(date_ms_of(version) // 1000).encode())]
+    headers += version_headers(read_result.version_id) + encryption_headers(call, version)
+    return xml_response("GetObjectAttributesResponse", elements, headers)
 
 
 def _checksum_element(checksums: dict[str, str]) -> str:
@@ -91,10 +86,9 @@ def _parts_element(call: S3Call, version: Version, parts: list[Part]) -> str:
     for part in page:
         checksum = ""
         if part.checksum and algorithm:
-            encoded_checksum = base64.b64encode(part.checksum).decode()
-            checksum = element(f"Checksum{algorithm.upper()}", encoded_checksum)
-        size = element("Size", part.size)
-        elements.append(element("Part", None, element("PartNumber", part.number), size, checksum))
+            checksum = element(f"Checksum{algorithm.upper()}", encode_digest(part.checksum))
+        fields = text_elements(PartNumber=part.number, Size=part.size)
+        elements.append(element("Part", None, fields, checksum))
     return element("ObjectParts", None, *elements)
 
 

@@ -19,10 +19,10 @@ from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.tagging import read_tags
 from dynamo.features.s3.uploads import read_verified_body
-from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
+from dynamo.features.s3.xml import child_text, element, parse_xml, text_elements, xml_response
 from dynamo.features.tags.rules import BUCKET_TAGS_MAX, TAGS
 from dynamo.http.errors import HttpResponse
-from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.versions import LOCK
 from dynamo.rest.bucket_editor import BucketEditor
 from dynamo.rest.parameters import read_idempotent_attempt
@@ -66,23 +66,19 @@ async def list_buckets(store: S3Store, call: S3Call) -> HttpResponse:
         and access.can_see_bucket(bucket)
         if call.query.get("bucket-region", REGION) == REGION
     ]
-    bucket_elements = [
-        element(
-            "Bucket",
-            None,
-            element("Name", bucket.name),
-            element("CreationDate", timestamp(bucket.created_ms)),
-            element("BucketRegion", REGION),
-        )
-        for bucket in buckets[:limit]
-    ]
     owner = element("Owner", None, user_elements(store.users, access.key_id))
-    elements = [owner, f"<Buckets>{''.join(bucket_elements)}</Buckets>"]
+    elements = [owner, f"<Buckets>{''.join(map(_bucket_element, buckets[:limit]))}</Buckets>"]
     if prefix:
         elements.append(element("Prefix", prefix))
     if len(buckets) > limit:
         elements.append(element("ContinuationToken", encode_token(buckets[limit - 1].name)))
     return xml_response("ListAllMyBucketsResult", elements)
+
+
+def _bucket_element(bucket: Bucket) -> str:
+    created_at = timestamp(bucket.created_ms)
+    fields = text_elements(Name=bucket.name, CreationDate=created_at, BucketRegion=REGION)
+    return element("Bucket", None, fields)
 
 
 @operations.route("PUT /bucket", "HeadBucket")

@@ -12,7 +12,7 @@ from dynamo.errors import BadRequest
 from dynamo.features.access.credentials import PARAMETERS_MAX
 from dynamo.features.access.permissions import RequestAccess, access_of
 from dynamo.features.s3.errors import S3Error, invalid_argument
-from dynamo.features.s3.multipart.pending import UploadName
+from dynamo.features.s3.multipart.stored_parts import UploadName
 from dynamo.http.browser_guard import find_subdomain
 from dynamo.http.ignored_options import OptionKind
 from dynamo.http.query import CACHED_PARAMETERS_MAX, count_parameters, parse_query

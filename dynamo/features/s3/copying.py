@@ -97,25 +97,19 @@ async def copy_object(store: S3Store, call: S3Call) -> HttpResponse:
     notes = read_upload_attributes(store, call, bucket, version if copies_tags else None)
     write_result = await store_object(store, call, upload, notes)
     assert write_result.version is not None
-    response = copy_response(call, "CopyObjectResult", write_result.version)
-    response.headers.extend(new_version_headers(write_result.version_id))
-    response.headers.extend(source_headers(source_read))
-    response.headers.extend(
-        store.expiry.expiration_headers(bucket.properties, call.key, write_result.version)
-    )
-    return response
+    headers = new_version_headers(write_result.version_id) + source_headers(source_read)
+    headers += store.expiry.expiration_headers(bucket.properties, call.key, write_result.version)
+    return copy_response(call, "CopyObjectResult", write_result.version, headers)
 
 
-def copy_response(call: S3Call, root_tag: str, version: Version) -> HttpResponse:
+def copy_response(call: S3Call, root_tag: str, version: Version, headers: Headers) -> HttpResponse:
     """Build the response to CopyObject or UploadPartCopy."""
     elements = [
         element("LastModified", timestamp(date_ms_of(version))),
         element("ETag", f'"{unquoted_s3_etag(version.etag)}"'),
         *checksum_elements(checksums_of(version)),
     ]
-    response = xml_response(root_tag, elements)
-    response.headers.extend(encryption_headers(call, version))
-    return response
+    return xml_response(root_tag, elements, encryption_headers(call, version) + headers)
 
 
 def checksum_elements(checksums: Mapping[str, str]) -> list[str]:

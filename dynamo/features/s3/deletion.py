@@ -24,7 +24,7 @@ from dynamo.features.s3.errors import S3Error, malformed_xml, status_and_code_of
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, version_headers
 from dynamo.features.s3.uploads import read_verified_body
-from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
+from dynamo.features.s3.xml import child_text, element, parse_xml, text_elements, xml_response
 from dynamo.features.versioning.version_deletion import VersionDeletion, delete_precondition_failed
 from dynamo.http.errors import HttpResponse
 from dynamo.http.route_description import FILE_DELETE
@@ -187,11 +187,7 @@ class _ListedObject:
             elements.append(element("VersionId", self.version_id))
         if isinstance(outcome, DynamoError):
             _, code = status_and_code_of(outcome)
-            elements += [element("Code", code), element("Message", str(outcome))]
-            return element("Error", None, *elements)
-        if outcome.marker_id:
-            elements += [
-                element("DeleteMarker", True),
-                element("DeleteMarkerVersionId", outcome.marker_id),
-            ]
+            return element("Error", None, *elements, text_elements(Code=code, Message=str(outcome)))
+        if marker_id := outcome.marker_id:
+            elements.append(text_elements(DeleteMarker=True, DeleteMarkerVersionId=marker_id))
         return element("Deleted", None, *elements)

@@ -9,6 +9,7 @@ import hashlib
 from dynamo.features.encryption.rules.content import CONTENT_KEY_BYTES
 from dynamo.features.encryption.service import CLUSTER_KEY, key_kind, require_no_customer_key
 from dynamo.features.s3.call import Headers, S3Call
+from dynamo.features.s3.checksums import encode_digest
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request, not_implemented
 from dynamo.features.s3.store import S3Store
 from dynamo.kernel.model.formats.metadata import KEY_META
@@ -75,7 +76,7 @@ def read_customer_key(call: S3Call, prefix: str = SSE_C_PREFIX) -> bytes | None:
         raise invalid_argument(
             f"The secret key must have {CONTENT_KEY_BYTES} bytes, encoded in base64."
         )
-    if _md5_base64(key) != digest:
+    if encode_digest(hashlib.md5(key, usedforsecurity=False).digest()) != digest:
         raise invalid_argument("The MD5 of the secret key is not the one that was sent.")
     return key
 
@@ -122,7 +123,3 @@ def _reject_kms_settings(call: S3Call) -> None:
             )
     if call.header(f"{SSE_HEADER}-bucket-key-enabled") not in (None, "false"):
         raise not_implemented("Bucket keys (SSE-KMS) are not supported.")
-
-
-def _md5_base64(key: bytes) -> str:
-    return base64.b64encode(hashlib.md5(key, usedforsecurity=False).digest()).decode()

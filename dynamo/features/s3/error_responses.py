@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dynamo.errors import NoSuchBucket, NoSuchFile, PreconditionFailed
 from dynamo.features.access.credentials import WrongSignature
 from dynamo.features.s3.errors import XML_CONTENT_TYPE, XML_DECLARATION, S3Error, status_and_code_of
-from dynamo.features.s3.xml import element
+from dynamo.features.s3.xml import element, text_elements
 from dynamo.http.errors import (
     HttpResponse,
     NotForS3,
@@ -26,19 +26,16 @@ def xml_error_response(
 ) -> HttpResponse:
     """Return the response for an error. `fields` are the headers of the request."""
     status, code = status_and_code_of(error)
-    detail = error_message(error)
     headers = [XML_CONTENT_TYPE, *(error.headers if isinstance(error, S3Error) else ())]
     headers += error_headers(error, status)
-    elements = [
-        element("Code", code),
-        element("Message", detail),
+    document = element(
+        "Error",
+        None,
+        text_elements(Code=code, Message=error_message(error)),
         _detail_elements(error, fields),
-        element("Resource", resource),
-        element("RequestId", request_id),
-    ]
-    return HttpResponse(
-        status, headers, XML_DECLARATION + element("Error", None, *elements).encode(), error
+        text_elements(Resource=resource, RequestId=request_id),
     )
+    return HttpResponse(status, headers, XML_DECLARATION + document.encode(), error)
 
 
 def describe_error(error: BaseException, path: bytes) -> HttpResponse:
@@ -64,7 +61,7 @@ def _detail_elements(error: BaseException, fields: Mapping[bytes, bytes]) -> str
     elif isinstance(error, PreconditionFailed):
         details = {"Condition": "If-Match" if b"if-match" in fields else "If-Unmodified-Since"}
     elif isinstance(error, WrongSignature):
-        return "".join(element(name, value) for name, value in error.signed_texts.items())
+        return text_elements(**error.signed_texts)
     else:
         return ""
     # XML cannot contain most characters that are not printable.

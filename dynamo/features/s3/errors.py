@@ -115,7 +115,6 @@ _CODES: dict[type[BaseException], str] = {
     TooManyBuckets: "TooManyBuckets",
     PreconditionFailed: "PreconditionFailed",
     RangeNotSatisfiable: "InvalidRange",
-    TooLarge: "EntityTooLarge",
     MethodNotAllowed: "MethodNotAllowed",
     UnsupportedFeature: "NotImplemented",
     Unavailable: "SlowDown",

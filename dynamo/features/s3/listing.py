@@ -22,6 +22,7 @@ from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.xml import ListedKey, element, escape_text, xml_response
 from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.requests import STRICT, ListEntry, Page
+from dynamo.kernel.model.folders import common_prefix_of
 from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX
 from dynamo.kernel.model.formats.parts import unquoted_s3_etag
 from dynamo.kernel.model.record import Version
@@ -95,13 +96,10 @@ async def list_objects(store: S3Store, call: S3Call) -> HttpResponse:
 def _read_v1_start(call: S3Call) -> str:
     """Return the V1 start key. A marker inside a common prefix skips that whole prefix."""
     marker = call.query.get("marker", "")
-    delimiter = call.query.get("delimiter", "")
     prefix = call.query.get("prefix", "")
-    if delimiter and marker.startswith(prefix):
-        end = marker.find(delimiter, len(prefix))
-        if end >= 0:
-            return marker[: end + len(delimiter)]
-    return marker
+    if not marker.startswith(prefix):
+        return marker
+    return common_prefix_of(marker, prefix, call.query.get("delimiter", "")) or marker
 
 
 def _v1_elements(call: S3Call, page: Page, encode: KeyEncoder) -> list[str]:

@@ -14,7 +14,7 @@ from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, version_headers
 from dynamo.features.s3.stored_objects import find_authorized, update_metadata
 from dynamo.features.s3.uploads import read_verified_body
-from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
+from dynamo.features.s3.xml import child_text, element, parse_xml, text_elements, xml_response
 from dynamo.features.tags.rules import (
     BUCKET_TAGS_MAX,
     OBJECT_TAGS_MAX,
@@ -37,9 +37,7 @@ operations = Operations()
 async def get_object_tags(store: S3Store, call: S3Call) -> HttpResponse:
     """Return the tags of an object, sorted by their keys."""
     read_result, version = await find_authorized(store, call)
-    response = _tags_response(dict(sorted(tags_of(version).items())))
-    response.headers.extend(version_headers(read_result.version_id))
-    return response
+    return _tags_response(dict(sorted(tags_of(version).items())), read_result.version_id)
 
 
 @operations.route(
@@ -134,9 +132,7 @@ def _encode_tags(pairs: list[tuple[str, str]], max_tags: int) -> str:
         raise S3Error(400, "InvalidTag", str(error)) from None
 
 
-def _tags_response(tags: dict[str, str]) -> HttpResponse:
-    elements = [
-        element("Tag", None, element("Key", name), element("Value", value))
-        for name, value in tags.items()
-    ]
-    return xml_response("Tagging", [element("TagSet", None, *elements)])
+def _tags_response(tags: dict[str, str], version_id: str = "") -> HttpResponse:
+    elements = [element("Tag", None, text_elements(Key=key, Value=tags[key])) for key in tags]
+    tag_set = element("TagSet", None, *elements)
+    return xml_response("Tagging", [tag_set], version_headers(version_id))

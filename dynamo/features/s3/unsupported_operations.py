@@ -11,7 +11,7 @@ from dynamo.features.s3.errors import XML_CONTENT_TYPE, XML_DECLARATION, S3Error
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_verified_body
-from dynamo.features.s3.xml import element, parse_xml, xml_response
+from dynamo.features.s3.xml import element, parse_xml, text_elements, xml_response
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request_head import RequestHead
 
@@ -43,12 +43,8 @@ def is_for_s3_control(head: RequestHead) -> bool:
 
 def reject_s3_control() -> HttpResponse:
     """Reject an S3 Control request with the error that makes Terraform fall back to S3 tagging."""
-    error = element(
-        "Error",
-        None,
-        element("Code", "MethodNotAllowed"),
-        element("Message", "S3 Control is not supported. Use the S3 API."),
-    )
+    message = "S3 Control is not supported. Use the S3 API."
+    error = element("Error", None, text_elements(Code="MethodNotAllowed", Message=message))
     body = XML_DECLARATION + element("ErrorResponse", None, error).encode()
     return HttpResponse(405, [XML_CONTENT_TYPE, (b"Allow", b"")], body)
 

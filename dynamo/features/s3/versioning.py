@@ -22,7 +22,14 @@ from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_verified_body
 from dynamo.features.s3.validation.documents import is_disabled
-from dynamo.features.s3.xml import child_text, element, escape_text, parse_xml, xml_response
+from dynamo.features.s3.xml import (
+    child_text,
+    element,
+    escape_text,
+    parse_xml,
+    text_elements,
+    xml_response,
+)
 from dynamo.features.versioning.listing import VersionPage, list_file_versions
 from dynamo.features.versioning.rules.file_versions import FileVersion, versioning_of
 from dynamo.features.versioning.rules.listed_dates import VersionMarker, format_marker, list_dates
@@ -107,11 +114,8 @@ async def list_versions(store: S3Store, call: S3Call) -> HttpResponse:
             options=STRICT,
         )
     elements = [
-        element("Name", call.bucket),
-        element("Prefix", encode(prefix)),
-        element("KeyMarker", encode(key)),
-        element("VersionIdMarker", marker_text),
-        element("MaxKeys", limit),
+        text_elements(Name=call.bucket, Prefix=encode(prefix), KeyMarker=encode(key)),
+        text_elements(VersionIdMarker=marker_text, MaxKeys=limit),
         *page_elements(call, encode, page.next is not None),
     ]
     dates_ms = list_dates(page.versions + page.lookahead, marker)

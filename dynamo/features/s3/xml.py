@@ -45,6 +45,11 @@ def element(name: str, value: object = None, *children: str) -> str:
     return f"<{name}>{'' if value is None else escape_text(value)}{''.join(children)}</{name}>"
 
 
+def text_elements(**values: object) -> str:
+    """Return one element with text for each argument, in their order."""
+    return "".join([element(name, value) for name, value in values.items()])
+
+
 def escape_text(value: object) -> str:
     """Escape a value for XML, replacing illegal characters with question marks.
 
@@ -65,10 +70,12 @@ def _char_reference(match: re.Match[str]) -> str:
     return f"&#{ord(match[0])};"
 
 
-def xml_response(root_tag: str, children: Iterable[str]) -> HttpResponse:
+def xml_response(
+    root_tag: str, children: Iterable[str], headers: Iterable[tuple[bytes, bytes]] = ()
+) -> HttpResponse:
     """Return a response with one element of the S3 namespace."""
     body = f'<{root_tag} xmlns="{NAMESPACE}">{"".join(children)}</{root_tag}>'
-    return HttpResponse(200, [XML_CONTENT_TYPE], XML_DECLARATION + body.encode())
+    return HttpResponse(200, [XML_CONTENT_TYPE, *headers], XML_DECLARATION + body.encode())
 
 
 def parse_xml(

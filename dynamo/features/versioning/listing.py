@@ -26,7 +26,7 @@ from dynamo.kernel.model.formats.versions import NULL, make_version_id, record_k
 from dynamo.kernel.model.record import Version
 
 
-@attrs.frozen(kw_only=True)
+@attrs.frozen
 class VersionPage:
     """A page of a listing of all versions, ordered by key, and the newest first for each key."""
 
@@ -58,8 +58,8 @@ async def list_file_versions(
     bucket: str,
     *,
     prefix: str,
-    delimiter: str,
-    start_after: tuple[str, str],
+    delimiter: str = "",
+    start_after: tuple[str, str] = ("", ""),
     limit: int,
     options: RequestOptions,
     bounded: bool = False,
@@ -156,12 +156,7 @@ async def _collect_versions(
             version_scan.skip(common_prefix)
             continue
         if len(versions) + len(prefixes) >= limit:
-            return VersionPage(
-                versions=tuple(versions),
-                prefixes=tuple(prefixes),
-                next=cursor,
-                lookahead=(version,),
-            )
+            return VersionPage(tuple(versions), tuple(prefixes), cursor, lookahead=(version,))
         scan.note_listed()
         if common_prefix:
             prefixes.append(common_prefix)

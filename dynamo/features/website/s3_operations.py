@@ -67,19 +67,11 @@ def _read_site(root: ElementTree.Element) -> Website:
                 f"{_REDIRECT_ALL_TAG} needs a HostName, and must be the only element."
             )
         return Website(moved=redirect)
-    index_page = _read_page_name(root, "IndexDocument", "Suffix")
-    error_page = _read_page_name(root, "ErrorDocument", "Key")
-    routing_rules = root.find("RoutingRules")
-    if routing_rules is None:
-        return Website(index_page, error_page)
-    return Website(index_page, error_page, tuple(map(_read_rule, routing_rules)))
-
-
-def _read_page_name(root: ElementTree.Element, name: str, child_tag: str) -> str:
-    page_element = root.find(name)
-    if page_element is None:
-        return ""
-    return child_text(page_element, child_tag) or ""
+    return Website(
+        root.findtext("IndexDocument/Suffix", ""),
+        root.findtext("ErrorDocument/Key", ""),
+        tuple(map(_read_rule, root.iterfind("RoutingRules/RoutingRule"))),
+    )
 
 
 def _read_rule(rule: ElementTree.Element) -> RedirectRule:

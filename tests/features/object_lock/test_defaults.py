@@ -10,7 +10,8 @@ import pytest
 
 from dynamo.features.object_lock.buckets import LockedBucketGuard
 from dynamo.features.object_lock.rules import EARLIER_CONFIG, Retention, retention_of
-from dynamo.features.s3.multipart.pending import UploadName, find_upload
+from dynamo.features.s3.multipart.pending import find_upload
+from dynamo.features.s3.multipart.stored_parts import UploadName
 from dynamo.kernel.coordinator.bodies.contents import FileContentService
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.documents import make_documents

@@ -20,10 +20,11 @@ from dynamo.features.access.rules.acl import (
 )
 from dynamo.features.access.rules.operation import Arguments
 from dynamo.features.access.rules.s3_actions import PERMISSIONS, Permission
-from dynamo.features.s3.access.acl_headers import CANNED_ACL_HEADER, GRANT_HEADERS
+from dynamo.features.s3.access.arguments import CANNED_ACL_HEADER, GRANT_HEADERS
 from dynamo.features.s3.access.users import Users, find_by_email, find_user, user_elements
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request
+from dynamo.features.s3.store import version_headers
 from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
 from dynamo.http.errors import HttpResponse
 
@@ -36,31 +37,26 @@ _GROUPS_BY_URI = {uri: group for group, uri in _GROUP_URIS.items()}
 _XSI_NAMESPACE = "http://www.w3.org/2001/XMLSchema-instance"
 
 
-def acl_response(acl: Acl, users: Users) -> HttpResponse:
+def acl_response(acl: Acl, users: Users, version_id: str = "") -> HttpResponse:
     """Return an AccessControlPolicy response, listing groups before users."""
     grants = "".join(
-        element(
-            "Grant",
-            None,
-            _grantee_element(grant.grantee, users),
-            element("Permission", grant.permission),
-        )
+        _grant_element(grant, users)
         for grant in sorted(acl.grants, key=lambda grant: grant.grantee not in GROUPS)
     )
     owner = element("Owner", None, user_elements(users, acl.owner))
-    return xml_response(
-        "AccessControlPolicy", (owner, f"<AccessControlList>{grants}</AccessControlList>")
-    )
+    elements = (owner, f"<AccessControlList>{grants}</AccessControlList>")
+    return xml_response("AccessControlPolicy", elements, version_headers(version_id))
 
 
-def _grantee_element(name: str, users: Users) -> str:
-    if name in GROUPS:
+def _grant_element(grant: Grant, users: Users) -> str:
+    if grant.grantee in GROUPS:
         grantee_type = "Group"
-        content = element("URI", _GROUP_URIS[name])
+        content = element("URI", _GROUP_URIS[grant.grantee])
     else:
         grantee_type = "CanonicalUser"
-        content = user_elements(users, name)
-    return f'<Grantee xmlns:xsi="{_XSI_NAMESPACE}" xsi:type="{grantee_type}">{content}</Grantee>'
+        content = user_elements(users, grant.grantee)
+    grantee = f'<Grantee xmlns:xsi="{_XSI_NAMESPACE}" xsi:type="{grantee_type}">{content}</Grantee>'
+    return element("Grant", None, grantee, element("Permission", grant.permission))
 
 
 def add_grant_headers(arguments: Arguments, acl: Acl) -> Arguments:
@@ -88,11 +84,10 @@ def has_acl_headers(call: S3Call) -> bool:
 def parse_acl_headers(call: S3Call, owner: str, bucket_owner: str, users: Users) -> Acl | None:
     """Parse `x-amz-acl` or `x-amz-grant-*`. Return None if neither is present."""
     canned_name = call.header(CANNED_ACL_HEADER)
-    grant_headers = [(call.header(name), permission) for name, permission in GRANT_HEADERS.items()]
     grants = [
         (header_value, permission)
-        for header_value, permission in grant_headers
-        if header_value is not None
+        for name, permission in GRANT_HEADERS.items()
+        if (header_value := call.header(name)) is not None
     ]
     if canned_name is not None and grants:
         raise invalid_request("Send either x-amz-acl or the x-amz-grant-* headers, not both.")

@@ -21,7 +21,7 @@ from dynamo.features.s3.access.acl_format import (
     parse_acl_body,
     parse_acl_headers,
 )
-from dynamo.features.s3.access.acl_headers import CANNED_ACL_HEADER
+from dynamo.features.s3.access.arguments import CANNED_ACL_HEADER
 from dynamo.features.s3.access.policies import parse_ownership, reject_acl_grants
 from dynamo.features.s3.bucket_configuration import change_configuration
 from dynamo.features.s3.call import S3Call
@@ -62,9 +62,7 @@ async def change_bucket_acl(store: S3Store, call: S3Call, acl: Acl) -> None:
     call.access.require("PutBucketAcl", call.bucket, arguments=arguments)
 
     def edit(properties: BucketProperties) -> dict[str, str]:
-        rules = rules_from_properties(call.bucket, properties)
-        _require_acls_enabled(rules, call, acl)
-        _check_public_block(rules, acl)
+        _require_acl_allowed(rules_from_properties(call.bucket, properties), call, acl)
         return {ACL: "" if acl.is_private else encode_acl(acl)}
 
     await change_configuration(store, call, edit)
@@ -99,8 +97,8 @@ async def _read_requested_acl(store: S3Store, call: S3Call, owner: str, bucket_o
     return acl
 
 
-def _require_acls_enabled(rules: BucketRules, call: S3Call, acl: Acl) -> None:
-    """If ACLs are disabled, reject any ACL other than full control for the bucket owner."""
+def _require_acl_allowed(rules: BucketRules, call: S3Call, acl: Acl) -> None:
+    """Reject a blocked public ACL, and if ACLs are disabled, all but the owner's full control."""
     canned_name = call.header(CANNED_ACL_HEADER)
     if not rules.has_acls and not (
         acl.is_private if canned_name is None else canned_name == _BUCKET_OWNER_ACL
@@ -110,9 +108,6 @@ def _require_acls_enabled(rules: BucketRules, call: S3Call, acl: Acl) -> None:
             "AccessControlListNotSupported",
             "ACLs are disabled in this bucket, because it has BucketOwnerEnforced.",
         )
-
-
-def _check_public_block(rules: BucketRules, acl: Acl) -> None:
     if acl.is_public and rules.block.block_public_acls:
         raise S3Error(403, "AccessDenied", "The bucket's public access block forbids public ACLs.")
 
@@ -123,9 +118,8 @@ async def get_object_acl(store: S3Store, call: S3Call) -> HttpResponse:
     permissions = object_permissions(version)
     rules = rules_of(read_result.bucket)
     acl = None if permissions is None or not rules.has_acls else permissions.acl
-    response = acl_response(acl or private_acl(read_result.bucket.properties.owner), store.users)
-    response.headers.extend(version_headers(read_result.version_id))
-    return response
+    acl = acl or private_acl(read_result.bucket.properties.owner)
+    return acl_response(acl, store.users, read_result.version_id)
 
 
 @operations.route("PUT /bucket/key?acl", "PutObjectAcl", takes_version=True)
@@ -142,8 +136,7 @@ async def put_object_acl(store: S3Store, call: S3Call) -> HttpResponse:
     call.access.require(
         "", call.bucket, call.key, permissions, add_grant_headers(call.access.arguments, acl)
     )
-    _require_acls_enabled(rules, call, acl)
-    _check_public_block(rules, acl)
+    _require_acl_allowed(rules, call, acl)
     encoded_acl = _encode_object_acl(acl, bucket_owner) if rules.has_acls else ""
     version_id = await update_metadata(store, call, read_result, lambda _: {ACL: encoded_acl})
     return HttpResponse(200, version_headers(version_id))
@@ -164,8 +157,7 @@ def upload_acl_attribute(store: S3Store, call: S3Call, bucket: Bucket) -> dict[s
     acl = parse_acl_headers(call, owner or bucket_owner, bucket_owner, store.users)
     if acl is None:
         acl = private_acl(owner or bucket_owner)
-    _require_acls_enabled(rules, call, acl)
-    _check_public_block(rules, acl)
+    _require_acl_allowed(rules, call, acl)
     if any(grant.grantee not in (acl.owner, bucket_owner) for grant in acl.grants):
         authorize_upload_action(call, "PutObjectAcl")
         call.access.set_arguments(add_grant_headers(call.access.arguments, acl))

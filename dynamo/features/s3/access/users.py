@@ -10,7 +10,7 @@ from dynamo.features.access.rules.entries import StoredKey
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error, invalid_argument
 from dynamo.features.s3.store import S3Store
-from dynamo.features.s3.xml import element
+from dynamo.features.s3.xml import element, text_elements
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import Documents, text_of
 from dynamo.kernel.model.formats.authors import Author
@@ -31,9 +31,7 @@ def user_elements(users: Users, key_id: str) -> str:
 def marker_owner_element(author: Author) -> str:
     """Return the Owner element of a delete marker, which identifies its author."""
     name = author.name or author.key or author.kind
-    return element(
-        "Owner", None, element("ID", author.key or ANONYMOUS_OWNER), element("DisplayName", name)
-    )
+    return element("Owner", None, text_elements(ID=author.key or ANONYMOUS_OWNER, DisplayName=name))
 
 
 def find_user(users: Users, user_id: str) -> str:

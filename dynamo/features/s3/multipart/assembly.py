@@ -28,11 +28,10 @@ from dynamo.features.s3.multipart.pending import (
     NONCE_META,
     REPEATS_MAX,
     PendingUpload,
-    UploadName,
     copy_attributes,
     find_upload,
 )
-from dynamo.features.s3.multipart.stored_parts import find_part_keys, join_chunks
+from dynamo.features.s3.multipart.stored_parts import UploadName, find_part_keys, join_chunks
 from dynamo.features.s3.version_lookup import find_version
 from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.file_versions import versioning_of
@@ -147,7 +146,7 @@ class Completion:
         object_upload = await run(partial(self._assemble_object, upload, stored_parts, members))
         checksum = object_upload.meta[CHECKSUM_META_PREFIX + upload.algorithm]
         self.verify(upload, object_upload.body.length or 0, checksum)
-        key_lookup = find_part_keys(coordinator, upload.bucket, upload.key, upload.id)
+        key_lookup = find_part_keys(coordinator, upload)
         try:
             write_and_keys: list[Any] = await gather_results(
                 [self._claim_and_write(object_upload, outcome), key_lookup]
@@ -270,13 +269,7 @@ async def find_completed_object(
     bucket = await coordinator.find_bucket(name.bucket)
     if versioning_of(bucket.properties):
         page = await list_file_versions(
-            coordinator,
-            name.bucket,
-            prefix=name.key,
-            delimiter="",
-            start_after=("", ""),
-            limit=REPEATS_MAX,
-            options=STRICT,
+            coordinator, name.bucket, prefix=name.key, limit=REPEATS_MAX, options=STRICT
         )
         versions = [(file.version, file.id) for file in page.versions if file.key == name.key]
     else:

@@ -7,7 +7,6 @@ from functools import partial
 from itertools import pairwise
 from xml.etree import ElementTree
 
-from dynamo.features.s3.access.arguments import read_arguments
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksum_sizes import CHECKSUM_SIZES
 from dynamo.features.s3.checksums import (
@@ -18,18 +17,17 @@ from dynamo.features.s3.copying import checksum_elements
 from dynamo.features.s3.encryption import encryption_headers
 from dynamo.features.s3.errors import S3Error, invalid_request, malformed_xml
 from dynamo.features.s3.multipart.assembly import Completion, ListedPart, abort_upload
-from dynamo.features.s3.multipart.parts import require_customer_key
+from dynamo.features.s3.multipart.parts import authorize_call, require_customer_key
 from dynamo.features.s3.multipart.pending import (
     PendingUpload,
 )
-from dynamo.features.s3.multipart.permissions import authorize_continuation
 from dynamo.features.s3.multipart.stored_parts import (
     PARTS_MAX,
 )
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, new_version_headers
 from dynamo.features.s3.uploads import read_condition, read_verified_body
-from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
+from dynamo.features.s3.xml import child_text, element, parse_xml, text_elements, xml_response
 from dynamo.http.errors import HttpResponse
 from dynamo.http.route_description import FILE_WRITE
 from dynamo.kernel.model.record import Version
@@ -51,13 +49,7 @@ operations = Operations()
 @operations.route("POST /bucket/key?uploadId", "PutObject", unaudited=FILE_WRITE)
 async def complete_upload(store: S3Store, call: S3Call) -> HttpResponse:
     """Assemble the object from the listed parts."""
-    await authorize_continuation(
-        store.coordinator,
-        call.request,
-        call.upload_name,
-        partial(read_arguments, call),
-        makes_object=True,
-    )
+    await authorize_call(store, call, makes_object=True)
     claimed_checksums(call.fields)  # Reject a malformed checksum before reading the parts.
     body = await read_verified_body(store, call, _BODY_BYTES_MAX, has_checksum=False)
     run = store.in_thread if len(body) > _INLINE_BYTES_MAX else run_inline
@@ -109,7 +101,11 @@ def _verify_object(
     """Raise `S3Error` if the request's headers contradict the object that the parts make."""
     require_customer_key(store, call, upload)
     _verify_checksum(call, upload, checksum)
-    _check_size(call, size)
+    expected = call.header("x-amz-mp-object-size")
+    if expected is not None and expected.strip() != str(size):
+        raise invalid_request(
+            f"The parts have {size} bytes, but x-amz-mp-object-size is {expected}."
+        )
 
 
 def _verify_checksum(call: S3Call, upload: PendingUpload, checksum: str) -> None:
@@ -126,28 +122,15 @@ def _verify_checksum(call: S3Call, upload: PendingUpload, checksum: str) -> None
             raise S3Error(400, "BadDigest", f"The {name.upper()} does not match the object.")
 
 
-def _check_size(call: S3Call, size: int) -> None:
-    """Raise `S3Error` if `x-amz-mp-object-size` differs from `size`."""
-    expected = call.header("x-amz-mp-object-size")
-    if expected is not None and expected.strip() != str(size):
-        raise invalid_request(
-            f"The parts have {size} bytes, but x-amz-mp-object-size is {expected}."
-        )
-
-
 async def _completion_response(
     store: S3Store, call: S3Call, version: Version, version_id: str
 ) -> HttpResponse:
     bucket = await store.coordinator.find_bucket(call.bucket)
     elements = [
         element("Location", call.request.source.origin + call.request.path.decode("latin-1")),
-        element("Bucket", call.bucket),
-        element("Key", call.key),
-        element("ETag", f'"{version.etag}"'),
+        text_elements(Bucket=call.bucket, Key=call.key, ETag=f'"{version.etag}"'),
         *checksum_elements(checksums_of(version)),
     ]
-    response = xml_response("CompleteMultipartUploadResult", elements)
-    response.headers.extend(encryption_headers(call, version))
-    response.headers.extend(new_version_headers(version_id))
-    response.headers.extend(store.expiry.expiration_headers(bucket.properties, call.key, version))
-    return response
+    headers = encryption_headers(call, version) + new_version_headers(version_id)
+    headers += store.expiry.expiration_headers(bucket.properties, call.key, version)
+    return xml_response("CompleteMultipartUploadResult", elements, headers)

@@ -24,7 +24,7 @@ from dynamo.features.s3.storage_classes import (
 )
 from dynamo.features.s3.store import S3Store, headers_to_meta
 from dynamo.features.s3.uploads import DEFAULT_TYPE
-from dynamo.features.s3.xml import element, xml_response
+from dynamo.features.s3.xml import text_elements, xml_response
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request_body import BufferedBody
 from dynamo.http.route_description import FILE_WRITE
@@ -61,18 +61,13 @@ async def create_upload(store: S3Store, call: S3Call) -> HttpResponse:
     )
     initiated_ms = store.coordinator.wall_ms()
     upload = await start_upload(store.coordinator, file, store.new_id)
-    elements = (
-        element("Bucket", call.bucket),
-        element("Key", call.key),
-        element("UploadId", upload.id),
-    )
-    response = xml_response("InitiateMultipartUploadResult", elements)
-    response.headers.extend(store.expiry.abort_headers(bucket.properties, call.key, initiated_ms))
+    headers = [*store.expiry.abort_headers(bucket.properties, call.key, initiated_ms)]
     if checksum_choice is not None:
-        response.headers.append((b"X-Amz-Checksum-Algorithm", checksum_choice[0].upper().encode()))
-        response.headers.append((b"X-Amz-Checksum-Type", checksum_choice[1].encode()))
-    response.headers.extend(encryption_headers(call, upload.version))
-    return response
+        headers.append((b"X-Amz-Checksum-Algorithm", checksum_choice[0].upper().encode()))
+        headers.append((b"X-Amz-Checksum-Type", checksum_choice[1].encode()))
+    headers += encryption_headers(call, upload.version)
+    elements = text_elements(Bucket=call.bucket, Key=call.key, UploadId=upload.id)
+    return xml_response("InitiateMultipartUploadResult", [elements], headers)
 
 
 def _read_checksum_choice(call: S3Call) -> tuple[str, ChecksumType] | None:

@@ -7,7 +7,12 @@ from __future__ import annotations
 
 import attrs
 
-from dynamo.features.s3.multipart.stored_parts import find_parts, find_upload_ids, join_chunks
+from dynamo.features.s3.multipart.stored_parts import (
+    UploadName,
+    find_parts,
+    find_upload_ids,
+    join_chunks,
+)
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
@@ -41,7 +46,7 @@ class ImportUploads:
         key = self.key
         for upload_id in await self.list_uploads():
             if upload_id.endswith(content_name):
-                parts = await find_parts(coordinator, bucket_name, key, upload_id)
+                parts = await find_parts(coordinator, UploadName(bucket_name, key, upload_id))
                 return upload_id, [int(part.key.rpartition("/")[2]) for part in parts]
         upload_id = make_upload_id(coordinator.wall_ms(), content_name)
         marker_upload = Upload(body=BufferedBody(b""), is_plain=True, is_counted=not checks_quota)

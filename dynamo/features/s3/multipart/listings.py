@@ -19,7 +19,7 @@ from dynamo.features.s3.storage_classes import (
     storage_class_of,
 )
 from dynamo.features.s3.store import S3Store
-from dynamo.features.s3.xml import element, xml_response
+from dynamo.features.s3.xml import element, text_elements, xml_response
 from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.requests import ListEntry
 from dynamo.kernel.model.documents import Documents
@@ -43,31 +43,28 @@ async def list_parts(store: S3Store, call: S3Call) -> HttpResponse:
     limit = call.read_number("max-parts", _LIST_MAX, _LIST_MAX)
     parts = []
     if limit:
-        parts = await find_parts(
-            store.coordinator, call.bucket, call.key, upload.id, part_marker, limit + 1
-        )
+        parts = await find_parts(store.coordinator, upload, part_marker, limit + 1)
     page = parts[:limit]
     render_owners = _make_owners_renderer(store, call)
     elements = [
-        element("Bucket", call.bucket),
-        element("Key", call.key),
-        element("UploadId", upload.id),
+        text_elements(Bucket=call.bucket, Key=call.key, UploadId=upload.id),
         *render_owners(upload.version.notes),
         element("StorageClass", storage_class_of(upload.version.meta)),
         element("PartNumberMarker", part_marker),
         element("NextPartNumberMarker", part_number(page[-1]) if page else 0),
-        element("MaxParts", limit),
-        element("IsTruncated", len(parts) > limit),
+        text_elements(MaxParts=limit, IsTruncated=len(parts) > limit),
+        _checksum_elements(upload.checksum_choice),
+        *(_part_element(part, upload.algorithm) for part in page),
     ]
-    if upload.checksum_choice is not None:
-        elements.append(element("ChecksumAlgorithm", upload.checksum_choice[0].upper()))
-        elements.append(element("ChecksumType", upload.checksum_choice[1]))
-    elements += [_part_element(part, upload.algorithm) for part in page]
-    response = xml_response("ListPartsResult", elements)
-    bucket = call.known_bucket
     initiated_ms = wall_ms_of(upload.version.stamp)
-    response.headers.extend(store.expiry.abort_headers(bucket.properties, call.key, initiated_ms))
-    return response
+    headers = store.expiry.abort_headers(call.known_bucket.properties, call.key, initiated_ms)
+    return xml_response("ListPartsResult", elements, headers)
+
+
+def _checksum_elements(choice: tuple[str, str] | None) -> str:
+    if choice is None:
+        return ""
+    return text_elements(ChecksumAlgorithm=choice[0].upper(), ChecksumType=choice[1])
 
 
 def _make_owners_renderer(store: S3Store, call: S3Call) -> Callable[[Documents], tuple[str, str]]:
@@ -86,10 +83,8 @@ def _part_element(part: ListEntry, algorithm: str) -> str:
     return element(
         "Part",
         None,
-        element("PartNumber", part_number(part)),
-        element("LastModified", timestamp(part.modified_ms)),
-        element("ETag", f'"{part.etag}"'),
-        element("Size", part.size),
+        text_elements(PartNumber=part_number(part), LastModified=timestamp(part.modified_ms)),
+        text_elements(ETag=f'"{part.etag}"', Size=part.size),
         "" if checksum is None else element(f"Checksum{algorithm.upper()}", checksum),
     )
 
@@ -125,32 +120,23 @@ async def list_uploads(store: S3Store, call: S3Call) -> HttpResponse:
                 _upload_element(encode(name), next_id, entry, render_owners(entry.notes))
             )
     elements = [
-        element("Bucket", call.bucket),
-        element("KeyMarker", encode(key)),
-        element("UploadIdMarker", upload_id),
-        element("Prefix", encode(prefix)),
-        element("MaxUploads", limit),
+        text_elements(Bucket=call.bucket, KeyMarker=encode(key), UploadIdMarker=upload_id),
+        text_elements(Prefix=encode(prefix), MaxUploads=limit),
         *page_elements(call, encode, is_truncated),
     ]
     if is_truncated:
-        elements.append(element("NextKeyMarker", encode(next_key)))
-        elements.append(element("NextUploadIdMarker", next_id))
-    return xml_response(
-        "ListMultipartUploadsResult",
-        [*elements, *uploads, *prefix_elements(common_prefixes, encode)],
-    )
+        elements.append(text_elements(NextKeyMarker=encode(next_key), NextUploadIdMarker=next_id))
+    elements += uploads + prefix_elements(common_prefixes, encode)
+    return xml_response("ListMultipartUploadsResult", elements)
 
 
 def _upload_element(name: str, upload_id: str, entry: ListEntry, owners: Iterable[str]) -> str:
-    checksum_choice = decode_checksum_choice(entry.meta.get(CHECKSUM_META))
-    elements = [
-        element("Key", name),
-        element("UploadId", upload_id),
+    return element(
+        "Upload",
+        None,
+        text_elements(Key=name, UploadId=upload_id),
         *owners,
         element("StorageClass", storage_class_of(entry.meta)),
         element("Initiated", timestamp(entry.modified_ms)),
-    ]
-    if checksum_choice is not None:
-        elements.append(element("ChecksumAlgorithm", checksum_choice[0].upper()))
-        elements.append(element("ChecksumType", checksum_choice[1]))
-    return element("Upload", None, *elements)
+        _checksum_elements(decode_checksum_choice(entry.meta.get(CHECKSUM_META))),
+    )

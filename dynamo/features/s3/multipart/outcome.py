@@ -19,8 +19,10 @@ from twisted.internet.task import deferLater
 from dynamo.bounds import backoff
 from dynamo.errors import DynamoError, NotReady
 from dynamo.features.s3.multipart.stored_parts import (
+    UploadName,
     delete_parts,
     delete_parts_and_marker,
+    list_records,
     remove_upload,
 )
 from dynamo.http.request_body import BufferedBody
@@ -59,6 +61,10 @@ class UploadFinalizer:
     _etag: str = ""
     _pending_claim: Deferred[bool] | None = None
     _started_at: float = 0.0
+
+    @property
+    def _name(self) -> UploadName:
+        return UploadName(self.bucket, self.key, self.upload_id)
 
     @property
     def completion_attempt(self) -> Attempt:
@@ -145,15 +151,13 @@ class UploadFinalizer:
 
         Return once the marker is gone, because no client can see the remaining records.
         """
-        close_call = delete_parts_and_marker(
-            self.coordinator, self.bucket, self.key, self.upload_id, part_keys, joined_keys
-        )
+        close_call = delete_parts_and_marker(self.coordinator, self._name, part_keys, joined_keys)
         await gather_results([close_call, self.store_receipt(self.completion_attempt)])
         Deferred.fromCoroutine(self._delete_leftovers())
 
     async def _delete_leftovers(self) -> None:
         with suppress(DynamoError):
-            await delete_parts(self.coordinator, self.bucket, self.key, self.upload_id)
+            await delete_parts(self.coordinator, self._name)
             claims = await self._find_claims()
             await gather_in_batches(self._delete(claim.key) for claim in claims)
 
@@ -198,15 +202,7 @@ class UploadFinalizer:
         return await self._list(claims_prefix(self.key, self.upload_id))
 
     async def _list(self, prefix: str) -> tuple[ListEntry, ...]:
-        page = await self.coordinator.list(
-            self.bucket,
-            prefix=prefix,
-            delimiter="",
-            start_after="",
-            limit=CLAIMS_MAX,
-            options=STRICT,
-        )
-        return page.objects
+        return (await list_records(self.coordinator, self.bucket, prefix, CLAIMS_MAX)).objects
 
     async def _is_pending(self) -> bool:
         key = marker_key(self.key, self.upload_id)

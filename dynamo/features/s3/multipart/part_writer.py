@@ -120,7 +120,7 @@ async def _check_chunk_limit(
     chunks_max = max(count_chunks(bodies.max_bytes), count_chunks(bodies.large_body_bytes - 1))
     if number * chunks_max < CHUNKS_MAX:
         return
-    list_parts = partial(find_parts, coordinator, upload.bucket, upload.key, upload.id)
+    list_parts = partial(find_parts, coordinator, upload)
     usual_size = max([size, *(part.size for part in await list_parts(limit=1))])
     if number * count_chunks(usual_size) < CHUNKS_MAX:
         return  # All parts but the last are usually equal in size, and numbered consecutively.

@@ -41,13 +41,7 @@ operations = Operations()
 @operations.route("PUT /bucket/key?partNumber&uploadId", "PutObject", unaudited=FILE_WRITE)
 async def put_part(store: S3Store, call: S3Call) -> HttpResponse:
     """Store one part. A part that is sent again replaces the earlier one."""
-    await authorize_continuation(
-        store.coordinator,
-        call.request,
-        call.upload_name,
-        partial(read_arguments, call),
-        makes_object=False,
-    )
+    await authorize_call(store, call, makes_object=False)
     number = call.read_number("partNumber", 0, PARTS_MAX + 1)
     if not 1 <= number <= PARTS_MAX:
         raise invalid_argument(f"The part number must be a whole number from 1 to {PARTS_MAX}.")
@@ -59,6 +53,14 @@ async def put_part(store: S3Store, call: S3Call) -> HttpResponse:
     body = read_upload(store, call, customer_key, upload.algorithm)
     version = await _store_part(store, call, upload, number, body)
     return HttpResponse(200, write_response_headers(call, version))
+
+
+def authorize_call(store: S3Store, call: S3Call, *, makes_object: bool) -> Awaitable[None]:
+    """Raise `AccessDenied` unless the client may add to or complete the call's upload."""
+    arguments = partial(read_arguments, call)
+    return authorize_continuation(
+        store.coordinator, call.request, call.upload_name, arguments, makes_object=makes_object
+    )
 
 
 async def _copy_part(
@@ -73,11 +75,8 @@ async def _copy_part(
     source = StreamedBody(_stream_while_connected(call, pieces), stop - start)
     body = ChecksummedBody(source, DeclaredDigests(), upload.algorithm, store.in_thread)
     part = Upload(body=body, key=customer_key, describe=partial(body.describe, customer_key))
-    response = copy_response(
-        call, "CopyPartResult", await _store_part(store, call, upload, number, part)
-    )
-    response.headers.extend(source_headers(source_read))
-    return response
+    stored_part = await _store_part(store, call, upload, number, part)
+    return copy_response(call, "CopyPartResult", stored_part, source_headers(source_read))
 
 
 async def _stream_while_connected(

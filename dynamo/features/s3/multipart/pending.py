@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 
@@ -12,11 +11,12 @@ from msgspec.structs import replace
 from dynamo.errors import NoSuchFile
 from dynamo.features.s3.checksums import DEFAULT_ALGORITHM, ChecksumType
 from dynamo.features.s3.multipart.errors import NoSuchUpload
-from dynamo.features.s3.multipart.stored_parts import find_upload_ids
+from dynamo.features.s3.multipart.stored_parts import UploadName, find_upload_ids
 from dynamo.features.s3.version_lookup import find_version
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ListEntry, PutRequest, Upload
+from dynamo.kernel.model.folders import common_prefix_of
 from dynamo.kernel.model.formats.encryption import encrypts_by_default
 from dynamo.kernel.model.formats.metadata import KEY_META, SYSTEM_META_PREFIX
 from dynamo.kernel.model.formats.upload_names import (
@@ -24,7 +24,6 @@ from dynamo.kernel.model.formats.upload_names import (
     make_upload_id,
     marker_key,
     parse_marker_key,
-    part_key,
 )
 from dynamo.kernel.model.record import Version
 
@@ -41,27 +40,6 @@ attempt."""
 _LIST_MAX = 1000
 _LAST_CHAR = "\U0010ffff"
 """The highest code point. Appending it to a prefix skips the keys with that prefix."""
-
-
-_UPLOAD_ID = re.compile("[^\0/]{1,256}")
-
-
-@attrs.frozen
-class UploadName:
-    """The upload that a client names, which may not exist."""
-
-    bucket: str
-    key: str
-    id: str
-
-    def require_valid(self) -> None:
-        """Raise `NoSuchUpload` for an id that could select other internal records."""
-        if _UPLOAD_ID.fullmatch(self.id) is None:
-            raise NoSuchUpload
-
-    def part_key(self, number: int) -> str:
-        """Return the key under which a part is stored."""
-        return part_key(self.key, self.id, number)
 
 
 @attrs.frozen
@@ -177,11 +155,10 @@ async def iter_uploads(
         )
         for entry in page.objects:
             name, _ = parse_marker_key(entry.key)
-            end = name.find(delimiter, len(prefix)) if delimiter else -1
-            if end < 0:
+            common_prefix = common_prefix_of(name, prefix, delimiter)
+            if not common_prefix:
                 yield name, entry
                 continue
-            common_prefix = name[: end + len(delimiter)]
             if common_prefix != last_prefix and not key.startswith(common_prefix):
                 yield common_prefix, None
             last_prefix = common_prefix

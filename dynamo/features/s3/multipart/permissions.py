@@ -18,7 +18,8 @@ from dynamo.features.access.rules.operation import Arguments
 from dynamo.features.s3.access.arguments import NEW_OBJECT_HEADERS
 from dynamo.features.s3.multipart.assembly import find_completed_object
 from dynamo.features.s3.multipart.errors import NoSuchUpload
-from dynamo.features.s3.multipart.pending import UploadName, find_upload
+from dynamo.features.s3.multipart.pending import find_upload
+from dynamo.features.s3.multipart.stored_parts import UploadName
 from dynamo.http.request import Request
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket

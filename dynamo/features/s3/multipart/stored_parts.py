@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping
+import re
+from collections.abc import Awaitable, Container, Mapping
 
+import attrs
 from blake3 import blake3
 
+from dynamo.features.s3.multipart.errors import NoSuchUpload
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, StoredBody
 from dynamo.kernel.coordinator.client_disconnects import run_shielded
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.requests import STRICT, Attempt, ListEntry
+from dynamo.kernel.coordinator.requests import STRICT, Attempt, ListEntry, Page
 from dynamo.kernel.model.formats.upload_names import (
     make_joined_write_id,
     marker_key,
     parse_marker_key,
+    part_key,
     parts_prefix,
     receipts_key,
 )
@@ -28,27 +32,46 @@ DELETED_BYTES_MAX = 4 << 30
 """The number and size of the parts that are deleted at once. Their chunks share a commit."""
 
 
+_UPLOAD_ID = re.compile("[^\0/]{1,256}")
+
+
+@attrs.frozen
+class UploadName:
+    """The upload that a client names, which may not exist."""
+
+    bucket: str
+    key: str
+    id: str
+
+    def require_valid(self) -> None:
+        """Raise `NoSuchUpload` for an id that could select other internal records."""
+        if _UPLOAD_ID.fullmatch(self.id) is None:
+            raise NoSuchUpload
+
+    def part_key(self, number: int) -> str:
+        """Return the key under which a part is stored."""
+        return part_key(self.key, self.id, number)
+
+
+def list_records(
+    coordinator: Coordinator, bucket: str, prefix: str, limit: int, start_after: str = ""
+) -> Awaitable[Page]:
+    """List one page of the hidden records of uploads."""
+    return coordinator.list(
+        bucket, prefix=prefix, delimiter="", start_after=start_after, limit=limit, options=STRICT
+    )
+
+
 async def find_parts(
-    coordinator: Coordinator,
-    bucket: str,
-    key: str,
-    upload_id: str,
-    after: int = 0,
-    limit: int = PARTS_MAX,
+    coordinator: Coordinator, name: UploadName, after: int = 0, limit: int = PARTS_MAX
 ) -> list[ListEntry]:
     """Return up to `limit` parts with a number above `after`."""
     parts: list[ListEntry] = []
-    prefix = parts_prefix(key, upload_id)
+    prefix = parts_prefix(name.key, name.id)
     start_after = f"{prefix}{after:05d}" if after else ""
     while len(parts) < limit:
-        page = await coordinator.list(
-            bucket,
-            prefix=prefix,
-            delimiter="",
-            start_after=start_after,
-            limit=min(limit - len(parts), _PAGE_MAX),
-            options=STRICT,
-        )
+        page_size = min(limit - len(parts), _PAGE_MAX)
+        page = await list_records(coordinator, name.bucket, prefix, page_size, start_after)
         parts += page.objects
         if page.next is None:
             break
@@ -62,14 +85,7 @@ def part_number(part: ListEntry) -> int:
 
 async def find_upload_ids(coordinator: Coordinator, bucket: str, key: str, limit: int) -> list[str]:
     """Return the ids of up to `limit` unfinished uploads of one object."""
-    page = await coordinator.list(
-        bucket,
-        prefix=marker_key(key, ""),
-        delimiter="",
-        start_after="",
-        limit=limit,
-        options=STRICT,
-    )
+    page = await list_records(coordinator, bucket, marker_key(key, ""), limit)
     return [parse_marker_key(entry.key)[1] for entry in page.objects]
 
 
@@ -97,19 +113,18 @@ def join_chunks(parts: list[Version], part_list: bytes, holders: tuple[str, ...]
 
 async def remove_upload(coordinator: Coordinator, bucket: str, key: str, upload_id: str) -> None:
     """Delete an upload, even if the client disconnects."""
+    name = UploadName(bucket, key, upload_id)
 
     async def delete_records() -> None:
-        await delete_parts_and_marker(coordinator, bucket, key, upload_id)
-        await delete_parts(coordinator, bucket, key, upload_id)
+        await delete_parts_and_marker(coordinator, name)
+        await delete_parts(coordinator, name)
 
     await run_shielded(delete_records())
 
 
 async def delete_parts_and_marker(
     coordinator: Coordinator,
-    bucket: str,
-    key: str,
-    upload_id: str,
+    name: UploadName,
     part_keys: Mapping[str, int] | None = None,
     joined_keys: Container[str] = (),
 ) -> None:
@@ -118,15 +133,13 @@ async def delete_parts_and_marker(
     Call `delete_parts` afterwards for parts that arrived in between. Later ones are deleted by
     their own requests.
     """
-    await delete_parts(coordinator, bucket, key, upload_id, part_keys, joined_keys)
-    await coordinator.delete(bucket, marker_key(key, upload_id), options=STRICT)
+    await delete_parts(coordinator, name, part_keys, joined_keys)
+    await coordinator.delete(name.bucket, marker_key(name.key, name.id), options=STRICT)
 
 
 async def delete_parts(
     coordinator: Coordinator,
-    bucket: str,
-    key: str,
-    upload_id: str,
+    name: UploadName,
     part_keys: Mapping[str, int] | None = None,
     joined_keys: Container[str] = (),
 ) -> None:
@@ -135,33 +148,27 @@ async def delete_parts(
     `joined_keys` are the parts of the completed object. A replica that lacks it keeps their chunks
     (`dynamo.kernel.storage.records.retained_parts`).
     """
-    keys = (
-        await find_part_keys(coordinator, bucket, key, upload_id)
-        if part_keys is None
-        else part_keys
-    )
+    keys = await find_part_keys(coordinator, name) if part_keys is None else part_keys
 
-    async def delete(part_key: str) -> None:
+    async def delete(key: str) -> None:
         attempt = None
-        if part_key in joined_keys:
+        if key in joined_keys:
             attempt = Attempt(make_joined_write_id(coordinator.replicas.stamp()), first=True)
-        await coordinator.delete(bucket, part_key, options=STRICT, attempt=attempt)
+        await coordinator.delete(name.bucket, key, options=STRICT, attempt=attempt)
 
     batch_size = DELETED_BYTES_MAX // max([1, *keys.values()])
     await gather_in_batches(map(delete, keys), max(1, min(batch_size, DELETES_MAX)))
 
 
-async def find_part_keys(
-    coordinator: Coordinator, bucket: str, key: str, upload_id: str
-) -> dict[str, int]:
+async def find_part_keys(coordinator: Coordinator, name: UploadName) -> dict[str, int]:
     """Return the sizes of an upload's parts by key, with the part list of an older release."""
 
     async def list_part_keys() -> dict[str, int]:
-        parts = await find_parts(coordinator, bucket, key, upload_id)
-        return {part.key: part.size for part in parts}
+        return {part.key: part.size for part in await find_parts(coordinator, name)}
 
     async def find_list_key() -> dict[str, int]:
-        read_result = await coordinator.get(bucket, receipts_key(key, upload_id), options=STRICT)
+        key = receipts_key(name.key, name.id)
+        read_result = await coordinator.get(name.bucket, key, options=STRICT)
         return {read_result.key: 0} if read_result.record.siblings() else {}
 
     part_sizes, list_size = await gather_results([list_part_keys(), find_list_key()])

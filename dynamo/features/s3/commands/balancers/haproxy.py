@@ -77,13 +77,10 @@ def _render_acl(name: str, patterns: tuple[str, ...]) -> str:
 def _render_servers(addresses: dict[str, str], check_options: str, upstreams: Upstreams) -> str:
     dns_nodes = {node.name for node in upstreams.nodes if find_host_name(node.api)}
     servers = list(addresses.items())
-    servers += [
-        (f"{name}:dns", f"{address} resolvers dynamo init-addr none")
-        if find_host_name(address)
-        else (f"{name}:dns", address)
-        for name, address in addresses.items()
-        if name in dns_nodes
-    ]
+    for name, address in addresses.items():
+        if name in dns_nodes:
+            options = " resolvers dynamo init-addr none" if find_host_name(address) else ""
+            servers.append((f"{name}:dns", address + options))
     lines = [
         f"    server {name} {address} {check_options.format(name=name)}"
         for name, address in servers
