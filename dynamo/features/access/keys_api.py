@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Annotated
 
+import attrs
 import msgspec
 from msgspec import UNSET, UnsetType
 
@@ -73,6 +75,11 @@ _NEW_KEY_BYTES_MAX = BODY_BYTES_MAX + 2 * POLICY_BYTES_MAX
 """Escaping may double the size of the policy."""
 
 KEY_ID: ParameterTypes = {"key_id": documented(str, "The id of an access key.")}
+describe_key_route = partial(describe, "Keys", balancing="once", path=KEY_ID)
+"""Describes a route of the admin below `/v1/keys/<key_id>`."""
+
+_describe_owner_route = partial(describe, "Keys", needs="own bucket", balancing="repeat")
+
 _GRANT_FILTERS: ParameterTypes = {
     "right": documented(RightName, "Remove only this permission."),
     "prefix": documented(str, "Remove only the grants for this prefix."),
@@ -238,22 +245,16 @@ class _RightsJson(msgspec.Struct):
     """Grants that apply to all buckets. Only the admin can change them."""
 
 
+@attrs.define(eq=False, repr=False)
 class KeysApi:
     """Key management routes. `wall_clock()` returns Unix time."""
 
-    app = ApiRoutes()
+    _keys: AccessKeyManager
+    _coordinator: Coordinator
+    _wall_clock: Callable[[], float]
+    _problems: PolicyProblemSource
 
-    def __init__(
-        self,
-        keys: AccessKeyManager,
-        coordinator: Coordinator,
-        wall_clock: Callable[[], float],
-        problems: PolicyProblemSource,
-    ) -> None:
-        self._keys = keys
-        self._coordinator = coordinator
-        self._wall_clock = wall_clock
-        self._problems = problems
+    app = ApiRoutes()
 
     @app.route("/v1/keys", methods=["POST"])
     @describe(
@@ -291,13 +292,8 @@ class KeysApi:
         return self._secret_response(new_key, 201)
 
     @app.route("/v1/keys/<key_id>/rotate", methods=["POST"])
-    @describe(
-        "Keys",
-        balancing="once",
-        path=KEY_ID,
-        body=_KeyRotationJson,
-        responses={200: _MadeKeyJson},
-        errors=(NoSuchKey, UnsupportedFeature),
+    @describe_key_route(
+        body=_KeyRotationJson, responses={200: _MadeKeyJson}, errors=(NoSuchKey, UnsupportedFeature)
     )
     async def rotate_key(self, request: Request, key_id: str) -> HttpResponse:
         """Replace the secret of an access key, keeping its ID, permissions and buckets."""
@@ -310,10 +306,7 @@ class KeysApi:
         return self._secret_response(new_key, 200)
 
     @app.route("/v1/keys/<key_id>/expiry", methods=["PUT"])
-    @describe(
-        "Keys",
-        balancing="once",
-        path=KEY_ID,
+    @describe_key_route(
         body=_KeyExpiryJson,
         responses={204: ResponseSpec(None, "All nodes that are up apply the new expiry.")},
         errors=(NoSuchKey,),
@@ -354,10 +347,7 @@ class KeysApi:
         return json_response(_KeysJson(descriptions, survey.silent_nodes))
 
     @app.route("/v1/keys/<key_id>", methods=["DELETE"])
-    @describe(
-        "Keys",
-        balancing="once",
-        path=KEY_ID,
+    @describe_key_route(
         headers=IDEMPOTENCY_HEADER,
         responses={200: _RevokedKeyJson},
         errors=(NoSuchKey, ResultReplaced),
@@ -394,7 +384,7 @@ class KeysApi:
         return HttpResponse(204, [])
 
     @app.route("/v1/buckets/<bucket>/keys", methods=["GET"])
-    @describe("Keys", needs="own bucket", balancing="repeat", responses={200: _RightsJson})
+    @_describe_owner_route(responses={200: _RightsJson})
     async def list_rights(self, request: Request, bucket: str) -> HttpResponse:
         """List the grants in a bucket."""
         read_query(request, NO_PARAMETERS)
@@ -412,10 +402,7 @@ class KeysApi:
         )
 
     @app.route("/v1/buckets/<bucket>/keys/<key_id>", methods=["PUT"])
-    @describe(
-        "Keys",
-        needs="own bucket",
-        balancing="repeat",
+    @_describe_owner_route(
         path=KEY_ID,
         headers=IDEMPOTENCY_HEADER,
         body=_NewRightJson,
@@ -428,10 +415,7 @@ class KeysApi:
         return await self._add_grant(request, bucket_entry.bucket_id, bucket_entry.name, key_id)
 
     @app.route("/v1/keys/<key_id>/rights", methods=["PUT"])
-    @describe(
-        "Keys",
-        balancing="once",
-        path=KEY_ID,
+    @describe_key_route(
         headers=IDEMPOTENCY_HEADER,
         body=_NewRightJson,
         responses={200: _GivenRightJson},
@@ -468,10 +452,7 @@ class KeysApi:
         )
 
     @app.route("/v1/buckets/<bucket>/keys/<key_id>", methods=["DELETE"])
-    @describe(
-        "Keys",
-        needs="own bucket",
-        balancing="repeat",
+    @_describe_owner_route(
         path=KEY_ID,
         query=_GRANT_FILTERS,
         headers=IDEMPOTENCY_HEADER,
@@ -486,10 +467,7 @@ class KeysApi:
         return await self._remove_grants(request, bucket_entry.bucket_id, key_id)
 
     @app.route("/v1/keys/<key_id>/rights", methods=["DELETE"])
-    @describe(
-        "Keys",
-        balancing="once",
-        path=KEY_ID,
+    @describe_key_route(
         query=_GRANT_FILTERS,
         headers=IDEMPOTENCY_HEADER,
         responses={204: ResponseSpec(None, "The grants were removed.")},

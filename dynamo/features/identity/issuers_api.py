@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 import re
+from functools import partial
 from typing import Annotated
 
 import attrs
 import msgspec
 from msgspec import Meta
 
-from dynamo.errors import BadRequest, OperationRefused, UnsupportedFeature
+from dynamo.errors import OperationRefused, UnsupportedFeature
 from dynamo.features.access.credentials import Credentials
 from dynamo.features.access.keys import NoSuchKey
 from dynamo.features.access.permissions import access_of
 from dynamo.features.identity.issuer_client import IssuerClient, IssuerFailed
 from dynamo.features.identity.registry import IssuerRegistry, NoSuchIssuer
 from dynamo.features.identity.rules.identity_token import parse_key_set
-from dynamo.features.identity.rules.sts_requests import DURATION_S_MAX, DURATION_S_MIN
+from dynamo.features.identity.rules.sts_requests import (
+    DURATION_S_MAX,
+    DURATION_S_MIN,
+    bad_parameter,
+)
 from dynamo.features.identity.rules.trust import Issuer, TrustRule
 from dynamo.features.identity.web_identity import WebIdentityVerifier
 from dynamo.http.certificates import read_authorities
@@ -37,6 +42,8 @@ ISSUER_NAME: ParameterTypes = {"issuer": documented(str, "The name of an issuer.
 
 _NO_KEYS = "has no public signing key. It needs an RSA (2048 bits or more), EC or Ed25519 key"
 _Text = Annotated[str, Meta(max_length=500)]
+
+describe_issuer_route = partial(describe, "Keys", balancing="once", path=ISSUER_NAME)
 
 
 class _NewIssuer(msgspec.Struct, forbid_unknown_fields=True):
@@ -156,10 +163,7 @@ class IssuersApi:
         return json_response(_Issuers([self._describe(*item) for item in issuers]))
 
     @app.route("/v1/issuers/<issuer>", methods=["PUT"])
-    @describe(
-        "Keys",
-        balancing="once",
-        path=ISSUER_NAME,
+    @describe_issuer_route(
         body=_NewIssuer,
         responses={200: _Issuer},
         errors=(
@@ -193,12 +197,7 @@ class IssuersApi:
         return json_response(self._describe(name, settings))
 
     @app.route("/v1/issuers/<issuer>", methods=["DELETE"])
-    @describe(
-        "Keys",
-        balancing="once",
-        path=ISSUER_NAME,
-        responses={204: ResponseSpec(description="The issuer was removed.")},
-    )
+    @describe_issuer_route(responses={204: ResponseSpec(description="The issuer was removed.")})
     async def delete_issuer(self, request: Request, issuer: str) -> HttpResponse:
         """Remove an issuer and its trust rules, and end their sessions."""
         read_query(request, NO_PARAMETERS)
@@ -208,10 +207,7 @@ class IssuersApi:
         return HttpResponse(204, [])
 
     @app.route("/v1/issuers/<issuer>/logout", methods=["POST"])
-    @describe(
-        "Keys",
-        balancing="once",
-        path=ISSUER_NAME,
+    @describe_issuer_route(
         body=_Logout,
         responses={200: _LoggedOut},
         errors=(
@@ -257,7 +253,7 @@ class IssuersApi:
         self.registry.require_support()
         issuer = await self.registry.fetch_issuer(_check_name(params.issuer))
         if params.admin and not issuer.client_id:
-            raise _bad_parameter(
+            raise bad_parameter(
                 "A rule for the admin is for the console, so its issuer needs a client ID."
             )
         rule = TrustRule(params.issuer, issuer.id, params.claims, params.key_id)
@@ -277,7 +273,7 @@ class IssuersApi:
         """Remove a trust rule, and end its sessions."""
         read_query(request, NO_PARAMETERS)
         if not re.fullmatch("[0-9a-f]{16}", rule_id):
-            raise _bad_parameter("The ID of a trust rule has 16 hexadecimal digits.")
+            raise bad_parameter("The ID of a trust rule has 16 hexadecimal digits.")
         await self.registry.remove_rule(rule_id)
         return HttpResponse(204, [])
 
@@ -338,7 +334,7 @@ def _describe_rule(rule_id: str, rule: TrustRule) -> _TrustRule:
 
 def _check_name(name: str) -> str:
     if not re.fullmatch(r"\w[\w.-]{0,63}", name, re.ASCII):
-        raise _bad_parameter("The name of an issuer has 1 to 64 letters, digits, dots, - or _.")
+        raise bad_parameter("The name of an issuer has 1 to 64 letters, digits, dots, - or _.")
     return name
 
 
@@ -347,32 +343,32 @@ def _check_issuer(params: _NewIssuer) -> None:
         try:
             parse_url(url)
         except ValueError as error:
-            raise _bad_parameter(f"The URL {error}.") from None
+            raise bad_parameter(f"The URL {error}.") from None
     if re.search(r"[?#]|/\.well-known/", params.url):
-        raise _bad_parameter(
+        raise bad_parameter(
             "Give the URL as in the claim `iss`, without /.well-known/... or a query."
         )
     if not (params.audiences or params.client_id):
-        raise _bad_parameter(
+        raise bad_parameter(
             "An issuer needs an audience for STS, a client ID for the console, or both."
         )
     if not all(value and value.isprintable() for value in params.audiences + params.scopes):
-        raise _bad_parameter("An audience or scope is empty, or contains a control character.")
+        raise bad_parameter("An audience or scope is empty, or contains a control character.")
     if params.client_secret and not params.client_id:
-        raise _bad_parameter("A client secret needs a client ID.")
+        raise bad_parameter("A client secret needs a client ID.")
     if params.keys and params.keys_url:
-        raise _bad_parameter("Give either the signing keys or their URL.")
+        raise bad_parameter("Give either the signing keys or their URL.")
     if not re.fullmatch("[!-~]*", params.token):
-        raise _bad_parameter("The bearer token contains an invalid character. Copy it again.")
+        raise bad_parameter("The bearer token contains an invalid character. Copy it again.")
 
 
 def _check_rule(params: _NewTrustRule) -> None:
     if params.admin == (params.key_id is not None):
-        raise _bad_parameter("Give either key_id or admin.")
+        raise bad_parameter("Give either key_id or admin.")
     if not all(name and pattern for name, pattern in params.claims.items()):
-        raise _bad_parameter("Each claim needs a name and a value.")
+        raise bad_parameter("Each claim needs a name and a value.")
     if not any(pattern.strip("*") for pattern in params.claims.values()):
-        raise _bad_parameter(
+        raise bad_parameter(
             "This rule would match every user of the issuer. Require a value of a claim."
         )
 
@@ -382,7 +378,7 @@ def _read_ca(text: str) -> str:
         certificates = read_certificates(text.encode())
         read_authorities(certificates)
     except ValueError as error:
-        raise _bad_parameter(f"ca {error}.") from None
+        raise bad_parameter(f"ca {error}.") from None
     return certificates
 
 
@@ -390,11 +386,7 @@ def _read_public_keys(text: str) -> str:
     try:
         keys = parse_key_set(text.encode())
     except ValueError as error:
-        raise _bad_parameter(f"The key set {error}.") from None
+        raise bad_parameter(f"The key set {error}.") from None
     if not keys:
-        raise _bad_parameter(f"The key set {_NO_KEYS}.")
+        raise bad_parameter(f"The key set {_NO_KEYS}.")
     return msgspec.json.encode({"keys": keys}).decode()
-
-
-def _bad_parameter(detail: str) -> BadRequest:
-    return BadRequest("bad_parameter", detail)

@@ -21,7 +21,7 @@ from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.limited_access import EnforcedRequestAccess
 from dynamo.features.access.permissions import access_of
 from dynamo.features.identity.issuer_client import IssuerFailed
-from dynamo.features.identity.issuers_api import ISSUER_NAME
+from dynamo.features.identity.issuers_api import describe_issuer_route
 from dynamo.features.identity.registry import NoSuchIssuer
 from dynamo.features.identity.rules.claims import KnownClaims
 from dynamo.features.identity.rules.identity_token import (
@@ -115,11 +115,8 @@ class SignInApi:
         return json_response(_SignInOptions(sorted(names)), headers=[_NO_STORE])
 
     @app.route("/v1/sign-in/<issuer>/start", methods=["POST"])
-    @describe(
-        "Keys",
+    @describe_issuer_route(
         needs="identity",
-        balancing="once",
-        path=ISSUER_NAME,
         body=_SignInStart,
         responses={200: _SignInRedirect},
         errors=_ERRORS,
@@ -148,11 +145,8 @@ class SignInApi:
         return json_response(_SignInRedirect(url, state, verifier), headers=[_NO_STORE])
 
     @app.route("/v1/sign-in/<issuer>/finish", methods=["POST"])
-    @describe(
-        "Keys",
+    @describe_issuer_route(
         needs="identity",
-        balancing="once",
-        path=ISSUER_NAME,
         body=_SignInCode,
         responses={200: _SignInSessions},
         errors=(*_ERRORS, bad_token("The issuer's ID token failed a check.")),
@@ -229,9 +223,8 @@ class SignInApi:
             except AccessDenied as error:
                 refusals.append(error)
                 continue
-            request.access = EnforcedRequestAccess(
-                self.gate.state, client, request
-            )  # For the audit log.
+            # For the audit log.
+            request.access = EnforcedRequestAccess(self.gate.state, client, request)
             name = credentials.keys.table.keys[login.key_id].name if login.key_id else "admin"
             sessions.append(_SignInSession(login.key_id, name, issued_credentials.bearer))
         if not sessions:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 from typing import Any
 
 import attrs
@@ -22,7 +23,12 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.formats.authors import Author, author_of
 from dynamo.kernel.model.formats.versions import is_version_id, supports_object_lock
-from dynamo.kernel.model.names import check_bucket, check_key, decode_path
+from dynamo.kernel.model.names import (
+    check_bucket,
+    decode_bucket,
+    decode_key,
+    decode_path,
+)
 from dynamo.rest.listed_locks import ListedLocks, LockViewer
 from dynamo.rest.parameters import (
     NEXT_PAGE,
@@ -49,6 +55,9 @@ _DELETED_QUERY: ParameterTypes = {
     ),
     **NEXT_PAGE,
 }
+
+
+_describe_listing = partial(describe, "Versions", needs="ListBucketVersions", balancing="repeat")
 
 
 class _VersionJson(msgspec.Struct, kw_only=True):
@@ -111,18 +120,11 @@ class VersionsApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/versions/<rest:key>", methods=["GET"])
-    @describe(
-        "Versions",
-        needs="ListBucketVersions",
-        balancing="repeat",
-        query=_VERSIONS_QUERY,
-        responses={200: _VersionPage},
-        errors=(NoSuchFile,),
-    )
+    @_describe_listing(query=_VERSIONS_QUERY, responses={200: _VersionPage}, errors=(NoSuchFile,))
     async def list_versions(self, request: Request, bucket: str, key: str) -> HttpResponse:
         """List the versions of a file."""
-        name = decode_bucket_name(bucket)
-        path = check_key(decode_path(key.encode()))
+        name = decode_bucket(bucket)
+        path = decode_key(key)
         params = read_query(request, _VERSIONS_QUERY)
         marker = VersionMarker.parse(path, params.get("start_after", ""))
         start_after = marker.version_id
@@ -134,7 +136,6 @@ class VersionsApi:
             self.coordinator,
             name,
             prefix=path,
-            delimiter="",
             start_after=(path if start_after else "", start_after),
             limit=limit + 1,
             options=STRICT,
@@ -155,13 +156,7 @@ class VersionsApi:
         return json_response(content)
 
     @app.route("/v1/buckets/<bucket>/versions", methods=["GET"])
-    @describe(
-        "Versions",
-        needs="ListBucketVersions",
-        balancing="repeat",
-        query=_ALL_VERSIONS_QUERY,
-        responses={200: _BucketVersionPage},
-    )
+    @_describe_listing(query=_ALL_VERSIONS_QUERY, responses={200: _BucketVersionPage})
     async def list_all_versions(self, request: Request, bucket: str) -> HttpResponse:
         """List the versions of all files under a prefix."""
         params = read_query(request, _ALL_VERSIONS_QUERY)
@@ -172,9 +167,8 @@ class VersionsApi:
             raise BadRequest("bad_parameter", "start_after must be the `next` of a page.")
         page = await list_file_versions(
             self.coordinator,
-            decode_bucket_name(bucket),
+            decode_bucket(bucket),
             prefix=params.get("prefix", ""),
-            delimiter="",
             start_after=(marker.key, marker.version_id),
             limit=read_page_limit(params),
             options=STRICT,
@@ -185,7 +179,7 @@ class VersionsApi:
             _ListedVersion(key=file.key, **msgspec.structs.asdict(_version_json(file, date_ms)))
             for file, date_ms in zip(page.versions, dates_ms, strict=False)
         ]
-        await self._add_locks(request, decode_bucket_name(bucket), versions, page.versions)
+        await self._add_locks(request, decode_bucket(bucket), versions, page.versions)
         next_marker = None
         if page.next is not None:
             key, version_id = page.next
@@ -193,17 +187,12 @@ class VersionsApi:
         return json_response(_BucketVersionPage(versions, next_marker))
 
     @app.route("/v1/buckets/<bucket>/deleted", methods=["GET"])
-    @describe(
-        "Versions",
-        needs="ListBucketVersions",
-        balancing="repeat",
-        lists_one_folder=True,
-        query=_DELETED_QUERY,
-        responses={200: _DeletedPageJson},
+    @_describe_listing(
+        lists_one_folder=True, query=_DELETED_QUERY, responses={200: _DeletedPageJson}
     )
     async def list_deleted(self, request: Request, bucket: str) -> HttpResponse:
         """List the deleted files and folders in one folder."""
-        name = decode_bucket_name(bucket)
+        name = decode_bucket(bucket)
         params = read_query(request, _DELETED_QUERY)
         prefix = params.get("prefix", "")
         start_after = params.get("start_after", "")

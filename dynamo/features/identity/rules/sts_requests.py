@@ -45,9 +45,9 @@ def decode_parameters(pairs: Iterable[tuple[bytes, bytes]]) -> dict[str, str]:
             name = raw_name.decode()
             value = raw_value.decode()
         except UnicodeDecodeError:
-            raise _bad_parameter("The parameters are not valid UTF-8.") from None
+            raise bad_parameter("The parameters are not valid UTF-8.") from None
         if parameters.setdefault(name, value) != value:
-            raise _bad_parameter(f"The parameter {name[:60]!r} has several values. Send one.")
+            raise bad_parameter(f"The parameter {name[:60]!r} has several values. Send one.")
     return parameters
 
 
@@ -55,15 +55,15 @@ def read_session_request(parameters: Mapping[str, str]) -> SessionRequest:
     """Parse the parameters that both kinds of `AssumeRole` have. Raises `BadRequest`."""
     for name, value in parameters.items():
         if value and name != "Policy" and name.lower().startswith("policy"):
-            raise _bad_parameter(
+            raise bad_parameter(
                 f"{name[:60]!r} is not supported. Send the policy's JSON as Policy."
             )
     policy = parameters.get("Policy")
     if policy == "":
-        raise _bad_parameter("Policy is empty. Omit it to get all permissions of the access key.")
+        raise bad_parameter("Policy is empty. Omit it to get all permissions of the access key.")
     session_name = parameters.get("RoleSessionName") or "session"
     if not _SESSION_NAME.fullmatch(session_name):
-        raise _bad_parameter(
+        raise bad_parameter(
             "RoleSessionName must have 2 to 64 letters, digits or signs of _+=,.@-."
         )
     role = parameters.get("RoleArn", "").split(":role/", 1)[-1]
@@ -73,7 +73,7 @@ def read_session_request(parameters: Mapping[str, str]) -> SessionRequest:
 def read_identity_token(parameters: Mapping[str, str]) -> str:
     token = parameters.get("WebIdentityToken", "").strip()  # A token file may end in a newline.
     if not 0 < len(token) <= IDENTITY_TOKEN_CHARS_MAX:
-        raise _bad_parameter(
+        raise bad_parameter(
             f"WebIdentityToken must have 1 to {IDENTITY_TOKEN_CHARS_MAX} characters."
         )
     return token
@@ -97,9 +97,9 @@ def _read_duration_s(parameters: Mapping[str, str]) -> int:
     text = parameters.get("DurationSeconds", str(DURATION_S))
     duration_s_max = _TOKEN_LIFETIME_S_MAX if "WebIdentityToken" in parameters else DURATION_S_MAX
     if not re.fullmatch("[0-9]{1,9}", text) or not DURATION_S_MIN <= int(text) <= duration_s_max:
-        raise _bad_parameter(f"DurationSeconds must be from {DURATION_S_MIN} to {DURATION_S_MAX}.")
+        raise bad_parameter(f"DurationSeconds must be from {DURATION_S_MIN} to {DURATION_S_MAX}.")
     return int(text)
 
 
-def _bad_parameter(detail: str) -> BadRequest:
+def bad_parameter(detail: str) -> BadRequest:
     return BadRequest("bad_parameter", detail)
