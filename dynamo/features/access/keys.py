@@ -282,7 +282,7 @@ class AccessKeyManager:
         """Validate and return a user-supplied secret, or generate one if none was supplied."""
         if secret is not None and not is_key_secret(secret):
             raise BadRequest("bad_parameter", f"The secret of a key is {SECRET_RULE}.")
-        return secret or _encode_token(self.random_bytes(32))
+        return secret or base64.urlsafe_b64encode(self.random_bytes(32)).decode().rstrip("=")
 
     async def create(self, new_key: NewKey, key: StoredKey) -> None:
         """Encrypt a new key's secret and store the key. Raise `BucketExists` if its ID is taken."""
@@ -480,10 +480,6 @@ class AccessKeyManager:
     async def _store_entry(self, name: str, content: bytes) -> None:
         await self.buckets.create_or_update(name, BucketProperties(entry=content), change=True)
 
-    async def rewrap_sealing_keys(self) -> None:
-        """Re-encrypt the sealing keys under the current cluster secret, if needed."""
-        await self.sealing.rewrap()
-
 
 def check_key_id(key_id: str) -> None:
     if not is_key_id(key_id):
@@ -492,7 +488,3 @@ def check_key_id(key_id: str) -> None:
 
 def token_digest(token: str) -> bytes:
     return hashlib.blake2b(token.encode(), digest_size=32, person=b"admin token").digest()
-
-
-def _encode_token(data: bytes) -> str:
-    return base64.urlsafe_b64encode(data).decode().rstrip("=")

@@ -177,7 +177,7 @@ class AccessBootstrapTask:
     async def _set_up(self) -> bool:
         """Run the outstanding setup steps. Return False if another run is needed soon."""
         keys = self.keys
-        await keys.rewrap_sealing_keys()
+        await keys.sealing.rewrap()
         if not self.requires_keys:
             return True
         if self._joined_at is None:

@@ -31,10 +31,15 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.hosts import host_of, hosts_of, is_first
 from dynamo.kernel.wire.protocol import RELEASE_0_10
 from dynamo.ops.cluster.survey import SilentNode, estimate_reply_count, query_all_members
-from dynamo.rest.parameters import PAGE_LIMIT, Timestamp, parse_bounded_int, read_query
+from dynamo.rest.parameters import (
+    NEXT_PAGE,
+    PAGE_LIMIT,
+    Timestamp,
+    read_page_limit,
+    read_query,
+)
 from dynamo.text.timestamps import timestamp
 
-PAGE_MAX = 1000
 ENTRIES_MAX = 10_000
 """Maximum entries requested from all members together."""
 
@@ -66,7 +71,7 @@ _PARAMETERS: ParameterTypes = {
         Literal["deletes", "changes", "refusals"],
         "Only deletes of files, versions and buckets, only other changes, or only refusals.",
     ),
-    "start_after": documented(str, "The `next` value of the previous page."),
+    **NEXT_PAGE,
     **PAGE_LIMIT,
 }
 
@@ -126,7 +131,7 @@ class AuditApi:
         """Search the audit logs of all nodes."""
         params = read_query(request, _PARAMETERS)
         coordinator = self.coordinator
-        limit = min(parse_bounded_int("limit", params.get("limit", str(PAGE_MAX)), 10**9), PAGE_MAX)
+        limit = read_page_limit(params)
         cursor = _read_cursor(params.get("start_after"))
         query = _read_search(params, cursor[0], coordinator.wall_ms() / 1000)
         # Request one extra, because a member's first entry may repeat the previous page.

@@ -33,6 +33,7 @@ NUMBER_MAX = (1 << 63) - 1
 
 _FILE_LOCK_ACTIONS = ("PutObjectRetention", "PutObjectLegalHold")
 _ABOVE_NAMES = "~"
+_json_string = msgspec.json.encode
 
 SortKey = tuple[int, str]
 """An entry's cluster-wide sort key: (sequence number, member name)."""
@@ -246,7 +247,3 @@ def _weakens_lock(change: SettingChange) -> bool:
 
 def _sort_key(entry: AuditEntry, sender: str) -> SortKey:
     return entry.number, entry.node or sender
-
-
-def _json_string(text: str) -> bytes:
-    return msgspec.json.encode(text)

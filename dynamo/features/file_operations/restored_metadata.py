@@ -119,23 +119,19 @@ class RestoreMetadataBuilder:
             return
         if decode_acl(text).is_public and rules.block.block_public_acls:
             reason = "the bucket's public access block forbids public ACLs"
-        elif self.access.is_allowed(
-            "PutObjectAcl",
-            self.bucket.name,
-            self.key,
-            object_permissions(self.old_version),
-            self._arguments_with_acl(decode_acl(text)),
-        ):
+        elif self._can_set_acl(decode_acl(text)):
             self.notes[ACL] = text
             return
         else:
             reason = "this key may not change ACLs"
         self.remarks.append(Remark("no_acl", f"The file is private now, because {reason}."))
 
-    def _arguments_with_acl(self, acl: Acl) -> Arguments:
-        return msgspec.structs.replace(
+    def _can_set_acl(self, acl: Acl) -> bool:
+        arguments = msgspec.structs.replace(
             self._upload, canned_acl=public_canned_acl_name(acl), grantees=acl.grantees
         )
+        stored = object_permissions(self.old_version)
+        return self.access.is_allowed("PutObjectAcl", self.bucket.name, self.key, stored, arguments)
 
     def _can_copy(self, read_action: str, write_action: str) -> bool:
         is_allowed = self.access.is_allowed

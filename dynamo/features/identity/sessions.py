@@ -11,6 +11,7 @@ from msgspec.structs import asdict, replace
 from dynamo.errors import AccessDenied, BadRequest
 from dynamo.features.access.credentials import Credentials, SessionEnded
 from dynamo.features.access.keys import ID_CHARS
+from dynamo.features.access.new_policy import require_policy_grammar
 from dynamo.features.access.policy_problems import list_stored_policies
 from dynamo.features.access.rules.entries import key_entry_name
 from dynamo.features.access.rules.operation import StsSession, VerifiedSession
@@ -28,7 +29,7 @@ from dynamo.features.identity.rules.session_token import (
 from dynamo.features.identity.rules.sts_requests import DURATION_S, DURATION_S_MAX, check_policy
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.entries import ADMIN, ISSUER_PREFIX
-from dynamo.kernel.wire.protocol import PACKED_CLAIMS, POLICY_GRAMMAR_0_7, TEMPORARY_CREDENTIALS
+from dynamo.kernel.wire.protocol import PACKED_CLAIMS, TEMPORARY_CREDENTIALS
 from dynamo.text.keys import SESSION_ID_PREFIX
 from dynamo.text.timestamps import timestamp
 
@@ -93,7 +94,8 @@ class SessionManager:
         """
         self.require_support()
         if policy:
-            self._check_policy(policy)
+            check_policy(policy)
+            require_policy_grammar(parse_session_policy(policy), self._keys.buckets)
         sealing_key = await self._keys.sealing.ensure_key()
         now = self._credentials.wall_clock()
         current_secret = self._list_parent_secrets(login.key_id, now)[0]
@@ -131,13 +133,6 @@ class SessionManager:
             )
         self._credentials.usage.record_use(login.key_id, now)
         return TemporaryCredentials(session.id, secret, token, expires_s)
-
-    def _check_policy(self, policy: str) -> None:
-        check_policy(policy)
-        if parse_session_policy(policy).needs_release_0_7:
-            self._keys.buckets.require_protocol_version(
-                POLICY_GRAMMAR_0_7, "This policy needs release 0.7"
-            )
 
     def _may_use_claims(self, session_policy: str) -> bool:
         stored_policies = (text for _, _, text in list_stored_policies(self._keys))

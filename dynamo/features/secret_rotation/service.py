@@ -198,7 +198,9 @@ class SecretRotator:
         self, excluded_hosts: Collection[str]
     ) -> dict[str, SecretsReply | None]:
         """Query the secrets of all members not in `excluded_hosts`. None means no reply."""
-        names = self._members(excluded_hosts)
+        return await self._query(self._members(excluded_hosts))
+
+    async def _query(self, names: list[str]) -> dict[str, SecretsReply | None]:
         view = self._view
         live_members = filter(view.is_healthy, names)
         replies, _ = await query_members(
@@ -330,14 +332,8 @@ class SecretRotator:
         names = {n for n in names if not (view.layout.has_member(n) or view.layout.is_evicted(n))}
         if not names:
             return False
-        live_names = filter(view.is_healthy, sorted(names))
-        replies, _ = await query_members(
-            view, self._clock, live_names, SecretsRead(), REPLY_TIMEOUT_S
-        )
-        return not all(
-            name in replies and change.is_step_complete(replies[name].fingerprints)
-            for name in names
-        )
+        replies = (await self._query(sorted(names))).values()
+        return not all(reply and change.is_step_complete(reply.fingerprints) for reply in replies)
 
     def _receive_secret(self, delivery: SecretDelivery) -> SecretsReply:
         self._delivered_secret = self._unseal(delivery.sealed)

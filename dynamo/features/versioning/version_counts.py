@@ -174,16 +174,12 @@ def advance_scan(txn: Transaction, bucket_id: bytes, count: VersionCount) -> Non
 
 def _is_file_visible(versions: list[tuple[str, Record]]) -> bool:
     """Return True if there is a newest live version and it is not a delete marker."""
-    live_versions = [
-        (version_id, record.siblings()[0]) for version_id, record in versions if record.siblings()
-    ]
-    null_version = next(
-        (version for version_id, version in live_versions if version_id == NULL), None
-    )
-    current_id, current_version = min(
-        ((version_id, version) for version_id, version in live_versions if version_id != NULL),
-        default=("", null_version),
-    )
+    live_versions = {
+        version_id: record.siblings()[0] for version_id, record in versions if record.siblings()
+    }
+    null_version = live_versions.pop(NULL, None)
+    current_id = min(live_versions, default="")
+    current_version = live_versions.get(current_id, null_version)
     if null_version is not None and current_id and null_version.stamp > stamp_of(current_id):
         current_version = null_version
     return current_version is not None and not is_delete_marker(current_version)

@@ -59,10 +59,9 @@ def policy(session: Session, key: str, file: BinaryIO | None, remove: bool) -> N
     for warning in list_key_policy_warnings(access_key["id"], *documents):
         warn(escape_control_chars(warning.message))
     if (access_key["policy"] or {}).get("minio_user"):
-        click.echo(
-            "Warning: The imported policies, including any session policy, are gone. MinIO's "
-            "evaluation rules no longer apply to this key, and later imports keep this change.",
-            err=True,
+        warn(
+            "The imported policies, including any session policy, are gone. MinIO's evaluation "
+            "rules no longer apply to this key, and later imports keep this change."
         )
     if access_key["disabled"]:
         click.echo("Warning: The key stays disabled until an import enables it.", err=True)

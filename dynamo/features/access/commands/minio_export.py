@@ -48,13 +48,13 @@ class ExportedKey:
 
 def read_export(archive: ZipFile) -> dict[str, Json]:
     """Parse the JSON files of an IAM export. Raise `KeyError` or `ValueError` if it is invalid."""
+    names = ["policies", "users", "groups", "svcaccts", "user_mappings", "group_mappings"]
+    if "iam-assets/stsuser_mappings.json" in archive.namelist():
+        names.append("stsuser_mappings")
     parts = {}
-    for name in ("policies", "users", "groups", "svcaccts", "user_mappings", "group_mappings"):
+    for name in names:
         with archive.open(f"iam-assets/{name}.json") as file:
             parts[name] = json.loads(file.read(FILE_BYTES_MAX)) or {}
-    if "iam-assets/stsuser_mappings.json" in archive.namelist():
-        with archive.open("iam-assets/stsuser_mappings.json") as file:
-            parts["stsuser_mappings"] = json.loads(file.read(FILE_BYTES_MAX)) or {}
     return parts
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Literal
 
 import attrs
@@ -58,10 +59,8 @@ class AccessTable:
         if key_id is not None:
             self.keys.pop(key_id, None)
             if entry.exists:
-                try:
+                with suppress(msgspec.MsgspecError):
                     self.keys[key_id] = decode_key(entry.properties.entry)
-                except msgspec.MsgspecError:
-                    return
             return
         right = parse_grant_entry_name(entry.name)
         if right is not None:

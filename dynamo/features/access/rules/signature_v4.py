@@ -10,6 +10,7 @@ import hashlib
 import hmac
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from functools import lru_cache
@@ -382,14 +383,11 @@ def _require_scope_date(time: bytes, scope: bytes) -> None:
 @lru_cache(maxsize=1000)  # All requests of one second have the same time.
 def parse_amz_date(time: bytes) -> float:
     """Return the time of a signature in seconds since the epoch."""
-    match = _TIME.fullmatch(time)
-    if match is None:
-        raise _no_date_error()
-    year, month, day, hour, minute, second = map(int, match.groups())
-    try:
-        return datetime(year, month, day, hour, minute, second, tzinfo=UTC).timestamp()
-    except ValueError:
-        raise _no_date_error() from None
+    if match := _TIME.fullmatch(time):
+        year, month, day, hour, minute, second = map(int, match.groups())
+        with suppress(ValueError):
+            return datetime(year, month, day, hour, minute, second, tzinfo=UTC).timestamp()
+    raise AccessDenied("no_date", "The signature has no valid time. Send it as X-Amz-Date.")
 
 
 def read_http_date(text: bytes) -> float | None:
@@ -434,10 +432,6 @@ def _canonical_path(path: bytes) -> bytes:
         quote_from_bytes(unquote_to_bytes(part), safe="/-_.~").encode()
         for part in re.split(rb"%2[Ff]", path)
     )
-
-
-def _no_date_error() -> AccessDenied:
-    return AccessDenied("no_date", "The signature has no valid time. Send it as X-Amz-Date.")
 
 
 def _bad_signature(detail: str) -> AccessDenied:

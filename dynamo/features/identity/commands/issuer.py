@@ -81,7 +81,7 @@ def add(session: Session, name: str, url: str, ca: str | None, **options: Any) -
     body = {field: value for field, value in options.items() if value or value is False}
     body |= {"url": url, "ca": read_ca(ca) if ca else ""}
     client = session.client()
-    issuers = client.request("GET", "/v1/issuers").json()["issuers"]
+    issuers = fetch_issuers(client)
     response = client.request("PUT", f"/v1/issuers/{quote_segment(name)}", body=body)
     was_limited = any(issuer["name"] == name and issuer.get("max_session") for issuer in issuers)
     if was_limited and "max_session" not in body:

@@ -137,44 +137,41 @@ class VersionSorter:
     """
 
     _key: str = ""
-    _null: Version | None = None
+    null: Version | None = None
+    """The buffered null version, if any."""
+
     _is_latest: bool = attrs.field(default=True, kw_only=True)
     """False if newer versions were skipped."""
 
     _latest_null: int = attrs.field(default=0, kw_only=True)
     """The position assumed for an unreadable null version."""
 
-    @property
-    def null(self) -> Version | None:
-        """The buffered null version, if any."""
-        return self._null
-
     def add(self, record_key: str, record: Record) -> list[FileVersion]:
         """Consume a record, and return the versions whose position is now known."""
         key, _, suffix = record_key.partition("\0")
         versions = []
         if key != self._key:
-            if self._null is not None:
+            if self.null is not None:
                 versions = self.finish()
             self._key = key
             self._is_latest = True
         siblings = record.siblings()
         version = siblings[0] if siblings else None
         if not suffix:
-            self._null = version
+            self.null = version
         elif not suffix.startswith(_VERSION_MARK):
             versions += self.finish()  # Other co-located records sort after all versions.
         elif version is not None:
             version_id = suffix[1:]
             stamp = stamp_of(version_id)
-            if self._null is not None and null_order_stamp(self._null, self._latest_null) > stamp:
+            if self.null is not None and null_order_stamp(self.null, self._latest_null) > stamp:
                 versions += self.finish()
             versions.append(FileVersion(key, version_id, stamp, version, self._take_latest()))
         return versions
 
     def finish(self) -> list[FileVersion]:
         """Flush the buffered null version, if any."""
-        null_version, self._null = self._null, None
+        null_version, self.null = self.null, None
         if null_version is None:
             return []
         position = null_order_stamp(null_version, self._latest_null)
@@ -182,8 +179,8 @@ class VersionSorter:
 
     def skip(self, group: str) -> None:
         """Drop the buffered null version if its NUL-terminated key starts with `group`."""
-        if self._null is not None and f"{self._key}\0".startswith(group):
-            self._null = None
+        if self.null is not None and f"{self._key}\0".startswith(group):
+            self.null = None
 
     def _take_latest(self) -> bool:
         is_latest, self._is_latest = self._is_latest, False
