@@ -41,8 +41,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.features.deliveries.rules.delete_order:DeleteOrder._release_due",
-                "tables = (self._writes, *self._attempts.values())",
-                "tables = ({},)",
+                "for pages in tables)",
+                "for pages in ({},))",
             ),
         ),
     ),

@@ -13,6 +13,7 @@ import pytest
 import dynamo.node
 from dynamo.kernel.model import record
 from dynamo.kernel.quorum import counting
+from tests.mutants import of_mirrors
 from tests.mutants.patch import Edit, Mutant, SeamMoved, applied
 from tests.mutants.probes import PROBES as OTHER_PROBES
 from tests.mutants.registry import MUTANTS, SITUATIONS
@@ -61,7 +62,7 @@ def _namespaces() -> Iterator[tuple[str, Mapping[str, Any]]]:
 def test_each_mutant_finds_the_text_that_it_changes() -> None:
     assert dynamo.node
     before = first_picture()
-    for mutant in MUTANTS.values():
+    for mutant in (*MUTANTS.values(), *of_mirrors.MUTANTS):
         places = [edit.place() for edit in mutant.edits]
         originals = [vars(owner)[name] for owner, name in places]
         assert originals
